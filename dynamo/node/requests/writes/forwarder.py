@@ -15,7 +15,6 @@ from typing import Any
 from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.ring import Route
 from dynamo.core.ids import NodeId
-from dynamo.core.objects.touches import is_touch
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.core.receipts import QuorumTrace
 from dynamo.errors import (
@@ -39,7 +38,6 @@ from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import Accept, AnyWriteRequest, FallBack
 from dynamo.node.requests.phases import QUEUED, ForwardedPhase
 from dynamo.node.requests.writes.coordinator_selector import CoordinatorSelector
-from dynamo.node.requests.writes.version_generator import PutChange
 from dynamo.process.ticks import FREEZE_S_MIN
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Request
@@ -180,9 +178,8 @@ class WriteForwarder:
         is_primary, quorum = route.can_coordinate(self._ctx.me), request.write
         if isinstance(refusal, QuorumError):  # this node may reach more replicas
             may_waive = quorum.preferred_acks and not request.attempt.waives_preferred_acks
-            change = request.change
-            if may_waive and isinstance(change, PutChange) and is_touch(change.value):
-                return is_primary  # no other node can touch, so ask the primaries again
+            if may_waive and request.steps.needs_local_copy(request):
+                return is_primary  # otherwise ask the primaries again, without the built-in `dw`
             return is_primary or quorum.sloppy
         others = self._view.reachable & {*route.preference.stand_ins, *route.preference.newcomers}
         are_enough = route.preference.quorum_size_of(others) >= quorum.awaited_acks

@@ -129,6 +129,9 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
                 raise request.unknown_outcome_error(reason) from error
         return True
 
+    def needs_local_copy(self, request: _Put) -> bool:
+        return is_touch(request.change.value)
+
     def silence_before_takeover(self, request: _Put, *, is_primary: bool) -> float:
         # A touch fails without a primary, so it waits for one that is merely slow.
         return LAST_PRIMARY_SILENCE if not is_primary and is_touch(request.change.value) else 0
