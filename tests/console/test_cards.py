@@ -154,6 +154,16 @@ async def test_commands_in_health_text_render_as_code(tab, reports):
     assert "`" not in await tab.page.text_content("body")
 
 
+async def test_consequence_is_shown_without_a_remedy(tab, reports):
+    also = [Finding(Severity.WARN, "", "Writes failed.", "", "Fix it.", caused_by="disk_full")]
+    verdict = replace(reports["health"].verdict, also=also)
+    reports["health"] = replace(reports["health"], verdict=verdict)
+    await serve(tab, reports)
+    await tab.open("overview")
+    await tab.shows("Same cause: Writes failed.", ".also")
+    assert "Fix it." not in await tab.page.text_content(".also")
+
+
 async def test_evicted_keys_are_counted_for_the_cluster_and_for_each_node(tab, reports):
     await serve(tab, reports)
     await tab.open("overview")

@@ -46,6 +46,8 @@ CAUSES: Final[Mapping[str, Sequence[Condition]]] = {
         Condition.CLOCKS_SPLIT,
         Condition.NOT_SERVING,
         Condition.QUORUMS_UNAVAILABLE,
+        *_NETWORK_FAULTS,
+        Condition.DISK_FULL,
         Condition.OVERLOAD,
     ),
 }

@@ -209,7 +209,8 @@ def handoff_findings(seen: HealthSummary) -> Iterator[Finding]:
         yield Finding(
             Severity.OK,
             _safety_text(seen),
-            f"{_hints_text(seen, blocked)} waiting for {list_nodes(blocked)} to recover.",
+            f"{_hints_text(seen, blocked)} waiting for {list_nodes(blocked)}, and cannot be"
+            " delivered yet.",
             "Yes. Delivery resumes automatically.",
             "Nothing.",
         ).about(Condition.HINTS_BLOCKED, blocked)

@@ -353,7 +353,8 @@ class Handoff(Part):
         outcome = _outcome_of(reply)
         if outcome is _Outcome.REFUSED:
             now_s = self._clock_s()
-            if not self._log_rates.acquire_or_get_wait_s((node, type(reply)), 1, now_s):
+            subject = (node, type(reply).__name__)
+            if not self._log_rates.acquire_or_get_wait_s(subject, 1, now_s):
                 fields = {"target": node, "reason": str(reply)[:200]}
                 log.warning("hint rejected by its target", extra=fields)
         return outcome

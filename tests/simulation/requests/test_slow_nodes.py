@@ -215,6 +215,7 @@ def test_idle_node_fails_readiness_while_degraded(sickness):
         assert {*sick.redis_nodes()} == {*well.redis_nodes()} == {"n2", "n3"}
         health = await world.ask("n2", lambda api: api.admin.health_if_known())
         assert health.verdict.troubles == {"n1": "lagging"}
+        assert health.verdict.condition == ("slow_disk" if sickness is slow_disk else "slow_link")
         sickness(world, "n1", 0.001)
         await until(lambda: not any(lagging(world)), within_s=8)
         assert not sick.why_not_ready()
