@@ -78,7 +78,7 @@ def main() -> None:
     \b
     To get started:
       dynamo chaos doctor
-      dynamo chaos run half-split
+      dynamo chaos run cap
       dynamo chaos run quick
     """  # noqa: D301 - the backslashes are click's
 

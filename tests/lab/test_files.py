@@ -51,13 +51,13 @@ def test_run_with_unmet_expectation_fails_and_can_be_replayed(monkeypatch):
     assert re.findall("✘ (with .*?%)", output) == ["with sloppy 2/2, at most 0%"]
     assert "Violated: “with sloppy 2/2, at most 0% of reads are stale”." in output
     assert re.search(r"Counterexample .* read #\d+ .* missed write #\d+", output)
-    assert "no-faults: sloppy 2/2 all 0% - 0% - 0% -" in output
+    assert re.search(r"no-faults: .* sloppy 2/2 all 0/\d+ - 0/\d+ - 0/\d+", output)
     Path("quick.toml").unlink()
     [first] = Path("chaos-runs").iterdir()
     first = first.rename("kept")
     # Pictures take seconds.
     monkeypatch.setattr("chaos.clusters.local.packages.missing_packages", lambda: ["matplotlib"])
-    assert "stale (0% without faults)" in typed("report kept --details", status=1)
+    assert re.search(r"stale \(0/\d+ without faults\)", typed("report kept --details", status=1))
     typed("replay kept", status=1)
     [second] = Path("chaos-runs").iterdir()
     assert load_recording(second).trials[0].operations == load_recording(first).trials[0].operations

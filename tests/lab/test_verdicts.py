@@ -107,6 +107,11 @@ def test_correct_store_passes_half_split_experiment(toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, "half-split", "--cut", "drop") == (PASS, {})
 
 
+@pytest.mark.exclusive
+def test_correct_store_passes_first_experiment(toxiproxy_bin, tmp_path):
+    assert run(toxiproxy_bin, tmp_path, "cap") == (PASS, {})
+
+
 @pytest.mark.parametrize(
     "experiment", ["replaced-node", pytest.param("growth-in-split", marks=pytest.mark.thorough)]
 )

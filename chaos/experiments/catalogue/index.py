@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from chaos.clusters.local.packages import missing_packages, require_packages
 from chaos.errors import SettingError
 from chaos.experiments.catalogue.baseline import Baseline
+from chaos.experiments.catalogue.cap import CapTradeOff
 from chaos.experiments.catalogue.cart import CartSplit
 from chaos.experiments.catalogue.deletes import Deletes
 from chaos.experiments.catalogue.expiry import Expiry
@@ -109,6 +110,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     SickNode(),
     _from_file("E47", "consistent"),
     Sla(),
+    CapTradeOff(),
     Matrix(),
 )
 

@@ -1,0 +1,63 @@
+"""The `cap` experiment shows the trade-off in one screen, and notices a store that evades it."""
+
+import json
+import sys
+from pathlib import Path
+
+import msgspec
+import pytest
+from click.testing import CliRunner
+
+from chaos.checkers.findings import RunJudgement
+from chaos.checkers.recordings.recording import load_recording
+from chaos.cli import main
+from chaos.experiments.catalogue.cap import MINORITY_FAILS
+from tests.planted.bugs import counts_stand_ins_in_strict_mode
+from tests.unit.chaos.report.terminal_output import printed
+
+SCREEN_LINES = 24
+NOTICE_LINES = 2
+"""The lines after the result that name the proxy, and what a plain installation leaves out."""
+
+
+@pytest.fixture(autouse=True)
+def _short_run_without_charts(monkeypatch):
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    monkeypatch.setattr("chaos.experiments.catalogue.cap._PARTITION_S", 3)
+
+
+def simulate(directory: Path, *, status: int) -> Path:
+    """Run the experiment, and return the path of its `summary.json`."""
+    arguments = ["run", "cap", "--simulated", "--seed=1", f"--out={directory}"]
+    done = CliRunner().invoke(main, arguments, catch_exceptions=False)
+    assert done.exit_code == status, done.output
+    [path] = directory.glob("*/summary.json")
+    return path
+
+
+def test_result_fits_one_screen_and_agrees_with_json(tmp_path):
+    path = simulate(tmp_path, status=0)
+    judgement = msgspec.json.decode(path.read_bytes(), type=RunJudgement)
+    lines = printed(load_recording(path.parent), judgement, terminal=True)
+    assert len(lines) + NOTICE_LINES <= SCREEN_LINES
+    screen = " ".join(" ".join(lines).replace("│", "").split())
+    [table] = judgement.summary.tables
+    assert len(table.rows) == 6
+    assert all(" ".join(row) in screen for row in table.rows)
+    assert judgement.summary.conclusion in screen
+    assert "requests failed on the minority side." in screen
+    for row in judgement.findings.impact[:4]:  # consistent buckets have no availability entries
+        served = sum(
+            entry.headline_count.affected
+            for entry in judgement.findings.availability
+            if (entry.mode, entry.side) == (row.mode, row.side)
+        )
+        assert served == row.during.failed.checked - row.during.failed.affected
+
+
+def test_strict_writes_on_the_minority_side_fail_the_run_and_change_its_conclusion(tmp_path):
+    with counts_stand_ins_in_strict_mode():
+        result = json.loads(simulate(tmp_path, status=1).read_text())
+    verdicts = {rule["rule"]: rule["verdict"] for rule in result["findings"]["rules"]}
+    assert verdicts[MINORITY_FAILS.name] == "fail"
+    assert "must fail on the minority side, but" in result["summary"]["conclusion"]
