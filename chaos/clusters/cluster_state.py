@@ -6,12 +6,15 @@ from typing import Final, Self, TypeVar
 
 from msgspec import Struct, structs
 
-from chaos.checkers.predictions.availability import READ, can_be_answered
+from chaos.checkers.predictions.availability import READ, WRITE, can_be_answered
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Placement
 from chaos.faults.active import ActiveFaults
 from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.links import unanswered_pairs
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_rules import DEFAULTS
+from dynamo.core.quorums.quorum import quorum_to_replica_count
 
 Pair = tuple[str, str]
 
@@ -19,6 +22,8 @@ _HARMLESS_DELAY_MS: Final = 400
 """The largest link delay at which nodes reliably see each other as up. With a longer delay,
 heartbeats may arrive late enough for the nodes to suspect each other intermittently.
 """
+
+_DEFAULT_PROPERTIES: Final = Properties.from_checked(DEFAULTS, rw_is_set=False, dw_is_set=False)
 
 _Key = TypeVar("_Key")
 _Value = TypeVar("_Value")
@@ -139,8 +144,13 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             *self.others,
         ]
 
-    def describe_reachable_quorums(self, primaries: Sequence[Sequence[str]]) -> str:
-        """Describe which nodes can reach a majority quorum, given each partition's primaries."""
+    def describe_reachable_quorums(
+        self, primaries: Sequence[Sequence[str]], properties: Properties = _DEFAULT_PROPERTIES
+    ) -> str:
+        """Describe which nodes can reach a bucket's quorums, given each partition's primaries.
+
+        Reads and writes are described separately if their availability differs.
+        """
         if self.unsteady or self.bad_disks:
             worst = structs.replace(
                 self,
@@ -152,39 +162,82 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             risks = ["Links this slow may behave as if they were cut."] if self.unsteady else []
             if self.bad_disks:
                 risks.append("A node with a faulty disk may be unable to serve requests.")
-            return f"{' '.join(risks)} Worst case: {worst.describe_reachable_quorums(primaries)}"
-        sloppy = [
-            node for node in self.serving_nodes if self._percent(node, primaries, sloppy=True)
-        ]
+            worst_case = worst.describe_reachable_quorums(primaries, properties)
+            return f"{' '.join(risks)} Worst case: {worst_case}"
+        mode = mode_for_quorums(properties, sloppy=True)
+        reads = self._describe_quorums(primaries, mode, READ)
+        writes = self._describe_quorums(primaries, mode, WRITE)
+        sentences = reads
+        if reads != writes:
+            sentences = f"Reads (R={mode.r}): {reads} Writes (W={mode.w}): {writes}"
+        if not properties.sloppy_quorum:
+            sentences += " Requests use strict quorums by default."
+        return sentences
+
+    def _describe_quorums(
+        self, primaries: Sequence[Sequence[str]], mode: ConsistencyMode, action: str
+    ) -> str:
+        percents = {
+            node: self._percent(node, primaries, mode, action) for node in self.serving_nodes
+        }
+        sloppy = [node for node, percent in percents.items() if percent]
         if not sloppy:
             return "No node can reach a quorum."
-        strict = _grouped((self._percent(node, primaries, sloppy=False), node) for node in sloppy)
+        strict_mode = structs.replace(mode, sloppy=False)
+        strict = _grouped(
+            (self._percent(node, primaries, strict_mode, action), node) for node in sloppy
+        )
         if list(strict) == [100]:
             sentence = f"Sloppy and strict quorums are available for all keys at {','.join(sloppy)}"
         else:
-            shares = (f"{percent}% at {','.join(nodes)}" for percent, nodes in strict.items())
+            shares = _grouped((percents[node], node) for node in sloppy)
             sentence = (
-                "Sloppy quorums are available for all keys, and strict quorums for"
-                f" {' and '.join(shares)}"
+                f"Sloppy quorums are available for {_format_shares(shares)}, and strict quorums for"
+                f" {_format_shares(strict)}"
             )
         alone = [node for node in self.serving_nodes if node not in sloppy]
         return (
             f"{sentence}; no quorum is available at {','.join(alone)}." if alone else f"{sentence}."
         )
 
-    def _percent(self, node: str, primaries: Sequence[Sequence[str]], *, sloppy: bool) -> int:
+    def _percent(
+        self, node: str, primaries: Sequence[Sequence[str]], mode: ConsistencyMode, action: str
+    ) -> int:
         def has_quorum(replicas: Sequence[str]) -> bool:
-            majority = len(replicas) // 2 + 1
             placement = Placement(
                 bucket="",
                 key="",
                 primaries=tuple(replicas),
                 stand_ins=tuple(other for other in self.nodes if other not in replicas),
             )
-            mode = ConsistencyMode(r=majority, w=majority, sloppy=sloppy)
-            return can_be_answered(placement, mode, READ, node, self.can_reach)
+            return can_be_answered(placement, mode, action, node, self.can_reach)
 
         return round(100 * sum(map(has_quorum, primaries)) / len(primaries))
+
+
+def mode_for_quorums(properties: Properties, *, sloppy: bool) -> ConsistencyMode:
+    """The replies that a bucket's requests need. Unlike the store, this accepts quorums above N."""
+
+    def highest(*quorums: int | str) -> int:
+        return max(quorum_to_replica_count(quorum, properties.n_val) for quorum in quorums)
+
+    required_dw = properties.dw if properties.dw_is_set else 0
+    return ConsistencyMode(
+        n=properties.n_val,
+        r=highest(1, properties.r, properties.node_confirms),
+        w=highest(1, properties.w, properties.node_confirms, required_dw),
+        pr=highest(properties.pr),
+        pw=highest(properties.pw),
+        sloppy=sloppy,
+    )
+
+
+def _format_shares(nodes_by_percent: Mapping[int, Sequence[str]]) -> str:
+    if list(nodes_by_percent) == [100]:
+        return "all keys"
+    return " and ".join(
+        f"{percent}% at {','.join(nodes)}" for percent, nodes in nodes_by_percent.items()
+    )
 
 
 def _grouped(pairs: Iterable[tuple[_Key, _Value]]) -> dict[_Key, list[_Value]]:

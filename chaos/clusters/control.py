@@ -186,7 +186,8 @@ class ClusterControl:
         if not state.serving_nodes:
             return f"{faults}. No node is serving requests."
         primaries = await self.observer.read_partition_primaries(state.serving_nodes[0])
-        return f"{faults}. {state.describe_reachable_quorums(primaries)}"
+        properties = await self.observer.read_default_properties(state.serving_nodes[0])
+        return f"{faults}. {state.describe_reachable_quorums(primaries, properties)}"
 
     # -- faults ----------------------------------------------------------------------------------
 

@@ -25,7 +25,10 @@ from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.errors import ClusterError
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_rules import DEFAULTS, DW_REQUIRED
 from dynamo.core.cluster.routing_table import decode_routing_table
+from dynamo.core.reports.bucket_types import TypeStatus
 from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.members import RingTable
 from dynamo.credentials import NO_LOGIN, CredentialOptions
@@ -114,6 +117,15 @@ class Observer:
         """The primaries of each partition for the default N, as `node` sees them."""
         n_val = parse_report(await self.client(node).ring(), RingTable).n_val
         return [replicas[:n_val] for replicas in await self.read_replica_nodes(node)]
+
+    async def read_default_properties(self, node: str) -> Properties:
+        """The properties of untyped buckets, as `node` sees them."""
+        reported = parse_report(await self.client(node).bucket_type("default"), TypeStatus).props
+        return Properties.from_checked(
+            {**DEFAULTS, **reported},
+            rw_is_set=False,
+            dw_is_set=reported.get(DW_REQUIRED, reported["dw"] != DEFAULTS["dw"]),
+        )
 
     async def read_replica_nodes(self, node: str) -> Sequence[Sequence[str]]:
         """The nodes that serve each partition, as a node sees it.

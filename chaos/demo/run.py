@@ -11,6 +11,7 @@ from pathlib import Path
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.demo.address import publish_url
 from chaos.demo.server import RunningDemo
+from dynamo.local.advice import list_startup_warnings
 from dynamo.process.signals import make_stop_signal_event, run_unless_stopped
 
 
@@ -30,6 +31,7 @@ async def run_until_signal(
 
 
 def _first_steps(demo: RunningDemo) -> Iterator[str]:
+    yield from list_startup_warnings(demo.cluster.data_dir, demo.cluster.nodes.values())
     for name, node in demo.cluster.nodes.items():
         port = node.config.redis_port
         yield f"{name}: HTTP on {node.url}" + (f", Redis on port {port}" if port else "")

@@ -22,6 +22,7 @@ from chaos.clusters.local.ports import HOST, is_port_free
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.demo.consistent_type import activate_consistent_type
 from chaos.demo.page.routes import add_page
+from chaos.demo.replica_count import apply_configured_n
 from chaos.errors import LabError, SettingError
 from chaos.testing.control.verbs import run_verb
 from dynamo.errors import DynamoError
@@ -73,6 +74,13 @@ async def start_demo(
     async with cluster:
         node = next(iter(cluster.nodes.values()))
         why_no_consistent = await activate_consistent_type(node)
+        if settings_file is not None:
+            try:
+                await apply_configured_n(cluster, has_consistent_type=not why_no_consistent)
+            except DynamoError as error:
+                say(
+                    f"Warning: cannot apply n_val from {settings_file} to all bucket types: {error}"
+                )
         port = cluster.base_port - 1
         address = HOST, port if base_port and is_port_free(port) else 0
         with socket.create_server(address) as listener:

@@ -30,14 +30,11 @@ from dynamo.commands.up_moves import MoveReporter
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.report import MoveStatus
 from dynamo.errors import DynamoError
-from dynamo.files.private_files import is_readable_by_others
+from dynamo.local.advice import list_startup_warnings
 from dynamo.local.cluster import LocalCluster
-from dynamo.local.cluster_directory import DATA
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.readiness import removed_nodes_in
 from dynamo.process.signals import make_stop_signal_event, run_unless_stopped
-from dynamo.settings import advice
-from dynamo.storage.disk.directory import ENGINE
 
 REFRESH_S = 1.0
 
@@ -106,7 +103,8 @@ async def run_up(cluster: LocalCluster, console: Console) -> int:
     if not await run_unless_stopped(stopping, cluster.start()):
         return 0
     try:
-        _print_advice(cluster, console)
+        for warning in list_startup_warnings(cluster.data_dir, cluster.nodes.values()):
+            console.print(warning)
         print_first_steps(cluster, console)
         status = await _watch(cluster, console, stopping)
         left = await _left_running(cluster)
@@ -135,21 +133,6 @@ async def _left_running(cluster: LocalCluster) -> list[str]:
 
 def _pid_suffix(pid: int) -> str:
     return f" as process {pid}" if pid else ""
-
-
-def _print_advice(cluster: LocalCluster, console: Console) -> None:
-    of_nodes = (node.settings for node in cluster.nodes.values())
-    sentences = (
-        s for one in of_nodes for s in advice.warnings_about_settings(one.cluster, one.node)
-    )
-    for sentence in dict.fromkeys(sentences):
-        console.print(f"Warning: {sentence}")
-    if any(
-        is_readable_by_others(cluster.data_dir / node / DATA / ENGINE) for node in cluster.nodes
-    ):
-        console.print(
-            f"Warning: the data is readable by all local users; run chmod 700 {cluster.data_dir}"
-        )
 
 
 async def _watch(cluster: LocalCluster, console: Console, stopping: asyncio.Event) -> int:

@@ -277,7 +277,8 @@ class LocalCluster:
         directory = ClusterDirectory(self.data_dir, nodes=self._count, fresh=self._fresh)
         self._directory = directory
         self.is_secure |= (directory.path / ADMIN_LOGIN).exists()
-        self._shared_settings = shared = self._shared_settings or _load_shared(directory)
+        shared = directory.fill_omitted_settings(self._shared_settings or _load_shared(directory))
+        self._shared_settings = shared
         of_nodes = self._settings(directory.node_ids)
         directory.require_same_cluster(shared.cluster.name, shared.cluster.partitions)
         self._require_startable(of_nodes)

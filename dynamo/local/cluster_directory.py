@@ -19,8 +19,9 @@ import re
 import shutil
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 import msgspec
 
@@ -28,7 +29,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
 from dynamo.files.private_files import DIRECTORY_MODE
 from dynamo.local.discovery import HISTORY, MARKER
-from dynamo.settings.toml_files import replace_file
+from dynamo.settings.toml_files import Settings, replace_file
 
 SHARED: Final = "dynamo-up.toml"
 
@@ -150,21 +151,39 @@ class ClusterDirectory:
         """The file with the settings shared by all nodes; it may not exist."""
         return self.path / SHARED
 
+    def fill_omitted_settings(self, shared: Settings) -> Settings:
+        """Take the cluster's name and partition count from its data, if the settings omit them."""
+        stored = next(self._read_stored_settings(), {})
+        adopted = {
+            name: value
+            for name, value in stored.items()
+            if name in shared.omitted and isinstance(value, type(getattr(shared.cluster, name)))
+        }
+        return replace(shared, cluster=replace(shared.cluster, **adopted))
+
+    def _read_stored_settings(self) -> Iterator[dict[str, Any]]:
+        """For each node with data, the settings that were fixed when the data was created."""
+        settings_by_field = {"cluster": "name", "partitions": "partitions"}
+        for _, directory in sorted(self._node_directories()):
+            try:
+                stored = json.loads((directory / DATA / "format.json").read_bytes())
+            except (OSError, ValueError):
+                continue  # no data yet, or damaged: the node itself reports that better
+            if isinstance(stored, dict):
+                yield {
+                    name: stored[key] for key, name in settings_by_field.items() if key in stored
+                }
+
     def require_same_cluster(self, cluster: str, partitions: int) -> None:
         """Check that existing data is of a cluster with this name and number of partitions.
 
         Raises:
             StartupError: it is of another cluster.
         """
-        for _, directory in self._node_directories():
-            try:
-                born = json.loads((directory / DATA / "format.json").read_bytes())
-            except (OSError, ValueError):
-                continue  # no data yet, or damaged: the node itself reports that better
-            for name, ours in (("cluster", cluster), ("partitions", partitions)):
-                theirs = born.get(name, ours) if isinstance(born, dict) else ours
+        for stored in self._read_stored_settings():
+            for setting, ours in (("name", cluster), ("partitions", partitions)):
+                theirs = stored.get(setting, ours)
                 if theirs != ours:
-                    setting = "name" if name == "cluster" else name
                     raise StartupError(
                         f"{self.path} contains a cluster with {setting} = {json.dumps(theirs)},"
                         f" but the settings specify {json.dumps(ours)}; set {setting} ="

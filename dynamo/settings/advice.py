@@ -1,6 +1,6 @@
 """Warnings about settings with which a node starts, but will not do what its operator expects."""
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from typing import Final, cast
 
 from dynamo.core.buckets.bucket_types import check_type_name
@@ -52,12 +52,19 @@ def _warnings_about_quorums(cluster: ClusterConfig) -> Iterator[str]:
     for title, given in tables.items():
         properties = {**DEFAULTS, **coerce_properties(given)[0]}
         n_val = cast("int", properties["n_val"])
-        for name in _QUORUMS:
-            if isinstance(count := properties[name], int) and count > n_val:
-                yield (
-                    f"[cluster.{title}] {name} is {count}, but n_val is {n_val}, so requests that"
-                    f" use this default will be rejected; lower {name} or raise n_val"
-                )
+        for name, count in find_quorums_above(n_val, properties).items():
+            yield (
+                f"[cluster.{title}] {name} is {count}, but n_val is {n_val}, so requests that"
+                f" use this default will be rejected; lower {name} or raise n_val"
+            )
+
+
+def find_quorums_above(n_val: int, properties: Mapping[str, object]) -> dict[str, int]:
+    """The numeric quorums among a bucket's properties that exceed `n_val`."""
+    counts = {name: properties.get(name) for name in _QUORUMS}
+    return {
+        name: count for name, count in counts.items() if isinstance(count, int) and count > n_val
+    }
 
 
 def _warnings_about_types(cluster: ClusterConfig) -> Iterator[str]:

@@ -12,7 +12,7 @@ import tomllib
 import unicodedata
 from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
-from dataclasses import MISSING, dataclass, fields, replace
+from dataclasses import MISSING, dataclass, field, fields, replace
 from pathlib import Path
 from typing import Final, TypeVar, get_type_hints
 
@@ -49,6 +49,13 @@ _QUORUM_SYNONYMS: Final = {
 }
 """The names that the paper and other stores use for N, R and W."""
 
+_COMMAND_OPTIONS: Final = {
+    **dict.fromkeys(("nodes", "node_count", "num_nodes", "cluster_size"), "--nodes"),
+    "base_port": "--base-port",
+    "fresh": "--fresh",
+}
+"""The options of `dynamo up` and `dynamo demo` that users may expect to be settings."""
+
 # The settings that differ for each node, and so are not allowed in a shared settings file.
 OWN: Final = (
     "node_id",
@@ -65,10 +72,15 @@ OWN: Final = (
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Settings:
-    """All settings of a node."""
+    """All settings of a node.
+
+    Attributes:
+        omitted: the `[cluster]` settings that a shared file did not specify.
+    """
 
     cluster: ClusterConfig
     node: NodeConfig
+    omitted: frozenset[str] = field(default=frozenset(), compare=False, repr=False)
 
 
 def load(path: Path, environment: Mapping[str, str] | None = None) -> Settings:
@@ -129,6 +141,7 @@ def load_shared(path: Path, defaults: Settings | None = None) -> Settings:
             raise ConfigError(
                 f"{path}: [node] {name} is specific to each node and cannot be set in a shared file"
             )
+    omitted = frozenset(_names(ClusterConfig)).difference(tables["cluster"])
     if defaults is not None:
         base = tomllib.loads(_as_toml(defaults, without=OWN))
         tables = {title: _overlay(base[title], table) for title, table in tables.items()}
@@ -136,6 +149,7 @@ def load_shared(path: Path, defaults: Settings | None = None) -> Settings:
     return Settings(
         cluster=_cluster(path, tables["cluster"]),
         node=_convert(path, "node", node, NodeConfig),
+        omitted=omitted,
     )
 
 
@@ -233,11 +247,19 @@ def read_toml(path: Path) -> tuple[str, dict[str, object]]:
     except NotTextError as error:
         raise ConfigError(f"{path}: {error}") from error
     try:
-        return text, tomllib.loads(text)
+        tables = tomllib.loads(text)
+        repr(tables)  # a hexadecimal integer can be parsed even if it is too long to print
     except tomllib.TOMLDecodeError as error:
         raise ConfigError(f"{path}: invalid TOML: {error}{_odd_character(text, error)}") from error
     except RecursionError as error:
         raise ConfigError(f"{path}: values are nested too deeply") from error
+    except ValueError as error:
+        longest = max(re.finditer(r"[0-9a-fA-F_]+", text), key=lambda digits: len(digits[0]))
+        line = text.count("\n", 0, longest.start()) + 1
+        raise ConfigError(
+            f"{path}: invalid TOML: the integer at line {line} is too large; it must fit in 64 bits"
+        ) from error
+    return text, tables
 
 
 def _read(path: Path) -> dict[str, _Raw]:
@@ -247,7 +269,10 @@ def _read(path: Path) -> dict[str, _Raw]:
     for title, table in raw.items():
         if title not in tables:
             what = "table" if isinstance(table, dict) else "setting"
-            raise ConfigError(f'{path}: unknown {what} "{title}"; {_advice_for(title)}')
+            advice = _advice_for(title)
+            if title == "nodes" and isinstance(table, dict):
+                advice = "did you mean the table [node]?"
+            raise ConfigError(f'{path}: unknown {what} "{title}"; {advice}')
         if not isinstance(table, dict):
             raise ConfigError(f"{path}: {title} is {_shown(table)}, but must be a table [{title}]")
         for name in table:
@@ -317,6 +342,8 @@ def _meant_property(name: str) -> str | None:
 
 def _advice_for(name: str) -> str:
     """How to correct an unknown or misplaced name, as a phrase for the error."""
+    if option := _COMMAND_OPTIONS.get(name.lower().replace("-", "_")):
+        return f"use the option {option} of `dynamo up` or `dynamo demo`"
     if name in known_property_names() and name not in _names(ClusterConfig):
         return "bucket properties belong in [cluster.bucket_defaults] or in a bucket type"
     known = {title: f"did you mean the table [{title}]?" for title in _TABLES}

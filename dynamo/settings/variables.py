@@ -90,6 +90,7 @@ def parse_variable(variable: str, text: str) -> object:
         return text
     try:
         [value] = tomllib.loads(f"value = {text}").values()
+        repr(value)  # raises for a hexadecimal integer that is too long to print in an error
     except (ValueError, RecursionError):
         return text
     return value

@@ -49,13 +49,14 @@ async def test_no_process_outlives_the_demo(tmp_path_factory, number):
 
 
 async def test_page_starts_with_the_quorums_of_the_config_file(tmp_path):
-    (tmp_path / "c.toml").write_text('[cluster.bucket_defaults]\nr = 1\nw = "all"')
+    (tmp_path / "c.toml").write_text('[cluster.bucket_defaults]\nr = 1\nw = "all"\nrw = 4')
     async with demo("--config", "c.toml") as running, aiohttp.ClientSession() as http:
         await running.says("Ctrl-C", within_s=240)
         url = re.search(r"Open (\S+)", running.output)[1]
         async with http.get(f"{url}/page/state") as response:
             load = (await response.json())["load"]
     assert [load[name] for name in "nrw"] == [3, 1, 3]
+    assert "Warning: [cluster.bucket_defaults] rw is 4" in running.output
 
 
 async def test_demo_injects_listed_faults_and_rejects_unsupported_ones():

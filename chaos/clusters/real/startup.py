@@ -2,6 +2,7 @@
 
 import asyncio
 import shutil
+import socket
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager, closing
@@ -26,7 +27,7 @@ from dynamo.local.cluster_directory import ADMIN_LOGIN, DATA, ClusterDirectory, 
 from dynamo.local.discovery import HISTORY
 from dynamo.local.node_process import NodeProcess
 from dynamo.settings.schema import ClusterConfig, NodeConfig
-from dynamo.settings.toml_files import Settings, load_shared
+from dynamo.settings.toml_files import Settings, load_shared, toml_value
 
 NODES_MAX: Final = 20
 """The largest cluster that can be started, since the number of proxies grows quadratically."""
@@ -102,7 +103,7 @@ async def start_proxied_cluster(
             " cluster"
         )
     # Read the file first, so that `fresh` deletes nothing if it is invalid.
-    given = None if settings_file is None else load_shared(settings_file, _SETTINGS)
+    given = None if settings_file is None else _load_usable_settings(settings_file)
     with closing(ClusterDirectory(data_dir, nodes=nodes, fresh=fresh)) as directory:
         if (directory.path / ADMIN_LOGIN).exists():
             raise SettingError(
@@ -110,6 +111,8 @@ async def start_proxied_cluster(
             )
         (directory.path / switch_file.FILE_NAME).unlink(missing_ok=True)  # from an earlier run
         names = directory.node_ids + directory.next_node_ids(ADDED_NODES_MAX)
+        if given is None and not for_tests and directory.shared_path.exists():
+            _load_usable_settings(directory.shared_path)
         shared = given or (None if directory.shared_path.exists() else _SETTINGS)
     http_ports = {name: base_port + node_number_of(name) - 1 for name in names}
     ports = [NodePorts(name, port + RPC_PORT_OFFSET, port) for name, port in http_ports.items()]
@@ -150,6 +153,33 @@ async def start_proxied_cluster(
             urls = {str(name): f"http://{HOST}:{port}" for name, port in http_ports.items()}
             observer = await stack.enter_async_context(Observer(urls, timeout_s=_ASK_S_MAX))
             yield ProxiedCluster(local, mesh, observer, api.name, f"http://{api.address}")
+
+
+def _load_usable_settings(path: Path) -> Settings:
+    """Read a file. Raises `SettingError` if it would lock out the proxies or the observer."""
+    settings = load_shared(path, _SETTINGS)
+    remedy = "remove the setting, or use `dynamo up`"
+    if settings.node.logins == "required":
+        raise SettingError(
+            f'{path}: [node] logins is "required", but the demo does not log in; {remedy}'
+        )
+    for name in ("http_host", "rpc_host"):
+        host = getattr(settings.node, name)
+        if not _includes_loopback(host):
+            raise SettingError(
+                f"{path}: [node] {name} is {toml_value(host)}, but the demo connects to its nodes"
+                f" at {HOST}; {remedy}"
+            )
+    return settings
+
+
+def _includes_loopback(host: str) -> bool:
+    """Whether a server that listens on `host` accepts connections to `HOST`."""
+    try:
+        addresses = {address[0] for *_, address in socket.getaddrinfo(host, None)}
+    except (OSError, ValueError):
+        return False
+    return not addresses.isdisjoint({HOST, "0.0.0.0", "::"})
 
 
 async def reset_cluster(local: LocalCluster) -> None:

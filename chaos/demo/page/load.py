@@ -5,10 +5,11 @@ exact only after the nodes have detected the change, so `total` counts that peri
 """
 
 import asyncio
+import dataclasses
 import itertools
 import time
 from contextlib import suppress
-from typing import Annotated, Final, cast
+from typing import Annotated, Final
 
 from msgspec import Meta, Struct
 from msgspec.structs import replace
@@ -16,15 +17,17 @@ from msgspec.structs import replace
 from chaos.checkers.predictions.availability import READ, can_be_answered
 from chaos.checkers.recordings.modes import ConsistencyMode, N
 from chaos.checkers.recordings.recording import Placement
+from chaos.clusters.cluster_state import mode_for_quorums
 from chaos.clusters.control import ClusterControl
-from chaos.clusters.local.waiting import wait_until
 from chaos.demo.page.clients import BUCKET, BUCKET_TYPES, LoadClients, choose_keys
 from chaos.demo.page.key import KeyRequest
 from chaos.demo.page.score import RequestCounts, Scoreboard
 from chaos.demo.page.watch import NodePoller
+from chaos.demo.replica_count import change_n
 from chaos.errors import SettingError
 from dynamo.client.buckets import BucketClient
 from dynamo.client.reports import parse_report
+from dynamo.core.buckets.properties import Properties
 from dynamo.core.quorums.quorum import majority, quorum_to_replica_count
 from dynamo.core.reports.members import KeyLocation
 from dynamo.errors import DynamoError
@@ -34,7 +37,7 @@ LINGER_S: Final = 2.0
 """The load stops this long after a browser has last polled the page's state."""
 
 _IN_FLIGHT_MAX: Final = 100
-_MOVE_S_MAX: Final = 30.0  # a longer move continues in the background
+
 
 _Count = Annotated[int, Meta(ge=1)]
 
@@ -62,6 +65,7 @@ class LoadGenerator:
         self._clients = {kind: LoadClients(kind) for kind in BUCKET_TYPES}
         self._scores = {kind: Scoreboard() for kind in BUCKET_TYPES}
         self._n, self._r, self._w = N, 2, 2
+        self._properties: Properties | None = None
         self._is_paused = False
         self._wanted = asyncio.Event()
         self._run_until_s = 0.0
@@ -84,9 +88,11 @@ class LoadGenerator:
 
     async def read_settings(self) -> None:
         """Start with the N, R and W that the cluster is configured with."""
-        properties = await self._open_bucket(next(iter(self._cluster.nodes)), "sloppy").properties()
-        n = cast("int", properties["n_val"])
-        r, w = (quorum_to_replica_count(cast("int | str", properties[name]), n) for name in "rw")
+        node = next(iter(self._cluster.nodes))
+        properties = await self._cluster.observer.read_default_properties(node)
+        self._properties = properties
+        n = properties.n_val
+        r, w = (quorum_to_replica_count(count, n) for count in (properties.r, properties.w))
         self._set_n_r_w(n, max(r, 1), max(w, 1))
 
     def with_quorums(self, asked: KeyRequest) -> KeyRequest:
@@ -108,7 +114,8 @@ class LoadGenerator:
                     "Changing N moves replicas, so all nodes and links must be healthy. Heal the"
                     " network and start all nodes first. You can change R and W at any time."
                 )
-            await self._change_n(n, cluster_state.serving_nodes[0])
+            client = self._poller.client(cluster_state.serving_nodes[0])
+            await change_n(client, sorted({BUCKET_TYPES[kind] for kind in self._kinds}), n)
         self._set_n_r_w(n, asked.r or self._r, asked.w or self._w)
         if asked.paused is not None:
             self._is_paused = asked.paused
@@ -151,21 +158,6 @@ class LoadGenerator:
                     await slots.acquire()
                     request = requests.create_task(self._request(kind, number))
                     request.add_done_callback(lambda _: slots.release())
-
-    async def _change_n(self, n: int, node: str) -> None:
-        """Set N for whole bucket types, so that it applies to any key that the user selects."""
-        client = self._poller.client(node)
-        for bucket_type in sorted({BUCKET_TYPES[kind] for kind in self._kinds}):
-            await client.update_bucket_type(bucket_type, {"n_val": n})
-            # In the data of earlier releases, the load's bucket overrides its type.
-            await client.bucket(BUCKET, bucket_type=bucket_type).set_properties({"n_val": n})
-
-        async def has_moved() -> bool:
-            located = await self._open_bucket(node, "sloppy").locate("any")
-            primaries = parse_report(located, KeyLocation).primaries
-            return len(primaries) == n and not (await client.placement())["moving"]
-
-        await wait_until(has_moved, within_s=_MOVE_S_MAX)
 
     def _set_n_r_w(self, n: int, r: int, w: int) -> None:
         counts = n, min(r, n), min(w, n)
@@ -211,6 +203,13 @@ class LoadGenerator:
                 score.reset_totals(time.monotonic())
             self._is_change_detected = self._poller.are_faults_detected()
 
+    def _add_bucket_quorums(self, mode: ConsistencyMode) -> ConsistencyMode:
+        """Add the quorums that a request inherits from its bucket, such as PR, PW and DW."""
+        if mode.linearizable or self._properties is None:
+            return mode
+        properties = dataclasses.replace(self._properties, n_val=mode.n, r=mode.r, w=mode.w)
+        return mode_for_quorums(properties, sloppy=mode.sloppy)
+
     async def _request(self, kind: str, number: int) -> None:
         cluster_state, clients, sent_s = (
             self._cluster.current_state(),
@@ -230,10 +229,11 @@ class LoadGenerator:
         mode = ConsistencyMode(
             n=self._n, r=r, w=w, sloppy=kind == "sloppy", linearizable=kind == "consistent"
         )
+        effective_mode = self._add_bucket_quorums(mode)
         is_predictable = not (cluster_state.unsteady or cluster_state.bad_disks)
         placement = self._placements[key]
         predicted = is_predictable and not can_be_answered(
-            placement, mode, action, node, cluster_state.can_reach
+            placement, effective_mode, action, node, cluster_state.can_reach
         )
         refused = stale = False
         try:

@@ -12,6 +12,8 @@ from chaos.errors import SettingError
 from chaos.faults import links
 from chaos.faults.active import ActiveFaults
 from chaos.faults.fault import Fault, parse_groups
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_rules import DEFAULTS
 from tests.unit.chaos.directions import bridge, isolate
 
 NODES = ["n1", "n2", "n3", "n4", "n5"]
@@ -71,3 +73,22 @@ def test_fault_descriptions_match_cut_directions(ways):
 def test_parse_groups_rejects_invalid_group(groups):
     with pytest.raises(SettingError):
         parse_groups(groups, NODES)
+
+
+@pytest.mark.parametrize(
+    ("changes", "expected"),
+    [
+        ({"w": "all"}, "Writes .*10% at n3,n4,n5; no quorum is available at n1,n2"),
+        ({"dw": 3}, "Writes .*no quorum is available at n1,n2"),
+        ({"r": 1, "w": 1}, "^Sloppy .* 90% at n1,n2 and 100% at n3,n4,n5"),
+        ({"pr": 2, "pw": 2}, "^Sloppy quorums are available for 30% at n1,n2"),
+        ({"w": 4}, "Writes .*No node"),
+        ({"sloppy_quorum": False}, "strict quorums by default"),
+    ],
+)
+def test_description_uses_the_configured_quorums(changes, expected):
+    properties = Properties.from_checked(
+        {**DEFAULTS, **changes}, rw_is_set=False, dw_is_set="dw" in changes
+    )
+    split = situation(links.split([NODES[:2], NODES[2:]]))
+    assert re.search(expected, split.describe_reachable_quorums(PRIMARIES, properties))

@@ -10,9 +10,11 @@ from pathlib import Path
 
 import pytest
 
+from dynamo.commands.samples import read_sample
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
 from dynamo.local.cluster_directory import DATA, HISTORY, MARKER, SHARED, ClusterDirectory
+from dynamo.settings.toml_files import load_shared
 from dynamo.storage.disk.directory import DataDirectory
 
 
@@ -218,3 +220,24 @@ def test_failed_open_releases_lock(tmp_path: Path) -> None:
     made_before(tmp_path, 2)
     refusal(tmp_path, nodes=1)
     assert nodes_of(tmp_path) == 2
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        (read_sample("cluster.toml"), ("shop", 64)),
+        ('[cluster]\nname = "dynamo"\npartitions = 256', ("dynamo", 256)),
+    ],
+    ids=["sample", "explicit defaults"],
+)
+def test_only_omitted_settings_follow_existing_data(
+    tmp_path: Path, text: str, expected: tuple[str, int]
+) -> None:
+    made_before(tmp_path, 1)
+    DataDirectory(
+        tmp_path / "n1" / DATA, cluster="shop", node_id=NodeId("n1"), partitions=64
+    ).close()
+    (tmp_path / "given.toml").write_text(text)
+    with closing(ClusterDirectory(tmp_path, nodes=None, fresh=False)) as directory:
+        cluster = directory.fill_omitted_settings(load_shared(tmp_path / "given.toml")).cluster
+    assert (cluster.name, cluster.partitions) == expected

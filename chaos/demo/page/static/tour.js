@@ -63,7 +63,12 @@ async function begin(state) {
   if (Object.values(state.repairs).includes(false)) await verb("enable");
   if (away.length) await verb("start", away.join());
   if ([away, state.cuts, state.delays, state.other_faults].flat().length) await verb("heal");
-  await setLoad({ n: Math.min(names.length, 3), r: 2, w: 2 });
+  const n = Math.min(names.length, 3);
+  await setLoad({ n, r: 2, w: 2 }).catch((error) => {
+    // The configured quorums may require the current, higher N.
+    if (state.load.n <= n) throw error;
+    return setLoad({ r: 2, w: 2 });
+  });
   await must("delete", names[0]);
   // After an earlier tour, its context lets the writes replace the tombstone.
   tour.found = await must("get", names[0]);
