@@ -2,6 +2,7 @@
 
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import replace
+from functools import partial
 from typing import Final, Self, TypeVar
 
 from msgspec import Struct, structs
@@ -165,35 +166,43 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             worst_case = worst.describe_reachable_quorums(primaries, properties)
             return f"{' '.join(risks)} Worst case: {worst_case}"
         mode = mode_for_quorums(properties, sloppy=True)
-        reads = self._describe_quorums(primaries, mode, READ)
-        writes = self._describe_quorums(primaries, mode, WRITE)
-        sentences = reads
-        if reads != writes:
-            sentences = f"Reads (R={mode.r}): {reads} Writes (W={mode.w}): {writes}"
+        describe = partial(self._describe_quorums, primaries, mode)
+        sentences = describe(READ)
+        if sentences != describe(WRITE):
+            reads = describe(READ, f" for reads (R={mode.r})")
+            writes = describe(WRITE, f" for writes (W={mode.w})")
+            sentences = f"{reads} {writes}"
         if not properties.sloppy_quorum:
             sentences += " Requests use strict quorums by default."
         return sentences
 
     def _describe_quorums(
-        self, primaries: Sequence[Sequence[str]], mode: ConsistencyMode, action: str
+        self,
+        primaries: Sequence[Sequence[str]],
+        mode: ConsistencyMode,
+        action: str,
+        purpose: str = "",
     ) -> str:
         percents = {
             node: self._percent(node, primaries, mode, action) for node in self.serving_nodes
         }
         sloppy = [node for node, percent in percents.items() if percent]
         if not sloppy:
-            return "No node can reach a quorum."
+            return f"No node can reach a quorum{purpose}."
         strict_mode = structs.replace(mode, sloppy=False)
         strict = _grouped(
             (self._percent(node, primaries, strict_mode, action), node) for node in sloppy
         )
         if list(strict) == [100]:
-            sentence = f"Sloppy and strict quorums are available for all keys at {','.join(sloppy)}"
+            sentence = (
+                f"Sloppy and strict quorums{purpose} are available for all keys at"
+                f" {','.join(sloppy)}"
+            )
         else:
             shares = _grouped((percents[node], node) for node in sloppy)
             sentence = (
-                f"Sloppy quorums are available for {_format_shares(shares)}, and strict quorums for"
-                f" {_format_shares(strict)}"
+                f"Sloppy quorums{purpose} are available for {_format_shares(shares)}, and strict"
+                f" quorums for {_format_shares(strict)}"
             )
         alone = [node for node in self.serving_nodes if node not in sloppy]
         return (

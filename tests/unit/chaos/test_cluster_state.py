@@ -78,11 +78,11 @@ def test_parse_groups_rejects_invalid_group(groups):
 @pytest.mark.parametrize(
     ("changes", "expected"),
     [
-        ({"w": "all"}, "Writes .*10% at n3,n4,n5; no quorum is available at n1,n2"),
-        ({"dw": 3}, "Writes .*no quorum is available at n1,n2"),
+        ({"w": "all"}, "writes .*10% at n3,n4,n5; no quorum is available at n1,n2"),
+        ({"dw": 3}, "writes .*no quorum is available at n1,n2"),
         ({"r": 1, "w": 1}, "^Sloppy .* 90% at n1,n2 and 100% at n3,n4,n5"),
         ({"pr": 2, "pw": 2}, "^Sloppy quorums are available for 30% at n1,n2"),
-        ({"w": 4}, "Writes .*No node"),
+        ({"w": 4}, "No node .* writes"),
         ({"sloppy_quorum": False}, "strict quorums by default"),
     ],
 )
