@@ -52,7 +52,7 @@ function hotKeys({ hot, requests_s }) {
   ];
 }
 
-function requests({ notable }) {
+function requests({ notable, failures }) {
   const shown = held ?? notable;
   const ontoggle = () => {
     held = document.querySelector(".request[open]") ? shown : null;
@@ -77,7 +77,7 @@ function requests({ notable }) {
           "Slow and failed requests",
           held ? "Updates are paused while a trace is open" : "Select a request to see its trace",
         )
-      : heading("No slow or failed requests"),
+      : heading(failures?.length ? "No request traces" : "No slow or failed requests"),
     shown.map(item),
     h(
       "p.note",
