@@ -31,7 +31,7 @@ class ReadOptions(KeyOptions, total=False):
     Attributes:
         r: The number of replicas that must respond.
         pr: The number of primaries that must respond.
-        node_confirms: The number of distinct nodes that must respond.
+        node_confirms: The number of distinct machines that must respond.
         basic_quorum: Whether to report a key as missing as soon as a majority does.
         notfound_ok: Whether a replica that lacks the key counts towards `r`.
     """
@@ -50,7 +50,7 @@ class WriteOptions(KeyOptions, total=False):
         w: The number of replicas that must acknowledge the write.
         pw: The number of primaries that must acknowledge it.
         dw: The number of replicas that must store it durably.
-        node_confirms: The number of distinct nodes that must acknowledge it.
+        node_confirms: The number of distinct machines that must acknowledge it.
     """
 
     w: Quorum | None

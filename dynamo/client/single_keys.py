@@ -134,7 +134,8 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
     ) -> bool:
         """Delete the values that `context` covers or, without a context, all current values.
 
-        `if_match` is a condition, as for `put`. So is `context` in a consistent bucket.
+        `if_match` is a condition, as for `put`. So is `context` in a consistent bucket. In any
+        other bucket without siblings, a delete with a context also removes newer values.
 
         `found.context` can be None for a missing key, and `context=None` also deletes a value that
         was written after the read. Use `delete(key, if_match=found)` to prevent that.

@@ -214,7 +214,8 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         lambda on: on.objects.store,
         f"store{style}Object",
         "Store an object. If the request includes a context, the new value replaces"
-        " exactly the values that the context covers.",
+        " the values that the context covers. In an ordinary bucket without siblings, it"
+        " also replaces newer values.",
         stored,
         _STORING,
         needs=(Permission.PUT,),
@@ -226,8 +227,9 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         path,
         lambda on: on.objects.delete,
         f"delete{style}Object",
-        "Delete an object. If the request includes a context, only the values that the"
-        " context covers are deleted.",
+        "Delete an object. If the request includes a context, the values that the"
+        " context covers are deleted. In an ordinary bucket without siblings, newer values are"
+        " deleted too; use `If-Match` to prevent this.",
         _DELETED,
         (*READING, *WRITING, "rw", *ANY_OBJECT, VCLOCK, *PRECONDITIONS, *RETRYING),
         needs=(Permission.DELETE,),
