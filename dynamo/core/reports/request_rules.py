@@ -54,6 +54,8 @@ def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
         to_do = "Run `dynamo top` to see the failed requests and their errors."
         nodes = set()
         if condition is Condition.OVERLOAD:
+            shedding = seen.nodes_where(lambda vitals: vitals.current_counts.http_shed)
+            message = f"{message.removesuffix('.')}, most recently on {list_nodes(shedding)}."
             to_do = _overload_remedy(seen)
             nodes = seen.nodes_where(
                 lambda vitals: vitals.is_saturated or vitals.current_counts.http_shed
@@ -62,7 +64,7 @@ def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 
 def _overload_remedy(seen: HealthSummary) -> str:
-    steps = "Reduce the request rate, or add nodes."
+    steps = "Reduce the request rate, distribute clients across all nodes, or add nodes."
     if saturated := seen.nodes_where(lambda vitals: vitals.is_saturated):
         steps = saturation_remedy(seen, saturated)
     return f"Run `dynamo top` to see whether one client or key causes the load. {steps}"
