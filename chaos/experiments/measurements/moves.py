@@ -7,7 +7,7 @@ from typing import Final
 from chaos.checkers.findings import Finding, Measurement, Observation, Table, make_observation
 from chaos.checkers.outcomes import Breach, Rule
 from chaos.checkers.recordings.recording import Operation, Trial
-from chaos.checkers.recordings.windows import Window
+from chaos.checkers.recordings.windows import Window, whole_fault_window
 from chaos.checkers.rules.staleness import check_reads_for_staleness, reads_in_window
 from chaos.checkers.support.arrivals import OVERFULL
 from chaos.checkers.support.spans import possible_fault_span
@@ -27,9 +27,15 @@ ANSWERED: Final = Rule(
 def split_into_phases(trial: Trial) -> dict[str, Window]:
     """The trial's time windows by name, split where faults or rebalancing begin and end."""
     head = trial.head
-    if not head.faults:
+    during = whole_fault_window(trial)
+    if during is None:
         return {}
-    spans = {"fault": _faulty(trial)}
+    disturbed = _faulty(trial)
+    spans = {
+        "fault starting": Window(disturbed.from_s, during.from_s),
+        "fault": during,
+        "fault ending": Window(during.until_s, disturbed.until_s),
+    }
     if (ordered_s := head.event_time_s("ordered")) is not None:
         spans["moving"] = Window(ordered_s, head.event_time_s("moved") or head.duration_s)
     edges_s = {head.event_time_s("warm") or 0.0, head.duration_s}.union(*spans.values())
@@ -50,10 +56,10 @@ def _faulty(trial: Trial) -> Window:
 @conclude_each_trial
 def measure_requests_by_phase(trial: Trial) -> Iterator[Finding]:
     """Tabulate availability, stale reads and latency before, during and after the faults."""
-    if trial.head.faults:
-        template = "From the first fault to the end of the last ({title}, {from_s} to {until_s}):"
-        yield make_observation(template, title=trial.head.title, **_faulty(trial)._asdict())
-        yield from _by_mode(trial, _faulty(trial))
+    if during := whole_fault_window(trial):
+        template = "During the fault ({title}, {from_s} to {until_s}):"
+        yield make_observation(template, title=trial.head.title, **during._asdict())
+        yield from _by_mode(trial, during)
     yield _table(trial)
 
 

@@ -41,7 +41,7 @@ def test_requests_are_counted_by_phase():
     assert findings.rules[0].verdict is Verdict.PASS
 
 
-def test_fault_phase_starts_when_injection_begins():
+def test_phase_before_fault_ends_when_injection_begins():
     made = trial()
     slow = replace(made.head.faults[0], began=TimeBounds(from_s=9.0, until_s=10.0))
     assert (
@@ -61,9 +61,11 @@ def test_summary_and_fault_phase_count_same_requests():
     slow = replace(made.head.faults[0], **edges)
     findings = measure_requests_by_phase([replace(made, head=replace(made.head, faults=(slow,)))])
     [row] = [row for row in findings.tables[0].records if row["phase"] == "fault"]
-    assert (row["time_s"], row["requests"]) == ((9, 21), 3)
-    assert observed(findings, "from_s", "until_s") == [(9, 21)]
-    assert observed(findings, "answered", "sent") == [(3, 3)]
+    assert (row["time_s"], row["requests"]) == ((10, 19.7), 1)
+    phases = [row["phase"] for row in findings.tables[0].records]
+    assert phases == ["before", "fault starting", "fault", "fault ending", "after"]
+    assert observed(findings, "from_s", "until_s") == [(10, 19.7)]
+    assert observed(findings, "answered", "sent") == [(1, 1)]
 
 
 def test_rebalance_may_span_whole_fault():
@@ -71,7 +73,7 @@ def test_rebalance_may_span_whole_fault():
     parts = split_into_phases(
         replace(made, head=replace(made.head, marks=marks(ordered=8.0, moved=25.0)))
     )
-    assert [part.from_s for part in parts.values()] == [0, 8, 10, 20, 25]
+    assert [part.from_s for part in parts.values()] == [0, 8, 10, 19.7, 20, 25]
 
 
 @pytest.mark.parametrize("flaw", [{"has_moved": False}, {"digest": None}])
