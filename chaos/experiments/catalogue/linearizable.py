@@ -11,14 +11,14 @@ from chaos.checkers.findings import Finding, Measurement, make_observation
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.commands import COMMANDS
 from chaos.checkers.recordings.recording import Outcome, Trial
-from chaos.checkers.recordings.windows import fault_window, requests_in
+from chaos.checkers.recordings.windows import fault_window, requests_in, whole_fault_window
 from chaos.checkers.rules import commands
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind
 from chaos.faults.schedule import ScheduledFault
-from chaos.report.times import percent_answered
+from chaos.report.times import count_answered, percent_answered
 from chaos.workloads.commands import RedisIntegerCommands
 from chaos.workloads.redis_clients import LINEARIZABLE, LOOSE
 
@@ -48,8 +48,9 @@ def compare_databases(trial: Trial) -> Iterator[Finding]:
     strict, loose = ([op for op in sent if op.mode == m.name] for m in (LINEARIZABLE, LOOSE))
     never = ", ".join(sorted(COMMANDS - {op.note for op in strict if op.outcome is Outcome.OK}))
     unknown = never and f"commands that never succeeded: {never}"
+    during = whole_fault_window(trial)
     yield SERVED.judge(
-        trial, len(strict), {"answered_percent": percent_answered(strict)}, unknown=unknown
+        trial, len(strict), {"answered_percent": percent_answered(strict, during)}, unknown=unknown
     )
     results = [
         commands.find_unexplained_reply(own)
@@ -58,11 +59,13 @@ def compare_databases(trial: Trial) -> Iterator[Finding]:
     wrong = [one.description for one in results if isinstance(one, commands.UnexplainedReply)]
     numbers, unknown = {"without_an_order": len(wrong)}, "" if wrong else "no violation was found"
     yield NO_ORDER.judge(trial, len(results), numbers, unknown=unknown, remark="".join(wrong[:1]))
-    answered = {"linearizable": percent_answered(strict), "merging": percent_answered(loose)}
+    by_database = {"linearizable": strict, "merging": loose}
+    answered = {name: percent_answered(sent, during) for name, sent in by_database.items()}
     yield from (Measurement("answered_percent", n, group=name) for name, n in answered.items())
     yield make_observation(
-        "Commands that succeeded during the faults: {answered_percent:in the database that is}."
+        "Commands that succeeded during the faults: {answered:in the database that is}."
         " In the merging database, {without_an_order} of {keys:key} were not linearizable.",
+        answered={name: count_answered(sent, during) for name, sent in by_database.items()},
         answered_percent=answered,
         keys=len(results),
         **numbers,
