@@ -13,7 +13,7 @@ from chaos.checkers.findings import CapMapPoint, Interval
 from chaos.checkers.recordings.modes import LINEARIZABLE_NAME
 from chaos.checkers.support.uncertainty import CONFIDENCE_PERCENT
 from chaos.report.tables import TextTable, format_table
-from chaos.report.words import NOTHING, format_number
+from chaos.report.words import NOTHING, format_number, format_sample
 
 QUIET: Final = "none"
 """The value of `CapMapPoint.fault` for the trial without a fault."""
@@ -99,7 +99,8 @@ def describe_cap_map(dots: Sequence[CapMapPoint]) -> str:
         if most := max(costs, default=0.0):
             worst = dots[costs.index(most)]
             text.append(
-                f"{worst.mode} {column.description}: {format_percent(most)} (fault: {worst.fault})."
+                f"{worst.mode} {column.description}: {format_percent(most)}{format_sample(most)}"
+                f" (fault: {worst.fault})."
             )
     with_siblings = (d for d in dots if not d.mode.endswith(LWW) and d.mode != LINEARIZABLE_NAME)
     if not any(dot.lost for dot in with_siblings):

@@ -15,7 +15,8 @@ from chaos.report.words import explain_verdict, label_of, make_printable, unit_o
 
 def encode_summary(judgement: RunJudgement) -> bytes:
     """The whole judgement as indented JSON, with the report's sentences and labels added."""
-    summary, found = msgspec.to_builtins(judgement), judgement.findings
+    summary = msgspec.to_builtins(judgement, enc_hook=float)  # the hook converts a `Percentage`
+    found = judgement.findings
     encoded = summary["findings"]
     encoded["observed"] = describe_findings(found)
     rules = (*encoded["rules"], *encoded["skipped_rules"])

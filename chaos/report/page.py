@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from importlib.resources import files
+from itertools import accumulate
 from typing import TYPE_CHECKING
 
 import jinja2
@@ -15,10 +16,11 @@ from chaos.checkers.findings import Measurement, RunJudgement
 from chaos.checkers.outcomes import RuleOutcome, Verdict, verdict_of_run
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.faults.links import PAST, CutKind
+from chaos.report.cap_table import make_cap_tables
 from chaos.report.counterexample import find_counterexamples
 from chaos.report.grouping import summarize_rules
 from chaos.report.sentences import describe_findings, describe_outcome
-from chaos.report.tables import format_table
+from chaos.report.tables import TextTable, format_table
 from chaos.report.times import requests_under_load
 from chaos.report.words import (
     SIGNS,
@@ -37,6 +39,7 @@ if TYPE_CHECKING:  # these modules need matplotlib, which is optional
     from chaos.report.gallery import Gallery
     from chaos.report.style import Chart
 
+_OPEN_ROWS_MAX = 12
 _PROBLEMS_MAX = 20
 _LABELS = {
     "arrivals": "load steps",
@@ -74,12 +77,16 @@ class _Section:
 def render_page(recording: Recording, judgement: RunJudgement, gallery: Gallery | None) -> str:
     """Render the whole page, without charts if `gallery` is None. All untrusted text is escaped."""
     found = judgement.findings
+    results = _result_tables(judgement)
     return (
         make_jinja_environment()
         .get_template("page.html.j2")
         .render(
             judgement=judgement,
-            tables=[format_table(*astuple(table)) for table in found.tables],
+            tables=[format_table(*astuple(table), with_samples=True) for table in found.tables],
+            results=results,
+            open_results=_count_open_tables(results),
+            notes=() if found.cap_whole_fault else judgement.summary.notes,
             meaning=explain_verdict(judgement.verdict, found.rules),
             counterexamples=find_counterexamples(recording, judgement),
             rules=summarize_rules(found.rules),
@@ -112,6 +119,21 @@ def make_jinja_environment() -> jinja2.Environment:
         css=Markup(files("chaos.report").joinpath("page.css").read_text("utf-8")), sign=SIGNS
     )
     return made
+
+
+def _result_tables(judgement: RunJudgement) -> list[TextTable]:
+    """The tables that the terminal ends with. A CAP map replaces those of its many trials."""
+    summary = judgement.summary
+    return make_cap_tables(judgement.findings.cap_whole_fault) or [
+        TextTable(f"Trial {table.trial}", table.periods, summary.columns, table.rows)
+        for table in summary.tables
+    ]
+
+
+def _count_open_tables(tables: Iterable[TextTable]) -> int:
+    """How many result tables precede the collapsed details: about one screen, and at least one."""
+    row_totals = accumulate(len(table.rows) + 1 for table in tables)
+    return max(1, sum(total <= _OPEN_ROWS_MAX for total in row_totals))
 
 
 def _is_of_run(figure: Measurement, recording: Recording) -> bool:

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Mapping
 from typing import NamedTuple
 
-from chaos.report.words import format_number, split_unit
+from chaos.report.words import format_number, format_sample, split_unit
 
 
 class TextTable(NamedTuple):
@@ -16,14 +16,24 @@ class TextTable(NamedTuple):
 
 
 def format_table(
-    title: str, description: str, records: Iterable[Mapping[str, object]], pair_template: str = ""
+    title: str,
+    description: str,
+    records: Iterable[Mapping[str, object]],
+    pair_template: str = "",
+    *,
+    with_samples: bool = False,
 ) -> TextTable:
-    """Format the fields of a `findings.Table`. A unit suffix in a name goes into its heading."""
+    """Format the fields of a `findings.Table`. A unit suffix in a name goes into its heading.
+
+    With `with_samples`, a percentage of a small sample is followed by its counts.
+    """
 
     def format_cell(value: object) -> str:
         if isinstance(value, tuple):
             return "" if None in value else pair_template.format(*map(format_number, value))
-        return format_number(value) if isinstance(value, int | float) else str(value or "")
+        if isinstance(value, int | float):
+            return format_number(value) + (format_sample(value) if with_samples else "")
+        return str(value or "")
 
     rows = list(records)
     names = list(rows[0]) if rows else []

@@ -7,8 +7,12 @@ from typing import Final
 from chaos.checkers.findings import Measurement, Proportion
 from chaos.checkers.outcomes import RuleOutcome, Verdict, outcomes_deciding_verdict
 from chaos.checkers.support.messages import join_words
+from chaos.checkers.support.percentage import Percentage
 
 NOTHING = "-"
+
+_LARGE_SAMPLE: Final = 1000
+"""From this size on, one case changes a percentage by at most its last printed digit."""
 
 _UNITS: Final = {"percent": "%", "s": "s", "ms": "ms", "hz": "/s", "kb": "kB"}
 
@@ -51,7 +55,15 @@ def format_number(value: float | None, unit: str = "") -> str:
         return NOTHING
     digits = 0 if value == int(value) or abs(value) >= 1000 else 1 if abs(value) >= 1 else 2
     separator = "" if unit in ("", "%") else " "
-    return f"{value:,.{digits}f}{separator}{unit}"
+    sample = format_sample(value) if unit == "%" else ""
+    return f"{value:,.{digits}f}{separator}{unit}{sample}"
+
+
+def format_sample(value: float | None) -> str:
+    """The counts to append to a percentage of a small sample, such as ` (5/8)`; otherwise ""."""
+    if isinstance(value, Percentage) and value.whole < _LARGE_SAMPLE:
+        return f" ({value.part}/{value.whole})"
+    return ""
 
 
 def format_count(count: Proportion) -> str:
@@ -61,7 +73,7 @@ def format_count(count: Proportion) -> str:
 
 def percent(part: int, whole: int) -> float | None:
     """`part` as a percentage of `whole`; None if `whole` is 0."""
-    return 100 * part / whole if whole else None
+    return Percentage(part, whole) if whole else None
 
 
 def format_prediction_error(figure: Measurement) -> str:

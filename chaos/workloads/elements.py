@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from chaos.checkers.recordings.recording import Operation, Outcome, ReplicaState
 from chaos.checkers.recordings.values import parse_value_name
+from chaos.checkers.support.percentage import Percentage
 
 _BETWEEN = ","
 
@@ -114,7 +115,7 @@ class SetOutcome:
     @property
     def lost_percent(self) -> float:
         """The lost elements, as a percentage of the acknowledged ones."""
-        return 100 * len(self.lost) / len(self.acknowledged) if self.acknowledged else 0.0
+        return Percentage(len(self.lost), len(self.acknowledged))
 
 
 def outcome_of_set(operations: Iterable[Operation], values: Iterable[str]) -> SetOutcome:

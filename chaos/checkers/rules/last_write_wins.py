@@ -22,6 +22,7 @@ from chaos.checkers.support.objects import (
     key_histories,
     states_by_key,
 )
+from chaos.checkers.support.percentage import Percentage
 
 RULE: Final = Rule("last write wins keeps only the latest value", "key", is_safety=True)
 
@@ -43,7 +44,7 @@ class LostUpdates:
     @property
     def lost_percent(self) -> float:
         """The lost writes, as a percentage of the acknowledged ones."""
-        return 100 * self.lost / self.acked if self.acked else 0.0
+        return Percentage(self.lost, self.acked)
 
 
 def find_lost_updates(trial: Trial) -> LostUpdates:

@@ -22,6 +22,7 @@ from chaos.checkers.recordings.recording import Action, Operation, Outcome, Tria
 from chaos.checkers.support import missed_writes
 from chaos.checkers.support.missed_writes import MissedWriteFinder
 from chaos.checkers.support.objects import group_by_key
+from chaos.checkers.support.percentage import Percentage
 from chaos.checkers.support.spans import requests_before_disk_loss
 
 RULE: Final = Rule(
@@ -57,7 +58,7 @@ class SessionViolations:
     def percent(self, mode: str, guarantee: Guarantee) -> float:
         """The percentage of a mode's reads that violated a guarantee; 0 if there were no reads."""
         found = sum(v.mode == mode and v.guarantee is guarantee for v in self.violations)
-        return 100 * found / self.reads[mode] if self.reads.get(mode) else 0.0
+        return Percentage(found, self.reads.get(mode, 0))
 
 
 def check(trial: Trial) -> RuleOutcome:

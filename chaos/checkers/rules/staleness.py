@@ -18,6 +18,7 @@ from chaos.checkers.support import missed_writes
 from chaos.checkers.support.memo import cache_by_identity
 from chaos.checkers.support.missed_writes import LwwMissedWriteFinder, MissedWriteFinder
 from chaos.checkers.support.objects import group_by_key
+from chaos.checkers.support.percentage import Percentage
 
 
 class ReadStaleness(NamedTuple):
@@ -134,7 +135,7 @@ class StalenessSummary:
     @property
     def percent(self) -> float:
         """The percentage of reads that were stale; 0 if there were no reads."""
-        return 100 * self.stale / self.reads if self.reads else 0.0
+        return Percentage(self.stale, self.reads)
 
 
 def summarize_staleness(seen: Iterable[ReadStaleness]) -> StalenessSummary:

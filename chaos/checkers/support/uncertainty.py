@@ -12,6 +12,8 @@ from math import sqrt
 from statistics import NormalDist
 from typing import Final, NamedTuple
 
+from chaos.checkers.support.percentage import Percentage
+
 CONFIDENCE_PERCENT: Final = 95
 
 _Z: Final = NormalDist().inv_cdf(0.5 + CONFIDENCE_PERCENT / 200)
@@ -36,7 +38,7 @@ def estimate_proportion(outcomes: Iterable[tuple[Hashable, bool]]) -> Proportion
     count, keys = totals.total(), len(totals)
     share = hits.total() / count if count else 0.0
     if keys < 2:
-        return Proportion(100 * share, (0.0, 100.0))
+        return Proportion(Percentage(hits.total(), count), (0.0, 100.0))
     quantile = _student_t_quantile(keys - 1)
     # Keys that were not sampled may behave differently, even if the sample shows no variance.
     # `unseen` is an upper bound for their fraction.
@@ -51,7 +53,7 @@ def estimate_proportion(outcomes: Iterable[tuple[Hashable, bool]]) -> Proportion
         half_step = 0.5 / effective  # continuity correction
         low = min(low, wilson_interval(max(0.0, share - half_step), effective, quantile)[0])
         high = max(high, wilson_interval(min(1.0, share + half_step), effective, quantile)[1])
-    return Proportion(100 * share, (100 * low, 100 * high))
+    return Proportion(Percentage(hits.total(), count), (100 * low, 100 * high))
 
 
 def _student_t_quantile(degrees: int) -> float:

@@ -17,6 +17,7 @@ from chaos.checkers.recordings.recording import Operation, Recording, Trial
 from chaos.checkers.recordings.windows import fault_free_window, fault_window, requests_in
 from chaos.checkers.rules.staleness import ReadStaleness, check_reads_for_staleness
 from chaos.checkers.support.objects import placements_by_key
+from chaos.checkers.support.percentage import Percentage
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.delays import MeasuredDelays
 from chaos.experiments.trial.context import Traffic, TrialContext
@@ -196,7 +197,7 @@ def _point(
         mode=mode,
         point=StalenessPoint(
             after_ms=1000 * lag_s,
-            measured=100 * sum(read_check.shows_newest for read_check in seen) / count,
+            measured=Percentage(sum(read_check.shows_newest for read_check in seen), count),
             predicted=100 * sum(chances) / count,
             reads=count,
         ),

@@ -6,16 +6,17 @@ from matplotlib.axes import Axes
 from matplotlib.patches import Rectangle
 
 from chaos.checkers.findings import Availability
+from chaos.checkers.support.percentage import Percentage
 from chaos.report import style
 from chaos.report.style import Chart, Tooltips
 from chaos.report.tables import format_table
-from chaos.report.words import NOTHING, format_number
+from chaos.report.words import NOTHING, format_number, format_sample
 
 _CELL_IN = 0.38
 _NAMES_IN = 1.85
 _HEAD_IN = 0.72
 _GAP_IN = 0.25
-_COLUMN_IN = 0.72
+_COLUMN_IN = 0.98
 _DARK_PERCENT = 15.0
 _SEEN = 0.05
 """The smallest difference from a prediction, in percentage points, that survives rounding."""
@@ -46,7 +47,7 @@ def draw_availability(found: Sequence[Availability]) -> Chart | None:
     return Chart(
         name="availability",
         heading="Successful requests during the fault: measured and predicted",
-        description=f"{_in_words(found)} Each cell is the percentage of requests that"
+        description=f"{_in_words(found)} Each cell shows how many requests"
         " succeeded from the start of the fault; darker cells had more failures. The second line"
         " covers only the time after detection, with the prediction in parentheses.",
         figure=figure,
@@ -132,13 +133,19 @@ def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tool
     tips.attach(box, _row(cell))
     # Cells keep their colours in the dark theme, so their text must too.
     colour = "#ffffff" if cell.headline_percent < _DARK_PERCENT else "#10161d"
-    above = f"{format_number(cell.headline_percent)}{' ✘' if off else ''}"
-    below = f"{format_number(cell.measured)} ({format_number(cell.predicted)})"
+    above = f"{_format_result(cell.headline_percent)}{' ✘' if off else ''}"
+    below = f"{_format_result(cell.measured)} ({format_number(cell.predicted, '%')})"
     for text, up_pt, size in ((above, 4, 9.2), (below, -6.5, 7.6)):
         place = (column + 0.5, row + 0.5)
         style.write_text(
             axes, text, place, (0, up_pt), ha="center", va="center", size=size, color=colour
         )
+
+
+def _format_result(value: float) -> str:
+    if isinstance(value, Percentage) and format_sample(value):
+        return f"{value.part}/{value.whole}"
+    return format_number(value, "%")
 
 
 def _row(one: Availability) -> dict[str, str]:
@@ -147,10 +154,12 @@ def _row(one: Availability) -> dict[str, str]:
         "mode": one.mode,
         "side": one.side,
         "action": f"{one.action}s",
-        "whole fault %": f"{one.headline_percent:.1f}",
-        "after detection %": f"{one.measured:.1f}{'' if one.is_as_predicted else ' ✘'}",
+        "whole fault %": f"{one.headline_percent:.1f}{format_sample(one.headline_percent)}",
+        "after detection %": f"{one.measured:.1f}{format_sample(one.measured)}"
+        f"{'' if one.is_as_predicted else ' ✘'}",
         "predicted %": format_number(one.predicted),
         "tolerance": NOTHING if one.predicted is None else format_number(one.tolerance),
         "requests": f"{one.requests:,}",
-        "before detection %": format_number(one.measured_before),
+        "before detection %": format_number(one.measured_before)
+        + format_sample(one.measured_before),
     }

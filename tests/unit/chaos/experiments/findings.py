@@ -39,7 +39,7 @@ def rows(table: Table) -> list[tuple]:
 def _require_reportable(findings: Findings) -> None:
     """A template that names a value which is not there would only fail in the report."""
     assert "{" not in describe_findings(findings)
-    assert msgspec.json.encode(findings)
+    assert msgspec.json.encode(findings, enc_hook=float)
     for table in findings.tables:
         format_table(*astuple(table))
 
