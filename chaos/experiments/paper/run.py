@@ -1,7 +1,6 @@
 """Runs the sections, saves their raw numbers after each one, and reports the conclusions."""
 
 import asyncio
-import gc
 import os
 import platform
 import signal
@@ -23,6 +22,7 @@ from chaos.errors import LabError, RecordingError
 from chaos.experiments.paper import balance, durability, repair, routing, versions
 from chaos.experiments.paper.testbed import Testbed
 from chaos.experiments.runner.batch import make_run_directory, show_run_conditions
+from chaos.experiments.runner.heap import freeze_heap
 from chaos.experiments.runner.progress import ProgressBar
 from chaos.report.paper.content import SectionReport
 from chaos.report.paper.page import write_page
@@ -138,13 +138,10 @@ async def _measure_real_nodes(work: Coroutine[Any, Any, object]) -> object:
     previous_handler = signal.signal(
         signal.SIGTERM, lambda *_: loop.call_soon_threadsafe(task.cancel)
     )
-    # A full garbage collection in the load generator would be measured as the store's latency.
-    gc.collect()
-    gc.freeze()
     try:
-        return await work
+        with freeze_heap():
+            return await work
     finally:
-        gc.unfreeze()
         signal.signal(signal.SIGTERM, previous_handler)
 
 

@@ -41,6 +41,7 @@ from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, first_error_ta
 from chaos.clusters.real import logs
 from chaos.errors import ClusterError, LabError, MeshError, NodeLost, SlowStart
 from chaos.experiments.experiment import Experiment
+from chaos.experiments.runner.heap import freeze_heap
 from chaos.experiments.trial import self_checks
 from chaos.experiments.trial.context import TrialContext
 from chaos.experiments.trial.deployments.deployment import ClusterOverrides, Deployment
@@ -125,11 +126,13 @@ async def run(
     opener = partial(_opened, api, order.wiring)
     for plan in order.plans():
         progress.begin(plan)
-        trial = await perform_trial(order, plan, opener, progress)
+        with freeze_heap():
+            trial = await perform_trial(order, plan, opener, progress)
         if reason := spoiled(trial):
             progress.print_line(f"repeating the trial: {reason}")
             shutil.rmtree(order.directory / plan.name)
-            trial = await perform_trial(order, plan, opener, progress)
+            with freeze_heap():
+                trial = await perform_trial(order, plan, opener, progress)
             trial = replace(trial, head=replace(trial.head, repeated=reason))
         save_trial(order.directory, trial)
         trials.append(trial)
