@@ -14,6 +14,7 @@ from chaos.checkers.findings import Anomalies, RunJudgement
 from chaos.checkers.recordings.recording import Recording, write_file
 from chaos.clusters.local.packages import can_draw_charts
 from chaos.report.export import encode_junit, encode_summary
+from chaos.report.page import render_page
 
 PAGE: Final = "report.html"
 
@@ -31,8 +32,6 @@ def build_report(
     Raises:
         RecordingError: the directory cannot be written to.
     """
-    from chaos.report.page import render_page
-
     if not can_draw_charts():
         page = render_page(recording, judgement, None)
     else:
@@ -48,7 +47,6 @@ def _render_with_charts(
     """Save each chart as an image, and return the page."""
     # Imported here, because these modules need the optional packages of the extra `chaos`.
     from chaos.report.gallery import draw_gallery
-    from chaos.report.page import render_page
     from chaos.report.style import chart_style
     from chaos.report.svg import render_png
 

@@ -15,7 +15,14 @@ from chaos.checkers.findings import (
 from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.support.messages import join_words
 from chaos.report.cap_table import describe_cap_map
-from chaos.report.words import format_count, format_number, label_of, split_unit, unit_of
+from chaos.report.words import (
+    format_count,
+    format_number,
+    format_sample,
+    label_of,
+    split_unit,
+    unit_of,
+)
 from dynamo.core.reports.wording import pluralize
 
 CASES_MAX: Final = 3
@@ -54,7 +61,8 @@ def describe_comparison(one: Measurement | Availability) -> tuple[str, str]:
         name, unit, sample = label_of(one), unit_of(one), ""
     else:
         name = f"availability of {one.mode}, side {one.side}, {one.action}s"
-        unit, sample = "%", f" of {one.requests:,}"
+        unit = "%"
+        sample = "" if format_sample(one.measured) else f" of {one.requests:,}"
     return name, (
         f"measured {format_number(one.measured, unit)}{sample}, predicted"
         f" {format_number(one.predicted, unit)}, tolerance {format_number(one.tolerance)}"
@@ -175,4 +183,5 @@ def _describe_staleness(curves: Sequence[StalenessCurve]) -> str:
         f"From {points[0].after_ms:g} to {points[-1].after_ms:g} ms after the acknowledgement, the"
         f" percentage of reads that saw the write was {join_words(spans)}. This is within"
         f" {max(point.error for point in points):.1f} percentage points of the prediction."
+        f" Each percentage is based on at least {min(point.reads for point in points):,} reads."
     )
