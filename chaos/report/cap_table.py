@@ -88,7 +88,10 @@ def rank_quorums(dots: Sequence[CapMapPoint]) -> list[str]:
 
 def format_percent(percent: float | None) -> str:
     """Format as a whole percentage, except below 1%, so that a small cost is not shown as 0."""
-    return format_number(percent if percent is None or percent < 1 else round(percent), "%")
+    if percent is None:
+        return NOTHING
+    # A plain float has no counts appended. The CAP map gives intervals and sample sizes instead.
+    return format_number(float(percent) if percent < 1 else round(percent), "%")
 
 
 def describe_cap_map(dots: Sequence[CapMapPoint]) -> str:
