@@ -43,6 +43,8 @@ def whole_fault_window(trial: Trial, tail_s: float = TAIL_S) -> Window | None:
     It starts when the fault is fully in place. It ends `tail_s` before healing starts, or earlier
     if a request waited longer than that and then succeeded. So that a brief fault is still
     measured, it covers at least half of the time after detection.
+
+    A verdict must not use this period, because one slow request would exempt all later ones.
     """
     window = fault_window(trial)
     if window is None:
@@ -65,12 +67,9 @@ def detected_fault_window(trial: Trial) -> Window | None:
 
 
 def steady_fault_window(trial: Trial, tail_s: float = TAIL_S) -> Window | None:
-    """The part of `whole_fault_window` after detection, and at least `tail_s` before healing."""
+    """The period that verdicts cover: from detection until `tail_s` before healing starts."""
     detected = detected_fault_window(trial)
-    whole = whole_fault_window(trial)
-    if detected is None or whole is None:
-        return None
-    return Window(detected.from_s, min(whole.until_s, detected.until_s - tail_s))
+    return detected and Window(detected.from_s, detected.until_s - tail_s)
 
 
 def undetected_fault_window(trial: Trial) -> Window | None:

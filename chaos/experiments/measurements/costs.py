@@ -11,7 +11,13 @@ from chaos.checkers.findings import Finding, Observation, Proportion, Table
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Trial
-from chaos.checkers.recordings.windows import Window, detected_fault_window, whole_fault_window
+from chaos.checkers.recordings.windows import (
+    TAIL_S,
+    Window,
+    detected_fault_window,
+    fault_window,
+    whole_fault_window,
+)
 from chaos.checkers.rules import lost_writes
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.rules.staleness import check_reads_for_staleness, reads_in_window
@@ -77,7 +83,8 @@ def measure_costs(
     """Report the costs during and after the fault, and check the expectations after detection."""
     whole = whole_fault_window(trial)
     assert whole is not None
-    checked = Window((detected_fault_window(trial) or whole).from_s, whole.until_s)
+    checked = _expectation_window(trial)
+    excludes_start = checked.from_s != whole.from_s
     results = {window: _collect_cases(trial, window, quorums) for window in {checked, whole}}
     after = _collect_cases(
         trial, Window(fault_spans(trial)[-1].until_s, load_end_s(trial)), quorums
@@ -87,14 +94,22 @@ def measure_costs(
         cases = results[checked][number]
         yield from _summarize(quorum, cases, results[whole][number], usual[number])
         for cost in quorum.expect.ranges():
-            remark = "counted after detection" if checked != whole and cost != "lost" else ""
+            remark = "counted after detection" if excludes_start and cost != "lost" else ""
             yield _check_expectation(trial, quorum, cost, cases[cost], remark)
     for quorum, cases in zip(quorums, after, strict=True):
         yield from _summarize_recovery(quorum, cases)
     yield _tabulate("What the faults cost", checked, quorums, results[checked], usual)
-    if checked != whole:
+    if excludes_start:
         title = "What the faults cost, including the time before detection"
         yield _tabulate(title, whole, quorums, results[whole], usual)
+
+
+def _expectation_window(trial: Trial) -> Window:
+    """Like `steady_fault_window`, but it also covers a fault that is brief or never detected."""
+    window = detected_fault_window(trial) or fault_window(trial)
+    assert window is not None
+    halfway_s = (window.from_s + window.until_s) / 2
+    return Window(window.from_s, max(window.until_s - TAIL_S, halfway_s))
 
 
 def _summarize(

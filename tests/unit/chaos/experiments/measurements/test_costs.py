@@ -5,10 +5,11 @@ from msgspec.structs import replace
 
 from chaos.checkers.findings import collect_findings
 from chaos.checkers.outcomes import Verdict
+from chaos.checkers.recordings.windows import steady_fault_window
 from chaos.experiments.file_format import Limits, Quorum
 from chaos.experiments.measurements.costs import measure_costs
 from chaos.report.sentences import describe_findings
-from tests.unit.chaos.checkers.histories import FAIL, HistoryBuilder, fault
+from tests.unit.chaos.checkers.histories import FAIL, HistoryBuilder, fault, marks
 
 QUORUM = Quorum(r=2, w=2, sloppy=False)
 OLD, LOST, STALE, FAILED, KEPT, FRESH = range(6)
@@ -82,3 +83,24 @@ def test_stale_reads_after_fault_are_reported_without_changing_verdict():
     assert [one.verdict for one in found.rules] == [Verdict.PASS]
     [prominent] = [one for one in found.observations if not one.is_detail]
     assert prominent.values["after_fault_stale_percent"] == 100
+
+
+def trial_with_stale_read_after_slow_request():
+    head = {"faults": (fault("cut", 1.0, 11.0, "n1->n3"),), "marks": marks(settled=2.0)}
+    history = HistoryBuilder(head=head)
+    history.ends(new := history.write("new", at=(4, 4.1)))
+    history.read(new, at=(5, 5.1))
+    history.read(new, at=(7, 11.5))
+    history.read(at=(9, 9.1))
+    return history.trial()
+
+
+def test_request_that_outlasts_the_fault_does_not_hide_a_later_violation():
+    quorums = [replace(QUORUM, expect=Limits(stale_max=0))]
+    findings = measure_costs(trial_with_stale_read_after_slow_request(), quorums, None)
+    [outcome] = collect_findings(findings).rules
+    assert (outcome.verdict, outcome.checked, len(outcome.breaches)) == (Verdict.FAIL, 3, 1)
+
+
+def test_request_that_outlasts_the_fault_does_not_shorten_the_predicted_period():
+    assert steady_fault_window(trial_with_stale_read_after_slow_request()) == (2.0, 10.7)
