@@ -18,6 +18,7 @@ from chaos.checkers.findings import (
 )
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.recordings.windows import fault_window, whole_fault_window
 from chaos.report.sentences import describe_findings
 from chaos.report.times import fault_spans
 from chaos.report.words import NOTHING, format_count, make_printable
@@ -31,6 +32,8 @@ COLUMNS: Final = (
     "stale reads after",
     "lost writes",
 )
+
+_BRIEF_EDGE_S: Final = 1.0
 
 _MEASURES: Final[Mapping[str, Callable[[ClientImpact], Proportion]]] = {
     "Failed requests{period}": lambda row: row.during.failed,
@@ -90,9 +93,18 @@ def _describe_periods(trial: Trial, rows: Sequence[ClientImpact]) -> str:
     failed = sum_proportions(row.transition.failed for row in rows if row.transition)
     stale = sum_proportions(row.transition.stale for row in rows if row.transition)
     if failed.checked:
-        text += f" While it began or ended, another {format_count(failed)} requests failed"
+        text += f" {_describe_edges(trial)}, another {format_count(failed)} requests failed"
         text += f" and {format_count(stale)} reads were stale." if stale.checked else "."
     return text
+
+
+def _describe_edges(trial: Trial) -> str:
+    """Name the rest of the fault, which is long if a slow request ended "during" early."""
+    fault = fault_window(trial)
+    during = whole_fault_window(trial)
+    if fault and during and (omitted_s := fault.until_s - during.until_s) > _BRIEF_EDGE_S:
+        return f"At its start and in its last {omitted_s:.1f} s"
+    return "While it began or ended"
 
 
 def _describe_worst(impact: Sequence[ClientImpact]) -> Iterator[str]:

@@ -61,8 +61,8 @@ def format_number(value: float | None, unit: str = "") -> str:
 
 def format_sample(value: float | None) -> str:
     """The counts to append to a percentage of a small sample, such as ` (5/8)`; otherwise ""."""
-    if isinstance(value, Percentage) and value.whole < _LARGE_SAMPLE:
-        return f" ({value.part}/{value.whole})"
+    if isinstance(value, Percentage) and value.count.checked < _LARGE_SAMPLE:
+        return f" ({format_count(value.count)})"
     return ""
 
 

@@ -116,7 +116,7 @@ def _describe_strict(rows: Sequence[ClientImpact]) -> str:
 
 
 class CapTradeOff(Experiment):
-    """A partition cuts off one of each key's three replicas."""
+    """A partition, for keys with one minority replica."""
 
     id = "E49"
     name = "cap"
@@ -125,7 +125,10 @@ class CapTradeOff(Experiment):
         " reads. Strict quorums and consistent buckets return no stale reads, but fail on the side"
         " with a minority of the key's replicas."
     )
-    faults = "n1 and n2, which hold one replica of each key, are cut off from n3, n4 and n5."
+    faults = (
+        "n1 and n2 are cut off from n3, n4 and n5. The load uses only keys with exactly one replica"
+        " on n1 or n2; with arbitrary keys, some strict requests fail on each side."
+    )
     must_hold = (
         "No acknowledged write is lost. Strict and consistent requests never return stale data,"
         " and never succeed on the minority side."

@@ -8,7 +8,7 @@ from chaos.checkers.findings import Finding, Measurement, make_measurements, mak
 from chaos.checkers.outcomes import Rule
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Trial
-from chaos.checkers.recordings.windows import Window
+from chaos.checkers.recordings.windows import Window, requests_in, whole_fault_window
 from chaos.checkers.support.counters import HINTS_STORED, counter_increase
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
@@ -78,13 +78,15 @@ def check_no_storm(trial: Trial) -> Iterator[Finding]:
     )
     afterwards = percent_answered(Window(window.until_s, trial.head.duration_s).select(trial))
     yield Measurement("answered_once_all_nodes_saw_each_other_again_percent", afterwards, 100, 1)
+    during = requests_in(trial, whole_fault_window(trial))
     yield make_observation(
-        "Links were {how} {cuts:time} in {lasted_s}: {answered} requests succeeded,"
-        " with {dials:connection attempt}, {changes:peer status change} and {hints:hint}.",
+        "Links were {how} {cuts:time} in {lasted_s}, causing {dials:connection attempt},"
+        " {changes:peer status change} and {hints:hint}. During the fault, {answered} requests"
+        " succeeded.",
         how=PAST[CutKind(trial.head.cut)],
         lasted_s=lasted_s,
-        answered=count_answered(window.select(trial)),
-        answered_percent=percent_answered(window.select(trial)),
+        answered=count_answered(during),
+        answered_percent=percent_answered(during),
         **counts,
     )
 

@@ -9,7 +9,7 @@ from chaos.checkers.findings import Finding, Measurement, Observation, Table, ma
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY, STRICT
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.recordings.windows import TAIL_S, Window, fault_window, requests_in
+from chaos.checkers.recordings.windows import TAIL_S, Window, requests_in, whole_fault_window
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import unanswered_breaches
 from chaos.experiments.trial.context import TrialContext
@@ -66,7 +66,8 @@ _OPTIONS: Final[Mapping[str, tuple[str, Sequence[int]]]] = {
 @conclude_each_trial
 def check_errors_and_recovery(trial: Trial) -> Iterator[Finding]:
     """Check that every failed request has a reason, and that connections recover afterwards."""
-    torn, after = requests_in(trial, fault_window(trial)), _after(trial)
+    torn = requests_in(trial, whole_fault_window(trial))
+    after = _after(trial)
     failed = [op for op in torn if op.outcome is not Outcome.OK]
     unknown = sum(op.outcome is Outcome.INFO for op in failed)
     yield from (_classified(trial), _recovers(trial), *_closed(trial), _table(failed))

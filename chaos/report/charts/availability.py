@@ -10,7 +10,7 @@ from chaos.checkers.support.percentage import Percentage
 from chaos.report import style
 from chaos.report.style import Chart, Tooltips
 from chaos.report.tables import format_table
-from chaos.report.words import NOTHING, format_number, format_sample
+from chaos.report.words import NOTHING, format_count, format_number, format_sample
 
 _CELL_IN = 0.38
 _NAMES_IN = 1.85
@@ -144,7 +144,7 @@ def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tool
 
 def _format_result(value: float) -> str:
     if isinstance(value, Percentage) and format_sample(value):
-        return f"{value.part}/{value.whole}"
+        return format_count(value.count)
     return format_number(value, "%")
 
 

@@ -71,6 +71,13 @@ def test_only_last_write_wins_explains_a_loss_without_a_fault(conflicts):
     assert ("even without a fault" in " ".join(summary.notes)) == (conflicts is Conflicts.LWW)
 
 
+def test_summary_says_how_much_of_the_fault_a_slow_request_excludes():
+    history = HistoryBuilder(head=HEAD | {"faults": (fault("cut", 1.0, 11.0, "n1->n3"),)})
+    history.write("slow", at=(7, 11.5))
+    trial = history.trial()
+    assert "in its last 4.0 s, another 0/1" in " ".join(render([trial], measure_impact(trial)))
+
+
 def test_legend_names_trials_whose_sides_differ():
     other = HEAD | {"name": "other", "sides": {"A": ("n1",), "B": ("n2",), "C": ("n3",)}}
     trials = [HistoryBuilder(head=head).trial() for head in (HEAD, other)]
