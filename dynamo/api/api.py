@@ -166,7 +166,7 @@ class Api:
         return self._node.wall_ms()
 
     def count_server_error(self) -> None:
-        """Count a data request that failed through no fault of its client."""
+        """Count a request that failed through no fault of its client."""
         self._node.ctx.counters.server_errors += 1
 
     def new_answer_memory(self) -> AnswerMemoryReservation:

@@ -19,7 +19,7 @@ from dynamo.api.password_checks import PasswordChecker
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.core.users.channels import ALL_CHANNELS, NO_CHANNELS, ChannelGrants
 from dynamo.core.users.passwords import LOCAL_ADMIN
-from dynamo.core.users.permissions import Permission, Scope, describe_scope
+from dynamo.core.users.permissions import ANY, Permission, Scope, describe_scope
 from dynamo.core.users.rates import RateLimiter
 from dynamo.core.users.registry import User, UserRegistry
 from dynamo.errors import (
@@ -205,6 +205,13 @@ class LoginChecker:
             return True
         user = credentials and self._recognised_user(credentials)
         return bool(user and any(grant.permission is permission for grant in user.info.grants))
+
+    def lacks_global_grant(
+        self, credentials: LoginCredentials | None, permission: Permission
+    ) -> bool:
+        """Whether the caller is a user without this permission on all buckets, even in a trial."""
+        user = self._recognised_user(credentials) if credentials and self._is_on else None
+        return user is not None and not user.has_permission(permission, ANY)
 
     def granted_permissions(
         self, credentials: LoginCredentials | None, asked: tuple[Permission, ...], scope: Scope

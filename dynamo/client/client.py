@@ -262,6 +262,10 @@ class Client:
         """Return whether the data is safe, any recommended actions, and the state of each node."""
         return await self._get_report("/admin/health")
 
+    async def rights(self) -> JsonObject:
+        """Return the caller's permissions."""
+        return await self._get_report("/admin/me")
+
     async def traffic(self) -> JsonObject:
         """Return the busiest keys, buckets and clients, and recent large values and failures."""
         return await self._get_report("/admin/traffic")

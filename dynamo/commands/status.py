@@ -17,7 +17,7 @@ from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.health_summary import Severity
 from dynamo.core.reports.hidden_writes import HiddenWrites
-from dynamo.core.reports.members import Member, MemberList
+from dynamo.core.reports.members import CallerRights, Member, MemberList
 from dynamo.core.reports.node_health import LocalHealthReport, NodeHealth
 from dynamo.core.reports.traffic import Traffic
 from dynamo.core.reports.traffic_notes import traffic_notes
@@ -126,7 +126,7 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
             return _StatusReports(asked.members, None, {asked.members.node: own})
         health = parse_report(reports[0], Health)
         hidden_writes = await _ask_hidden_writes(asked.client, health)
-        notes = await _ask_traffic_notes(asked.client)
+        notes = await _ask_traffic_notes(asked.client, health)
         members = await _with_waiting_machines(asked.client, asked.members, health)
     if asked.is_old_release:
         verdict = msgspec.structs.replace(
@@ -145,10 +145,15 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
     )
 
 
-async def _ask_traffic_notes(client: Client) -> list[str] | None:
-    """The unusual keys and clients. The node checks that the user may see their names."""
+async def _ask_traffic_notes(client: Client, health: Health) -> list[str] | None:
+    """The unusual keys and clients, if the user may see their names."""
+    limits = [node.vitals.siblings_max for node in health.nodes if node.vitals]
     try:
-        return list(traffic_notes(parse_report(await client.traffic(), Traffic)))
+        # Ask first, because a denied request is counted and logged.
+        if not parse_report(await client.rights(), CallerRights).may_list_all_keys:
+            return None
+        traffic = parse_report(await client.traffic(), Traffic)
+        return list(traffic_notes(traffic, filter(None, limits)))
     except DynamoError:
         return None
 

@@ -176,7 +176,7 @@ class Dispatcher:
 
     def _count_server_error(self, request: HttpRequest, reply: HttpReply) -> None:
         """Count a 5xx response, unless it answers a health check or an unsupported request."""
-        if is_data_path(request.raw_path) and reply.status != ErrorCode.NOT_IMPLEMENTED.status:
+        if reply.status != ErrorCode.NOT_IMPLEMENTED.status and not _is_poll(request, reply):
             self._api.count_server_error()
 
     def _failure_reply(self, request: HttpRequest, error: Exception) -> HttpReply:
@@ -250,8 +250,7 @@ class Dispatcher:
                 raise self.large_answers.overload_error(definite=False)
             await self.large_answers.wait_to_reserve(size)
         except Overloaded as error:
-            self._api.count_server_error()
-            return self.error_reply(error, request.method), None
+            return self.counted_error_reply(error, request.method), None
         try:
             reply = await self._router.reply(request)
             if type(reply) is HttpReply and len(reply.body) > size:
@@ -265,6 +264,13 @@ class Dispatcher:
             self.large_answers.release(size)
             raise
         return await self._large_answer(request, reply, size)
+
+    def counted_error_reply(self, error: Exception, method: str) -> HttpReply:
+        """Like `error_reply`, for an error outside a handler. A 5xx counts as a server error."""
+        reply = self.error_reply(error, method)
+        if reply.status >= 500:
+            self._api.count_server_error()
+        return reply
 
     def error_reply(self, error: Exception, method: str) -> HttpReply:
         """The answer to a request that ended with `error`, which is counted and logged."""
@@ -346,8 +352,7 @@ class Dispatcher:
     def reject_stale_write(self, method: str) -> HttpReply:
         """Count a write that waited during a freeze, and return its response."""
         self._requests += 1
-        self._api.count_server_error()
-        return self.error_reply(self.freezes.reject_write(), method)
+        return self.counted_error_reply(self.freezes.reject_write(), method)
 
     def refuse_for_overload(self, method: str) -> HttpReply:
         """Count a request that is not admitted, and return its answer."""
@@ -369,6 +374,15 @@ class Dispatcher:
             queue_s_max = self._api.config.queue_s_max
             reason = f"node is overloaded: the request would be queued for over {queue_s_max:g} s\n"
         return with_retry_headers(method, coded_reply(ErrorCode.OVERLOADED, reason), None)
+
+
+def _is_poll(request: HttpRequest, reply: HttpReply) -> bool:
+    """Whether a 503 only tells a health check, or a command that waits, to ask again."""
+    if reply.status != 503 or is_data_path(request.raw_path):
+        return False
+    path = request.raw_path.partition("?")[0].rstrip("/")
+    is_early_read = request.method not in WRITING and reply.code == ErrorCode.NOT_READY
+    return is_early_read or path.endswith(("/ping", "/ready", "/wait"))
 
 
 def _takes_gzip(headers: Headers) -> bool:

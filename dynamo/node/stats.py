@@ -44,7 +44,7 @@ class Counters:
     reads_unmet: Annotated[int, "reads that did not reach a quorum or timed out"] = 0
     writes_unmet: Annotated[int, "writes that did not reach a quorum or timed out"] = 0
     server_errors: Annotated[
-        int, "5xx responses to data requests and their Redis equivalents, excluding shed requests"
+        int, "5xx responses and their Redis equivalents, excluding shed requests and health checks"
     ] = 0
     reads_hedged: Annotated[
         int, "reads sent to additional replicas because one replica was slow"

@@ -97,6 +97,7 @@ class RedisConnection(asyncio.Protocol):
         self._transport = cast("asyncio.Transport", transport)
         if not self._clients.add(self):
             self._totals.rejected += 1
+            self._api.count_server_error()
             source = self._api.new_client_source("redis", origin_of(transport).host)
             source.record_failure(self._totals.errors.count(_TOO_MANY))
             self._transport.write(_TOO_MANY)

@@ -130,11 +130,14 @@ class CallerRights(Struct, frozen=True, kw_only=True):
             to do everything except manage users.
         may_read: Whether the caller is permitted to read keys in at least one bucket.
         may_write: Whether the caller is permitted to write keys in at least one bucket.
+        may_list_all_keys: Whether the caller can list the keys of every bucket without a rejection
+            or, with `logins = "trial"`, a warning about its grants. Null before version 0.10.0.
     """
 
     authentication: Literal["none", "basic"] = "none"
     may_read: bool = True
     may_write: bool = True
+    may_list_all_keys: bool | None = None
 
 
 def ring_table_of(ring: Ring, n: int) -> RingTable:

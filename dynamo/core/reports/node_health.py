@@ -38,8 +38,9 @@ class EventCounts(Struct, frozen=True, kw_only=True):
         http_shed: The number of requests rejected because of overload. These are not counted as
             gets or puts.
         coord_redirs: The number of writes forwarded to a primary. It is 0 before version 0.10.0.
-        server_errors: The number of data requests that received a 5xx response or its Redis
+        server_errors: The number of requests that received a 5xx response or its Redis
             equivalent, excluding `http_shed`. It is 0 before version 0.10.0.
+        http_failures: The number of internal errors over HTTP. It is 0 before version 0.10.0.
         redis_data_commands: The number of Redis commands on keys. It is 0 before version 0.10.0.
     """
 
@@ -55,6 +56,7 @@ class EventCounts(Struct, frozen=True, kw_only=True):
     redis_errors_noperm: Whole = 0
     coord_redirs: Whole = 0
     server_errors: Whole = 0
+    http_failures: Whole = 0
     redis_data_commands: Whole = 0
 
     @property
@@ -80,11 +82,13 @@ class EventCounts(Struct, frozen=True, kw_only=True):
     @property
     def outage_failures(self) -> int:
         """The number of failures of the kinds that unreachable peers cause."""
-        return self.quorum_failures + self.other_failures + self.hints_refused
+        return self.quorum_failures + self.hints_refused
 
     def without_outage_failures(self) -> "EventCounts":
         """These counts, excluding `outage_failures`."""
-        return replace(self, reads_unmet=0, writes_unmet=0, server_errors=0, hints_refused=0)
+        return replace(
+            self, reads_unmet=0, writes_unmet=0, server_errors=self.other_failures, hints_refused=0
+        )
 
     @property
     def requests(self) -> int:
@@ -136,6 +140,7 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
         refill_bytes_per_s: The rebuild's transfer rate. It is 0 if no data is arriving, and before
             version 0.4.0.
         refill_left_s: The estimated time until the rebuild completes, or null if unknown.
+        siblings_max: The node setting with this name. Null before version 0.10.0.
         is_empty: Whether the node is known to store no keys.
         has_redis_use: Whether the node stores a Redis key or has run a command on one in the last
             five minutes. Null before version 0.5.0.
@@ -209,6 +214,7 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     certificate_is_refused: bool = False
     regions: Regions = Regions()
     near_limits: Mapping[str, Whole] = {}
+    siblings_max: Whole | None = None
 
     @property
     def current_counts(self) -> EventCounts:

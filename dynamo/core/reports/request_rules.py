@@ -3,6 +3,8 @@
 from collections.abc import Callable, Iterator, Mapping
 from typing import Final, NamedTuple
 
+from msgspec.structs import replace
+
 from dynamo.core.reports.health_summary import Condition, Finding, HealthSummary, Severity
 from dynamo.core.reports.node_health import EventCounts
 from dynamo.core.reports.node_rules import LATELY
@@ -12,6 +14,9 @@ from dynamo.core.reports.wording import list_nodes, pluralize
 NOTICED_FRACTION: Final = 0.001
 ALARMING_FRACTION: Final = 0.05
 """The fractions of failed requests above which the verdict warns, and raises an alarm."""
+
+_CAN_WAIT: Final = "Yes, but some clients are receiving errors."
+_SEE_ERRORS: Final = "Run `dynamo top` to see the failed requests and their errors."
 
 
 class _FailureKind(NamedTuple):
@@ -28,30 +33,51 @@ _FAILURES: Final[Mapping[Condition, _FailureKind]] = {
     Condition.OVERLOAD: _FailureKind(
         lambda counts: counts.http_shed, "request was", "requests were", "rejected due to overload"
     ),
-    Condition.OTHER_FAILURES: _FailureKind(
-        lambda counts: counts.other_failures, "request", "requests", "failed with a server error"
-    ),
 }
 
 
+def unavailable_fraction(seen: HealthSummary) -> float:
+    """The fraction of reads and writes that currently miss their quorum or are shed."""
+    current = [replace(vitals.current_counts, server_errors=0) for vitals in seen.vitals.values()]
+    requests = sum(counts.requests for counts in current)
+    return sum(counts.failed_requests for counts in current) / max(requests, 1)
+
+
+def server_error_findings(seen: HealthSummary) -> Iterator[Finding]:
+    """Report current server errors other than quorum failures and overload.
+
+    A healthy cluster returns some, for example while a node starts, so they are only advisory.
+    """
+    if current := seen.sum_over_nodes(lambda vitals: vitals.current_counts.other_failures):
+        recent = seen.sum_over_nodes(lambda vitals: vitals.recent.other_failures)
+        requests = pluralize(max(recent, current), "request")
+        message = f"{requests} failed with a server error {LATELY}."
+        finding = Finding(Severity.WARN, "Requests failed", message, _CAN_WAIT, _SEE_ERRORS)
+        if nodes := seen.nodes_where(lambda vitals: vitals.current_counts.http_failures):
+            # No outage explains an internal error, so this finding is never a consequence.
+            yield replace(finding, to_do=f"Check the log on {list_nodes(nodes)} for exceptions.")
+        else:
+            yield finding.about(Condition.OTHER_FAILURES)
+
+
 def failed_request_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Report each kind of current failure, most frequent first. Their total sets the severity."""
+    """Report quorum failures and overload, most frequent first. Their total sets the severity."""
     current = {
         condition: sum(kind.count_in(vitals.current_counts) for vitals in seen.vitals.values())
         for condition, kind in _FAILURES.items()
     }
-    if seen.failing_fraction > ALARMING_FRACTION:
+    if unavailable_fraction(seen) > ALARMING_FRACTION:
         tone = Severity.BAD
         can_wait = "No. Many clients are receiving errors."
     else:
         tone = Severity.WARN
-        can_wait = "Yes, but some clients are receiving errors."
+        can_wait = _CAN_WAIT
     for condition in sorted(filter(current.get, current), key=current.__getitem__, reverse=True):
         kind = _FAILURES[condition]
         recent = sum(kind.count_in(vitals.recent) for vitals in seen.vitals.values())
         requests = pluralize(max(recent, current[condition]), kind.singular, kind.plural)
         message = f"{requests} {kind.outcome} {LATELY}."
-        to_do = "Run `dynamo top` to see the failed requests and their errors."
+        to_do = _SEE_ERRORS
         nodes = set()
         if condition is Condition.OVERLOAD:
             shedding = seen.nodes_where(lambda vitals: vitals.current_counts.http_shed)

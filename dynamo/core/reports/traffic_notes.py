@@ -3,7 +3,7 @@
 These notes are not part of the verdict, because only some observers may see key names.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from typing import Final
 
 from dynamo.core.reports.fields import KeyName
@@ -15,7 +15,12 @@ _VALUE_BYTES_MIN: Final = 256 * 2**10
 _NAME_CHARS_MAX: Final = 200
 
 
-def traffic_notes(traffic: Traffic) -> Iterator[str]:
+def siblings_worth_noting(siblings_max: int) -> int:
+    """The number of siblings from which a key is named, well before its writes are rejected."""
+    return min(_SIBLINGS_MIN, max(siblings_max // 2, 2))
+
+
+def traffic_notes(traffic: Traffic, sibling_limits: Iterable[int]) -> Iterator[str]:
     """One sentence for the worst case of each kind. An even load of small values has none."""
     if client := next((client for client in traffic.clients if client.estimate.stands_out), None):
         yield (
@@ -30,7 +35,8 @@ def traffic_notes(traffic: Traffic) -> Iterator[str]:
             f", sent by {value.client.kind} {_quote(value.client.name)}" if value.client else ""
         )
         yield f"{_describe_key(value)} had a value of {value.size_bytes / 1024:,.0f} KiB{sender}."
-    if traffic.siblings and traffic.siblings[0].siblings >= _SIBLINGS_MIN:
+    siblings_min = min(map(siblings_worth_noting, sibling_limits), default=_SIBLINGS_MIN)
+    if traffic.siblings and traffic.siblings[0].siblings >= siblings_min:
         key = traffic.siblings[0]
         age = format_duration((traffic.at_ms - key.at_ms) / 1000)
         yield (

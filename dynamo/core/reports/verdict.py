@@ -81,7 +81,7 @@ class Health(Struct, frozen=True, kw_only=True):
 
 def _status_findings(seen: HealthSummary, outlook: QuorumOutlook) -> list[Finding]:
     """The findings that determine the health status, most severe first."""
-    failures = list(request_rules.failed_request_findings(seen))
+    is_failing = request_rules.unavailable_fraction(seen) > request_rules.NOTICED_FRACTION
     # This order decides between equally severe findings.
     findings = [
         *node_rules.expired_certificate_findings(seen),
@@ -103,17 +103,12 @@ def _status_findings(seen: HealthSummary, outlook: QuorumOutlook) -> list[Findin
         *region_rules.region_findings(seen),
         *replica_rules.refill_rate_findings(seen),
         *replica_rules.move_findings(seen),
-        *(failures if seen.failing_fraction > request_rules.NOTICED_FRACTION else ()),
+        *(request_rules.failed_request_findings(seen) if is_failing else ()),
         *replica_rules.handoff_findings(seen),
         *node_rules.pending_level_findings(seen),
     ]
     findings.sort(key=lambda finding: list(Severity).index(finding.tone))
-    if findings:
-        return findings
-    healthy = replica_rules.healthy_finding(seen)
-    if failures and healthy.tone is Severity.OK:
-        return [replace(healthy, can_wait=failures[0].can_wait, to_do=failures[0].to_do)]
-    return [healthy]
+    return findings or [replica_rules.healthy_finding(seen)]
 
 
 def _advisory_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Iterator[Finding]:
@@ -124,8 +119,9 @@ def _advisory_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Iterator[
     yield from delay_rules.slow_disk_findings(seen)
     yield from delay_rules.slow_link_findings(seen)
     yield from quorum_rules.invalid_quorum_findings(seen, affects_readiness=False)
-    if seen.failing_fraction <= request_rules.NOTICED_FRACTION:
+    if request_rules.unavailable_fraction(seen) <= request_rules.NOTICED_FRACTION:
         yield from request_rules.failed_request_findings(seen)
+    yield from request_rules.server_error_findings(seen)
     yield from request_rules.saturation_findings(seen)
     yield from request_rules.refused_command_findings(seen)
     if not outlook.now:  # otherwise the next request would fail again
@@ -144,6 +140,11 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
         for incident in group_by_cause([*findings, *_advisory_findings(seen, outlook)])
         for finding in (incident.cause, *incident.consequences)
     )
+    warning = next((finding for finding in also if finding.tone is not Severity.OK), None)
+    if warning and cause.tone is Severity.OK:
+        # The status stays good, but must not claim that there is nothing to fix.
+        first = replace(first, can_wait=warning.can_wait)
+        cause = replace(cause, to_do=warning.to_do)
     pressing = next((one for one in findings if one.presses), first)
     silent = [one.node for one in situation.nodes if one.vitals is None]
     down = [one.node for one in situation.nodes if one.opinion == "down" and one.node in seen.away]

@@ -27,14 +27,17 @@ class UserHandlers:
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply:
         """GET of what the caller may do."""
+        credentials = request.derived[credentials_in]
+        may_list = not self._logins.lacks_global_grant(credentials, Permission.LIST_KEYS)
         if not self._logins.is_required:
-            return _reply(CallerRights())
-        credentials, may = request.derived[credentials_in], self._logins.has_permission
+            return _reply(CallerRights(may_list_all_keys=may_list))
+        may = self._logins.has_permission
         return _reply(
             CallerRights(
                 authentication="basic",
                 may_read=may(credentials, Permission.GET),
                 may_write=may(credentials, Permission.PUT),
+                may_list_all_keys=may_list,
             )
         )
 

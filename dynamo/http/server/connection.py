@@ -186,7 +186,7 @@ class HttpConnection(asyncio.Protocol):
         else:
             return
         self._cancel_request()
-        reply = self._dispatcher.error_reply(error, request.method)
+        reply = self._dispatcher.counted_error_reply(error, request.method)
         self._sender.send(request.method, reply, self._open_answer(request, closes=True))
         self._end()
 
@@ -382,7 +382,7 @@ class HttpConnection(asyncio.Protocol):
             return NOT_IMPLEMENTED
         if isinstance(error, UnreadableRequest):
             return text_reply(error.status, f"{error}\n")
-        return self._dispatcher.error_reply(error, _ANY_METHOD)
+        return self._dispatcher.counted_error_reply(error, _ANY_METHOD)
 
     # -- bodies ----------------------------------------------------------------------------------
 

@@ -62,6 +62,7 @@ class LocalReports:
         self._started_s = ctx.clock_s()
         self._wall_ms = ctx.wall_ms
         self._time = time
+        self._siblings_max = ctx.config.siblings_max
         self._is_serving = is_serving
         self._regions = regions
         links.heartbeats.on_opinion.append(self._on_peer_status)
@@ -125,6 +126,7 @@ class LocalReports:
             and bool(recorder.read_metric(refused)),
             regions=self._regions(),
             near_limits=near_limits(self._view),
+            siblings_max=self._siblings_max,
         )
 
     def _slow_round_trips_ms(self) -> dict[NodeId, float]:

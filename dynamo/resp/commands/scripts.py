@@ -11,7 +11,7 @@ from dynamo.core.datatypes.operations import Outcome, Result, Script
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import Overloaded
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
-from dynamo.resp.failures import error_reply_for
+from dynamo.resp.plans import failure_reply
 
 _NOT_COMPILED: Final = f"-{NOT_COMPILED}".encode()
 _KEY_PERMISSIONS: Final = (Permission.GET, Permission.PUT, Permission.DELETE)
@@ -49,12 +49,12 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
         try:
             result = outcomes[0] if keys else scripts.run_without_key(script, client.work_counter)
         except Overloaded as error:
-            return error_reply_for(error)
+            return failure_reply(client, error)
         assert isinstance(result, Result), "a script is an update"
         if result.packed.startswith(_NOT_COMPILED):  # syntax errors show only when a script is run
             scripts.evict(sha)
         if result.messages and client.has_failed_write and not keys:
-            return error_reply_for(earlier_write_failed_error())
+            return failure_reply(client, earlier_write_failed_error())
         for channel, message in result.messages:  # the script's write is acknowledged by now
             client.api.logins.charge_finished_request(client.credentials)
             client.publish(channel, message)

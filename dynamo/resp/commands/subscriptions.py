@@ -27,7 +27,7 @@ from dynamo.core.commands.replies import (
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import Overloaded, PermissionDenied
 from dynamo.resp.commands.command import RedisClient, Runner
-from dynamo.resp.failures import error_reply_for
+from dynamo.resp.plans import failure_reply
 
 _SENTINEL_NAMES: Final = SENTINEL_CHANNELS | {b"[-+]" + event for event in SENTINEL_EVENTS}
 
@@ -80,11 +80,11 @@ def publish(client: RedisClient, words: Words) -> CommandPlan:
 
     def render(_: object) -> Reply:
         if client.has_failed_write:
-            return error_reply_for(earlier_write_failed_error())
+            return failure_reply(client, earlier_write_failed_error())
         try:
             client.api.pubsub.require_capacity()
         except Overloaded as error:
-            return error_reply_for(error)
+            return failure_reply(client, error)
         return client.publish(words[1], words[2])
 
     return CommandPlan((), render)

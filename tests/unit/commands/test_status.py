@@ -66,12 +66,31 @@ async def test_key_with_many_siblings_is_named_if_permitted_and_does_not_fail_ch
     key = KeyWithSiblings("default", "carts", "[red]\x1b\n\udcff", 40, 0)
     traffic = Traffic(requests_s=1, hot=[], notable=[], silent=[], siblings=[key])
     node.reports("/admin/traffic", msgspec.to_builtins(traffic))
+    node.reports("/admin/me", {"may_list_all_keys": True})
     named = await run("status --check", node.url)
     assert r"'carts/[red]\x1b\n\udcff' had 40 siblings" in named.stdout
     node.says("GET /admin/traffic", status=403)
     denied = await run("status --check --json", node.url)
     assert json.loads(denied.stdout)["traffic_notes"] is None
     assert (named.exit_code, denied.exit_code) == (0, 0)
+
+
+@pytest.mark.parametrize("rights", [{}, {"may_list_all_keys": False}])
+async def test_traffic_is_not_requested_without_permission(node, rights):
+    is_in(node, situation(3))
+    node.reports("/admin/me", rights)
+    assert (await run("status --check", node.url)).exit_code == 0
+    assert "/admin/traffic" not in [path for _, path, *_ in node.asked]
+
+
+@pytest.mark.parametrize(("siblings_max", "is_named"), [(4, True), (100, False)])
+async def test_sibling_note_precedes_a_low_limit(node, siblings_max, is_named):
+    is_in(node, situation(3, n2={"siblings_max": siblings_max}))
+    key = KeyWithSiblings("default", "carts", "alice", 2, 0)
+    traffic = Traffic(requests_s=1, hot=[], notable=[], silent=[], siblings=[key])
+    node.reports("/admin/traffic", msgspec.to_builtins(traffic))
+    node.reports("/admin/me", {"may_list_all_keys": True})
+    assert ("carts/alice" in (await run("status", node.url)).stdout) is is_named
 
 
 async def test_json_includes_peer_votes(node):

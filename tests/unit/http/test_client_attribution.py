@@ -63,3 +63,12 @@ async def test_grant_on_one_bucket_does_not_reveal_traffic():
     async with front_end() as at:
         login = await at.user((Permission.OBSERVE,), (Permission.LIST_KEYS, "default", "b"))
         assert await at.status("GET", "/admin/traffic", login) == 403
+
+
+@pytest.mark.parametrize("scope", [(), ("default", "b")])
+async def test_rights_predict_access_to_traffic(scope):
+    async with front_end() as at:
+        login = await at.user((Permission.OBSERVE,), (Permission.LIST_KEYS, *scope))
+        rights = json.loads((await at.client.ask("GET", "/admin/me", login)).body)
+        is_allowed = await at.status("GET", "/admin/traffic", login) == 200
+        assert rights["may_list_all_keys"] == is_allowed == (not scope)

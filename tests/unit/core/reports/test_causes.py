@@ -62,7 +62,7 @@ CASES = {
     "harmless slow link": (situation(n1=SLOW_LINK), "ok", ["", "slow_link"]),
     "split clocks": (
         situation(n1={"clocks_ahead_s": {"n3": 30}} | counted(server_errors=900)),
-        "bad",
+        "warn",
         ["clocks_split"],
     ),
     "overload": (
@@ -74,6 +74,16 @@ CASES = {
         situation(down=["n3"], n1=UNMET, n2=counted(http_shed=300), n4={"clock_error_s": 9}),
         "bad",
         ["unreachable", "overload", "clock_skew"],
+    ),
+    "errors during startup": (
+        situation(n1=counted(server_errors=900)),
+        "ok",
+        ["", "other_failures"],
+    ),
+    "internal errors during an outage": (
+        situation(down=["n3"], n1=counted(server_errors=9, http_failures=9)),
+        "warn",
+        ["unreachable", ""],
     ),
     "rare errors": (situation(n1=counted(server_errors=1)), "ok", ["", "other_failures"]),
 }
@@ -98,6 +108,17 @@ def test_hints_for_full_node_are_not_described_as_being_delivered():
     assert "waiting for n2" in hints.sentence
 
 
-def test_rare_server_errors_are_not_described_as_nothing_to_fix():
-    verdict = judge_health(situation(n1=counted(server_errors=1)))
+@pytest.mark.parametrize("handoff", [{}, HINTS])
+@pytest.mark.parametrize(
+    "problem",
+    [
+        counted(server_errors=1),
+        SLOW_LINK,
+        SLOW_DISK | counted(node_puts=99),
+        {"current": EventCounts(writes_unmet=900, server_errors=901), "has_recovered": True},
+    ],
+)
+def test_advisory_problems_are_not_described_as_nothing_to_fix(problem, handoff):
+    verdict = judge_health(situation(n1=problem, n3=handoff))
+    assert verdict.tone == "ok"
     assert "nothing" not in f"{verdict.can_wait} {verdict.to_do}".lower()

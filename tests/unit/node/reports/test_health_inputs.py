@@ -3,7 +3,10 @@
 import pytest
 
 from dynamo.core.ids import Bucket
+from dynamo.errors import NotReady, Overloaded
+from dynamo.node.extensions.pubsub.broker import Broker
 from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.reports.reports import ClusterReports
 from tests.support.http_client import serving_client
 from tests.support.redis_client import front_end
 
@@ -48,3 +51,33 @@ async def test_status_agrees_with_readiness_about_quorums_above_n(bucket, is_rea
 
         (invalid,) = [found for found in (verdict, *verdict.also) if "Lower w " in found.to_do]
         assert (invalid.tone != "bad") is is_ready
+
+
+async def test_other_server_errors_do_not_undo_a_recovery():
+    async with front_end() as redis:
+        recorder = redis.node.reports.own.recorder
+        redis.node.ctx.counters.writes_unmet += 1
+        recorder.record_recovery()
+        redis.node.ctx.counters.server_errors += 2
+        assert recorder.has_recovered()
+
+
+@pytest.mark.parametrize(("error", "count"), [(Overloaded, 1), (NotReady, 0)])
+async def test_admin_errors_count_unless_the_node_is_starting(monkeypatch, error, count):
+    async def fail(_):
+        raise error("try again")
+
+    monkeypatch.setattr(ClusterReports, "traffic", fail)
+    async with front_end() as redis, serving_client(redis.node) as client:
+        assert (await client.get("/admin/traffic")).status == 503
+        assert redis.node.ctx.counters.server_errors == count
+
+
+async def test_rejected_publish_is_counted(monkeypatch):
+    def reject(_):
+        raise Overloaded("too many queued messages")
+
+    monkeypatch.setattr(Broker, "require_send_capacity", reject)
+    async with front_end() as redis:
+        await redis.client.ask("PUBLISH", "news", "hello")
+        assert redis.node.ctx.counters.server_errors == 1
