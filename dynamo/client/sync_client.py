@@ -383,6 +383,8 @@ class SyncClient(_Wrapper[Client]):
     placement = _blocking_method(Client.placement)
     health = _blocking_method(Client.health)
     bucket_sizes = _blocking_method(Client.bucket_sizes)
+    traffic = _blocking_method(Client.traffic)
+    rights = _blocking_method(Client.rights)
     hidden_writes = _blocking_method(Client.hidden_writes)
     cluster = _blocking_method(Client.cluster)
     plan_changes = _blocking_method(Client.plan_changes)

@@ -63,7 +63,7 @@ _TOPICS = {
         Client.health Client.stats Client.members Client.gossip Client.ring Client.placement
         Client.bucket_sizes
         Client.hints Client.wait_for_hints Client.tombstones Client.divergence Client.hidden_writes
-        Client.traffic Client.each""",
+        Client.traffic Client.rights Client.each""",
     "Inspecting keys and requests": """
         BucketClient.locate BucketClient.local BucketClient.clocks Receipt""",
     "Membership and upgrades": """
