@@ -47,6 +47,7 @@ LARGE_OBJECTS_MAX = 16_384
 _PAGE_ROWS: Final = 256
 _READS_PER_PAGE: Final = 16  # a page of adjacent rows costs about as much as this many objects
 _READS_PER_YIELD: Final = 32
+_LIVENESS_STRIDE: Final = 17  # a prime, so that it does not follow patterns in numbered keys
 _POSITIONS: Final = 2**32
 
 
@@ -203,6 +204,7 @@ class BucketSizeSampler:
 
     async def _list_large_objects(self) -> _Listing:
         large = self._stores.objects.large
+        is_live = True
         budget = _Budget(self._clock_s)
         listing = _Listing()
         counts: Counter[bytes] = Counter()
@@ -218,7 +220,10 @@ class BucketSizeSampler:
                     start = prefix_range_end(size_and_clock_row_key(bucket))
                     break
                 listing.usages[bucket].size_bytes += size_bytes
-                if self._view.generations.is_in_current_generation(key):
+                # Checking every key could use up the budget before the last bucket is listed.
+                if counts[bucket] <= MEASURED_KEYS_MAX or counts[bucket] % _LIVENESS_STRIDE == 0:
+                    is_live = await self._steps.run(self._is_live, key)
+                if is_live and self._is_primary_of(key):
                     listing.usages[bucket].keys += 1
         listing.reached_end = start is None
         return listing
@@ -264,7 +269,7 @@ class BucketSizeSampler:
     def _measure(self, key: bytes) -> tuple[_Kind, _Usage]:
         """The usage of one key. Neither a large object nor a chunk is read."""
         objects = self._stores.objects
-        keys = int(self._is_live(key))
+        keys = int(self._is_primary_of(key) and self._is_live(key))
         if large_bytes := objects.large.size_bytes(key):
             return _Kind.LARGE, _Usage(keys, large_bytes)
         state = objects.get(key)
@@ -273,6 +278,16 @@ class BucketSizeSampler:
         size_bytes = bytes_with_chunks(state)
         kind = _Kind.CHUNKED if size_bytes > len(state) else _Kind.SMALL
         return kind, _Usage(keys, len(key) + size_bytes)
+
+    def _is_primary_of(self, key: bytes) -> bool:
+        """Only primaries count a key, because a rebalance temporarily leaves additional copies."""
+        view = self._view
+        bucket, _ = bucket_and_type_prefixes(key)
+        properties = view.properties.properties_of(decode_bucket(bucket))
+        if properties is None:
+            return True
+        partition = self._stores.objects.partition_of(key)
+        return view.me in view.ring.preference_list(partition, properties.n_val).primaries
 
     def _is_live(self, key: bytes) -> bool:
         if not self._view.generations.is_in_current_generation(key):

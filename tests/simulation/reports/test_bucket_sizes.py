@@ -105,3 +105,31 @@ def test_key_count_excludes_tombstones_and_allows_for_dead_and_older_nodes():
         assert sizes["b"][0] == pytest.approx(60, rel=0.15)
 
     run_with_ports(story)
+
+
+@pytest.mark.parametrize("value_bytes", [10, LARGE_BYTES])
+def test_key_count_excludes_expired_values(value_bytes):
+    async def story(world, connect):
+        client = await connect("n1")
+        await fill(client, "b", 1, value_bytes)
+        value = random.Random(0).randbytes(value_bytes)
+        assert (await client.put("/buckets/b/keys/brief?w=3&ttl_s=1", value)).status == 204
+        await asyncio.sleep(2)
+        sizes, _ = await fetch_sizes(client)
+        assert sizes["b"][0] == 1
+
+    run_with_ports(story)
+
+
+@pytest.mark.parametrize(("keys", "value_bytes"), [(40, 10), (12, LARGE_BYTES)])
+def test_key_count_excludes_copies_that_a_rebalance_left_behind(keys, value_bytes):
+    async def story(world, connect):
+        client = await connect("n1")
+        await fill(client, "b", keys, value_bytes)
+        await world.start(world.add_machine())
+        await asyncio.sleep(6)
+        assert "n6" in world.node("n1").ring.nodes
+        sizes, _ = await fetch_sizes(client)
+        assert sizes["b"][0] == keys
+
+    run_with_ports(story)
