@@ -28,6 +28,7 @@ class BucketService:
         self._flusher = node.flusher
         self._counter = node.key_counter
         self._view = node.view
+        self._traffic = node.traffic
         self._regions = node.view.regions
 
     def is_type_active(self, bucket: Bucket) -> bool:
@@ -77,6 +78,7 @@ class BucketService:
     ) -> int:
         """The number of keys of a bucket. `timeout_s` applies to each page, not the whole count."""
         self._regions.check_bucket_is_served(encode_bucket(bucket))
+        self._traffic.record_listing(bucket)
         return await self._counter.count(bucket, self.properties(*bucket), timeout_s, unsure)
 
     def list_keys(
@@ -96,6 +98,7 @@ class BucketService:
         properties = self.properties(*bucket)
         self._regions.check_bucket_is_served(encode_bucket(bucket))
         quorum = properties.read_quorum(asked)
+        self._traffic.record_listing(bucket)
         return self._key_lister.list_keys(
             bucket, quorum, properties.conflicts, timeout_s=timeout_s, prefix=prefix, unsure=unsure
         )
@@ -106,6 +109,7 @@ class BucketService:
         """The buckets of a type that have keys, in pages."""
         properties = self.properties(bucket_type, b"")
         quorum = properties.read_quorum()
+        self._traffic.record_listing(Bucket(bucket_type, b""))
         return self._key_lister.list_buckets(
             bucket_type, quorum, properties.conflicts, timeout_s=timeout_s, unsure=unsure
         )

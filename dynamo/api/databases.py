@@ -96,6 +96,7 @@ class DatabaseService:
         partition it is 0. The scan ends when it has looked at `count` keys; None means all. Only
         keys that begin with `prefix` count, so a scan with a prefix covers more partitions.
         """
+        self._node.traffic.record_listing(database)
         partitions, deadline_s = self._node.view.ring.partitions, self._clock_s() + self._timeout_s
         found: list[bytes] = []
         looked_at, step = 0, partitions if count is None else 1
@@ -130,6 +131,7 @@ class DatabaseService:
     async def count_keys(self, database: Bucket) -> int:
         """The number of keys. The timeout applies to each page, not to the whole count."""
         properties = self._usable_properties(database)
+        self._node.traffic.record_listing(database)
         return await self._node.key_counter.count(database, properties, self._timeout_s)
 
     async def refresh_key_counts(self) -> None:

@@ -45,6 +45,7 @@ class QueryService:
 
     def __init__(self, node: Node, buckets: BucketService) -> None:
         self._view = node.view
+        self._traffic = node.traffic
         self._key_lister = node.key_lister
         self._buckets = buckets
 
@@ -74,6 +75,7 @@ class QueryService:
         terms = None if term_regex is None else IndexTermFilter(term_regex)
         if terms and query.field.endswith(b"_int"):
             raise BadRequest("Can not use term regular expressions on integer queries")
+        self._traffic.record_listing(bucket)
         pages = self._key_lister.find_rows(
             query,
             properties.read_quorum(asked),

@@ -22,6 +22,7 @@ from dynamo.core.reports.traffic_rankings import (
     MANY_SIBLINGS_MIN,
     BusyBucket,
     EstimatedLoad,
+    ListingCount,
     TrafficClient,
 )
 from dynamo.core.reports.wording import format_duration
@@ -77,6 +78,7 @@ def format_traffic(traffic: Traffic) -> Iterator[str]:
     yield f"~ marks an estimate from a sample of 1 in {SAMPLE_EVERY} requests."
     clients = [*traffic.clients, *(failure.client for failure in traffic.failures)]
     clients += [value.client for value in traffic.large_values]
+    clients += [listing.client for listing in traffic.listings]
     if any(client and client.kind == "address" for client in clients):
         yield from textwrap.wrap(_PROXY_NOTE, _COLUMNS)
 
@@ -91,7 +93,7 @@ def _load_sections(traffic: Traffic, period_s: float) -> Iterator[str]:
     if any(load.stands_out for ranking in rankings.values() for _, load in ranking):
         yield f"{period}, the entries marked * were far busier than the others."
     else:
-        yield f"{period}, no key, bucket or client was far busier than the others."
+        yield f"{period}, no key, bucket or client dominated reads and writes."
     for subject, ranking in rankings.items():
         rows = [_load_row(name, load) for name, load in ranking[:_ROWS_MAX]]
         heading = (f"Busiest {subject}", "now/s", "peak/s", "total", "")
@@ -107,6 +109,15 @@ def _unsampled_sections(traffic: Traffic) -> Iterator[str]:
     def age(at_ms: int) -> str:
         return f"{format_duration((traffic.at_ms - at_ms) / 1000)} ago"
 
+    listings = [
+        (
+            _bucket(row) if row.bucket else f"buckets of type {row.bucket_type}",
+            f"{row.count:,}",
+            _client(row.client),
+        )
+        for row in traffic.listings[:_ROWS_MAX]
+    ]
+    yield from _table(("Listings and queries", "at least", "client"), listings, "none")
     values = [
         (_key(value), f"{value.size_bytes / 1024:,.0f}", age(value.at_ms), _client(value.client))
         for value in traffic.large_values[:_ROWS_MAX]
@@ -142,7 +153,7 @@ def _table(heading: Sequence[str], rows: Sequence[Sequence[str]], if_empty: str)
             yield line.rstrip()
 
 
-def _bucket(name: KeyName | BusyBucket) -> str:
+def _bucket(name: KeyName | BusyBucket | ListingCount) -> str:
     return name.bucket if name.bucket_type == "default" else f"{name.bucket_type}/{name.bucket}"
 
 

@@ -53,6 +53,7 @@ def reports():
         large_values=[rankings.LargeValue(*name, 10**6, NOW_MS, client)],
         siblings=[rankings.KeyWithSiblings(*name, 40, NOW_MS)],
         failures=[rankings.FailureCount("http", "overloaded", 7, NOW_MS, client)],
+        listings=[rankings.ListingCount(*name[:2], client, 30)],
         outdated=["n2"],
     )
     return made | {

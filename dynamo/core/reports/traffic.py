@@ -20,6 +20,7 @@ from dynamo.core.reports.traffic_rankings import (
     FailureCount,
     KeyWithSiblings,
     LargeValue,
+    ListingCount,
     NodeFailures,
     NodeLoad,
     NodeMaximum,
@@ -28,6 +29,7 @@ from dynamo.core.reports.traffic_rankings import (
     busiest_keys,
     failures_per_code,
     highest_per_key,
+    most_listings,
 )
 from dynamo.errors import CodecError
 
@@ -73,6 +75,7 @@ class NodeTraffic(Struct, frozen=True, kw_only=True):
     large_values: Sequence[NodeMaximum] = ()
     siblings: Sequence[NodeMaximum] = ()
     failures: Sequence[NodeFailures] = ()
+    listings: Sequence[ListingCount] = ()
 
 
 class HotKey(KeyName, frozen=True):
@@ -117,6 +120,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
         large_values: The largest values of at least 16 KiB. Not sampled.
         siblings: The requested keys with the most siblings, if at least 5. Not sampled.
         failures: The error responses other than `not-found`, most frequent first. Not sampled.
+        listings: The most frequent listings, key counts and queries. Not sampled.
         outdated: The nodes whose release contributes only to `requests_s`, `hot` and `notable`.
     """
 
@@ -132,6 +136,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
     large_values: Sequence[LargeValue] = ()
     siblings: Sequence[KeyWithSiblings] = ()
     failures: Sequence[FailureCount] = ()
+    listings: Sequence[ListingCount] = ()
     outdated: Sequence[NodeId] = ()
 
 
@@ -176,6 +181,7 @@ def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Tra
             )
             for total in failures_per_code(row for part in parts for row in part.failures)
         ],
+        listings=most_listings((row for part in parts for row in part.listings), ROWS_MAX),
         outdated=[node for node, report in told.items() if report.period_s is None],
     )
 

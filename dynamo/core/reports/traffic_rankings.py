@@ -1,6 +1,6 @@
 """The ten-minute rankings of the Traffic report, and how those of all nodes are combined."""
 
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from operator import attrgetter
 from typing import Final, Literal, TypeVar
@@ -136,6 +136,28 @@ class FailureCount(Struct, frozen=True):
     count: int
     at_ms: int
     client: TrafficClient | None
+
+
+class ListingCount(Struct, frozen=True):
+    """One client's listings, key counts and queries of one bucket.
+
+    Attributes:
+        bucket: Empty for listings of a type's buckets.
+        count: The number of requests. It can be too low if many clients or buckets are involved.
+    """
+
+    bucket_type: str
+    bucket: str
+    client: TrafficClient
+    count: Whole
+
+
+def most_listings(listings: Iterable[ListingCount], rows_max: int) -> list[ListingCount]:
+    """Add up listings by bucket and client, most frequent first."""
+    totals = Counter[tuple[str, str, TrafficClient]]()
+    for listing in listings:
+        totals[listing.bucket_type, listing.bucket, listing.client] += listing.count
+    return [ListingCount(*name, count) for name, count in totals.most_common(rows_max)]
 
 
 def busiest_keys(loads: Sequence[tuple[Name, NodeLoad]], hot: Sequence[Name]) -> list[BusyKey]:

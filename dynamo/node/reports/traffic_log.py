@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, TypeVar
 from zlib import crc32
 
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key
 from dynamo.core.receipts import Receipt, encode_receipt
 from dynamo.core.reports.fields import Name, key_as_text
 from dynamo.core.reports.sampling import SAMPLE_EVERY, mean_of_others
@@ -23,11 +23,14 @@ from dynamo.core.reports.traffic import (
 from dynamo.core.reports.traffic_rankings import (
     ClientName,
     ClientProtocol,
+    ListingCount,
     NodeFailures,
     NodeLoad,
     NodeMaximum,
+    TrafficClient,
     failures_per_code,
     highest_per_key,
+    most_listings,
 )
 from dynamo.node.reports.traffic_window import (
     FAILURE_CODES_MAX,
@@ -39,6 +42,7 @@ from dynamo.node.reports.traffic_window import (
     leaders_of,
 )
 from dynamo.node.requests.observers import Kind, SlowOrFailedRequest
+from dynamo.node.requests.sources import TASK_SOURCE
 
 log = logging.getLogger(__name__)
 
@@ -101,6 +105,14 @@ class TrafficLog:
         """Record a key with many siblings."""
         now_s = self._clock_s()
         self._window_at(now_s).siblings.add(key, siblings, now_s, None)
+
+    def record_listing(self, bucket: Bucket) -> None:
+        """Count a listing, key count or query by the current task's client.
+
+        These are not sampled, because a few of them can cost more than thousands of key requests.
+        """
+        if source := TASK_SOURCE.get():
+            self._window_at(self._clock_s()).listings.add((bucket, source.identify()))
 
     def record_failure(self, protocol: ClientProtocol, code: str, client: ClientName) -> None:
         """Count an error response, and log the first one with its code in each window."""
@@ -186,6 +198,7 @@ class TrafficLog:
                 for window in windows
                 for (protocol, code), tally in window.failures.items()
             ),
+            listings=_listings(windows),
             notable=[
                 NodeNotableRequest(
                     age_ms=round(1000 * (now_s - kept.at_s)),
@@ -231,6 +244,15 @@ def _maxima(windows: Iterable[KeyMaxima], now_s: float) -> list[NodeMaximum]:
         for window in windows
         for key, (amount, at_s, client) in window.by_key.items()
     )
+
+
+def _listings(windows: Iterable[WindowSummary]) -> list[ListingCount]:
+    rows = (
+        ListingCount(*_short_name(Key(*bucket, b""))[:2], TrafficClient(*client), count)
+        for window in windows
+        for (bucket, client), count in window.listings.items()
+    )
+    return most_listings(rows, SENT_ROWS_MAX)
 
 
 def _short_name(key: Key) -> Name:

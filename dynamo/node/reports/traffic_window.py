@@ -5,7 +5,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Generic, NamedTuple, TypeVar
 
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key
 from dynamo.core.reports.sampling import COUNTED_KEYS_MAX, FrequentKeyCounter
 from dynamo.core.reports.traffic import SENT_ROWS_MAX
 from dynamo.core.reports.traffic_rankings import ROWS_MAX, ClientName, ClientProtocol
@@ -85,10 +85,11 @@ class WindowSummary(NamedTuple):
     sizes: KeyMaxima
     siblings: KeyMaxima
     failures: dict[tuple[ClientProtocol, str], FailureTally]
+    listings: dict[tuple[Bucket, ClientName], int]
 
 
 class TrafficWindow:
-    """The counters of one interval. Sizes, siblings and failures are not sampled."""
+    """The counters of one interval. Sizes, siblings, failures and listings are not sampled."""
 
     def __init__(self, began_s: float) -> None:
         self.began_s = began_s
@@ -100,6 +101,7 @@ class TrafficWindow:
         self.sizes = KeyMaxima()
         self.siblings = KeyMaxima()
         self.failures: dict[tuple[ClientProtocol, str], FailureTally] = {}
+        self.listings = FrequentKeyCounter[tuple[Bucket, ClientName]]()
 
     def summarize(self) -> WindowSummary:
         """The window without its rarely sampled names."""
@@ -111,4 +113,5 @@ class TrafficWindow:
             self.sizes,
             self.siblings,
             self.failures,
+            dict(Counter(self.listings.counts).most_common(SENT_ROWS_MAX)),
         )

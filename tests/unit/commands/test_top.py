@@ -1,13 +1,15 @@
 """Output of `dynamo top`."""
 
 import json
+from types import SimpleNamespace
 
 from rich.cells import cell_len
 
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key
 from dynamo.core.reports.fields import encode_report
 from dynamo.core.reports.traffic import NodeTraffic, traffic_of
 from dynamo.node.reports.traffic_log import TrafficLog
+from dynamo.node.requests.sources import TASK_SOURCE
 from tests.unit.commands.reporting import knows, run
 
 
@@ -20,6 +22,9 @@ async def test_top_escapes_names_fits_80_columns_and_names_missing_nodes(node):
     log.record_large_value(key, 10**7, client)
     log.record_siblings(key, 50)
     log.record_failure("http", "overloaded", client)
+    token = TASK_SOURCE.set(SimpleNamespace(identify=lambda: client))
+    log.record_listing(Bucket(b"default", b"listed\x1b"))
+    TASK_SOURCE.reset(token)
     old = NodeTraffic(requests_s=0, hot=[], notable=[])
     body = encode_report(traffic_of({"n1": log.report(), "n2": old, "n3": None}, 0))
     knows(node, 3)
@@ -27,6 +32,7 @@ async def test_top_escapes_names_fits_80_columns_and_names_missing_nodes(node):
     done = await run("top", node.url)
     assert all(line.isprintable() and cell_len(line) <= 80 for line in done.stdout.split("\n"))
     assert r"b\n/\x1b[2J" in done.stdout
+    assert r"listed\x1b" in done.stdout
     assert "proxy" in done.stdout
     assert "no response from n3" in done.stderr
     assert "older release on n2" in done.stderr

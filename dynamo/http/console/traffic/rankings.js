@@ -32,6 +32,17 @@ const RANKINGS = [
   busiest("buckets", "Bucket", bucketName),
   busiest("keys", "Key", keyLink),
   {
+    field: "listings",
+    title: "Listings and queries",
+    headers: ["Bucket", "At least", "Client"],
+    cells: (row) => [
+      row.bucket ? bucketName(row) : ["buckets of type ", h("bdi", row.bucket_type)],
+      number(row.count),
+      clientName(row.client),
+    ],
+    ifEmpty: "No listings or queries were counted.",
+  },
+  {
     field: "failures",
     title: "Failures",
     headers: ["Error code", "Count", "Latest", "Latest client"],
