@@ -361,8 +361,8 @@ def up(
         )
     if delay_ms:
         raise click.UsageError("--delay-ms requires --regions")
-    one = cluster(data_dir, nodes=nodes, base_port=base_port)
-    raise SystemExit(asyncio.run(run_up(one, _console(fitted=True))))
+    local_cluster = cluster(data_dir, nodes=nodes, base_port=base_port)
+    raise SystemExit(asyncio.run(run_up(local_cluster, _console(fitted=True))))
 
 
 @main.command(

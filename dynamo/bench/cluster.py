@@ -163,7 +163,7 @@ async def _fetch_members(session: aiohttp.ClientSession, plan: BenchPlan) -> lis
         except aiohttp.ClientConnectorError:
             continue
         try:
-            return [replace(one, scheme=_scheme(plan)) for one in parse_members(document)]
+            return [replace(member, scheme=_scheme(plan)) for member in parse_members(document)]
         except ValueError:
             continue
     return []

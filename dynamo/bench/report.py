@@ -68,9 +68,12 @@ def to_table_by_second(summary: BenchSummary) -> Table:
     table = Table(box=None, pad_edge=False, header_style="bold")
     for title in ("second", "ok", "failed", "p50 ms", "p99 ms", "max ms"):
         table.add_column(title, justify="right")
-    for one in summary.seconds:
-        times = ("-" if ms is None else f"{ms:.2f}" for ms in (one.p50_ms, one.p99_ms, one.max_ms))
-        table.add_row(str(one.second), f"{one.ok:,}", f"{one.failed:,}", *times)
+    for second in summary.seconds:
+        times = (
+            "-" if ms is None else f"{ms:.2f}"
+            for ms in (second.p50_ms, second.p99_ms, second.max_ms)
+        )
+        table.add_row(str(second.second), f"{second.ok:,}", f"{second.failed:,}", *times)
     return table
 
 

@@ -73,11 +73,13 @@ class BulkError(ClientError):
 
     def __init__(self, results: list[Any], *, is_read: bool) -> None:
         self.results = results
-        self.errors = {at: one for at, one in enumerate(results) if isinstance(one, DynamoError)}
+        self.errors = {
+            at: result for at, result in enumerate(results) if isinstance(result, DynamoError)
+        }
         at, first = next(iter(self.errors.items()))
         super().__init__(f"{len(self.errors)} of {len(results)} keys failed; key {at}: {first}")
         self.definite = is_read or all(
-            isinstance(one, DynamoError) and one.definite for one in results
+            isinstance(result, DynamoError) and result.definite for result in results
         )
 
     def __reduce__(self) -> tuple[object, ...]:

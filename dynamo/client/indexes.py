@@ -120,7 +120,8 @@ class IndexQuery:
         self._allows_partial = allow_partial
         self._field = field = field if field == "$key" else _field(field)
         terms = [
-            name_bytes(_term_text(field, one)) for one in (first, first if last is None else last)
+            name_bytes(_term_text(field, bound))
+            for bound in (first, first if last is None else last)
         ]
         self._path = index_query_path(bucket, name_bytes(field), *terms)
 
@@ -150,7 +151,12 @@ class IndexQuery:
             case [*keys], None, str() | None as following:
                 pairs = [(key, key) for key in keys]
             case None, [*results], str() | None as following:
-                pairs = [pair for one in results if isinstance(one, dict) for pair in one.items()]
+                pairs = [
+                    pair
+                    for result in results
+                    if isinstance(result, dict)
+                    for pair in result.items()
+                ]
             case _:
                 raise BadAnswer(f"invalid query response: {document!r:.80}", definite=True)
         kind = int if self._field.endswith("_int") else str

@@ -98,12 +98,12 @@ class Inheritance(Generic[T]):
                     expected, again = decode_with(plain, codec), decode_with(plain, codec)
                 except Undecodable:  # the decoder needs an inherited attribute
                     return True
-                is_comparable = all(one.path for one in differences(expected, again))
+                is_comparable = all(difference.path for difference in differences(expected, again))
                 wrong = overridden(found, read, expected, again)
                 if is_comparable and not wrong:
                     return True
-                if {one.path for one in wrong} - {
-                    one.path for one in differences(changed, expected)
+                if {difference.path for difference in wrong} - {
+                    difference.path for difference in differences(changed, expected)
                 }:
                     return False
                 # These fields differ either way, so they matter only if they come from the body.
@@ -114,15 +114,19 @@ class Inheritance(Generic[T]):
 
     def _inherit(self, value: Value) -> Value:
         derived = [self._derived_from(sibling) for sibling in self._siblings]
-        owned_links = {link for one in derived for link in one.links}
+        owned_links = {link for metadata in derived for link in metadata.links}
         sources = self._siblings if self._resolved is None else [*self._siblings, self._resolved]
         meta = {name.lower(): text for source in sources for name, text in source.meta}
         indexes = tuple(entry for sibling in self._siblings for entry in sibling.indexes)
         links = [link for source in sources for link in source.links if link not in owned_links]
         return replace(
             self._with_format_of(sources[-1], value, derived[-1]),
-            meta=_merge(value.meta, _sendable(meta), sum((one.meta for one in derived), ())),
-            indexes=_merge(value.indexes, indexes, sum((one.indexes for one in derived), ())),
+            meta=_merge(
+                value.meta, _sendable(meta), sum((metadata.meta for metadata in derived), ())
+            ),
+            indexes=_merge(
+                value.indexes, indexes, sum((metadata.indexes for metadata in derived), ())
+            ),
             links=tuple(dict.fromkeys([*value.links, *links])),
         )
 

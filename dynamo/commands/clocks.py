@@ -48,23 +48,23 @@ async def get_clocks(
 
 def _print(seen: KeyClocks) -> None:
     console, table = plain_console(), new_table("value", "dot", "")
-    for one in seen.siblings:
-        is_part = one.datatype and len(seen.siblings) > 1
-        note = f"merged into one {one.datatype}" if is_part else ""
-        table.add_row(*_cells(one), "expired" if one.expires_in_ms == 0 else note)
-    for one in seen.hidden:
-        table.add_row(*_cells(one), "hidden: the newest value wins in this bucket")
+    for sibling in seen.siblings:
+        is_part = sibling.datatype and len(seen.siblings) > 1
+        note = f"merged into one {sibling.datatype}" if is_part else ""
+        table.add_row(*_cells(sibling), "expired" if sibling.expires_in_ms == 0 else note)
+    for sibling in seen.hidden:
+        table.add_row(*_cells(sibling), "hidden: the newest value wins in this bucket")
     for line in console.render_lines(table, pad=False):
         console.print("".join(segment.text for segment in line).rstrip())
     shared = ", shared by all siblings" if table.row_count > 1 else ""
     console.print(escape_unprintable(f"vector clock [{', '.join(map(str, seen.clock))}]{shared}"))
 
 
-def _cells(one: Sibling) -> tuple[str, str]:
-    text = one.body.decode(errors="backslashreplace")
-    shown = "(tombstone)" if one.deleted else as_one_line(text[:_SHOWN_CHARS_MAX]) or '""'
-    if one.members is not None:
-        shown = f"({one.members:,} members)"
-    elif len(text) > _SHOWN_CHARS_MAX or len(one.body) < one.size_bytes:
-        shown += f"... ({one.size_bytes:,} bytes)"
-    return shown, escape_unprintable(str(one.named_dot))
+def _cells(sibling: Sibling) -> tuple[str, str]:
+    text = sibling.body.decode(errors="backslashreplace")
+    shown = "(tombstone)" if sibling.deleted else as_one_line(text[:_SHOWN_CHARS_MAX]) or '""'
+    if sibling.members is not None:
+        shown = f"({sibling.members:,} members)"
+    elif len(text) > _SHOWN_CHARS_MAX or len(sibling.body) < sibling.size_bytes:
+        shown += f"... ({sibling.size_bytes:,} bytes)"
+    return shown, escape_unprintable(str(sibling.named_dot))

@@ -60,7 +60,7 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
     cluster, all nodes are queried automatically.
     """
     reports = asyncio.run(_ask([*urls_of_local_cluster(urls).values()] or urls))
-    nodes = _in_order(one.node for report in reports.values() for one in report.members)
+    nodes = _in_order(member.node for report in reports.values() for member in report.members)
     if as_json:
         print_json(msgspec.to_builtins({node: reports.get(node) for node in nodes}))
         return
@@ -79,11 +79,13 @@ async def _ask(urls: Sequence[str]) -> _Reports:
     """Fetch the gossip reports of the nodes at `urls`, and through them those of their peers."""
     answers = await asyncio.gather(*map(_report_of_node, urls))
     asked = {
-        url: one for url, one in zip(urls, answers, strict=True) if isinstance(one, GossipReport)
+        url: answer
+        for url, answer in zip(urls, answers, strict=True)
+        if isinstance(answer, GossipReport)
     }
     if not asked:
-        raise next(one for one in answers if isinstance(one, DynamoError))
-    reports = {one.node: one for one in asked.values()}
+        raise next(answer for answer in answers if isinstance(answer, DynamoError))
+    reports = {report.node: report for report in asked.values()}
     tried = {*reports}
     for url, report in asked.items():
         if report.digest and not (reached := _believed_up(report)) <= tried:
@@ -94,7 +96,7 @@ async def _ask(urls: Sequence[str]) -> _Reports:
                     each = parse_report(
                         await client.each("gossip"), dict[NodeId, GossipReport | None]
                     )
-                reports |= {node: one for node, one in each.items() if one}
+                reports |= {node: report for node, report in each.items() if report}
                 tried |= reached
     return reports
 
@@ -109,7 +111,8 @@ async def _report_of_node(url: str) -> GossipReport | DynamoError:
         except DynamoError as error:
             return error
     members = [
-        PeerStatusReport(node=one.node, opinion=one.opinion) for one in known.present_members
+        PeerStatusReport(node=member.node, opinion=member.opinion)
+        for member in known.present_members
     ]
     return GossipReport(node=known.node, now_ms=0, digest="", members=members, changes=[])
 
@@ -119,13 +122,13 @@ def _in_order(nodes: Iterable[NodeId]) -> list[NodeId]:
 
 
 def _believed_up(report: GossipReport) -> frozenset[NodeId]:
-    return frozenset(one.node for one in report.members if one.opinion == "up")
+    return frozenset(member.node for member in report.members if member.opinion == "up")
 
 
 def _opinion_table(nodes: Sequence[NodeId], reports: _Reports) -> Table:
     table = new_table("", *nodes)
     for node, report in reports.items():
-        cells = {one.node: _opinion_text(one, report.now_ms) for one in report.members}
+        cells = {member.node: _opinion_text(member, report.now_ms) for member in report.members}
         table.add_row(f"seen by {node}", *(cells.get(other, "-") for other in nodes))
     return table
 
@@ -140,7 +143,7 @@ def _opinion_summary(reports: _Reports) -> str:
     """Who sees whom as up, as text: a line for each group of nodes with the same opinions."""
     sides: dict[str, list[NodeId]] = {}
     for node, report in reports.items():
-        lost = _in_order(one.node for one in report.members if one.opinion != "up")
+        lost = _in_order(member.node for member in report.members if member.opinion != "up")
         description = f"{len(report.members) - len(lost)} of {len(report.members)} up"
         exceptions = f" (unreachable: {','.join(lost)})" if lost else ""
         sides.setdefault(description + exceptions, []).append(node)
@@ -162,16 +165,16 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
         # A node that does not list the change still has it if its digest (a hash of all that it
         # knows by gossip) equals that of a node which does list it.
         digests = {reports[node].digest for node in by_node}
-        cells = {node: "known" for node, one in reports.items() if one.digest in digests}
+        cells = {node: "known" for node, report in reports.items() if report.digest in digests}
         cells[origin] = "first" + _learned_from_text(first)
-        for node, one in later:
-            cells[node] = _delay_text(one.learned_at_ms - first.learned_at_ms) + _learned_from_text(
-                one
-            )
+        for node, report in later:
+            cells[node] = _delay_text(
+                report.learned_at_ms - first.learned_at_ms
+            ) + _learned_from_text(report)
         told = {
             node
-            for node, one in reports.items()
-            if node in cells or _history_reaches_back_to(one, first)
+            for node, report in reports.items()
+            if node in cells or _history_reaches_back_to(report, first)
         }
         row = [cells.get(node, "-" if node in told else "?") for node in columns]
         if not columns:

@@ -65,7 +65,9 @@ async def _ask(urls: Sequence[str]) -> _HintsByNode:
         url for node, url in urls_of_local_cluster(urls).items() if node in each and not each[node]
     ]
     return each | {
-        one.node: one for one in await asyncio.gather(*map(_hints_of_node, silent)) if one
+        report.node: report
+        for report in await asyncio.gather(*map(_hints_of_node, silent))
+        if report
     }
 
 

@@ -89,9 +89,9 @@ class KeyTarget:
                 raise
 
     def _missed_quorum_notes(self, primaries: Sequence[PreferenceListNode]) -> Iterator[str]:
-        if not (lost := [one.node for one in primaries if one.opinion != "up"]):
+        if not (lost := [primary.node for primary in primaries if primary.opinion != "up"]):
             return
-        names = ", ".join(one.node for one in primaries)
+        names = ", ".join(primary.node for primary in primaries)
         yield (
             f"The key's primaries are {names}; the node you connected to cannot reach"
             f" {', '.join(lost)}."

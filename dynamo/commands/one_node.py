@@ -45,7 +45,7 @@ class ReportingNode(NamedTuple):
         except DynamoError as error:
             own = await getattr(self.client, report)()
             click.echo(f"{self.members.node} could not query the other nodes: {error}", err=True)
-            return {one.node: None for one in self.members.present_members} | {
+            return {member.node: None for member in self.members.present_members} | {
                 self.members.node: own
             }
 

@@ -19,23 +19,25 @@ def print_region_status(report: Regions) -> None:
         f"local region: {report.name}" if report.name else with_connection_options(no_region)
     )
     regions = new_table("region", "state", "lag", "queued keys", "last compared")
-    for one in report.regions:
-        state = "unreachable" if one.problem else one.state
-        lag = "unknown" if one.lag_ms is None else f"{one.lag_ms / 1000:,.2f} s"
-        ago = "" if one.compared_ms_ago is None else f"{one.compared_ms_ago / 1000:,.0f} s ago"
-        figures = ("", "", "") if state == "removed" else (lag, f"{one.queued_keys:,}", ago)
-        regions.add_row(one.name, state, *figures)
+    for region in report.regions:
+        state = "unreachable" if region.problem else region.state
+        lag = "unknown" if region.lag_ms is None else f"{region.lag_ms / 1000:,.2f} s"
+        ago = (
+            "" if region.compared_ms_ago is None else f"{region.compared_ms_ago / 1000:,.0f} s ago"
+        )
+        figures = ("", "", "") if state == "removed" else (lag, f"{region.queued_keys:,}", ago)
+        regions.add_row(region.name, state, *figures)
     shares = new_table(
         "share", "regions", "claims", "deletes", "stage", "keys received", "dead keys"
     )
-    for it in report.shares:
-        counts = f"{it.keys_received:,}", f"{it.dead_keys:,}"
+    for share in report.shares:
+        counts = f"{share.keys_received:,}", f"{share.dead_keys:,}"
         shares.add_row(
-            escape_unprintable(it.name),
-            ",".join(it.among),
-            it.claims,
-            it.deletes,
-            it.stage,
+            escape_unprintable(share.name),
+            ",".join(share.among),
+            share.claims,
+            share.deletes,
+            share.stage,
             *counts,
         )
     channels = new_table("channels", "among")
@@ -46,8 +48,8 @@ def print_region_status(report: Regions) -> None:
             console.print(table)
     for line in (*_notes(report), *region_problem_messages(report)):
         console.print(escape_unprintable(with_connection_options(line)))
-    for it in report.shares:
-        warn_of_delete_policy_mismatch(it)
+    for share in report.shares:
+        warn_of_delete_policy_mismatch(share)
 
 
 def warn_of_delete_policy_mismatch(share: ShareStatus) -> None:
@@ -62,16 +64,16 @@ def warn_of_delete_policy_mismatch(share: ShareStatus) -> None:
 
 
 def _notes(report: Regions) -> Iterator[str]:
-    for one in report.regions:
-        if one.waits_for:
-            yield f"{one.name} is behind: {one.waits_for}"
-        if (slow := one.slow_key) and not slow.problem:
+    for region in report.regions:
+        if region.waits_for:
+            yield f"{region.name} is behind: {region.waits_for}"
+        if (slow := region.slow_key) and not slow.problem:
             part = f"{slow.arrived_bytes / max(slow.size_bytes, 1):.0%}"
-            yield f"{one.name} has received {part} of {_describe_slow_key(slow)}"
-    for it in report.shares:
-        if it.other_deletes:
-            others = ", ".join(it.other_deletes)
-            yield f"{it.name}: deletes {it.deletes} in {report.name}, but not in {others}"
+            yield f"{region.name} has received {part} of {_describe_slow_key(slow)}"
+    for share in report.shares:
+        if share.other_deletes:
+            others = ", ".join(share.other_deletes)
+            yield f"{share.name}: deletes {share.deletes} in {report.name}, but not in {others}"
 
 
 def _describe_slow_key(slow: SlowKey) -> str:
@@ -86,21 +88,22 @@ def region_problem_messages(report: Regions) -> list[str]:
     found += [
         f"{node} is not responding, so the replication lag is unknown" for node in report.silent
     ]
-    for one in report.regions:
-        if one.problem:
-            found.append(f"{one.name} cannot be reached: {one.problem}")
-            if report.waiting_dead_key_count(one.name) >= PAUSE_KEYS_MIN:
+    for region in report.regions:
+        if region.problem:
+            found.append(f"{region.name} cannot be reached: {region.problem}")
+            if report.waiting_dead_key_count(region.name) >= PAUSE_KEYS_MIN:
                 found.append(
-                    f"deleted keys are accumulating; run `dynamo region pause {one.name}` to limit"
-                    " them"
+                    f"deleted keys are accumulating; run `dynamo region pause {region.name}`"
+                    " to limit them"
                 )
-        if one.slow_key and one.slow_key.problem:
+        if region.slow_key and region.slow_key.problem:
             found.append(
-                f"{one.name} has not received {_describe_slow_key(one.slow_key)}:"
-                f" {one.slow_key.problem}"
+                f"{region.name} has not received {_describe_slow_key(region.slow_key)}:"
+                f" {region.slow_key.problem}"
             )
         found += [
-            f"{it.sentence} {it.to_do}" for it in clock_and_authority_findings(report.name, one)
+            f"{finding.sentence} {finding.to_do}"
+            for finding in clock_and_authority_findings(report.name, region)
         ]
     found += [
         f"{name} does not replicate the channels {shared.prefix!r}: run `dynamo region share"
@@ -108,8 +111,9 @@ def region_problem_messages(report: Regions) -> list[str]:
         for shared in report.channels
         for name in shared.refused_by
     ]
-    unsettled = (it for it in report.shares if it.problem or it.stage != "serving")
+    unsettled = (share for share in report.shares if share.problem or share.stage != "serving")
     return found + [
-        f"{it.name}: {it.problem or 'requests fail with 503 until the initial sync completes'}"
-        for it in unsettled
+        f"{share.name}: "
+        f"{share.problem or 'requests fail with 503 until the initial sync completes'}"
+        for share in unsettled
     ]

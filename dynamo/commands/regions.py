@@ -103,11 +103,15 @@ def _confirm_change(
         return set()
     report = _ask(urls, RegionAdmin.status)
     here, risks = report.name, {}
-    for before in (one for one in report.shares if one.name == name):
-        if left := [one for one in before.among if one not in (here, *among)]:
+    for before in (share for share in report.shares if share.name == name):
+        if left := [region for region in before.among if region not in (here, *among)]:
             risk = unshare_warning(name, here, left, is_ended=not among)
             risks["leaving"] = f"{risk} Stop replicating {name} to {' and '.join(left)}?"
-        paused = [one.name for one in report.regions if one.state == "paused" and one.name in among]
+        paused = [
+            region.name
+            for region in report.regions
+            if region.state == "paused" and region.name in among
+        ]
         if paused and before.claims != claims == here:
             risks["takeover"] = f"{conditional_takeover_warning(paused)} Take over the claims?"
     for question in risks.values():
@@ -242,7 +246,7 @@ def share(
     )
     report = _ask(
         urls,
-        lambda it: it.share(
+        lambda admin: admin.share(
             named,
             bucket,
             among=among,
@@ -303,7 +307,9 @@ def pause(urls: list[str], name: str) -> None:
     Pausing allows new tombstones to be collected, and does not lose any writes. Run this command in
     all other regions.
     """
-    click.echo(f"{_ask(urls, lambda it: it.turn(name, 'paused')).name} paused its link to {name}")
+    click.echo(
+        f"{_ask(urls, lambda admin: admin.turn(name, 'paused')).name} paused its link to {name}"
+    )
 
 
 @region.command(epilog=help_examples("dynamo region resume us"))
@@ -314,7 +320,9 @@ def resume(urls: list[str], name: str) -> None:
 
     Both regions catch up automatically.
     """
-    click.echo(f"{_ask(urls, lambda it: it.turn(name, 'linked')).name} resumed its link to {name}")
+    click.echo(
+        f"{_ask(urls, lambda admin: admin.turn(name, 'linked')).name} resumed its link to {name}"
+    )
 
 
 @region.command(epilog=help_examples("dynamo region remove us --yes"))
@@ -329,7 +337,9 @@ def remove(urls: list[str], yes: bool, name: str) -> None:
     if not yes:
         click.echo(f"Writes stored only in {name} will be lost, and it can never be linked again.")
         click.confirm(f"Remove {name}?", abort=True)
-    click.echo(f"{_ask(urls, lambda it: it.turn(name, 'removed')).name} removed the region {name}")
+    click.echo(
+        f"{_ask(urls, lambda admin: admin.turn(name, 'removed')).name} removed the region {name}"
+    )
 
 
 @region.command(epilog=help_examples("dynamo region wait us --timeout 600"))

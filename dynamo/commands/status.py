@@ -62,7 +62,11 @@ class _StatusReports(NamedTuple):
     @property
     def vitals(self) -> dict[NodeId, LocalHealthReport]:
         nodes = () if self.health is None else self.health.nodes
-        return {one.node: one.vitals for one in nodes if one.vitals is not None}
+        return {
+            node_health.node: node_health.vitals
+            for node_health in nodes
+            if node_health.vitals is not None
+        }
 
 
 @click.command(
@@ -184,7 +188,13 @@ async def _with_waiting_machines(client: Client, members: MemberList, health: He
 
 async def _ask_hidden_writes(client: Client, health: Health) -> HiddenWrites:
     """The report on concurrent writes hidden by last-write-wins; fetched only if there are any."""
-    if not (count := sum(one.vitals.hidden_writes or 0 for one in health.nodes if one.vitals)):
+    if not (
+        count := sum(
+            node_health.vitals.hidden_writes or 0
+            for node_health in health.nodes
+            if node_health.vitals
+        )
+    ):
         return HiddenWrites()
     try:
         return parse_report(await client.hidden_writes(), HiddenWrites)
@@ -197,12 +207,14 @@ async def _ask_hidden_writes(client: Client, health: Health) -> HiddenWrites:
 
 def _print_json(seen: _StatusReports) -> None:
     health, vitals = seen.health, seen.vitals
-    nodes = {} if health is None else {one.node: one for one in health.nodes}
+    nodes = (
+        {} if health is None else {node_health.node: node_health for node_health in health.nodes}
+    )
     members = []
     for member in seen.members.present_members:
-        others = [one for node, one in vitals.items() if node != member.node]
+        others = [node_vitals for node, node_vitals in vitals.items() if node != member.node]
         more = {
-            "up_say": sum(member.node not in one.unreached for one in others),
+            "up_say": sum(member.node not in node_vitals.unreached for node_vitals in others),
             "asked": len(others),
             "runs_twice_at": _duplicate_address(member, seen),
             "hint_room": seen.hint_usages.get(member.node),
@@ -227,7 +239,7 @@ def _duplicate_address(member: Member, seen: _StatusReports) -> list[str]:
     """The addresses of all processes that run under this member's node id; empty if only one."""
     its_duplicates = (
         member.duplicate,
-        *(one.duplicates.get(member.node) for one in seen.vitals.values()),
+        *(vitals.duplicates.get(member.node) for vitals in seen.vitals.values()),
     )
     duplicates = {address for address in its_duplicates if address is not None}
     return sorted({member.rpc, *duplicates}) if duplicates else []
@@ -245,18 +257,20 @@ def _print(seen: _StatusReports) -> None:
     counts += f", {pluralize(len(seen.vitals) or 1, 'answers', 'answer')}"
     level = members.level or 1  # a release that reports no level supports only level 1
     console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {members.node}")
-    nodes = {} if health is None else {one.node: one for one in health.nodes}
+    nodes = (
+        {} if health is None else {node_health.node: node_health for node_health in health.nodes}
+    )
     name_columns = ["node", "machine"] if has_machines else ["node"]
     table = new_table(*name_columns, *_COLUMNS, "HTTP", "peer address")
     for member in group_by_machine(members.present_members):
-        one = nodes.get(member.node)
+        node_health = nodes.get(member.node)
         machine = [member.machine or member.node] if has_machines else []
         cells = (
             *machine,
-            _state_text(member, one, seen),
-            _UNKNOWN if one is None else str(one.partitions),
+            _state_text(member, node_health, seen),
+            _UNKNOWN if node_health is None else str(node_health.partitions),
             *_usage_cells(seen.vitals.get(member.node), seen.hint_usages.get(member.node)),
-            (one and one.version) or _UNKNOWN,
+            (node_health and node_health.version) or _UNKNOWN,
         )
         table.add_row(
             *map(escape_unprintable, (member.node, *cells, member.zone, member.http, member.rpc))
@@ -273,23 +287,25 @@ def _print(seen: _StatusReports) -> None:
         console.print(escape_unprintable(hidden.sentence))
     if hidden.to_do:
         console.print(escape_unprintable(f"  What to do: {hidden.to_do}"))
-    if exposed := [node for node, one in seen.vitals.items() if one.is_unprotected]:
+    if exposed := [node for node, vitals in seen.vitals.items() if vitals.is_unprotected]:
         message = (
             f"Other machines can reach {list_nodes(exposed)} without a password or certificate"
         )
         console.print(escape_unprintable(f"{message}; see docs/operate/security.md."))
 
 
-def _state_text(member: Member, one: NodeHealth | None, seen: _StatusReports) -> str:
-    if one is None or seen.health is None:
+def _state_text(member: Member, node_health: NodeHealth | None, seen: _StatusReports) -> str:
+    if node_health is None or seen.health is None:
         return "not serving" if member.node == seen.members.node else _UNKNOWN
     verdict = seen.health.verdict
-    if one.node in verdict.away:
+    if node_health.node in verdict.away:
         return "down"
-    if one.opinion != "up":
+    if node_health.opinion != "up":
         return f"unreachable from {seen.members.node}"
-    usual = "up" if one.state == "member" else one.state
-    return verdict.troubles.get(one.node, "no report" if one.vitals is None else usual)
+    usual = "up" if node_health.state == "member" else node_health.state
+    return verdict.troubles.get(
+        node_health.node, "no report" if node_health.vitals is None else usual
+    )
 
 
 def _usage_cells(vitals: LocalHealthReport | None, usage: HintUsage | None) -> tuple[str, str, str]:
@@ -311,7 +327,9 @@ def _notes(seen: _StatusReports) -> Iterator[str]:
                 f"{member.node} is running twice, at {' and '.join(addresses)}; stop one of them"
             )
             yield f"{message} and give it a unique node_id"
-    if stuck := {node: one.expired for node, one in seen.vitals.items() if one.expired.obstacle}:
+    if stuck := {
+        node: vitals.expired for node, vitals in seen.vitals.items() if vitals.expired.obstacle
+    }:
         most = max(stuck.values(), key=lambda expired: expired.size_bytes)
         keys = f"{pluralize(most.keys, 'expired key')} ({decimal(most.size_bytes)})"
         yield f"up to {keys} awaiting collection on {list_nodes(stuck)}: {most.obstacle}"
@@ -361,6 +379,6 @@ def _verdict_lines(health: Health | None, node: str) -> Iterator[str]:
 
 def _loop_lag_lines(seen: _StatusReports) -> Iterator[str]:
     """The lag is not a column, because scripts count the table's fields from both ends."""
-    reported_ms = [one.event_loop_lag_ms for one in seen.vitals.values()]
+    reported_ms = [vitals.event_loop_lag_ms for vitals in seen.vitals.values()]
     if lags_ms := [lag_ms for lag_ms in reported_ms if lag_ms is not None]:
         yield f"Event loop lag: lowest {min(lags_ms):,.1f} ms, highest {max(lags_ms):,.1f} ms."

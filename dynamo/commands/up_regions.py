@@ -61,9 +61,11 @@ async def _run(
         if not await run_unless_stopped(stopping, start()):
             return 0
         _print_first_steps(regions, console)
-        alive = [(name, node) for name, one in regions.items() for node in one.nodes.values()]
+        alive = [(name, node) for name, region in regions.items() for node in region.nodes.values()]
         while alive and await run_unless_stopped(stopping, asyncio.sleep(REFRESH_S)):
-            for name, node in [one for one in alive if one[1].state is ProcessState.DIED]:
+            for name, node in [
+                named_node for named_node in alive if named_node[1].state is ProcessState.DIED
+            ]:
                 alive.remove((name, node))
                 console.print(
                     f"{node.node_id} in region {name} died; last log line: {node.last_log_line()}"

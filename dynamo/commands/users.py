@@ -152,8 +152,8 @@ def list_users(urls: list[str], as_json: bool) -> None:
         print_json({"users": msgspec.to_builtins(found)})
         return
     table = new_table("user", "grants", "requests/s")
-    for one in found:
-        table.add_row(one.name, str(len(one.grants)), str(one.requests_per_s or "no limit"))
+    for user in found:
+        table.add_row(user.name, str(len(user.grants)), str(user.requests_per_s or "no limit"))
     plain_console().print(
         table if found else with_connection_options("no users; add one with `dynamo user add NAME`")
     )
@@ -311,7 +311,9 @@ def _describe_user(info: UserInfo | None) -> str:
     for _, group in groupby(sorted(info.grants, key=lambda g: g.scope), key=lambda g: g.scope):
         grants = list(group)
         on = shlex.join(filter(None, (grants[0].bucket_type, grants[0].bucket))) or "any"
-        lines.append(f"  {','.join(one.permission for one in grants)} on {escape_unprintable(on)}")
+        lines.append(
+            f"  {','.join(grant.permission for grant in grants)} on {escape_unprintable(on)}"
+        )
     return "\n".join(lines) + ("" if info.grants else " none")
 
 

@@ -180,7 +180,9 @@ class LocalCluster:
         """
         directory = self._locked_directory()
         node_ids = directory.next_node_ids(count)
-        of_nodes = [replace(one, node=adjust(one.node)) for one in self._settings(node_ids)]
+        of_nodes = [
+            replace(settings, node=adjust(settings.node)) for settings in self._settings(node_ids)
+        ]
         self._require_startable(of_nodes)
         self._issue_certificates(of_nodes)
         directory.add(node_ids)

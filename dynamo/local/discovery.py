@@ -23,9 +23,13 @@ _UNREADABLE: Final = (OSError, ValueError, LookupError, TypeError, OverflowError
 def running_clusters(under: Path = Path()) -> list[Path]:
     """The directories of this user's running clusters: `under`, and those directly below it."""
     with suppress(OSError):
-        found = [one for one in (under, *sorted(under.iterdir())) if _runs(one / MARKER)]
+        found = [
+            directory
+            for directory in (under, *sorted(under.iterdir()))
+            if _runs(directory / MARKER)
+        ]
         # A symbolic link to a cluster's directory does not count as a second cluster.
-        return [*{one.resolve(): one for one in found}.values()]
+        return [*{directory.resolve(): directory for directory in found}.values()]
     return []
 
 

@@ -39,8 +39,13 @@ def configs_of_processes(config: NodeConfig, processes: int) -> list[NodeConfig]
     """
     _check_fit(config, processes)
     configs = [_config_of_process(config, number) for number in range(1, processes + 1)]
-    seeds = config.seeds or tuple(Seed(one.node_id, one.advertised_rpc) for one in configs)
-    return [replace(one, machine=config.machine or config.node_id, seeds=seeds) for one in configs]
+    seeds = config.seeds or tuple(
+        Seed(process.node_id, process.advertised_rpc) for process in configs
+    )
+    return [
+        replace(process, machine=config.machine or config.node_id, seeds=seeds)
+        for process in configs
+    ]
 
 
 def _config_of_process(config: NodeConfig, number: int) -> NodeConfig:
@@ -68,11 +73,11 @@ def _check_fit(config: NodeConfig, processes: int) -> None:
     for name, port in (*ports.items(), ("redis_advertise_port", config.redis_advertise_port)):
         if port + processes - 1 > 65535:
             raise ConfigError(f"[node] {name} is {port}, but {need}, and the highest port is 65535")
-    for one, other in combinations(ports, 2):
-        if 0 < abs(ports[one] - ports[other]) < processes:
+    for port_name, other in combinations(ports, 2):
+        if 0 < abs(ports[port_name] - ports[other]) < processes:
             raise ConfigError(
-                f"[node] {one} is {ports[one]} and {other} is {ports[other]}, but {need} for each;"
-                " set them further apart"
+                f"[node] {port_name} is {ports[port_name]} and {other} is {ports[other]},"
+                f" but {need} for each; set them further apart"
             )
 
 

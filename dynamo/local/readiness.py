@@ -20,7 +20,9 @@ _ASK_S_MAX: Final = 3.0
 
 def removed_nodes_in(reports: Iterable[MemberList]) -> set[str]:
     """The nodes that have left or were removed, by any of these reports."""
-    return {one.node for report in reports for one in report.members if one.state == "removed"}
+    return {
+        member.node for report in reports for member in report.members if member.state == "removed"
+    }
 
 
 async def ask_for_removed_nodes(nodes: Iterable[NodeProcess]) -> set[str]:
@@ -39,7 +41,7 @@ async def wait_until_connected(node: NodeProcess, peers: Set[str]) -> None:
         with suppress(DynamoError):
             async with node.client(_ASK_S_MAX) as client:
                 report = await fetch_member_list(client)
-            if peers <= {one.node for one in report.members if one.opinion == "up"}:
+            if peers <= {member.node for member in report.members if member.opinion == "up"}:
                 return
         await asyncio.sleep(POLL_S)
 
@@ -65,10 +67,10 @@ async def why_still_rebalancing(nodes: Iterable[NodeProcess], expected: Set[str]
             return f"{table.moving} partitions are being transferred"
         if gone := removed_nodes_in([report]) & set().union(*table.replicas):
             return f"the partitions of {min(gone)} have not been reassigned"
-        members = {one.node for one in report.members if one.state == "member"}
+        members = {member.node for member in report.members if member.state == "member"}
         if missing := {*expected, *table.members} - (members & table.members.keys()):
             return f"{node.node_id} does not list {min(missing)} as a member"
-        if leaving := [one.node for one in report.members if one.state == "leaving"]:
+        if leaving := [member.node for member in report.members if member.state == "leaving"]:
             return f"{leaving[0]} is leaving"
         epochs.add(table.epoch)
     return (

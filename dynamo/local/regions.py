@@ -142,14 +142,14 @@ async def run_local_regions(
         regions, cards = {}, {}
         for index, name in enumerate(names):
             port = base_port + index * PORTS_APART
-            one = cluster(data_dir / name, base_port=port, adjust=with_link_port)
-            regions[name] = await running.enter_async_context(one)
+            region_cluster = cluster(data_dir / name, base_port=port, adjust=with_link_port)
+            regions[name] = await running.enter_async_context(region_cluster)
             addresses = []
-            for node in one.nodes.values():
+            for node in region_cluster.nodes.values():
                 far_port = node.config.link_port + NODES_MAX
                 far = distance.listen_for(node.config.link_address, far_port)
                 addresses.append(str(await running.enter_async_context(far)))
-            async with admin_client_of(one) as client:
+            async with admin_client_of(region_cluster) as client:
                 cards[name] = await client.regions.card(name, addresses)
         for name, other in permutations(names, 2):
             async with admin_client_of(regions[name]) as client:

@@ -69,7 +69,10 @@ def supervise(path: Path, processes: int, *, stop_on_eof: bool) -> None:
 
 async def _run(configs: Sequence[NodeConfig], command: Sequence[str], *, stop_on_eof: bool) -> None:
     supervisor = Supervisor(
-        {one.node_id: (*command, f"--process={i + 1}") for i, one in enumerate(configs)}
+        {
+            process_config.node_id: (*command, f"--process={i + 1}")
+            for i, process_config in enumerate(configs)
+        }
     )
     for number in STOP_SIGNALS:
         asyncio.get_running_loop().add_signal_handler(number, supervisor.stop)

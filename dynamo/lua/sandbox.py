@@ -237,11 +237,11 @@ class Sandbox:
             case float():
                 return float_text(reply)
             case PairsReply(pairs):
-                reply = [one for pair in pairs for one in pair]
+                reply = [element for pair in pairs for element in pair]
             case SetReply(members):
                 reply = members
             case Mapping():
-                reply = [one for pair in reply.items() for one in pair]
+                reply = [element for pair in reply.items() for element in pair]
         assert isinstance(reply, Sequence), "the commands on keys have no other replies"
         return self._lua_table(reply)
 

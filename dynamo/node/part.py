@@ -63,7 +63,7 @@ class Part:
 
 def immediate_handler(answer: Callable[[Any], Reply]) -> Handler:
     """Make a handler that replies at once with the result of `answer(request)`."""
-    return lambda request, asked: asked.respond(answer(request))
+    return lambda request, incoming: incoming.respond(answer(request))
 
 
 def merge_handlers(parts: Iterable[Part]) -> HandlerTable:

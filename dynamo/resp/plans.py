@@ -20,7 +20,11 @@ async def run(client: RedisClient, plans: Sequence[CommandPlan]) -> Iterable[Rep
     of_plans = [_key_requests(plan) for plan in plans]
     key_requests = [key_request for some in of_plans for key_request in some]
     order = None
-    if any(is_list_push(one) or type(one) is Script for plan in plans for _, one in plan.steps):
+    if any(
+        is_list_push(operation) or type(operation) is Script
+        for plan in plans
+        for _, operation in plan.steps
+    ):
         ends = zip(accumulate(map(len, of_plans)), of_plans, strict=True)
         order = PipelineOrder([end for end, some in ends for _ in some])
     done = (
@@ -46,7 +50,7 @@ def _render_replies(
             client, plan, key_requests, done := [next(rest) for _ in key_requests]
         )
         if isinstance(reply, Failure) and may_write(plan):
-            client.has_failed_write |= any(isinstance(one, DynamoError) for one in done)
+            client.has_failed_write |= any(isinstance(outcome, DynamoError) for outcome in done)
         yield reply
     client.has_failed_write = False
 

@@ -42,7 +42,10 @@ class RespServer:
         """
         self.totals = totals = ConnectionTotals(started_s=asyncio.get_running_loop().time())
         self._failover = SentinelFailover(
-            api, lambda: [one for one in clients.open if isinstance(one, RedisConnection)]
+            api,
+            lambda: [
+                connection for connection in clients.open if isinstance(connection, RedisConnection)
+            ],
         )
         self._freezes = api.freezes
         self._port = redis_port(api.config)

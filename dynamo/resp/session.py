@@ -272,7 +272,7 @@ class RedisSession:
             if transaction is not None and command.name == "exec":
                 run = transaction.queued
             # A script counts against the rate limit even if it has no key.
-            self._count(max(len(plan.steps), sum([bool(one.needs) for one, _ in run])))
+            self._count(max(len(plan.steps), sum([bool(command.needs) for command, _ in run])))
         self._batch.append(plan)
         self._calls.append((command, words, plan))
 

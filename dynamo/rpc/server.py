@@ -121,7 +121,9 @@ class RpcServer(PeerConnections):
         it could be discarded.
         """
         self.closed = True
-        connections = [one for one in self._open if isinstance(one, _PeerConnection)]
+        connections = [
+            connection for connection in self._open if isinstance(connection, _PeerConnection)
+        ]
         for connection in connections:
             connection.send_go_away()
         await wait_until_closed(connections)

@@ -69,9 +69,9 @@ def find_candidates(
     row_at, each = PARTITION_BYTES + len(query.bucket), expected // max(len(ranges), 1)
     count = min(each + 2, _STORAGE_KEYS_AT_ONCE_MAX)
     engine.steps.require_ranges_cached(
-        *[KeyRange(Table.OBJECTS, *one, count, values=False) for one in ranges]
+        *[KeyRange(Table.OBJECTS, *key_range, count, values=False) for key_range in ranges]
     )
-    return heapq.merge(*(_within(engine, query, row_at, *one, each) for one in ranges))
+    return heapq.merge(*(_within(engine, query, row_at, *key_range, each) for key_range in ranges))
 
 
 def _bounds(query: RangeQuery, prefix: bytes, kept_bytes: int) -> tuple[bytes, bytes]:

@@ -40,9 +40,10 @@ def fits_in_queue(queued_bytes: int, size: int, bytes_max: int) -> bool:
 def added_bytes(batch: Batch, get: Callable[[Table, bytes], bytes | None]) -> int:
     """How many bytes a batch adds to the data that `get` reads. Metadata is not counted."""
     return sum(
-        _row_bytes(one.key, one.value) - _row_bytes(one.key, get(one.table, one.key))
-        for one in batch
-        if one.table is not Table.META or one.key.startswith(TREES_PREFIX)
+        _row_bytes(operation.key, operation.value)
+        - _row_bytes(operation.key, get(operation.table, operation.key))
+        for operation in batch
+        if operation.table is not Table.META or operation.key.startswith(TREES_PREFIX)
     )
 
 

@@ -204,7 +204,9 @@ class ObjectPrefetcher:
         for key in large[1:]:
             rows.setdefault(Table.OBJECTS, {})[self._storage_key(key)] = key
         engine = self._engine
-        if engine.is_cold and not any(engine.uncached_keys(one, [*rows[one]]) for one in rows):
+        if engine.is_cold and not any(
+            engine.uncached_keys(table, [*rows[table]]) for table in rows
+        ):
             rows = {}
         self._prefetch(fetch, rows)
 

@@ -368,7 +368,9 @@ class ObjectReader:
         found: list[int] = []
         free_bytes = PAGE_BYTES_MAX
         ranges = {partition: _range_of(partition, b"", b"") for partition in partitions}
-        self.steps.require_ranges_cached(*[KeyRange(_TABLE, *one, 1) for one in ranges.values()])
+        self.steps.require_ranges_cached(
+            *[KeyRange(_TABLE, *key_range, 1) for key_range in ranges.values()]
+        )
         for partition, (start, stop) in ranges.items():
             rows = self._engine.scan(_TABLE, start, stop, 1) if free_bytes > 0 else None
             if rows:

@@ -47,7 +47,9 @@ class PaxosPromiseStore:
         """
         self._engine = engine
         self._stamped_prefix = stamped_prefix
-        self.terms = [engine.get(Table.META, _TERM % one) or b"" for one in range(partitions)]
+        self.terms = [
+            engine.get(Table.META, _TERM % partition) or b"" for partition in range(partitions)
+        ]
         self.floor_us = int.from_bytes(engine.get(Table.META, _FLOOR) or b"")
         self._durable_terms = list(self.terms)
         self._durable_floor_us = self.floor_us
@@ -67,7 +69,9 @@ class PaxosPromiseStore:
         Raises:
             Overloaded: the disk write queue is full.
         """
-        terms = {one: max(term, self.terms[one]) for one, term in terms.items() if term}
+        terms = {
+            partition: max(term, self.terms[partition]) for partition, term in terms.items() if term
+        }
         floor_us = min(max(floor_us, self.floor_us), INSTANT_US_MAX)
 
         def stored(error: StorageError | None) -> None:
@@ -77,7 +81,7 @@ class PaxosPromiseStore:
                     self._durable_terms[partition] = term
             on_done(error)
 
-        rows = [PutRow(Table.META, _TERM % one, term) for one, term in terms.items()]
+        rows = [PutRow(Table.META, _TERM % partition, term) for partition, term in terms.items()]
         self._engine.commit([*rows, _floor_row(floor_us)], stored)
         self._raise_floor(floor_us)
         for partition, term in terms.items():

@@ -64,7 +64,9 @@ class SecondaryIndex:
         """Append the secondary index updates for these object changes to their batch."""
         if self.is_kept:
             if self._is_used and self._engine.steps.may_restart:
-                self._require_lists(one.storage_key for one in filter(self._is_unread, changes))
+                self._require_lists(
+                    change.storage_key for change in filter(self._is_unread, changes)
+                )
             for change in changes:
                 if change.is_plain and change.storage_key not in self._lost:
                     continue

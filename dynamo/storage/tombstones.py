@@ -187,7 +187,9 @@ class DeadKeyList:
         """The keys of a page by their storage keys, without those of damaged entries."""
         keys = {storage_key: storage_key[PARTITION_BYTES:] for storage_key, _ in page.rows}
         if KEY_BYTES_MAX in map(len, keys):
-            return {row[0]: one.key for row in page.rows if (one := self._decoded(*row))}
+            return {
+                row[0]: tombstone.key for row in page.rows if (tombstone := self._decoded(*row))
+            }
         return keys
 
     def _rows(self, partition: int, after: bytes, limit: int) -> tuple[list[_Row], bytes]:

@@ -224,7 +224,11 @@ class TreeJournal:
         """
         if (changes := decode_journal_row(*row)) is None:
             return PutRow(Table.META, *row)
-        left = [one for one in changes if one[0] in kept and self.record_at(one[0]) == one[1]]
+        left = [
+            change
+            for change in changes
+            if change[0] in kept and self.record_at(change[0]) == change[1]
+        ]
         if not left:
             return DeleteRow(Table.META, row[0])
         return PutRow(Table.META, row[0], seal(row[0], b"", _encode(left)))

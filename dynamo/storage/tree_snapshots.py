@@ -193,8 +193,13 @@ def _decoded(storage_key: bytes, record: bytes | None, kind: type[_T]) -> _T | N
 
 
 def _packed(trees: dict[_T, HashTree]) -> dict[_T, bytes]:
-    return {name: zstandard.compress(one.to_bytes(), 1) for name, one in trees.items() if one.root}
+    return {
+        name: zstandard.compress(tree.to_bytes(), 1) for name, tree in trees.items() if tree.root
+    }
 
 
 def _unpacked(packed: dict[_T, bytes]) -> dict[_T, HashTree]:
-    return {name: HashTree.from_bytes(zstandard.decompress(one)) for name, one in packed.items()}
+    return {
+        name: HashTree.from_bytes(zstandard.decompress(compressed))
+        for name, compressed in packed.items()
+    }

@@ -121,7 +121,9 @@ def _complete_url(address: str) -> str:
 
 def _local_nodes(names: set[str]) -> dict[str, str]:
     """The URLs of the local cluster's nodes, if it has any of these names."""
-    is_local = names and any(names & node_urls(one).keys() for one in running_clusters())
+    is_local = names and any(
+        names & node_urls(directory).keys() for directory in running_clusters()
+    )
     return node_urls(directory) if is_local and (directory := only_running_cluster()) else {}
 
 
@@ -138,7 +140,9 @@ def connection_advice(error: str) -> list[str]:
             )
         return advice if clusters else [*advice, _START_CLUSTER_ADVICE]
     if named := re.match(r"cannot connect to http://(n\d+):? ", error):
-        if names := dict.fromkeys(name for one in running_clusters() for name in node_urls(one)):
+        if names := dict.fromkeys(
+            name for directory in running_clusters() for name in node_urls(directory)
+        ):
             return [f"{named[1]} is not a local node. The local nodes are {', '.join(names)}."]
         return [
             f"No local cluster is running in this directory, so {named[1]} was treated as a host"

@@ -71,7 +71,7 @@ class CertificateAuthority:
                     f"{directory} belongs to cluster {self.cluster!r}, not {cluster!r}"
                 )
         self._key = _read_key(directory / CA_KEY_FILE)
-        own = next((one for one in self._trusted if _is_key_of(self._key, one)), None)
+        own = next((trusted for trusted in self._trusted if _is_key_of(self._key, trusted)), None)
         if not self.is_new and own is None:
             raise ConfigError(
                 f"{directory / CA_KEY_FILE} is not the private key for {directory / CA_FILE};"
@@ -85,7 +85,7 @@ class CertificateAuthority:
         elif own.not_valid_after_utc < now + NODE_LIFE:
             self.replaced_until = own.not_valid_after_utc
             renewed = self._ca_certificate(self._key)
-            self._trust([renewed if one is own else one for one in self._trusted])
+            self._trust([renewed if trusted is own else trusted for trusted in self._trusted])
 
     def start_rotation(self) -> None:
         """Create a second CA, which is trusted but does not sign certificates yet."""

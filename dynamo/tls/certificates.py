@@ -59,7 +59,10 @@ class NodeCertificates:
     @property
     def remaining_validity_s(self) -> float:
         """The time until the first certificate expires; negative afterwards."""
-        return min(one.valid_until_s for one in self.contexts.shown.values()) - self._now_s
+        return (
+            min(certificate.valid_until_s for certificate in self.contexts.shown.values())
+            - self._now_s
+        )
 
     def why_invalid(self) -> str:
         """Why clients or other nodes refuse this node now; "" if all certificates are valid."""

@@ -22,9 +22,9 @@ def chain_of(certificates: Sequence[x509.Certificate]) -> list[x509.Certificate]
     """The first certificate, followed by its issuers. Unrelated certificates are left out."""
     chain = [certificates[0]]
     for _ in certificates:
-        issuers = [one for one in certificates if _has_issued(one, chain[-1])]
+        issuers = [candidate for candidate in certificates if _has_issued(candidate, chain[-1])]
         # A file may still have the expired certificate of an authority beside the renewed one.
-        latest = max(issuers, key=lambda one: one.not_valid_after_utc, default=chain[-1])
+        latest = max(issuers, key=lambda issuer: issuer.not_valid_after_utc, default=chain[-1])
         if latest in chain:
             break
         chain.append(latest)
@@ -34,20 +34,23 @@ def chain_of(certificates: Sequence[x509.Certificate]) -> list[x509.Certificate]
 def validity_period_s(chain: Sequence[x509.Certificate]) -> tuple[float, float]:
     """The period in which every certificate of a chain is valid, in Unix time."""
     return (
-        max(one.not_valid_before_utc for one in chain).timestamp(),
-        min(one.not_valid_after_utc for one in chain).timestamp(),
+        max(certificate.not_valid_before_utc for certificate in chain).timestamp(),
+        min(certificate.not_valid_after_utc for certificate in chain).timestamp(),
     )
 
 
 def public_keys_of(certificates: Sequence[x509.Certificate]) -> frozenset[bytes]:
     """The certificates' public keys. They identify a CA even after a renewal, which keeps them."""
     form = Encoding.DER, PublicFormat.SubjectPublicKeyInfo
-    return frozenset(one.public_key().public_bytes(*form) for one in certificates)
+    return frozenset(certificate.public_key().public_bytes(*form) for certificate in certificates)
 
 
 def to_pem(certificates: Sequence[x509.Certificate]) -> str:
     """The certificates as PEM text, without duplicates."""
-    return "".join(one.public_bytes(Encoding.PEM).decode() for one in dict.fromkeys(certificates))
+    return "".join(
+        certificate.public_bytes(Encoding.PEM).decode()
+        for certificate in dict.fromkeys(certificates)
+    )
 
 
 def parse_pem(pem: str) -> list[x509.Certificate]:
@@ -65,12 +68,16 @@ def with_renewed_authorities(known_pem: str, offered_pem: str) -> str:
     it lets nobody issue certificates who could not before.
     """
     known = parse_pem(known_pem)
-    signed = [new for new in parse_pem(offered_pem) if any(_has_issued(one, new) for one in known)]
+    signed = [
+        new
+        for new in parse_pem(offered_pem)
+        if any(_has_issued(authority, new) for authority in known)
+    ]
 
     def latest(old: x509.Certificate) -> x509.Certificate:
         same = (new for new in signed if (new.subject, new.issuer) == (old.subject, old.issuer))
         renewals = (new for new in same if public_keys_of([new]) == public_keys_of([old]))
-        return max([old, *renewals], key=lambda one: one.not_valid_after_utc)
+        return max([old, *renewals], key=lambda certificate: certificate.not_valid_after_utc)
 
     try:
         successors = [*map(latest, known)]

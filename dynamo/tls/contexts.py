@@ -108,7 +108,9 @@ def load_tls_contexts(named: Mapping[str, CertificateFiles], uri: str) -> TlsCon
         with _explain_errors(setting, files):
             if files.authority:
                 of_peers = _peer_contexts(files, uri)
-                of_regions = tuple(_mutual_context(files, is_server=one) for one in (False, True))
+                of_regions = tuple(
+                    _mutual_context(files, is_server=is_server) for is_server in (False, True)
+                )
             for_clients = _context(ssl.PROTOCOL_TLS_SERVER, files, ssl.TLSVersion.TLSv1_2)
             shown[setting] = _presented_certificate(files)
     return TlsContexts(shown, for_clients, of_peers[0], of_peers[1], of_regions)
@@ -136,7 +138,7 @@ def _mutual_context(files: CertificateFiles, *, is_server: bool) -> ssl.SSLConte
 
 
 def _peer_contexts(files: CertificateFiles, uri: str) -> tuple[ssl.SSLContext, ssl.SSLContext]:
-    server, client = (_mutual_context(files, is_server=one) for one in (True, False))
+    server, client = (_mutual_context(files, is_server=is_server) for is_server in (True, False))
     for context in (server, client):
         context.load_verify_locations(files.authority)
     if (proven := node_uri_in_certificate(_presented_in_handshake(client, server))) != uri:

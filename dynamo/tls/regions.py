@@ -79,5 +79,9 @@ def authority_expires_at_s(authority: str) -> int | None:
     """When the last root certificate in some PEM expires, in Unix time; None if it has none."""
     from dynamo.tls import chains  # slow to import
 
-    roots = (one for one in chains.parse_pem(authority) if one.issuer == one.subject)
-    return max((int(one.not_valid_after_utc.timestamp()) for one in roots), default=None)
+    roots = (
+        certificate
+        for certificate in chains.parse_pem(authority)
+        if certificate.issuer == certificate.subject
+    )
+    return max((int(root.not_valid_after_utc.timestamp()) for root in roots), default=None)

@@ -331,8 +331,8 @@ class MapKey(CollectionKey[dict[str, Any]]):
     ) -> Fetched[dict[str, Any]]:
         """Like `get`, but read only the named fields."""
         names = _require_strings("fields", (name, *more))
-        typed = [f"{one}_{kind}" for one in names for kind in FIELD_KINDS.values()]
-        return await self._get([("member", one) for one in typed], options)
+        typed = [f"{name}_{kind}" for name in names for kind in FIELD_KINDS.values()]
+        return await self._get([("member", member) for member in typed], options)
 
     async def update(
         self, changes: Changes, *, context: Context | None = None, **options: Unpack[UpdateOptions]

@@ -104,11 +104,18 @@ class ModelFormat:
         """
         documents = json.loads(body), json.loads(self.dump(read))
         messages: dict[Cause, str] = {}
-        for one in found:
-            if (cause := one.cause(*documents)) in messages:
+        for difference in found:
+            if (cause := difference.cause(*documents)) in messages:
                 continue
-            what = f"field {field_path(one.path)!r:.200}" if one.path else "this instance"
-            types = {"written": type(one.written).__name__, "read": type(one.read).__name__}
+            what = (
+                f"field {field_path(difference.path)!r:.200}"
+                if difference.path
+                else "this instance"
+            )
+            types = {
+                "written": type(difference.written).__name__,
+                "read": type(difference.read).__name__,
+            }
             messages[cause] = f"{what} of {self._name} {cause.value.format_map(types)}"
             if cause in (Cause.NOT_FINITE, Cause.WRONG_CLASS, Cause.LOST):
                 raise ValueError(messages[cause])
@@ -164,11 +171,11 @@ def _require_finite_numbers(instance: object) -> None:
 @lru_cache(maxsize=256)
 def _has_custom_equality(model: type) -> bool:
     """Whether `==` may skip a field of a dataclass or struct in `model`, and so hide its loss."""
-    for one in _classes_in_schema(model):
-        code = getattr(one.__eq__, "__code__", None)
+    for model_class in _classes_in_schema(model):
+        code = getattr(model_class.__eq__, "__code__", None)
         if code and code.co_filename != "<string>":  # generated methods have no source file
             return True
-        if is_dataclass(one) and not all(field.compare for field in fields(one)):
+        if is_dataclass(model_class) and not all(field.compare for field in fields(model_class)):
             return True
     return False
 
@@ -211,13 +218,17 @@ def _classes_in_schema(model: type) -> list[type]:
 
 
 def _classes_in(model: object) -> list[object]:
-    nested = (one for argument in get_args(model) for one in _classes_in(argument))
+    nested = (
+        nested_class for argument in get_args(model) for nested_class in _classes_in(argument)
+    )
     return [get_origin(model) or model, *nested]
 
 
 @lru_cache(maxsize=256)
 def _uses_pydantic(model: type) -> bool:
-    return any(hasattr(one, pydantic_adapter.VALIDATOR) for one in _classes_in(model))
+    return any(
+        hasattr(model_class, pydantic_adapter.VALIDATOR) for model_class in _classes_in(model)
+    )
 
 
 @lru_cache(maxsize=256)

@@ -269,8 +269,8 @@ def combine(
             return second
         in_order = {at: at for at in range(len(modified))}
         if all(
-            len(one) == len(modified) and _stored_positions(one, modified) == in_order
-            for one in (first, second)
+            len(version) == len(modified) and _stored_positions(version, modified) == in_order
+            for version in (first, second)
         ):
             items = enumerate(zip(first, second, modified, strict=True))
             return [combine(*inner, msgspec.UNSET, lost, (*path, at)) for at, inner in items]
@@ -326,7 +326,9 @@ def _columns(items: list[Json]) -> dict[str, list[Json]]:
 
 
 def _fingerprint(item: Json, names: set[str]) -> bytes:
-    return serialize(sorted(one for one in item.items() if one[0] in names and one[1] is not None))
+    return serialize(
+        sorted(entry for entry in item.items() if entry[0] in names and entry[1] is not None)
+    )
 
 
 def _match(wanted: dict[int, bytes], offered: dict[int, bytes]) -> dict[int, int]:

@@ -55,8 +55,12 @@ def model_layout(model: Part) -> Layout:
     config = getattr(model, "model_config", None) or getattr(model, "__pydantic_config__", {})
     decorators = model.__pydantic_decorators__
     # A validator that receives the raw input may translate the names itself.
-    reads_any_name = any(one.info.mode != "after" for one in decorators.model_validators.values())
-    computed = {one.info.alias or name for name, one in decorators.computed_fields.items()}
+    reads_any_name = any(
+        validator.info.mode != "after" for validator in decorators.model_validators.values()
+    )
+    computed = {
+        decorator.info.alias or name for name, decorator in decorators.computed_fields.items()
+    }
     layout = Layout({}, computed=computed)
     declared = getattr(model, "__pydantic_fields__", None) or getattr(model, "model_fields", {})
     for name, info in declared.items():

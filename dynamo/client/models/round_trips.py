@@ -59,7 +59,9 @@ class Difference:
         if cause := loss_in(written, evidence, read):
             return cause
         if isinstance(written, set | frozenset) and isinstance(read, set | frozenset):
-            bases = {base for one in written if layout_of(one) for base in type(one).__mro__[1:]}
+            bases = {
+                base for value in written if layout_of(value) for base in type(value).__mro__[1:]
+            }
             if not bases.isdisjoint(map(type, read)):
                 return Cause.CONVERTED  # the validated form would lack the fields of a subclass
         if type(written) is type(read) or read is None or written is None:
@@ -113,13 +115,16 @@ def lost_zones(written: Part, read: Part) -> Iterator[Difference]:
 
 def overridden(found: list[Difference], read: Part, plain: Part, again: Part) -> list[Difference]:
     """Select the differences due to inherited data. `plain` and `again` are read without it."""
-    paths = {one.path for one in differences(plain, read)}
-    paths -= {one.path for one in differences(plain, again)}  # such as the time of the read
+    paths = {difference.path for difference in differences(plain, read)}
+    paths -= {
+        difference.path for difference in differences(plain, again)
+    }  # such as the time of the read
     parents = {path[:length] for path in paths for length in range(len(path) + 1)}
     return [
-        one
-        for one in found
-        if one.path in parents or any(one.path[:end] in paths for end in range(len(one.path)))
+        difference
+        for difference in found
+        if difference.path in parents
+        or any(difference.path[:end] in paths for end in range(len(difference.path)))
     ]
 
 

@@ -172,13 +172,14 @@ def _warn(paths: list[JsonPath], message: str) -> None:
 
 def _reject_changes_to_excluded_fields(found: list[Difference], merged: Value) -> None:
     document = parse(merged.body)
-    for one in found:
+    for difference in found:
         if (
-            one.known_cause is Cause.EXCLUDED
-            and content_at(document, one.path) is not msgspec.UNSET
+            difference.known_cause is Cause.EXCLUDED
+            and content_at(document, difference.path) is not msgspec.UNSET
         ):
             raise BadRequest(
-                f"update() cannot change the stored field {field_path(one.path)!r:.200}, which the"
-                " codec's class excludes from its JSON. Nothing was written. Stop excluding the"
+                f"update() cannot change the stored field {field_path(difference.path)!r:.200},"
+                " which the codec's class excludes from its JSON. Nothing was written."
+                " Stop excluding the"
                 " field, or replace the whole value with put()"
             )

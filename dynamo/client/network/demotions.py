@@ -69,4 +69,4 @@ class Demotions:
 
     def forget_other_endpoints(self, urls: set[str]) -> None:
         """Drop the demotions of endpoints that are not among `urls`."""
-        self._by_url = {url: one for url, one in self._by_url.items() if url in urls}
+        self._by_url = {url: demotion for url, demotion in self._by_url.items() if url in urls}

@@ -280,7 +280,9 @@ def _require_balancers(directory: Path, site: PreparedCluster, nodes: list[str])
     for node in nodes:
         named = hosts_in_certificate(directory / node) or [site.nodes[node].host]
         if more := [host for host in site.balancers if host not in named]:
-            lacking.append(f"{node}={','.join(it for it in named + more if it not in LOOPBACK)}")
+            lacking.append(
+                f"{node}={','.join(host for host in named + more if host not in LOOPBACK)}"
+            )
     if lacking:
         raise ConfigError(
             "adding a load balancer requires new certificates. Create them as shown below,"

@@ -148,8 +148,10 @@ def validate_deployment(site: PreparedCluster) -> PreparedCluster:
     if not is_node_id(site.name):
         raise ConfigError(f"{site.name!r:.80} is not a valid cluster name")
     nodes = {
-        node: parse_machine(f"{it.host}={it.zone}") if it.zone else Machine(parse_host(it.host))
-        for node, it in site.nodes.items()
+        node: parse_machine(f"{machine.host}={machine.zone}")
+        if machine.zone
+        else Machine(parse_host(machine.host))
+        for node, machine in site.nodes.items()
     }
     return replace(site, nodes=nodes, balancers=tuple(map(parse_host, site.balancers)))
 
@@ -180,7 +182,9 @@ def update_deployment(site: PreparedCluster, wish: PrepareArguments) -> Prepared
     Raises:
         ConfigError: the arguments contradict the deployment or each other.
     """
-    if kept := {key: site.fixed[key] for key, it in wish.fixed.items() if it != site.fixed[key]}:
+    if kept := {
+        key: site.fixed[key] for key, value in wish.fixed.items() if value != site.fixed[key]
+    }:
         raise ConfigError(
             f"{site.name} was prepared with {_options_text(kept)}, which cannot be changed"
         )

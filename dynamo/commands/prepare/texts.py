@@ -64,7 +64,11 @@ def render_node_files(
     }
     lines = ["# Run `dynamo config` to see all settings. [cluster] must be identical on all nodes."]
     for title, table in (("cluster", shared), ("node", own)):
-        lines += ["", f"[{title}]", *(f"{key} = {toml_value(it)}" for key, it in table.items())]
+        lines += [
+            "",
+            f"[{title}]",
+            *(f"{key} = {toml_value(value)}" for key, value in table.items()),
+        ]
     return {
         SETTINGS_FILE: "\n".join(lines) + "\n",
         UNIT_FILE: unit_with_processes(read_sample(UNIT_FILE), site.process_count(node)),
@@ -110,7 +114,9 @@ def render_shared_files(site: PreparedCluster, directory: Path) -> dict[str, str
     }
     first = next(iter(site.nodes.values())).host
     files = {
-        ADMIN_FILE: "".join(f"export {key}={shlex.quote(it)}\n" for key, it in variables.items()),
+        ADMIN_FILE: "".join(
+            f"export {key}={shlex.quote(value)}\n" for key, value in variables.items()
+        ),
         f"logins/{INSTALL}": read_sample("install/logins.sh").replace("10.0.0.1", first),
         "haproxy/haproxy.cfg": _haproxy_config(site),
         f"haproxy/{INSTALL}": read_sample("install/haproxy.sh"),
@@ -133,7 +139,9 @@ def render_shared_files(site: PreparedCluster, directory: Path) -> dict[str, str
         )
     if site.processes:
         files[f"logins/{INSTALL}"] += _WAIT_FOR_ALL_NODES
-    return {path: it for path, it in files.items() if site.balancers or "haproxy" not in path}
+    return {
+        path: content for path, content in files.items() if site.balancers or "haproxy" not in path
+    }
 
 
 def _address(site: PreparedCluster, node: str, port: str) -> Address:

@@ -217,7 +217,10 @@ def import_(
     )
     if source is not None:
         of_files = (path, key, value, columns, objects or None, form, encoding, ttl_s)
-        if any(one is not None for one in of_files) or bucket_type not in ("default", "redis"):
+        if any(option is not None for option in of_files) or bucket_type not in (
+            "default",
+            "redis",
+        ):
             raise click.UsageError(
                 "--from cannot be combined with FILE, --type, --ttl, --objects or file format"
                 " options"
@@ -259,7 +262,7 @@ def import_(
         form="csv" if columns else form or _FORMATS.get(path.suffix.lower()),
         encoding=encoding,
         layout=layout,
-        columns=[one.strip() for one in columns.split(",")] if columns else None,
+        columns=[column.strip() for column in columns.split(",")] if columns else None,
     )
     with name_file_in_errors(path), open_input(path) as file, _client(urls) as client:
         bucket = client.bucket(name, bucket_type=bucket_type)

@@ -70,7 +70,7 @@ def find_header(
         if fitting:
             if titles:
                 note(f"using line {number} as the header and skipping the text above it")
-            header, count = max(fitting, key=lambda one: len(one[0].names))
+            header, count = max(fitting, key=lambda candidate: len(candidate[0].names))
             return header, ahead.rest(position + count)
         if line.strip(f"{SEPARATORS} \r\n") and not line.startswith("sep="):
             titles.append((number, line.strip()[:80]))
@@ -94,7 +94,9 @@ def header_from_column_names(
     """
     ahead = _LookaheadBuffer(lines)
     number, _ = next(ahead.lines(0))
-    fitting = [one.separator for row, one, _ in ahead.rows(0) if len(row.cells) == len(names)]
+    fitting = [
+        dialect.separator for row, dialect, _ in ahead.rows(0) if len(row.cells) == len(names)
+    ]
     if not fitting or (len(fitting) > 1 and len(names) > 1):
         cause = f"both {fitting[0]!r} and {fitting[1]!r} yield" if fitting else "none yields"
         raise BadLine(

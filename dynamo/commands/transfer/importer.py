@@ -119,7 +119,9 @@ class Importer:
                 outcomes[key] = found
                 continue
             now_s = time.time()
-            siblings = [one for one in page[key].siblings if not _has_expired(one, now_s)]
+            siblings = [
+                sibling for sibling in page[key].siblings if not _has_expired(sibling, now_s)
+            ]
             if siblings and siblings[0].large is not None:
                 large.append((key, siblings[0], found))
                 continue
@@ -142,7 +144,7 @@ class Importer:
         for request, some in ((self._put, puts), (self._put_without_jitter, exact_puts)):
             # A bulk request may contain a key only once. To keep requests full, send the first
             # sibling of every key, then the second, and so on.
-            some.sort(key=lambda one: one[0])
+            some.sort(key=lambda write: write[0])
             for put, error in retry_failed_items(request, [put for _, put in some], self._retry_s):
                 if isinstance(error, DynamoError):
                     outcomes[name_bytes(put.key)] = error
@@ -164,7 +166,7 @@ class Importer:
                 page[key].siblings, found
             )
             outcomes[key] = ImportOutcome.EQUAL if is_equal else ImportOutcome.KEPT
-        deletes = [one for one in deletes if isinstance(outcomes[one[0]], ImportOutcome)]
+        deletes = [delete for delete in deletes if isinstance(outcomes[delete[0]], ImportOutcome)]
         for (key, _), error in retry_failed_items(self._delete, deletes, self._retry_s):
             if isinstance(error, DynamoError):
                 outcomes[key] = error

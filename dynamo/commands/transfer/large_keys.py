@@ -160,7 +160,7 @@ class LargeKeyTransfer:
         )
         try:
             asyncio.run(
-                send(RestorePageRequest(_NO_CLUSTER, [], [], pieces=[one]) for one in pieces)
+                send(RestorePageRequest(_NO_CLUSTER, [], [], pieces=[piece]) for piece in pieces)
             )
             return is_wanted() and asyncio.run(send([last])) != ["conflict"]
         except Denied as error:

@@ -55,7 +55,8 @@ def as_record_value(held: RedisValue) -> Value:
         body = to_json([*map(_text, held)])
     else:
         shown = (
-            _text(one) if isinstance(one, bytes) else score_as_json(one) for one in held.values()
+            _text(element) if isinstance(element, bytes) else score_as_json(element)
+            for element in held.values()
         )
         body = to_json(dict(zip(map(_text, held), shown, strict=True)))
     return Value(body=_BYTE_OR_TEXT.sub(rb"\\u005c", body), content_type=_type_of(held))
@@ -107,7 +108,7 @@ def stored_bytes_max(held: RedisValue) -> int:
     return (
         _KEY_BYTES
         + (_MEMBER_BYTES + POSITION_BYTES * isinstance(held, ListElements)) * len(held)
-        + sum(len(one) for one in texts if isinstance(one, bytes))
+        + sum(len(text) for text in texts if isinstance(text, bytes))
     )
 
 

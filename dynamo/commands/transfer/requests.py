@@ -135,8 +135,13 @@ class TransferClient:
         try:
             results = msgspec.json.decode(answer.body, type=BulkResponseBody).results
             return [
-                (key, error_of_bulk_result(one, is_read=False) if one.error else one.status == 204)
-                for (key, _), one in zip(page, results, strict=True)
+                (
+                    key,
+                    error_of_bulk_result(result, is_read=False)
+                    if result.error
+                    else result.status == 204,
+                )
+                for (key, _), result in zip(page, results, strict=True)
             ]
         except (msgspec.DecodeError, ValueError) as error:
             raise BadAnswer(f"invalid response: expected one result per key: {error}") from None

@@ -54,8 +54,10 @@ class ImportSummary:
             self._with_siblings += len(entry.siblings) > 1 and outcome in _WRITTEN
             if self._bucket_ttl_s and outcome in _WRITTEN:
                 self._default_ttl_count += any(
-                    one.expires_at_s is None and one.ttl_s is None and not one.value.deleted
-                    for one in entry.siblings
+                    sibling.expires_at_s is None
+                    and sibling.ttl_s is None
+                    and not sibling.value.deleted
+                    for sibling in entry.siblings
                 )
             if self._counts[outcome] <= _NAMED_MAX:
                 self._first[outcome].append(entry.line or key_text(entry.key))

@@ -98,8 +98,8 @@ def read_table(
         header, lines = find_header(lines, wanted, note, "" if layout else f". {OTHER_LAYOUT}")
     names = _column_names(header, layout, wanted)
     key, value = (
-        names[[*map(normalize_column_name, names)].index(normalize_column_name(one))]
-        for one in (wanted[0], wanted[-1])
+        names[[*map(normalize_column_name, names)].index(normalize_column_name(column))]
+        for column in (wanted[0], wanted[-1])
     )
     unnamed = {name for name, written in zip(names, header.names, strict=False) if not written}
     if header.dialect.is_padded:

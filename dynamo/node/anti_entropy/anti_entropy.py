@@ -175,7 +175,11 @@ class AntiEntropy(Part):
                 async for page in pages:
                     if not self._switches.anti_entropy:
                         return True
-                    current = [one for one in page if not self._objects.is_flushed(one.key)]
+                    current = [
+                        difference
+                        for difference in page
+                        if not self._objects.is_flushed(difference.key)
+                    ]
                     await self._repair_all(peer, current)
                     room -= len(page)
                     if room <= 0:
@@ -276,9 +280,9 @@ class AntiEntropy(Part):
         return decode_clock_reply(self._objects.clock(key) or b"")
 
     async def _clock_at(self, peer: NodeId, key: bytes) -> DottedVersionVector:
-        asked = ReplicaGet(key, "", True)
+        request = ReplicaGet(key, "", True)
         try:
-            held = await call(self._send, peer, asked, self._call_timeout_s)
+            held = await call(self._send, peer, request, self._call_timeout_s)
         except Corrupted:  # the record is damaged there, so the peer lacks everything
             return DottedVersionVector(entries={})
         return decode_clock_reply(held.data)

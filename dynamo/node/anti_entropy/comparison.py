@@ -67,7 +67,7 @@ class HashTreeRequestHandler(Part):
     def handlers(self) -> Handlers:
         return {ReadTrees: self._on_read, ListTreeKeys: immediate_handler(self.list_keys)}
 
-    def _on_read(self, request: ReadTrees, asked: IncomingCall) -> None:
+    def _on_read(self, request: ReadTrees, incoming: IncomingCall) -> None:
         """Reply with tree digests: immediately for anti-entropy, after a commit for a report.
 
         A request from a divergence report is identified by its lack of an epoch. It waits because
@@ -76,14 +76,14 @@ class HashTreeRequestHandler(Part):
         """
         answer = self.answer_digest_request(request)
         if request.epoch != ANY_EPOCH or not answer.digests:
-            asked.respond(answer)
+            incoming.respond(answer)
             return
         counted = {p: self._trees.trees_of(p) for p in self._partitions(request)}
 
         def respond(_error: StorageError | None) -> None:
             dropped = [p for p, trees in counted.items() if self._trees.trees_of(p) is not trees]
             absent = partitions_to_bits(dropped, self._view.ring.partitions)
-            asked.respond(TreeDigests([], absent, answer.ns) if dropped else answer)
+            incoming.respond(TreeDigests([], absent, answer.ns) if dropped else answer)
 
         self._trees.call_when_durable(respond)
 
@@ -289,8 +289,8 @@ class TreeComparison:
         nodes = self._nodes
         descent = TreeDescent(nodes, breadth_max=BREADTH_MAX, turn=self._turn)
         descent.compare_digests(*roots)
-        while asked := descent.asked:
-            descent.compare_digests(*await self._read(asked))
+        while tree_nodes := descent.asked:
+            descent.compare_digests(*await self._read(tree_nodes))
         differing = sorted(descent.differing, key=lambda node: _first_leaf(node, nodes))
         chunks = [
             differing[start : start + LISTED_NODES_MAX]

@@ -139,9 +139,9 @@ class DivergenceChecker:
             roots: list[int] = []
             absent: set[int] = set()
             for start in range(0, len(nodes), NODES_MAX):
-                asked = nodes[start : start + NODES_MAX]
+                batch = nodes[start : start + NODES_MAX]
                 answer = await self._read(
-                    node, ReadTrees(n, partitions_to_bits(held, in_all), asked)
+                    node, ReadTrees(n, partitions_to_bits(held, in_all), batch)
                 )
                 absent.update(partitions_from_bits(answer.absent))
                 roots += answer.digests

@@ -83,13 +83,13 @@ class RedisAddresses(Part):
             requests = dict.fromkeys(sorted(self._view.reachable), WithdrawRedisAddress())
             await call_all(self._send, requests, INTERVAL_S)
 
-    def _on_address_withdrawn(self, _: WithdrawRedisAddress, asked: IncomingCall) -> None:
-        self._peer_addresses.pop(asked.node, None)
-        self._last_asked_round.pop(asked.node, None)
-        self._withdrawn_in_round[asked.node] = self._rounds
+    def _on_address_withdrawn(self, _: WithdrawRedisAddress, incoming: IncomingCall) -> None:
+        self._peer_addresses.pop(incoming.node, None)
+        self._last_asked_round.pop(incoming.node, None)
+        self._withdrawn_in_round[incoming.node] = self._rounds
         for withdrawn in self.on_withdrawal:
             withdrawn()
-        asked.respond(DONE)
+        incoming.respond(DONE)
 
     def _answer(self, _: AskRedisAddress) -> RedisAddress:
         return RedisAddress(*self.own) if self.own and self.is_ready() else RedisAddress("", 0)

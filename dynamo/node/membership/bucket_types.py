@@ -72,8 +72,8 @@ class BucketTypeManager(Part):
 
     def handlers(self) -> Handlers:
         return {
-            StoreBucketType: lambda request, asked: self._tasks.spawn(
-                self.store_and_confirm_type(request, asked.respond), f"type for {asked.node}"
+            StoreBucketType: lambda request, incoming: self._tasks.spawn(
+                self.store_and_confirm_type(request, incoming.respond), f"type for {incoming.node}"
             )
         }
 
@@ -240,10 +240,10 @@ class BucketTypeManager(Part):
     def _knows_members(self, members: list[bytes]) -> bool:
         return all(self._view.facts.get(name) is not None for name in members)
 
-    async def store_and_confirm_type(self, asked: StoreBucketType, respond: Respond) -> None:
+    async def store_and_confirm_type(self, request: StoreBucketType, respond: Respond) -> None:
         """Store the bucket type that a peer has sent, and confirm it to that peer."""
         try:
-            respond(await self._store_and_confirm(decode_fact(asked.fact)))
+            respond(await self._store_and_confirm(decode_fact(request.fact)))
         except DynamoError as error:
             respond(error)
         except Exception:

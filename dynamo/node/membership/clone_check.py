@@ -43,7 +43,7 @@ async def forget_original_starts(tracker: LineageTracker, fact_store: FactStore)
 
 def _fences(facts: Iterable[Fact]) -> list[Fact]:
     known = RegionFacts()
-    for fact in (one for one in facts if one.name[:1] == REGIONS):
+    for fact in (candidate for candidate in facts if candidate.name[:1] == REGIONS):
         with suppress(CodecError):
             known.apply(fact)
     return known.fences.fence_facts_after_restore(known.region_config)

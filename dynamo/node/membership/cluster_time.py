@@ -233,7 +233,9 @@ class ClusterTime(Part):
         view, voters, now_s = self._view, self._voters(), self._stopwatch_s()
         self._peer_offsets = {
             node: heard
-            for node, heard in sorted(self._peer_offsets.items(), key=lambda one: one[1].at_s)
+            for node, heard in sorted(
+                self._peer_offsets.items(), key=lambda peer_offset: peer_offset[1].at_s
+            )
             if node in voters and now_s - heard.at_s < KEPT_S
         }
         if not (self._peer_offsets and self._has_jumped(self._own_ms)):

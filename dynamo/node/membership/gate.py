@@ -165,7 +165,9 @@ class MembershipGate(Part):
         """What this node states about itself and a peer in their handshake."""
         view, placement = self._view, self._placement()
         removed = [
-            one.node_id for one in view.membership.all_members() if view.is_removed(one.node_id)
+            member.node_id
+            for member in view.membership.all_members()
+            if view.is_removed(member.node_id)
         ]
         reached = sorted(view.reachable & placement.replica_nodes) if placement and removed else []
         seat = placement.members.get(peer) if placement else None

@@ -154,14 +154,16 @@ class Gossip(Part):
 
     async def _exchange_groups(self, node: NodeId, reply: GossipGroups, deadline_s: float) -> None:
         """Descend from the root of the hash tree, and exchange the groups that differ."""
-        facts, asked = self._view.facts, [ROOT]
+        facts, requested_groups = self._view.facts, [ROOT]
         differing: list[int] = []
         listed: list[int] = []
         theirs: dict[bytes, bytes] = {}
         while True:
-            if len(reply.children) != len(asked) or len(reply.names) != len(reply.versions):
+            if len(reply.children) != len(requested_groups) or len(reply.names) != len(
+                reply.versions
+            ):
                 raise _unexpected(node, reply)
-            for group, children in zip(asked, reply.children, strict=True):
+            for group, children in zip(requested_groups, reply.children, strict=True):
                 if not children:
                     listed.append(group)
                 elif len(children) == len(children_of(group)):
@@ -175,8 +177,11 @@ class Gossip(Part):
                 listed, theirs = [], {}
             if not differing:
                 return
-            asked, differing = differing[-COMPARED_GROUPS_MAX:], differing[:-COMPARED_GROUPS_MAX]
-            reply = await self._ask(node, GossipCompare(asked), PIECE_S_MAX, deadline_s)
+            requested_groups, differing = (
+                differing[-COMPARED_GROUPS_MAX:],
+                differing[:-COMPARED_GROUPS_MAX],
+            )
+            reply = await self._ask(node, GossipCompare(requested_groups), PIECE_S_MAX, deadline_s)
 
     async def _exchange_pieces(self, node: NodeId, trade: FactExchange, deadline_s: float) -> None:
         """Exchange the facts that differ, a limited number (a *piece*) per message.
@@ -223,11 +228,16 @@ class Gossip(Part):
         Raises:
             BadRequest: there are too many groups, or one does not exist.
         """
-        asked, groups = request.groups, self._view.facts.groups
-        if len(asked) > COMPARED_GROUPS_MAX or not all(0 <= one < GROUPS for one in asked):
+        requested_groups, groups = request.groups, self._view.facts.groups
+        if len(requested_groups) > COMPARED_GROUPS_MAX or not all(
+            0 <= group < GROUPS for group in requested_groups
+        ):
             raise BadRequest(f"expected at most {COMPARED_GROUPS_MAX} group numbers below {GROUPS}")
-        listed = [one for one in asked if not groups.should_split(one)]
-        children = [[] if one in listed else groups.child_fingerprints(one) for one in asked]
+        listed = [group for group in requested_groups if not groups.should_split(group)]
+        children = [
+            [] if group in listed else groups.child_fingerprints(group)
+            for group in requested_groups
+        ]
         return GossipGroups(children, *self._view.facts.digest(listed))
 
     def on_exchange(self, exchange: GossipExchange, peer: NodeId) -> GossipFacts:

@@ -156,8 +156,8 @@ class LagMonitor(Part):
         self._peer_reported_at_s[node] = self._clock_s()
         self._note(node, is_lagging=True)
 
-    def _answer(self, request: CompareDelay, asked: IncomingCall) -> None:
-        node, now_s = asked.node, self._clock_s()
+    def _answer(self, request: CompareDelay, incoming: IncomingCall) -> None:
+        node, now_s = incoming.node, self._clock_s()
         if now_s - self._peer_reported_at_s.get(node, -math.inf) >= LEASE_S:  # its first query
             self._verdict_due_at_s[node] = now_s + LEASE_S
         self._peer_reported_at_s[node] = now_s
@@ -166,9 +166,9 @@ class LagMonitor(Part):
         self._note(node, is_lagging=request.is_lagging or (is_undecided and is_evident))
         self._probe_disk()
         if self._view.reachable - {self._view.me}:
-            asked.respond(DelayReply(round(1000 * self._delay_s())))
+            incoming.respond(DelayReply(round(1000 * self._delay_s())))
         else:
-            asked.respond(
+            incoming.respond(
                 NotReady("no peer is reachable, so there is no round-trip time to compare")
             )
 

@@ -83,13 +83,13 @@ class LineageTracker(Part):
             if self.lineage is before:  # otherwise `replace_lineage` has replaced it meanwhile
                 self.lineage, self._batches = after, batches
 
-    def _remember(self, request: ReportLineage, asked: IncomingCall) -> None:
-        point, known = LineagePoint(request.start, request.ticks), self.seen.get(asked.node)
-        if len(point.start) != START_BYTES or self._view.membership.get(asked.node) is None:
-            raise BadRequest(f"{asked.node} is not a known member, or its lineage is malformed")
+    def _remember(self, request: ReportLineage, incoming: IncomingCall) -> None:
+        point, known = LineagePoint(request.start, request.ticks), self.seen.get(incoming.node)
+        if len(point.start) != START_BYTES or self._view.membership.get(incoming.node) is None:
+            raise BadRequest(f"{incoming.node} is not a known member, or its lineage is malformed")
         if known is None or known.start != point.start or known.ticks < point.ticks:
-            self.seen[asked.node] = point
-        asked.respond(DONE)
+            self.seen[incoming.node] = point
+        incoming.respond(DONE)
 
 
 class LineageAnnouncer(Part):

@@ -37,7 +37,9 @@ def check_settings(view: ClusterView) -> None:
     registry = view.properties
     found = _audit(view, registry)
     fatal = [
-        one for one in found if one.is_unsafe and registry.configured_type(one.bucket.bucket_type)
+        problem
+        for problem in found
+        if problem.is_unsafe and registry.configured_type(problem.bucket.bucket_type)
     ]
     if fatal:
         raise StartupError(
@@ -74,7 +76,7 @@ def check_inherited_quorums(
     """
     if broken := sorted(broken_inheritors(registry, bucket, changes)):
         listed = ", ".join(
-            f"{name} of {describe_bucket(one)}" for one, name in broken[:_LISTED_MAX]
+            f"{name} of {describe_bucket(affected)}" for affected, name in broken[:_LISTED_MAX]
         )
         if len(broken) > _LISTED_MAX:
             listed += f" and {len(broken) - _LISTED_MAX} more"
@@ -122,6 +124,8 @@ def _audit(view: ClusterView, registry: PropertyRegistry) -> list[Contradiction]
 
 
 def _summarize(found: list[Contradiction]) -> str:
-    listed = " ".join(f"({number}) {one}." for number, one in enumerate(found[:_LISTED_MAX], 1))
+    listed = " ".join(
+        f"({number}) {problem}." for number, problem in enumerate(found[:_LISTED_MAX], 1)
+    )
     omitted = len(found) - _LISTED_MAX
     return f"{listed} ({omitted} more not shown)" if omitted > 0 else listed

@@ -61,7 +61,9 @@ class NodeRemover(Part):
         await asyncio.sleep(PROBE_S)
         view = self._view
         in_use = {record.rpc for record in view.membership.present_members()}
-        vacated = [one.node_id for one in view.membership.all_members() if one.rpc not in in_use]
+        vacated = [
+            member.node_id for member in view.membership.all_members() if member.rpc not in in_use
+        ]
         rivals = [node for node in self._gate.split_brain_nodes if view.is_removed(node)]
         self._vacated |= dict.fromkeys(vacated)
         latest = set([*self._vacated][-_RECENT_REMOVALS:])

@@ -201,7 +201,9 @@ class LevelUpgrader(Part):
         self._is_due.set()
 
     async def _run_if_all_seeds_are_in(self, members: Set[NodeId]) -> None:
-        if any(one and one.can < self.level_max for one in self.member_releases().values()):
+        if any(
+            release and release.can < self.level_max for release in self.member_releases().values()
+        ):
             self._founded_ms = 0  # some nodes run an older version, so the operator must decide
         elif self._seeds <= members:
             with suppress(LevelTooLow, OutcomeUnknown):  # `_step` tries again

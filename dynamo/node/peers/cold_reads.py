@@ -42,7 +42,7 @@ def _own_keys(request: Request[Any]) -> Sequence[bytes]:
 def handle_when_fetched(
     fetcher: ObjectPrefetcher,
     request: Request[Any],
-    asked: IncomingCall,
+    incoming: IncomingCall,
     handle: Handler,
     *,
     is_own: bool = False,
@@ -55,20 +55,20 @@ def handle_when_fetched(
     steps = fetcher.steps
     if not request.is_step and request.awaits not in _AWAITS_OBJECTS:
         steps.may_restart = False  # a cache miss must not restart the code that sent this request
-        handle(request, asked)
+        handle(request, incoming)
         return
 
-    def handle_once(request: Request[Any], asked: IncomingCall) -> None:
+    def handle_once(request: Request[Any], incoming: IncomingCall) -> None:
         steps.may_restart = False
-        handle(request, asked)
+        handle(request, incoming)
 
     def respond(answer: Reply | DynamoError) -> None:
         steps.may_restart = False
-        asked.respond(answer)
+        incoming.respond(answer)
 
-    call = IncomingCall(asked.node, asked.deadline_s, respond, asked.sent_s)
+    call = IncomingCall(incoming.node, incoming.deadline_s, respond, incoming.sent_s)
     step = partial(_fetch_and_handle, fetcher, handle if request.is_step else handle_once, is_own)
-    steps.start(partial(_resume, request, call, step, True), asked.deadline_s)
+    steps.start(partial(_resume, request, call, step, True), incoming.deadline_s)
 
 
 def _fetch_and_handle(
@@ -76,7 +76,7 @@ def _fetch_and_handle(
     handle: Handler,
     is_own: bool,
     request: Request[Any],
-    asked: IncomingCall,
+    incoming: IncomingCall,
 ) -> None:
     large: Sequence[bytes] = ()
     if request.awaits in _AWAITS_OBJECTS:
@@ -85,32 +85,36 @@ def _fetch_and_handle(
         )
         large = fetcher.require_cached(_own_keys(request), clock_only=bool(clock_only))
     if not large:
-        handle(request, asked)
+        handle(request, incoming)
         return
     if type(request) is ReplicaGet and (size_bytes := fetcher.size_bytes(request.key)):
         # A large state gets a longer deadline. For its own request this node extends it here. A
         # peer is only told the size, and extends the deadline when it asks for the parts.
         if is_own:
-            asked = replace(asked, deadline_s=asked.deadline_s + size_bytes / BYTES_PER_S_MIN)
+            incoming = replace(
+                incoming, deadline_s=incoming.deadline_s + size_bytes / BYTES_PER_S_MIN
+            )
         elif size_bytes > LARGE_BYTES and not request.version_only:
-            asked.respond(LargeCopyReply(size_bytes))
+            incoming.respond(LargeCopyReply(size_bytes))
             return
 
     def fetched(is_in_time: bool) -> None:
-        fetcher.steps.start(partial(_resume, request, asked, handle, is_in_time), asked.deadline_s)
+        fetcher.steps.start(
+            partial(_resume, request, incoming, handle, is_in_time), incoming.deadline_s
+        )
 
-    fetcher.fetch(large, asked.deadline_s, fetched)
+    fetcher.fetch(large, incoming.deadline_s, fetched)
 
 
 def defer_if_space_short(
-    space: FreeSpaceTracker, request: Request[Any], asked: IncomingCall, handle: Handler
+    space: FreeSpaceTracker, request: Request[Any], incoming: IncomingCall, handle: Handler
 ) -> bool:
     """Whether a write must wait until disk space is freed. If so, `handle` is called later."""
     size_bytes = _stored_bytes(request)
     if not (size_bytes and space.would_wait(size_bytes)):
         return False
     space.call_when_free(
-        size_bytes, asked.deadline_s, partial(_resume, request, asked, handle, True)
+        size_bytes, incoming.deadline_s, partial(_resume, request, incoming, handle, True)
     )
     return True
 
@@ -126,11 +130,13 @@ def _stored_bytes(request: Request[Any]) -> int:
     return sum(len(state) for state in states if latest_stored_expiry_ms(state) != 0)
 
 
-def _resume(request: Request[Any], asked: IncomingCall, handle: Handler, is_in_time: bool) -> None:
+def _resume(
+    request: Request[Any], incoming: IncomingCall, handle: Handler, is_in_time: bool
+) -> None:
     loop = asyncio.get_running_loop()
     try:
-        if not is_in_time or loop.time() >= asked.deadline_s:
+        if not is_in_time or loop.time() >= incoming.deadline_s:
             raise DeadlineExceeded(definite=True)
-        handle(request, asked)
+        handle(request, incoming)
     except DynamoError as error:
-        loop.call_soon(asked.respond, error)
+        loop.call_soon(incoming.respond, error)

@@ -63,22 +63,22 @@ class RequestDispatcher:
         if not is_mine:
             self._send_to_peer(node, request, timeout_s, on_reply)
             return
-        asked = IncomingCall(node, self._loop.time() + timeout_s, partial(on_reply, node))
+        incoming = IncomingCall(node, self._loop.time() + timeout_s, partial(on_reply, node))
         if self._space.is_near and defer_if_space_short(
-            self._space, request, asked, self._fetch_own
+            self._space, request, incoming, self._fetch_own
         ):
             return
         try:
-            self._fetch_own(request, asked)
+            self._fetch_own(request, incoming)
         except DynamoError as error:
             self._loop.call_soon(on_reply, node, error)
 
-    def _fetch_own(self, request: Request[Any], asked: IncomingCall) -> None:
+    def _fetch_own(self, request: Request[Any], incoming: IncomingCall) -> None:
         if self._fetcher.is_fetch_needed:
-            handle_when_fetched(self._fetcher, request, asked, self._answer_own, is_own=True)
+            handle_when_fetched(self._fetcher, request, incoming, self._answer_own, is_own=True)
         else:
-            self._answer_own(request, asked)
+            self._answer_own(request, incoming)
 
-    def _answer_own(self, request: Request[Any], asked: IncomingCall) -> None:
+    def _answer_own(self, request: Request[Any], incoming: IncomingCall) -> None:
         self._epochs.check_request_epoch(request)
-        self._handlers[type(request)](request, asked)
+        self._handlers[type(request)](request, incoming)

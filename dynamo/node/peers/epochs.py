@@ -139,15 +139,15 @@ class EpochSynchroniser(Part):
     def _note_peer_epoch(self, epoch: int) -> None:
         self._view.peer_epoch = max(self._view.peer_epoch, epoch)
 
-    def _learn_placement(self, request: LearnPlacement, asked: IncomingCall) -> None:
+    def _learn_placement(self, request: LearnPlacement, incoming: IncomingCall) -> None:
         fact = decode_fact(request.fact)
         if fact.name[:1] != PLACEMENT:
             raise CodecError("gossiped record is not a placement")
         self._view.merge_fact(fact)
-        if asked.node in self._waiting_senders:  # the peer has given up its earlier message
-            epoch, respond = self._waiting_senders.pop(asked.node)
+        if incoming.node in self._waiting_senders:  # the peer has given up its earlier message
+            epoch, respond = self._waiting_senders.pop(incoming.node)
             respond(UnknownEpoch(f"placement epoch {epoch} has not been saved to disk yet"))
-        self._waiting_senders[asked.node] = decode_placement(fact).epoch, asked.respond
+        self._waiting_senders[incoming.node] = decode_placement(fact).epoch, incoming.respond
         self._on_placement()
 
     def _read(self, _request: ReadPlacement) -> PlacementReply:

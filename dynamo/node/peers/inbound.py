@@ -56,23 +56,24 @@ class InboundRequestGate:
         self._delays_read = delays_read
         self._guard_reply = guard_reply
 
-    def handle(self, request: Request[Any], asked: IncomingCall) -> None:
+    def handle(self, request: Request[Any], incoming: IncomingCall) -> None:
         """Handle a peer's request. An error raised here is sent as the reply."""
         if not (
-            self._space.is_near and defer_if_space_short(self._space, request, asked, self._fetch)
+            self._space.is_near
+            and defer_if_space_short(self._space, request, incoming, self._fetch)
         ):
-            self._fetch(request, asked)
+            self._fetch(request, incoming)
 
-    def _fetch(self, request: Request[Any], asked: IncomingCall) -> None:
-        if type(request) is ReplicaGet and self._delays_read(request, asked, self._fetch):
+    def _fetch(self, request: Request[Any], incoming: IncomingCall) -> None:
+        if type(request) is ReplicaGet and self._delays_read(request, incoming, self._fetch):
             return
         if self._fetcher.is_fetch_needed:
-            handle_when_fetched(self._fetcher, request, asked, self._answer)
+            handle_when_fetched(self._fetcher, request, incoming, self._answer)
         else:
-            self._answer(request, asked)
+            self._answer(request, incoming)
 
-    def _answer(self, request: Request[Any], asked: IncomingCall) -> None:
-        peer = asked.node
+    def _answer(self, request: Request[Any], incoming: IncomingCall) -> None:
+        peer = incoming.node
         if self._view.is_removed(peer) and type(request) not in _ALLOWED_FROM_REMOVED:
             raise NotReady(f"{peer} was removed from the cluster")
         if request.is_write and self._own_record.removed:
@@ -86,4 +87,4 @@ class InboundRequestGate:
         ):
             raise self._rollback_check.refusal_error()
         self._epochs.check_request_epoch(request)
-        self._handlers[type(request)](request, self._guard_reply(request, asked))
+        self._handlers[type(request)](request, self._guard_reply(request, incoming))

@@ -210,13 +210,13 @@ class LargeStateRequestHandler(Part):
             ReplicaPutPart: self._put_part,
         }
 
-    def _put_part(self, part: ReplicaPutPart, asked: IncomingCall) -> None:
-        state = self._incoming_states.add(part, asked)
+    def _put_part(self, part: ReplicaPutPart, incoming: IncomingCall) -> None:
+        state = self._incoming_states.add(part, incoming)
         if state is None:
-            asked.respond(DONE)
+            incoming.respond(DONE)
         else:
             whole = ReplicaPut(part.key, state, part.stands_in_for, stamp=part.stamp)
-            self._store(whole, asked.respond)
+            self._store(whole, incoming.respond)
 
     def _get(self, request: ReplicaGet) -> CopyReply | LargeCopyReply:
         held = self._read_state(request)
@@ -250,16 +250,16 @@ class _PartialStates:
     def __init__(self) -> None:
         self._states: dict[tuple[NodeId, int], _IncomingState] = {}
 
-    def add(self, part: ReplicaPutPart, asked: IncomingCall) -> bytes | None:
+    def add(self, part: ReplicaPutPart, incoming: IncomingCall) -> bytes | None:
         """Add a part. Returns the state when it is complete.
 
         Raises:
             BadRequest: the state is too large, or earlier parts are missing.
             Overloaded: there is not enough memory for another state.
         """
-        name = (asked.node, part.transfer)
+        name = (incoming.node, part.transfer)
         if part.offset == 0:
-            self._begin(name, part.size_bytes, asked.deadline_s)
+            self._begin(name, part.size_bytes, incoming.deadline_s)
         state = self._states.get(name)
         if state is None or len(state.data) != part.offset or not part.data:
             raise BadRequest(f"key state is missing the parts before offset {part.offset}")

@@ -86,7 +86,7 @@ class PeerLinks(Part):
         self.instances = PeerProcessRegistry(silence_s=self._silence_s(1))
         gate.on_change.append(
             lambda: self.instances.disconnect_unwanted(
-                lambda one: gate.must_disconnect(one.node, one.process.statement)
+                lambda peer: gate.must_disconnect(peer.node, peer.process.statement)
             )
         )
         self.peers = Peers(
@@ -133,8 +133,8 @@ class PeerLinks(Part):
             Heartbeat: immediate_handler(lambda _: DONE),
             GossipOffer: immediate_handler(self.gossip.on_offer),
             GossipCompare: immediate_handler(self.gossip.on_compare),
-            GossipExchange: lambda request, asked: asked.respond(
-                self.gossip.on_exchange(request, asked.node)
+            GossipExchange: lambda request, incoming: incoming.respond(
+                self.gossip.on_exchange(request, incoming.node)
             ),
         }
 
@@ -251,8 +251,8 @@ class PeerLinks(Part):
     def _handle(
         self, peer: NodeId, request: Request[Any], deadline_s: float, respond: Respond
     ) -> None:
-        asked = IncomingCall(peer, deadline_s, respond, self.server.request_sent_s)
-        self.served[type(request)](request, asked)
+        incoming = IncomingCall(peer, deadline_s, respond, self.server.request_sent_s)
+        self.served[type(request)](request, incoming)
 
     def _on_connected(self, node: NodeId) -> None:
         self.heartbeats.on_connected(node)

@@ -135,12 +135,12 @@ class MoveDriver(Part):
             wave_bytes_max=self._wave_bytes_max,
             level=self._view.level,
         )
-        wanted = await self._planner.run(compute)
-        if wanted is None:
+        proposed = await self._planner.run(compute)
+        if proposed is None:
             self.obstacle = ""
             return not may_admit or _is_under_way(survey)
         try:
-            await self._proposer.run_placement_vote(survey.placement, wanted)
+            await self._proposer.run_placement_vote(survey.placement, proposed)
         except DynamoError as error:
             log.info("failed to agree on the next placement", extra={"reason": str(error)})
             if survey.placement is self._view.placement:
@@ -164,7 +164,7 @@ def _is_under_way(survey: ClusterMoveProgress) -> bool:
         or not survey.has_gossip_converged
         or any(seat.state is PlacementRole.LEAVES for seat in placement.members.values())
         or any(
-            not one.seat.voter or one.epoch != placement.epoch
-            for one in survey.progress_by_node.values()
+            not progress.seat.voter or progress.epoch != placement.epoch
+            for progress in survey.progress_by_node.values()
         )
     )

@@ -67,7 +67,9 @@ class MembershipPlanner(Part):
 
     def handlers(self) -> Handlers:
         return {
-            ReadPlan: immediate_handler(lambda asked: PlanReply(self._plans.get(asked.plan, b"")))
+            ReadPlan: immediate_handler(
+                lambda request: PlanReply(self._plans.get(request.plan, b""))
+            )
         }
 
     async def status(self) -> MoveStatus:
@@ -169,9 +171,9 @@ class MembershipPlanner(Part):
             f"plan {plan!r:.40} was not found on any reachable node; create a new plan"
         )
 
-    async def _decide(self, now: Placement, wanted: Placement) -> None:
+    async def _decide(self, now: Placement, proposed: Placement) -> None:
         try:
-            await self._proposer.run_placement_vote(now, wanted)
+            await self._proposer.run_placement_vote(now, proposed)
         except StaleEpoch as error:
             raise BadRequest(f"{error}; check the cluster status and try again") from error
 

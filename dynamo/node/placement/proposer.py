@@ -49,35 +49,35 @@ class Proposer:
         self._publisher = publisher
         self._rng = ctx.rng
 
-    async def run_placement_vote(self, now: Placement, wanted: Placement) -> None:
-        """Run the vote on `wanted` as the placement after `now`, and tell all nodes.
+    async def run_placement_vote(self, now: Placement, proposed: Placement) -> None:
+        """Run the vote on `proposed` as the placement after `now`, and tell all nodes.
 
         Raises:
             StaleEpoch: a different placement was decided.
-            OutcomeUnknown: too few voters replied. If one of them has accepted `wanted`, it may
+            OutcomeUnknown: too few voters replied. If one of them has accepted `proposed`, it may
                 still be decided once the others return.
         """
         if self._view.placement is not now:
-            raise StaleEpoch(f"epoch {wanted.epoch} has already been decided")
-        wanted = with_justified_unit(now, wanted)
+            raise StaleEpoch(f"epoch {proposed.epoch} has already been decided")
+        proposed = with_justified_unit(now, proposed)
         try:
-            decided = await self._run_ballots(now, wanted)
+            decided = await self._run_ballots(now, proposed)
         except DynamoError as error:
             raise OutcomeUnknown(f"{error}; the change may still take effect") from error
         log.info("placement decided", extra={"epoch": decided.epoch})
         await self._publisher.publish(decided.to_fact(), peers_max=FACTS_MAX)
-        if decided.to_fact() != wanted.to_fact():
+        if decided.to_fact() != proposed.to_fact():
             raise StaleEpoch("a different change was committed concurrently")
 
-    async def _run_ballots(self, now: Placement, wanted: Placement) -> Placement:
-        view, value = self._view, encode_fact(wanted.to_fact())
+    async def _run_ballots(self, now: Placement, proposed: Placement) -> Placement:
+        view, value = self._view, encode_fact(proposed.to_fact())
         outbid: Ballot | None = None
         for _ in range(TRIES):
             number, me = self._voter.record.promises.next_ballot(view.me, outbid)
             ballot = Ballot(number + self._rng.randrange(_STEP_MAX), me)
             # The vote does not wait for nodes that the proposed placement itself declares dead.
-            dead = view.removed_members() | wanted.departed_members
-            proposal = Proposal(wanted.epoch, ballot, value, now.voters, dead, vote_shares(now))
+            dead = view.removed_members() | proposed.departed_members
+            proposal = Proposal(proposed.epoch, ballot, value, now.voters, dead, vote_shares(now))
             await self._ask_all(now, proposal)
             if proposal.request.value is not None:
                 await self._ask_all(now, proposal)
@@ -85,7 +85,7 @@ class Proposer:
                 return decode_placement(decode_fact(proposal.decided))
             outbid = proposal.outbid
             await asyncio.sleep(self._rng.uniform(0, PAUSE_S_MAX))
-            if view.placement.epoch == wanted.epoch:
+            if view.placement.epoch == proposed.epoch:
                 return view.placement
             if outbid is None:
                 break

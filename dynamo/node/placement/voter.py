@@ -128,11 +128,11 @@ class Voter(Part):
         if me in placement.members and not placement.remembers_votes(me, self._drawn):
             self._disk_was_lost()
 
-    def _on_ask(self, request: AskVote, asked: IncomingCall) -> None:
+    def _on_ask(self, request: AskVote, incoming: IncomingCall) -> None:
         ballot = Ballot(request.number, NodeId(request.by))
         vote = self.vote(VoteRequest(request.epoch + 1, ballot, request.placement or None))
         given = VoteReply(self.disk_id_for_vote, *vote.promised, *vote.accepted, vote.value)
-        self.store_promises(lambda error: asked.respond(given if error is None else error))
+        self.store_promises(lambda error: incoming.respond(given if error is None else error))
 
     def vote(self, request: VoteRequest) -> Vote:
         """Vote on a proposed placement.

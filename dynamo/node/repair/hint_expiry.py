@@ -175,14 +175,14 @@ class HintExpiry(Part):
     async def _expire_some(self, rows: Sequence[HintRow], *, is_urgent: bool = False) -> None:
         """Drop some hints, if other nodes have their writes."""
         found = [(row, self._others(row.target, row.key)) for row in rows]
-        asked = [(row, others) for row, others in found if others]
+        to_check = [(row, others) for row, others in found if others]
         if not is_urgent:
-            await self._pacer.admit(1 + sum(len(others) for _, others in asked))
+            await self._pacer.admit(1 + sum(len(others) for _, others in to_check))
         await asyncio.sleep(0)  # the pacer may admit many at once, and other tasks must run too
         outcomes = await asyncio.gather(
             *(
                 self._expire(row, others, sends=self._switches.hinted_handoff and not is_urgent)
-                for row, others in asked
+                for row, others in to_check
             ),
             return_exceptions=True,
         )

@@ -176,9 +176,13 @@ class TreeCheckpointer(Part):
         trees, journal, rows_max = self._trees, self._journal, turns * ROWS_AT_ONCE
         self._restart_drain()
         number = journal.next_number
-        snapshots = {one: take_snapshot(number, trees.trees_of(one)) for one in partitions}
+        snapshots = {
+            partition: take_snapshot(number, trees.trees_of(partition)) for partition in partitions
+        }
         await await_commit(trees.call_when_durable)
-        storage_keys = [key for one in partitions for key in journal.storage_keys_in_partition(one)]
+        storage_keys = [
+            key for partition in partitions for key in journal.storage_keys_in_partition(partition)
+        ]
         for at in range(0, len(storage_keys), rows_max):
             await self._store_entries(
                 journal.index_write_operations(storage_keys[at : at + rows_max])
@@ -186,7 +190,7 @@ class TreeCheckpointer(Part):
         if number < journal.valid_from:
             snapshots = dict.fromkeys(partitions, TreeSnapshot(number))
         batch: list[Operation] = [
-            snapshot_put_operation(snapshot_key(p), one) for p, one in snapshots.items()
+            snapshot_put_operation(snapshot_key(p), snapshot) for p, snapshot in snapshots.items()
         ]
         if (
             header_row := snapshot_put_operation(HEADER_KEY, trees.stored.header())

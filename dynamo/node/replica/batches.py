@@ -57,8 +57,8 @@ class BatchRequestHandler(Part):
     def handlers(self) -> Handlers:
         return {
             ReplicaGets: immediate_handler(self.get),
-            ReplicaPuts: lambda request, asked: self.put(request, asked.respond),
-            HintPuts: lambda request, asked: self.put(request, asked.respond),
+            ReplicaPuts: lambda request, incoming: self.put(request, incoming.respond),
+            HintPuts: lambda request, incoming: self.put(request, incoming.respond),
         }
 
     def get(self, request: ReplicaGets) -> CopiesReply:

@@ -23,18 +23,18 @@ class ProbeHandler(Part):
     def handlers(self) -> Handlers:
         return {Probe: self._wait_for_reads}
 
-    def _wait_for_reads(self, probe: Probe, asked: IncomingCall) -> None:
+    def _wait_for_reads(self, probe: Probe, incoming: IncomingCall) -> None:
         if (delay_s := self._engine.read_delay_s) < _NOTICEABLE_READ_DELAY_S:
-            self._reply(probe, asked)
+            self._reply(probe, incoming)
         else:
-            until_s = min(self._loop.time() + delay_s, asked.deadline_s)
-            self._loop.call_at(until_s, self._reply, probe, asked)
+            until_s = min(self._loop.time() + delay_s, incoming.deadline_s)
+            self._loop.call_at(until_s, self._reply, probe, incoming)
 
-    def _reply(self, probe: Probe, asked: IncomingCall) -> None:
+    def _reply(self, probe: Probe, incoming: IncomingCall) -> None:
         if not probe.flushes:
-            asked.respond(DONE)
+            incoming.respond(DONE)
             return
         try:
-            self._engine.commit(DISK_PROBE_BATCH, lambda error: asked.respond(error or DONE))
+            self._engine.commit(DISK_PROBE_BATCH, lambda error: incoming.respond(error or DONE))
         except DynamoError as error:
-            asked.respond(error)
+            incoming.respond(error)

@@ -23,12 +23,14 @@ class PutRelay(Part):
     def handlers(self) -> Handlers:
         return {RelayPut: self._relay}
 
-    def _relay(self, request: RelayPut, asked: IncomingCall) -> None:
+    def _relay(self, request: RelayPut, incoming: IncomingCall) -> None:
         # The second hop extends the write's time in flight. Treating the write like a delivered
         # hint makes tombstone collection wait for it (`node/tombstones/collector.py`).
         self._removals.record_key_removal(request.key)
         put = ReplicaPut(request.key, request.state, "", request.epoch)
         timeout_s = min(
-            asked.deadline_s - self._ctx.loop.time(), self._ctx.config.replica_timeout_s
+            incoming.deadline_s - self._ctx.loop.time(), self._ctx.config.replica_timeout_s
         )
-        self._send(NodeId(request.primary), put, timeout_s, lambda _, reply: asked.respond(reply))
+        self._send(
+            NodeId(request.primary), put, timeout_s, lambda _, reply: incoming.respond(reply)
+        )

@@ -88,7 +88,7 @@ class Replica(Part):
     def handlers(self) -> Handlers:
         return {
             ReplicaGet: immediate_handler(self.get),
-            ReplicaPut: lambda request, asked: self.put(request, asked.respond),
+            ReplicaPut: lambda request, incoming: self.put(request, incoming.respond),
             ListKeys: immediate_handler(self.list_keys),
         }
 
@@ -276,7 +276,8 @@ class Replica(Part):
             return [*map(self.own_copy, keys, version_only)]
         self._counters.vnode_gets += len(keys)
         return [
-            clock_of(one) if only else one for one, only in zip(states, version_only, strict=True)
+            clock_of(state) if only else state
+            for state, only in zip(states, version_only, strict=True)
         ]
 
     def _held(self, key: bytes, hint_for: NodeId | None, version_only: bool) -> bytes:

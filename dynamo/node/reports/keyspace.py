@@ -72,12 +72,17 @@ class KeySampler:
                 counted(n, view.replica_count_overrides.override_for(prefix, n)) if n else []
             )
             end = prefix_range_end(prefix) or b""
-            ranges = [(one + prefix, one + end) for one in map(partition_prefix, partitions)]
+            ranges = [
+                (partition_start + prefix, partition_start + end)
+                for partition_start in map(partition_prefix, partitions)
+            ]
             held = self._engine.may_hold(Table.OBJECTS, ranges)
-            filled = [one if may else None for one, may in zip(ranges, held, strict=True)]
+            filled = [
+                key_range if may else None for key_range, may in zip(ranges, held, strict=True)
+            ]
             found.append((prefix, partitions, filled))
         keys_max = KEYS_MAX // max(sum(any(filled) for *_, filled in found), 1)
-        return [self._sample(*one, keys_max, hashed) for one in found]
+        return [self._sample(*key_range, keys_max, hashed) for key_range in found]
 
     def _partitions_to_count(self, n: int, count: ReplicaCount | None) -> list[int]:
         ring, me, up = self._view.ring, self._view.me, self._view.reachable

@@ -106,7 +106,7 @@ class LocalReports:
             has_redis_use=recent.redis_data_commands > 0 or self._has_redis_keys(),
             keys_repaired=int(sum(map(recorder.read_metric, repairs))),
             evicted_keys=int(recorder.read_metric("evicted_keys")),
-            hidden_writes=sum(one.writes for one in self.hidden_writes()),
+            hidden_writes=sum(hidden.writes for hidden in self.hidden_writes()),
             pacing_rate=round(recorder.read_metric("pacing_rate")),
             serves=self._is_serving(),
             is_level_due=bool(recorder.read_metric("level_due")),
@@ -142,7 +142,7 @@ class LocalReports:
         start = type_prefix(REDIS_TYPE)
         end = prefix_range_end(start) or b""
         partitions = map(partition_prefix, range(self._view.ring.partitions))
-        ranges = [(one + start, one + end) for one in partitions]
+        ranges = [(prefix + start, prefix + end) for prefix in partitions]
         try:
             return any(self._stores.engine.may_hold(Table.OBJECTS, ranges))
         except StorageError:

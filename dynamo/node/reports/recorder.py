@@ -52,7 +52,9 @@ class MetricsRecorder(Part):
 
     def register_metrics(self, metrics: Iterable[Metric]) -> None:
         """Register metrics, so that `read` finds them by name."""
-        self._readers |= {one.name: one.read for one in metrics if not isinstance(one, Histogram)}
+        self._readers |= {
+            metric.name: metric.read for metric in metrics if not isinstance(metric, Histogram)
+        }
 
     def read_metric(self, name: str) -> float:
         """A metric's value; 0 if it is not registered, like HTTP metrics without a server."""
@@ -133,7 +135,7 @@ class MetricsRecorder(Part):
         return round((self.read_metric("cpu_seconds") - first.cpu_s) / took_s, 3)
 
     def _first_since(self, at_s: float) -> _Sample:
-        return next((one for one in self._samples if one.at_s >= at_s), self._samples[-1])
+        return next((sample for sample in self._samples if sample.at_s >= at_s), self._samples[-1])
 
     def interval_statistics(self) -> list[NodeIntervalStats]:
         """The rates and latencies of each sampling interval, including the current one."""

@@ -154,7 +154,9 @@ class ClusterReports(Part):
             at_ms=self._wall_ms(),
             epoch=view.ring.epoch,
             level=view.level,
-            can_upgrade=all(one is not None and one.can > view.level for one in programs.values()),
+            can_upgrade=all(
+                release is not None and release.can > view.level for release in programs.values()
+            ),
             quorum_unit="node" if placement is None else placement.quorum_unit.name.lower(),
             verdict=judge_health(situation),
             nodes=situation.nodes,
@@ -175,7 +177,12 @@ class ClusterReports(Part):
     ) -> list[NodeHealth]:
         ring = self._view.ring
         sets = partitions_per_replica_set(ring, self._n_val(), self._count())
-        duplicates = {n: at for one in vitals.values() if one for n, at in one.duplicates.items()}
+        duplicates = {
+            n: at
+            for node_vitals in vitals.values()
+            if node_vitals
+            for n, at in node_vitals.duplicates.items()
+        }
         return [
             NodeHealth(
                 node=node,
@@ -250,9 +257,13 @@ class ClusterReports(Part):
         reports = await self.report_requests.collect_reports(
             "keyspace", list[KeySample], timeout_s=KEYSPACE_S_MAX
         )
-        whole = [one for one in reports.values() if one and len(one) == len(DATABASES)]
+        whole = [
+            samples for samples in reports.values() if samples and len(samples) == len(DATABASES)
+        ]
         return {
-            database: extrapolate_count([one[at] for one in whole], self._view.ring.partitions)
+            database: extrapolate_count(
+                [samples[at] for samples in whole], self._view.ring.partitions
+            )
             for at, database in enumerate(DATABASES)
         }
 

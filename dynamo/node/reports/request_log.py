@@ -136,8 +136,8 @@ class RequestLog(Part):
         sloppy = properties.read_quorum().sloppy
         return self._view.route(encoded, properties.n_val, sloppy=sloppy).slots
 
-    def _log_replica(self, request: LogClientRequestId, asked: IncomingCall) -> None:
-        fields = {"request_id": request.request_id, "via": asked.node}
+    def _log_replica(self, request: LogClientRequestId, incoming: IncomingCall) -> None:
+        fields = {"request_id": request.request_id, "via": incoming.node}
         fields |= _key_fields(decode_key(request.key))
         if request.stands_in_for:
             fields["stands_in_for"] = request.stands_in_for
@@ -147,7 +147,7 @@ class RequestLog(Part):
         except DynamoError as error:
             fields["error"] = str(error)
         log.info("replica state after request", extra=fields)
-        asked.respond(DONE)
+        incoming.respond(DONE)
 
 
 def _encoded_key(key: Key) -> bytes:

@@ -57,17 +57,17 @@ class ActorTokenHolder(Part):
     def handlers(self) -> Handlers:
         return {DepositActorToken: self._deposit, RedeemActorToken: self._redeem}
 
-    def _deposit(self, request: DepositActorToken, asked: IncomingCall) -> None:
-        if self._view.membership.get(asked.node) is None:
-            raise BadRequest(f"{asked.node} is not a known member")
-        self._tokens[asked.node] = request.token
-        asked.respond(DONE)
+    def _deposit(self, request: DepositActorToken, incoming: IncomingCall) -> None:
+        if self._view.membership.get(incoming.node) is None:
+            raise BadRequest(f"{incoming.node} is not a known member")
+        self._tokens[incoming.node] = request.token
+        incoming.respond(DONE)
 
-    def _redeem(self, request: RedeemActorToken, asked: IncomingCall) -> None:
-        is_valid = self._tokens.get(asked.node) == request.token
+    def _redeem(self, request: RedeemActorToken, incoming: IncomingCall) -> None:
+        is_valid = self._tokens.get(incoming.node) == request.token
         if is_valid:
-            del self._tokens[asked.node]
-        asked.respond(ActorTokenVerdict(is_valid))
+            del self._tokens[incoming.node]
+        incoming.respond(ActorTokenVerdict(is_valid))
 
 
 class ActorKeeper:

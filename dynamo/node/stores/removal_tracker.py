@@ -114,7 +114,11 @@ class RemovalTracker:
         if since.process != self.process:
             return {*storage_keys}
         slots, since_s = self._slots, since.clock_ms // 1000
-        return {one for one in storage_keys if slots[mmh3.hash(one) % SLOTS] >= since_s}
+        return {
+            storage_key
+            for storage_key in storage_keys
+            if slots[mmh3.hash(storage_key) % SLOTS] >= since_s
+        }
 
     def has_no_removal_since(self, partition: int, since: ProcessTimestamp) -> bool:
         """Whether no value in a partition was removed after the moment `since`."""

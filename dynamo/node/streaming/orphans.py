@@ -94,7 +94,7 @@ class OrphanCleaner(Part):
     def handlers(self) -> Handlers:
         return {ReadDigests: immediate_handler(self._digests), ReadPartitionDigest: self._on_root}
 
-    def _on_root(self, request: ReadPartitionDigest, asked: IncomingCall) -> None:
+    def _on_root(self, request: ReadPartitionDigest, incoming: IncomingCall) -> None:
         """Reply with a partition's root hash, once all writes in it are durable.
 
         The root hash includes uncommitted writes. If their commit fails, the reply has no hash.
@@ -105,7 +105,7 @@ class OrphanCleaner(Part):
 
         def respond(error: StorageError | None) -> None:
             is_durable = error is None and trees.trees_of(partition) is loaded
-            asked.respond(DigestsReply(roots if is_durable else []))
+            incoming.respond(DigestsReply(roots if is_durable else []))
 
         trees.call_when_durable(respond)
 
@@ -337,10 +337,10 @@ class OrphanCleaner(Part):
         keys = [*digests]
         held: list[int] = []
         count = len(keys)
-        while asked := keys[len(held) : len(held) + count]:
-            reply = await call(self._send, node, ReadDigests(asked), self._call_timeout_s)
+        while batch := keys[len(held) : len(held) + count]:
+            reply = await call(self._send, node, ReadDigests(batch), self._call_timeout_s)
             count = len(reply.digests)  # release 0.1.0 returns only the first 32
-            if not 0 < count <= len(asked):
+            if not 0 < count <= len(batch):
                 raise ProtocolError("invalid reply to a digest request")
             held += reply.digests
         return {

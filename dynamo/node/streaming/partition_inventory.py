@@ -33,7 +33,7 @@ class PartitionInventory(Part):
     def handlers(self) -> Handlers:
         return {ListPartition: self._on_list}
 
-    def _on_list(self, request: ListPartition, asked: IncomingCall) -> None:
+    def _on_list(self, request: ListPartition, incoming: IncomingCall) -> None:
         """Reply with a page of a partition's keys and digests.
 
         The request has passed `EpochSynchroniser.check_request_epoch`, so this node already rejects
@@ -44,9 +44,9 @@ class PartitionInventory(Part):
 
         def respond(error: StorageError | None) -> None:
             if error is None:
-                self._steps.run_and_respond(partial(self._page, request), asked.respond)
+                self._steps.run_and_respond(partial(self._page, request), incoming.respond)
             else:
-                asked.respond(error)
+                incoming.respond(error)
 
         if not self._trees.complete:
             raise NotReady("hash tree index is still being built")
@@ -56,7 +56,7 @@ class PartitionInventory(Part):
         if request.after:
             respond(None)
         elif is_loaded and partition_root_digest(self._trees, request.partition) == request.root:
-            asked.respond(PartitionPage([], [], b"", 0))
+            incoming.respond(PartitionPage([], [], b"", 0))
         else:
             # Wait for a commit first: writes accepted before the move may be in the hash trees but
             # not yet in their index, from which the keys are listed.

@@ -104,7 +104,7 @@ class RangeStreamer(Part):
 
     # -- the source ------------------------------------------------------------------------------
 
-    def _on_read(self, request: ReadRange, asked: IncomingCall) -> None:
+    def _on_read(self, request: ReadRange, incoming: IncomingCall) -> None:
         start, stop = request.start[:KEY_BYTES_MAX], request.stop or None
         partition = int.from_bytes(start[:PARTITION_BYTES])
         asked_bytes = request.bytes_max
@@ -116,7 +116,7 @@ class RangeStreamer(Part):
         def read() -> RangePage:
             return self._page(partition, *self._objects.read_range(start, stop, *limits))
 
-        respond = partial(self._objects.steps.run_and_respond, read, asked.respond)
+        respond = partial(self._objects.steps.run_and_respond, read, incoming.respond)
         if self._budget.has_clients or self._objects.fetcher.is_fetch_needed:
             self._objects.prefetch_range(start, stop, *limits, respond)
         else:
@@ -133,7 +133,7 @@ class RangeStreamer(Part):
     # -- the receiver ----------------------------------------------------------------------------
 
     async def fetch_page(
-        self, source: NodeId, wanted: StorageKeyRange
+        self, source: NodeId, key_range: StorageKeyRange
     ) -> tuple[int, StorageKeyRange | None]:
         """Fetch the first page of a range of keys from `source`, and store it durably.
 
@@ -142,9 +142,9 @@ class RangeStreamer(Part):
         Raises:
             DynamoError: the source or the disk failed.
         """
-        partition = int.from_bytes(wanted.start[:PARTITION_BYTES])
+        partition = int.from_bytes(key_range.start[:PARTITION_BYTES])
         size_bytes = self._paced(partition, self._asked_bytes, self._needed_bytes)
-        request = ReadRange(*wanted, size_bytes, self._view.ring.epoch)
+        request = ReadRange(*key_range, size_bytes, self._view.ring.epoch)
         clock_s = asyncio.get_running_loop().time
         began_s, pace = clock_s(), self._budget.transfer_kind_of(partition)
         own: list[tuple[bytes, bytes]] = []
@@ -169,14 +169,16 @@ class RangeStreamer(Part):
             if not all(
                 is_primary_per_key(self._view, last)
             ):  # skip the rest of a bucket not held here
-                bucket = wanted.start[:PARTITION_BYTES] + bucket_and_type_prefixes(last[0])[0]
+                bucket = key_range.start[:PARTITION_BYTES] + bucket_and_type_prefixes(last[0])[0]
                 rest = rest and max(rest, prefix_range_end(bucket) or b"")
             elif page.states[-1] == MISSING:
                 states.append(await self._puller.pull_large(source, last[0], pace))
         await self._budget.charge_page_and_pause(partition, state_cost_units(states), page.pause_ms)
         # A damaged storage key at the source may point backwards. The stream then ends, and the
         # comparison that follows fetches the remaining keys.
-        return len(states), StorageKeyRange(rest, wanted.stop) if rest > wanted.start else None
+        return len(states), StorageKeyRange(
+            rest, key_range.stop
+        ) if rest > key_range.start else None
 
     def _own_states(self, page: RangePage) -> list[tuple[bytes, bytes]]:
         if len(page.keys) != len(page.states):

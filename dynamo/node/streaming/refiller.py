@@ -85,8 +85,12 @@ class Refiller(Part):
 
     def _left_s(self) -> int:
         """Estimate the time left, assuming that the other partitions are like the finished ones."""
-        left = [one.keys for one in self._partitions.values() if not one.copied]
-        filled = [one.keys for one in self._partitions.values() if one.copied and one.keys]
+        left = [progress.keys for progress in self._partitions.values() if not progress.copied]
+        filled = [
+            progress.keys
+            for progress in self._partitions.values()
+            if progress.copied and progress.keys
+        ]
         if not filled:
             return 0
         keys = sum(filled) + sum(left)

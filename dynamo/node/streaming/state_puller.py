@@ -79,9 +79,9 @@ class StatePuller(Part):
         for listener in self.on_chunks:
             listener()
 
-    def _on_read(self, request: ReadStates, asked: IncomingCall) -> None:
+    def _on_read(self, request: ReadStates, incoming: IncomingCall) -> None:
         respond = partial(
-            self._objects.steps.run_and_respond, partial(self._states, request), asked.respond
+            self._objects.steps.run_and_respond, partial(self._states, request), incoming.respond
         )
         self._objects.prefetch(request.keys[:PAGE_KEYS_MAX], self.page_bytes_max, respond)
 

@@ -111,10 +111,14 @@ class TombstoneRequestHandler(Part):
 
     def handlers(self) -> Handlers:
         return {
-            TombstoneClockPoll: lambda _, asked: self._when_durable(asked.respond, self._clock()),
-            ReadHeldPartitions: lambda request, asked: self._partitions(request, asked.respond),
+            TombstoneClockPoll: lambda _, incoming: self._when_durable(
+                incoming.respond, self._clock()
+            ),
+            ReadHeldPartitions: lambda request, incoming: self._partitions(
+                request, incoming.respond
+            ),
             TombstoneCheck: immediate_handler(self._statements),
-            TombstoneCollect: lambda request, asked: self._collect(request, asked.respond),
+            TombstoneCollect: lambda request, incoming: self._collect(request, incoming.respond),
         }
 
     def _clock(self) -> Callable[[], TombstoneClock]:
@@ -123,7 +127,7 @@ class TombstoneRequestHandler(Part):
 
     def _partitions(self, request: ReadHeldPartitions, respond: Respond) -> None:
         _check_count(request.partitions, PARTITIONS_MAX, "partitions")
-        if any(not 0 <= one < self._view.ring.partitions for one in request.partitions):
+        if any(not 0 <= partition < self._view.ring.partitions for partition in request.partitions):
             raise BadRequest(
                 f"partition number must be between 0 and {self._view.ring.partitions - 1}"
             )
@@ -176,9 +180,11 @@ class TombstoneRequestHandler(Part):
         rows = zip(keys, request.digests, objects.newest_states_at(storage_keys), strict=True)
         states = [
             _SETTLED
-            if state and state_clock_digest(state) == wanted and is_collectable(state, now_ms)
-            else self._mismatch_state(key, wanted, state)
-            for key, wanted, state in rows
+            if state
+            and state_clock_digest(state) == expected_digest
+            and is_collectable(state, now_ms)
+            else self._mismatch_state(key, expected_digest, state)
+            for key, expected_digest, state in rows
         ]
         # Check for recent removals only after the reads above, because a damaged record that they
         # find counts as a removed value.
@@ -186,7 +192,9 @@ class TombstoneRequestHandler(Part):
             storage_keys, ProcessTimestamp(request.process, request.since_ms)
         )
         prefixes = {storage_key[:PARTITION_BYTES] for storage_key in storage_keys}
-        hinted = tuple(one for one in prefixes if self._watch.may_have_hints(int.from_bytes(one)))
+        hinted = tuple(
+            prefix for prefix in prefixes if self._watch.may_have_hints(int.from_bytes(prefix))
+        )
         if hinted:
             objects.steps.require_cached(
                 Table.HINTS, [*self._hints.possible_hint_storage_keys(keys)]
@@ -201,20 +209,24 @@ class TombstoneRequestHandler(Part):
                     states[at] = TombstoneState.SETTLING
         return TombstoneStates(states)
 
-    def _mismatch_state(self, key: bytes, wanted: bytes, state: bytes) -> TombstoneState:
-        """The state to report for a key whose local copy is not the collectable state `wanted`.
+    def _mismatch_state(self, key: bytes, expected_digest: bytes, state: bytes) -> TombstoneState:
+        """The state to report for a key whose local copy is not the expected collectable state.
 
-        `wanted` is that state's digest, or b"" if this node is not a replica and should hold
+        `expected_digest` is its digest, or b"" if this node is not a replica and should hold
         nothing.
         """
         check_encoded_key(key)
         if not state:
             # A nearly full node may be unable to store the tombstone, so it confirms without one.
-            is_missing = wanted and not self._objects.space.is_below_target
+            is_missing = expected_digest and not self._objects.space.is_below_target
             return TombstoneState.MISSING if is_missing else TombstoneState.SETTLED
-        if not wanted:
+        if not expected_digest:
             return TombstoneState.SURPLUS
-        return TombstoneState.ALIVE if state_clock_digest(state) == wanted else TombstoneState.OTHER
+        return (
+            TombstoneState.ALIVE
+            if state_clock_digest(state) == expected_digest
+            else TombstoneState.OTHER
+        )
 
     # -- collecting ------------------------------------------------------------------------------
 
@@ -253,6 +265,8 @@ def _check_digests(request: TombstoneCheck | TombstoneCollect) -> None:
         )
 
 
-def _check_count(asked: Sequence[object], most: int, what: str) -> None:
-    if len(asked) > most:
-        raise BadRequest(f"too many {what} in one request: the limit is {most}, got {len(asked)}")
+def _check_count(requested: Sequence[object], most: int, what: str) -> None:
+    if len(requested) > most:
+        raise BadRequest(
+            f"too many {what} in one request: the limit is {most}, got {len(requested)}"
+        )

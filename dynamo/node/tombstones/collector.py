@@ -307,7 +307,9 @@ class TombstoneCollector(Part):
                 by_proof[self._proof_of(key)][storage_key] = key
             # Start the new batches before any await. Otherwise a cross-region batch could get a
             # clock poll that is newer than the region config by which `_proof_of` chose its keys.
-            checks |= {one: self._begin(one, partitions) for one in by_proof if one not in checks}
+            checks |= {
+                proof: self._begin(proof, partitions) for proof in by_proof if proof not in checks
+            }
             for proof, keys in by_proof.items():
                 left[proof] += len(keys)
                 check, obstacle = checks[proof], (proof or self._rounds).obstacle
@@ -370,7 +372,7 @@ class TombstoneCollector(Part):
         """Raise `PageMiss` unless the objects that `_collectable` will read are cached."""
         if self._steps.may_restart:
             settling = self._watch.recently_removed_keys(keys, check.settled.clocks[self._view.me])
-            self._steps.require_cached(Table.OBJECTS, [one for one in keys if one not in settling])
+            self._steps.require_cached(Table.OBJECTS, [key for key in keys if key not in settling])
 
     def _collectable(
         self,

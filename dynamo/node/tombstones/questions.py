@@ -103,7 +103,7 @@ class LocalTombstoneInquiry:
         """Collect the keys that all nodes confirm. Returns the others, each with its reason."""
         waits = await self.find_keys_that_must_wait(collectable)
         return waits | await self.purge_on_all_primaries(
-            [one for one in collectable if one.key not in waits]
+            [dead_key for dead_key in collectable if dead_key.key not in waits]
         )
 
     async def find_keys_that_must_wait(
@@ -113,7 +113,7 @@ class LocalTombstoneInquiry:
         if self._holders is None:
             self._holders = await self._find_holders()
         if self._view.members_hash != self._settled_round.members:
-            return {one.key: "membership changed during the check" for one in collectable}
+            return {dead_key.key: "membership changed during the check" for dead_key in collectable}
         return await self._ask(collectable, self._holders)
 
     def _groups(self, collectable: Sequence[CollectableKey]) -> Iterator[_KeyGroup]:
@@ -164,21 +164,27 @@ class LocalTombstoneInquiry:
     async def purge_on_all_primaries(self, settled: Sequence[CollectableKey]) -> dict[bytes, str]:
         """Purge these keys on the other primaries, then locally. Returns the keys that remain."""
         me = self._view.me
-        asked: dict[NodeId, TombstoneCollect] = {}
+        requests: dict[NodeId, TombstoneCollect] = {}
         for _, primaries, keys, digests in self._groups(settled):
             for node in primaries:
                 if node != me:
-                    request = asked.setdefault(node, TombstoneCollect([], []))
+                    request = requests.setdefault(node, TombstoneCollect([], []))
                     request.keys += keys
                     request.digests += digests
-        kept = await self._collect_at(asked)
-        mine = [one for one in settled if one.key not in kept]
+        kept = await self._collect_at(requests)
+        mine = [dead_key for dead_key in settled if dead_key.key not in kept]
         if mine:
-            request = TombstoneCollect([one.key for one in mine], [one.digest for one in mine])
+            request = TombstoneCollect(
+                [dead_key.key for dead_key in mine], [dead_key.digest for dead_key in mine]
+            )
             kept |= await self._collect_at({me: request})
-        return {one.key: "not yet collected by all replicas" for one in settled if one.key in kept}
+        return {
+            dead_key.key: "not yet collected by all replicas"
+            for dead_key in settled
+            if dead_key.key in kept
+        }
 
-    async def _collect_at(self, asked: Mapping[NodeId, TombstoneCollect]) -> set[bytes]:
+    async def _collect_at(self, requests: Mapping[NodeId, TombstoneCollect]) -> set[bytes]:
         """Tell nodes to remove dead keys. Returns the keys that some node may still hold.
 
         Nodes that do not reply in time are asked again. Otherwise anti-entropy would return the
@@ -186,17 +192,17 @@ class LocalTombstoneInquiry:
         """
         kept: set[bytes] = set()
         for _ in range(COLLECT_TRIES):
-            replies = await call_all(self._send, asked, self._call_timeout_s)
+            replies = await call_all(self._send, requests, self._call_timeout_s)
             silent = {}
             for node, reply in replies.items():
                 if isinstance(reply, TombstonesKept):
                     kept.update(reply.keys)
                 else:
-                    silent[node] = asked[node]
-            asked = silent
-            if not asked:
+                    silent[node] = requests[node]
+            requests = silent
+            if not requests:
                 break
-        return kept.union(*(request.keys for request in asked.values()))
+        return kept.union(*(request.keys for request in requests.values()))
 
 
 def _obstacles(node: NodeId, keys: Sequence[bytes], reply: Reply | DynamoError) -> dict[bytes, str]:

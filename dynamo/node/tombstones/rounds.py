@@ -110,14 +110,14 @@ class ClockPoller(Part):
 
     async def poll_clocks(self) -> None:
         """Poll the clocks of all nodes once. The round counts only if all of them reply."""
-        asked = [record.node_id for record in self._view.membership.present_members()]
-        away = [node for node in asked if node not in self._view.reachable]
+        polled_nodes = [record.node_id for record in self._view.membership.present_members()]
+        away = [node for node in polled_nodes if node not in self._view.reachable]
         if away:
             self.obstacle = f"{away[0]} cannot be reached"
             return
         members = self._view.members_hash
         replies = await call_all(
-            self._send, dict.fromkeys(asked, TombstoneClockPoll()), self._call_timeout_s
+            self._send, dict.fromkeys(polled_nodes, TombstoneClockPoll()), self._call_timeout_s
         )
         clocks: dict[NodeId, ProcessTimestamp] = {}
         for node, reply in replies.items():

@@ -44,14 +44,18 @@ class CommandCatalogue:
     @cached_property
     def _descriptions(self) -> dict[bytes, Reply]:
         def described(name: bytes) -> Reply:
-            below = [described(one) for one in self._rows_by_name if one.startswith(name + b"|")]
+            below = [
+                described(subcommand)
+                for subcommand in self._rows_by_name
+                if subcommand.startswith(name + b"|")
+            ]
             return [*_description(self._rows_by_name[name]), below]
 
         return {name: described(name) for name in self._rows_by_name}
 
     @cached_property
     def _commands(self) -> list[Reply]:
-        return [one for name, one in self._descriptions.items() if b"|" not in name]
+        return [description for name, description in self._descriptions.items() if b"|" not in name]
 
     def info(self, _: RedisClient, words: Words) -> CommandPlan:
         """COMMAND, and COMMAND INFO [name ...]."""

@@ -82,7 +82,7 @@ def _user(client: RedisClient) -> str | None:
 
 def _client_line(client: RedisClient, backlog: ConnectionBacklog) -> bytes:
     socket, now_s = client.socket, client.api.stopwatch_s()
-    patterns = sum(one.is_pattern for one in client.subscriptions)
+    patterns = sum(topic.is_pattern for topic in client.subscriptions)
     flags = "P" if client.subscriptions else ""
     if backlog.queued >= 0:
         flags += "x"

@@ -115,9 +115,9 @@ def _stats_section(client: RedisClient) -> _Fields:
 
 def _commandstats_section(client: RedisClient) -> _Fields:
     return {
-        f"cmdstat_{name}": f"calls={one.calls},usec={us:.0f},usec_per_call={us / one.calls:.2f}"
-        for name, one in client.totals.activity.usage.items()
-        for us in [one.took_s * 1e6]
+        f"cmdstat_{name}": f"calls={usage.calls},usec={us:.0f},usec_per_call={us / usage.calls:.2f}"
+        for name, usage in client.totals.activity.usage.items()
+        for us in [usage.took_s * 1e6]
     }
 
 
@@ -145,7 +145,7 @@ def _scopes_section(client: RedisClient) -> _Fields:
     These fields are not in `Keyspace`, because tools expect only databases there.
     """
     counts = _key_counts(client).values()
-    accuracy = "estimated" if any(one and one.is_estimate for one in counts) else "counted"
+    accuracy = "estimated" if any(count and count.is_estimate for count in counts) else "counted"
     if not counts or None in counts:
         accuracy = "unknown"
     return {

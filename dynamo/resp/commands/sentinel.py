@@ -75,7 +75,7 @@ def _subcommand_runner(render: Callable[[RedisClient, Sequence[_Server]], Reply]
 
 
 def _other_servers(client: RedisClient, servers: Sequence[_Server]) -> Sequence[_Server]:
-    return [one for one in servers if one.node != client.api.config.node_id][:OTHERS_MAX]
+    return [server for server in servers if server.node != client.api.config.node_id][:OTHERS_MAX]
 
 
 def _followers(servers: Sequence[_Server]) -> Sequence[_Server]:
@@ -95,7 +95,10 @@ def _replicas(_: RedisClient, servers: Sequence[_Server]) -> Reply:
         b"master-port": port,
         b"slave-priority": b"100",
     }
-    return [one.fields(str(one.address).encode(), b"slave") | link for one in _followers(servers)]
+    return [
+        server.fields(str(server.address).encode(), b"slave") | link
+        for server in _followers(servers)
+    ]
 
 
 def _master(client: RedisClient, servers: Sequence[_Server]) -> Reply:
@@ -108,7 +111,10 @@ def _master(client: RedisClient, servers: Sequence[_Server]) -> Reply:
 
 
 def _sentinels(client: RedisClient, servers: Sequence[_Server]) -> Reply:
-    return [one.fields(one.node.encode(), b"sentinel") for one in _other_servers(client, servers)]
+    return [
+        server.fields(server.node.encode(), b"sentinel")
+        for server in _other_servers(client, servers)
+    ]
 
 
 _address: Final = _subcommand_runner(lambda _, servers: servers[0].host_and_port)
@@ -150,8 +156,8 @@ def send_failover_events(
         send(b"+sdown", b"master", *old_master)
         send(b"+odown", b"master", *old_master, b"#quorum 1/1")
     for event, servers, others in ((b"+sdown", old[1:], now), (b"-sdown", new, before)):
-        for one in servers:
-            if others.get(one.node) != one.address:
-                replica = [str(one.address).encode(), *one.host_and_port]
+        for server in servers:
+            if others.get(server.node) != server.address:
+                replica = [str(server.address).encode(), *server.host_and_port]
                 send(event, b"slave", *replica, b"@", *old_master)
     send(b"+switch-master", *old_master, *new[0].host_and_port)

@@ -32,7 +32,10 @@ from dynamo.resp.plans import failure_reply
 _SENTINEL_NAMES: Final = SENTINEL_CHANNELS | {b"[-+]" + event for event in SENTINEL_EVENTS}
 
 _DUAL_USE_TOPICS: Final = frozenset(
-    {Topic(b"*", True), *(Topic(one, kind) for one in SENTINEL_EVENTS for kind in (False, True))}
+    {
+        Topic(b"*", True),
+        *(Topic(event, kind) for event in SENTINEL_EVENTS for kind in (False, True)),
+    }
 )
 """Topics that both Sentinel clients (Lettuce uses `*`) and applications subscribe to.
 
@@ -163,7 +166,7 @@ def unsubscribe(*, is_pattern: bool) -> Runner:
     async def run(client: RedisClient, words: Words) -> Reply:
         held = client.subscriptions
         named = [Topic(name, is_pattern) for name in words[1:]]
-        topics = named or [one for one in held if one.is_pattern == is_pattern]
+        topics = named or [topic for topic in held if topic.is_pattern == is_pattern]
         confirmed = []
         for topic in topics:
             held.pop(topic, None)
@@ -216,6 +219,6 @@ def is_used_for_pubsub(client: RedisClient) -> bool:
 def send_sentinel_event(client: RedisClient, channel: bytes, *words: bytes) -> None:
     """Send a Sentinel event to the client, once for each of its subscriptions that matches."""
     patterns = (channel, b"[-+]" + channel[1:], b"*")
-    for topic in (Topic(channel, False), *(Topic(one, True) for one in patterns)):
+    for topic in (Topic(channel, False), *(Topic(pattern, True) for pattern in patterns)):
         if topic in client.subscriptions:
             client.ensure_subscriber_buffer().receive(Delivery(topic, channel, b" ".join(words)))

@@ -197,7 +197,9 @@ def _subcommand(name: bytes, words: Words) -> Command:
             return _BY_NAME[name]
         raise wrong_arity_error(name.decode())
     if (command := _BY_NAME.get(b"%b|%b" % (name, words[1].lower()))) is None:
-        known = ", ".join(one.decode() for one in _BY_NAME if one.startswith(name + b"|"))
+        known = ", ".join(
+            full_name.decode() for full_name in _BY_NAME if full_name.startswith(name + b"|")
+        )
         why = f"unknown subcommand '{quote_argument(words[1])}'. Supported subcommands: {known}."
         if [word.lower() for word in words[:3]] == [b"config", b"set", b"maxmemory-policy"]:
             why += (

@@ -53,7 +53,7 @@ def with_ordered_reads(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
 
     A plain quorum read could return a write that is ordered after the EXEC, and so escapes WATCH.
     """
-    reads = any(key == watched.key and type(one) is ReadKey for key, one in plan.steps)
+    reads = any(key == watched.key and type(operation) is ReadKey for key, operation in plan.steps)
     return (
         _with_version_check(plan, watched.key, None)
         if reads and watched.version is not None

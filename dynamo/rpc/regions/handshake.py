@@ -200,7 +200,7 @@ class RegionHandshakeParty:
         """
         region_config, name = self._facts.region_config, wanted.split("/")[0]
         region = region_config.region_named(name) or RegionId("")
-        is_proven = any(one.startswith(f"{region}/") for one in (proven or "").split())
+        is_proven = any(name.startswith(f"{region}/") for name in (proven or "").split())
         is_for_good = reason in (
             _REMOVED.format(name, region_config.name),
             _RESTORED.format(region_config.name),

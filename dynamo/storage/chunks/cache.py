@@ -109,7 +109,7 @@ class ChunkCache:
                 found.append(data)
             receivers[chunk_id] = (*got, to)
             if isinstance(chunk := self.decode(chunk_id, data), InnerChunk):
-                waiting += [one.id for one in chunk.slots.values() if one.id in receivers]
+                waiting += [child.id for child in chunk.slots.values() if child.id in receivers]
         return found
 
     def _trim(self) -> None:

@@ -198,7 +198,9 @@ class KeyChunks:
             return
         level = {root: [*map(trie_path_of, islice(keys, SLICE_CHUNKS))]}
         while level:
-            self.require_cached([one for one in level if self._cache.get_decoded(one) is None])
+            self.require_cached(
+                [chunk_id for chunk_id in level if self._cache.get_decoded(chunk_id) is None]
+            )
             above, level = level, {}
             for chunk_id, paths in above.items():
                 with suppress(ChunksMissing):  # it is new, or the lookup itself will report it
@@ -301,7 +303,7 @@ class KeyChunks:
         """
         if (pin := self.pins.get(name := tuple(roots))) is None:
             if len(self.pins) >= PINS_MAX:
-                self.unpin(min(self.pins, key=lambda one: self.pins[one].until_s))
+                self.unpin(min(self.pins, key=lambda pinned: self.pins[pinned].until_s))
             pin = self.pins[name] = ChunkPin(TrieWalk(roots))
             self._table.on_change(self)
         pin.until_s = max(pin.until_s, asyncio.get_running_loop().time() + for_s)
@@ -432,7 +434,7 @@ class KeyChunks:
         if not self._pending_heads():
             self._unconfirmed = {}
         elif error is None and batch.roots is not None:
-            later = {chunk_id for one in self._pending for chunk_id in one.added}
+            later = {chunk_id for batch in self._pending for chunk_id in batch.added}
             self._unconfirmed = {i: data for i, data in self._unconfirmed.items() if i in later}
         self.garbage.waiting |= dict.fromkeys(batch.retired, "")
         self._table.on_change(self)

@@ -122,11 +122,15 @@ class ChunkStore:
             CodecError: a chunk is malformed.
         """
         if self.exist and self.engine.steps.may_restart:
-            unread = [chunk_row_prefix(one.storage_key) for one in changes if one.before is UNREAD]
+            unread = [
+                chunk_row_prefix(change.storage_key)
+                for change in changes
+                if change.before is UNREAD
+            ]
             self.engine.steps.require_ranges_cached(
                 *[
-                    KeyRange(Table.CHUNKS, one, prefix_range_end(one), 1, values=False)
-                    for one in unread
+                    KeyRange(Table.CHUNKS, prefix, prefix_range_end(prefix), 1, values=False)
+                    for prefix in unread
                 ]
             )
         planned: _Planned = []

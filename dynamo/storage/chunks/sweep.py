@@ -80,9 +80,9 @@ def sweep_rows(
 def missing_roots(chunks: KeyChunks) -> list[MissingChunk]:
     """The trie roots of the key's newest record that are not stored."""
     return [
-        MissingChunk(chunks, one, "")
-        for one in chunks.newest_roots()
-        if not chunks.stored_chunk(one)
+        MissingChunk(chunks, root, "")
+        for root in chunks.newest_roots()
+        if not chunks.stored_chunk(root)
     ]
 
 

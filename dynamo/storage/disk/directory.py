@@ -168,7 +168,13 @@ def other_process_directories(path: Path) -> dict[int, Path]:
         found = [file.parent for file in path.glob(f"{PROCESSES}/*/{FORMAT_FILE}")]
     except OSError as error:
         raise StartupError(_describe_error(path, error)) from error
-    return dict(sorted((int(one.name), one) for one in found if one.name.isdecimal()))
+    return dict(
+        sorted(
+            (int(subdirectory.name), subdirectory)
+            for subdirectory in found
+            if subdirectory.name.isdecimal()
+        )
+    )
 
 
 @contextmanager

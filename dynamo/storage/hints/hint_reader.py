@@ -140,7 +140,7 @@ class HintReader:
         """In a restartable read, raise `PageMiss` unless these hints are in the page cache."""
         if self.steps.may_restart:
             self.steps.require_cached(
-                Table.HINTS, [self._storage_key(one.target, one.key) for one in rows]
+                Table.HINTS, [self._storage_key(row.target, row.key) for row in rows]
             )
 
     def rows(self, target: NodeId, after: int, limit: int) -> list[HintRow]:

@@ -325,7 +325,7 @@ class HintStore(HintReader):
     def _repair(self, batch: _HintBatch) -> None:
         """Repair the unreadable hints of one target, before any other change."""
         target, _ = next(iter(self._unreadable))
-        batch.repaired = {one for one in self._unreadable if one[0] == target}
+        batch.repaired = {hint_id for hint_id in self._unreadable if hint_id[0] == target}
         keys = [what for _, what in batch.repaired if isinstance(what, bytes)]
         sequences = {what for _, what in batch.repaired if isinstance(what, int)}
         repaired = plan_hint_repair(self._engine, self._storage_key, target, keys, sequences)

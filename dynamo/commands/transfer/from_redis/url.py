@@ -168,10 +168,11 @@ def parse_url(text: str) -> RedisUrl:
     scheme, _, rest = text.strip().partition("://")
     scheme, (front, _, query) = scheme.lower(), rest.partition("?")
     pairs = [
-        (_ALIASES.get(name, name), it) for name, it in parse_qsl(query, keep_blank_values=True)
+        (_ALIASES.get(name, name), value)
+        for name, value in parse_qsl(query, keep_blank_values=True)
     ]
     if "@" in query and not all(
-        it in _OPTIONS or _CLIENT_TUNING_OPTIONS.fullmatch(it) for it, _ in pairs
+        name in _OPTIONS or _CLIENT_TUNING_OPTIONS.fullmatch(name) for name, _ in pairs
     ):
         raise click.UsageError(
             "--from: escape ? in the password as %3F and @ in an option as %40, or set"

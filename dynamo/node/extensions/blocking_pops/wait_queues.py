@@ -151,8 +151,8 @@ class WaitQueues(Part):
 
     # -- tickets ---------------------------------------------------------------------------------
 
-    def _change_tickets(self, request: ChangeTickets, asked: IncomingCall) -> None:
-        node = asked.node
+    def _change_tickets(self, request: ChangeTickets, incoming: IncomingCall) -> None:
+        node = incoming.node
         if request.is_first:
             self._end_lease(node)
             self._leases[node] = _TicketLease()
@@ -165,7 +165,7 @@ class WaitQueues(Part):
         for ticket in request.issued:
             self._remove(node, lease, ticket.number)
             self._add(node, lease, ticket)
-        asked.respond(DONE)
+        incoming.respond(DONE)
 
     def _add(self, node: NodeId, lease: _TicketLease, ticket: Ticket) -> None:
         check_encoded_key(ticket.key)

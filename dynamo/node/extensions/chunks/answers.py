@@ -56,11 +56,11 @@ class ChunkRequestHandler(Part):
 
     def _chunks_of(self, key: bytes, ids: Sequence[bytes]) -> KeyChunks:
         check_encoded_key(key)
-        if any(len(one) != CHUNK_ID_BYTES for one in ids):
+        if any(len(chunk_id) != CHUNK_ID_BYTES for chunk_id in ids):
             raise BadRequest(f"chunk ID must be {CHUNK_ID_BYTES} bytes long")
         return self._store.chunks_of(key)
 
-    def _fill(self, request: StoreChunks, asked: IncomingCall) -> None:
+    def _fill(self, request: StoreChunks, incoming: IncomingCall) -> None:
         self._replica.check_accepts_writes()
         chunks = self._chunks_of(request.key, request.roots)
         # A restore of data that is already here stores no new root record, so only the timeout
@@ -77,11 +77,11 @@ class ChunkRequestHandler(Part):
 
         def stored(error: StorageError | None) -> None:
             if error is not None:
-                asked.respond(self._replica.record_commit_and_get_reply(error))
+                incoming.respond(self._replica.record_commit_and_get_reply(error))
                 return
             if pin.is_complete:
                 chunks.last_copy = pin
-            self._store.engine.steps.run_and_respond(wanted, asked.respond)
+            self._store.engine.steps.run_and_respond(wanted, incoming.respond)
 
         def wanted() -> MissingChunksReply:
             # Ask for no more chunks until those received are on disk; new ones would evict them
@@ -93,11 +93,11 @@ class ChunkRequestHandler(Part):
 
         chunks.store_next_pinned_chunks(request.roots, stored)
 
-    def _read(self, request: ReadChunks, asked: IncomingCall) -> None:
+    def _read(self, request: ReadChunks, incoming: IncomingCall) -> None:
         chunks = self._chunks_of(request.key, [*request.roots, *request.ids])
         pin_chunks(chunks, request.roots, request.pin_s)
         self._store.engine.steps.run_and_respond(
-            partial(self._page, chunks, request), asked.respond
+            partial(self._page, chunks, request), incoming.respond
         )
 
     def _page(self, chunks: KeyChunks, request: ReadChunks) -> ChunksReply:

@@ -89,7 +89,7 @@ class ChunkSupplyingSender:
     ) -> None:
         if type(reply) in (ChunksMissing, PutsFailed) and self._waiting < WAITING_MAX:
             outcomes = split_batch_reply(reply, len([*_writes(request)]))
-            if any(type(one) is ChunksMissing for one in outcomes):
+            if any(type(outcome) is ChunksMissing for outcome in outcomes):
                 with suppress(Overloaded):
                     again = self._put_again(node, request, outcomes, sent_s, timeout_s, on_reply)
                     self._tasks.spawn(again, "a write that waits for chunks")
@@ -113,7 +113,9 @@ class ChunkSupplyingSender:
             for _ in range(SENDS_MAX):
                 # If several states of a key were refused, copy the chunks of the last one only: it
                 # usually has replaced the others.
-                refused = [at for at, one in enumerate(outcomes) if type(one) is ChunksMissing]
+                refused = [
+                    at for at, outcome in enumerate(outcomes) if type(outcome) is ChunksMissing
+                ]
                 heads = dict(writes[at] for at in refused)
                 supplied = await asyncio.gather(*map(supply, heads, heads.values()))
                 errors = dict(zip(heads, supplied, strict=True))
@@ -187,11 +189,18 @@ def _combined_outcome(first: Done | DynamoError, second: Done | DynamoError) -> 
 
 
 def _as_one_reply(outcomes: _Outcomes) -> Done | PutsFailed:
-    failed = {at: to_failed(one) for at, one in enumerate(outcomes) if isinstance(one, DynamoError)}
+    failed = {
+        at: to_failed(outcome)
+        for at, outcome in enumerate(outcomes)
+        if isinstance(outcome, DynamoError)
+    }
     if not failed:
         return DONE
-    codes, texts = [one.code for one in failed.values()], [one.text for one in failed.values()]
-    return PutsFailed([*failed], codes, texts, [one.definite for one in failed.values()])
+    codes, texts = (
+        [failure.code for failure in failed.values()],
+        [failure.text for failure in failed.values()],
+    )
+    return PutsFailed([*failed], codes, texts, [failure.definite for failure in failed.values()])
 
 
 def _ignore(_node: NodeId, _reply: object) -> None:

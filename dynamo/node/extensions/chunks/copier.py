@@ -132,12 +132,12 @@ class ChunkCopier(Part):
 
     async def store_page_at(self, node: NodeId, request: StoreChunks) -> MissingChunksReply:
         """Send a node a page of chunks, wait until they are stored, and return what it lacks."""
-        wanted = await call(self._send, node, request, self._call_timeout_s)
-        while not (wanted.is_complete or wanted.ids):
+        missing = await call(self._send, node, request, self._call_timeout_s)
+        while not (missing.is_complete or missing.ids):
             await asyncio.sleep(0)  # a call to this node returns at once if it stores nothing
             request = StoreChunks(request.key, request.roots, [], request.pin_s)
-            wanted = await call(self._send, node, request, self._call_timeout_s)
-        return wanted
+            missing = await call(self._send, node, request, self._call_timeout_s)
+        return missing
 
     async def store_chunks_at(
         self, node: NodeId | None, key: bytes, roots: Roots, chunks: Iterable[bytes], pin_s: int
@@ -170,18 +170,18 @@ class ChunkCopier(Part):
             # briefly.
             is_long = pages >= SHORT_PAGES and began_s > unpaused_until_s
             pin_s = PIN_S_MAX if is_long else PIN_S_MIN
-            wanted = await fill(StoreChunks(key, [*roots], chunks, pin_s))
+            missing = await fill(StoreChunks(key, [*roots], chunks, pin_s))
             self.copied += len(chunks)
-            if wanted.is_complete:
+            if missing.is_complete:
                 return
             if is_long:
                 await asyncio.sleep(min(self._clock_s() - began_s, PAUSE_S_MAX))
             # Most collections fit into one page, so the first read pins no chunks at the source.
             pin_s = pin_s if pages else 0
-            asked = ReadChunks(
-                key, [*roots], wanted.ids, wanted.has_nothing, self.page_bytes_max, pin_s
+            read_request = ReadChunks(
+                key, [*roots], missing.ids, missing.has_nothing, self.page_bytes_max, pin_s
             )
-            chunks = await read(asked) if wanted.ids else []
+            chunks = await read(read_request) if missing.ids else []
 
     def running_copy_age_s(self, node: NodeId, key: bytes) -> float:
         """The age of the running copy of a key's chunks to `node`; 0 if there is none."""
@@ -305,7 +305,9 @@ class ChunkCopier(Part):
                     raise
             misses += 1
             await self._read_ahead(key, roots, ids, sources, misses)
-            held += [(one, data) for one in ids if (data := self.store.cache.get(one))]
+            held += [
+                (chunk_id, data) for chunk_id in ids if (data := self.store.cache.get(chunk_id))
+            ]
             for chunk_id, data in held:
                 self.store.cache.put(chunk_id, data)
 

@@ -44,7 +44,7 @@ class ChunkDumper:
     # -- dumping ---------------------------------------------------------------------------------
 
     async def add_chunks_to_page(
-        self, page: DumpPage, start: DumpCursor, wanted: DumpPageRequest
+        self, page: DumpPage, start: DumpCursor, request: DumpPageRequest
     ) -> DumpPage:
         """Add the chunks of its large collections to a dump page that begins at `start`.
 
@@ -58,7 +58,7 @@ class ChunkDumper:
         for at, (key, state) in enumerate(zip(page.keys, page.states, strict=True)):
             if not (roots := root_chunk_ids_in_encoded(state)):
                 continue
-            if wanted.format < 2:
+            if request.format < 2:
                 raise BadRequest(
                     "this cluster contains large collections, which require a newer dump format;"
                     " restart the dump using the same release as the nodes"
@@ -75,7 +75,7 @@ class ChunkDumper:
                 raise BadRequest(f"cannot dump a large collection: {error}") from error
             except ChunksMissing as error:
                 cursor = replace(before, open=None, restarts=before.restarts + 1)
-                if cursor.restarts > RESTARTS_MAX and wanted.best_effort:
+                if cursor.restarts > RESTARTS_MAX and request.best_effort:
                     cursor, may_lack = DumpCursor(start.partition, key), True
                 elif cursor.restarts > RESTARTS_MAX:
                     raise NotReady(
@@ -126,8 +126,8 @@ class ChunkDumper:
         async def work(left: Iterator[list[CollectionChunkBatch]]) -> None:
             while not errors and (own := next(left, None)):
                 key = own[0].key
-                nodes = [one for one in view.primaries(key) if one in view.reachable]
-                nodes = [one for one in nodes if one not in view.lagging] or nodes
+                nodes = [node for node in view.primaries(key) if node in view.reachable]
+                nodes = [node for node in nodes if node not in view.lagging] or nodes
                 failed = [*filter(None, await asyncio.gather(*(self._give(n, own) for n in nodes)))]
                 if not nodes or 2 * len(failed) > len(nodes):
                     errors.extend(failed or [NotReady("none of the key's primaries is reachable")])

@@ -49,8 +49,8 @@ class CollectionHints(Part):
     def handlers(self) -> Handlers:
         return {StoreCollectionHint: self._keep}
 
-    def _keep(self, request: StoreCollectionHint, asked: IncomingCall) -> None:
-        if asked.node == self._view.me:
+    def _keep(self, request: StoreCollectionHint, incoming: IncomingCall) -> None:
+        if incoming.node == self._view.me:
             self._view.require_feature(Feature.LARGE_COLLECTION_HINTS)
         if not is_node_id(request.target):
             raise BadRequest(f"{request.target!r:.80} is not a valid node id")
@@ -60,7 +60,7 @@ class CollectionHints(Part):
             request.key,
             request.state,
             self._ctx.wall_ms(),
-            lambda error: asked.respond(self._replica.record_commit_and_get_reply(error)),
+            lambda error: incoming.respond(self._replica.record_commit_and_get_reply(error)),
         )
 
     async def deliver(self, node: NodeId, target: NodeId, key: bytes) -> None:
@@ -93,9 +93,11 @@ class CollectionHints(Part):
         """Read the primaries. Returns the state to send, and the state that `node` holds now."""
         view, primaries = self._view, self._view.primaries(key)
         # Skip lagging primaries: waiting for them would use up the timeout of `deliver`.
-        asked = filter((view.reachable - (view.lagging - {view.me, node})).__contains__, primaries)
+        sources = filter(
+            (view.reachable - (view.lagging - {view.me, node})).__contains__, primaries
+        )
         replies = await call_all(
-            self._send, dict.fromkeys(asked, ReplicaGet(key, "", False)), self._timeout_s
+            self._send, dict.fromkeys(sources, ReplicaGet(key, "", False)), self._timeout_s
         )
         if view.generations.is_flushed(key):
             return EMPTY, EMPTY
@@ -131,8 +133,8 @@ def _without_large_collections(state: Siblings) -> Siblings:
     entries = state.entries.items()
     return Siblings(
         {
-            a: one
-            for a, one in entries
-            if one[1] and not root_chunk_ids_in_siblings(Siblings({a: one}))
+            a: entry
+            for a, entry in entries
+            if entry[1] and not root_chunk_ids_in_siblings(Siblings({a: entry}))
         }
     )

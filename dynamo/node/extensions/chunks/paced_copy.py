@@ -81,11 +81,11 @@ class ChunkCopyRateLimiter:
         If the pause is skipped, the next one is longer.
         """
         pause_s, self._pause_ms = min(self._pause_ms / 1000, PAUSE_S_MAX), 0
-        wanted = await receiver(
+        missing = await receiver(
             replace(page, pin_s=max(page.pin_s, PACED_PIN_S_MIN)) if pause_s else page
         )
         # After the last page, this node pauses only if it is the receiver. As the sender it must
         # send the key's root record without delay, so it pauses before its next key instead.
-        if pause_s and (self._on_pulled if wanted.is_complete else self._is_source_pinned):
+        if pause_s and (self._on_pulled if missing.is_complete else self._is_source_pinned):
             await wait_for_event(self._rate_limit_lifted, pause_s)
-        return wanted
+        return missing

@@ -108,7 +108,7 @@ class ChunkPrecopier(Part):
         if start is not None and self._engine.steps.may_restart:
             starts = map(partition_prefix, range(self._view.ring.partitions))
             self._engine.steps.require_ranges_cached(
-                *[KeyRange(Table.CHUNKS, one, None, 1, values=False) for one in starts]
+                *[KeyRange(Table.CHUNKS, start, None, 1, values=False) for start in starts]
             )
         try:
             while start is not None and (rows := self._engine.keys(Table.CHUNKS, start, None, 1)):

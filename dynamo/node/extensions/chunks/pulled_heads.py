@@ -65,9 +65,16 @@ class PulledCollectionMerger:
                         return
 
         if await self._merge(
-            [one for one in states if not root_chunk_ids_in_encoded(one[1])], arrived_s
+            [
+                keyed_state
+                for keyed_state in states
+                if not root_chunk_ids_in_encoded(keyed_state[1])
+            ],
+            arrived_s,
         ):
-            states = [one for one in states if root_chunk_ids_in_encoded(one[1])]
+            states = [
+                keyed_state for keyed_state in states if root_chunk_ids_in_encoded(keyed_state[1])
+            ]
         await asyncio.gather(*map(work, [iter(states)] * KEYS_AT_ONCE))
         raise_if_error(errors[0] if errors else None)
 

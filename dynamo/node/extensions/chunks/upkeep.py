@@ -150,7 +150,7 @@ class ChunkUpkeep(Part):
                 self._has_sweeps.clear()
                 await self._has_sweeps.wait()
             await asyncio.sleep(CHECK_S)
-        for prefix in [one for one in store.sweeps if one not in cursors]:
+        for prefix in [swept for swept in store.sweeps if swept not in cursors]:
             del store.sweeps[prefix]
             cursors[prefix] = prefix
         try:
@@ -188,26 +188,30 @@ class ChunkUpkeep(Part):
     # -- repairing -------------------------------------------------------------------------------
 
     def _note(self, missing: Sequence[MissingChunk]) -> None:
-        for one in missing:
-            if one not in self._missing and len(self._missing) < MISSING_MAX and one.is_needed:
-                self._missing[one] = None
+        for missing_chunk in missing:
+            if (
+                missing_chunk not in self._missing
+                and len(self._missing) < MISSING_MAX
+                and missing_chunk.is_needed
+            ):
+                self._missing[missing_chunk] = None
                 self._has_missing.set()
                 log.error(
                     "damaged chunk detected",
-                    extra={"storage_key": f"{one.chunks.storage_key!r:.100}"},
+                    extra={"storage_key": f"{missing_chunk.chunks.storage_key!r:.100}"},
                 )
 
     async def _repair(self) -> None:
         await self._has_missing.wait()
         self._has_missing.clear()
-        for one in [*self._missing]:
+        for missing_chunk in [*self._missing]:
             await self._pacer.admit()
             try:
-                if await self._is_needed(one):
-                    await self._replace(one)
-                if not await self._is_needed(one):
-                    del self._missing[one]
-                    one.chunks.sweep_later()
+                if await self._is_needed(missing_chunk):
+                    await self._replace(missing_chunk)
+                if not await self._is_needed(missing_chunk):
+                    del self._missing[missing_chunk]
+                    missing_chunk.chunks.sweep_later()
             except DynamoError as error:
                 log.warning("chunk repair failed", extra={"reason": str(error)})
         if self._missing:
@@ -226,7 +230,7 @@ class ChunkUpkeep(Part):
         others = [node for node in self._view.primaries(key) if node != me]
         request = ReadChunks(key, [], [missing.id], False, 0, 0)
         replies = (await self._ask(dict.fromkeys([me, *others], request))).values()
-        answers = [one.chunks for one in replies if isinstance(one, ChunksReply)]
+        answers = [reply.chunks for reply in replies if isinstance(reply, ChunksReply)]
         if found := [data for some in answers for data in some if chunk_id_of(data) == missing.id]:
             await await_commit(partial(chunks.commit, ChunkBatch(None, {missing.id: found[0]})))
             self._repaired_count += 1
@@ -235,7 +239,8 @@ class ChunkUpkeep(Part):
             clocks = await self._ask(dict.fromkeys(others, ReplicaGet(key, "", True)))
             # A replica with the same clock has the same damage, and is no replacement.
             is_elsewhere = any(
-                isinstance(one, CopyReply) and one.data not in (b"", own) for one in clocks.values()
+                isinstance(reply, CopyReply) and reply.data not in (b"", own)
+                for reply in clocks.values()
             )
             if is_elsewhere and await self._is_needed(missing):
                 log.error(

@@ -95,14 +95,14 @@ class _QueryRun:
                 # over. Otherwise the fetched chunk could be evicted again before it is used.
                 if self._selector is None and self.workspace.is_pause_due:
                     return None
-                one = self._selector = self._selector or MemberSelector(
+                selector = self._selector = self._selector or MemberSelector(
                     content.root, content.kind, query
                 )
-                if not one.advance(pauses=True):
+                if not selector.advance(pauses=True):
                     return None
-                self._answers[query], self._selector = one.selected, None
-                self._size_bytes += 0 if one.selected.is_too_large else one.size_bytes
-                self._count += len(one.selected.members)
+                self._answers[query], self._selector = selector.selected, None
+                self._size_bytes += 0 if selector.selected.is_too_large else selector.size_bytes
+                self._count += len(selector.selected.members)
                 if self._size_bytes + _MEMBER_BYTES * self._count > _HELD_BYTES_MAX:
                     raise BadRequest(
                         "too many concurrent large reads of the same key; send fewer at a time"
@@ -273,20 +273,22 @@ class CollectionMemberReader(Part):
             await asyncio.sleep(_BUSY_S)
         return None
 
-    def _select(self, request: SelectMembers, asked: IncomingCall) -> None:
+    def _select(self, request: SelectMembers, incoming: IncomingCall) -> None:
         check_encoded_key(key := request.key)
         state, queries = decode_siblings(request.state), _unpack_queries(request.queries)
         try:
             seen = self._at_once(key, state, queries, lambda: request.now_ms)
         except WorkSliceExceeded as unfinished:
             self._workspaces.start_background_work(key, unfinished)
-            asked.respond(MembersSelected(b"", b"", is_merging=True))
+            incoming.respond(MembersSelected(b"", b"", is_merging=True))
             return
         answers = pack([seen.selected_members(query) for query in queries]) if seen else b""
         if seen is None or len(answers) > self._chunks.page_bytes_max:
-            asked.respond(MembersSelected(b"", b""))
+            incoming.respond(MembersSelected(b"", b""))
         else:
-            asked.respond(MembersSelected(pack_content(seen.found) if seen.found else b"", answers))
+            incoming.respond(
+                MembersSelected(pack_content(seen.found) if seen.found else b"", answers)
+            )
 
 
 def _seen_in(reply: MembersSelected, queries: Sequence[MemberQuery]) -> ReadResult | None:

@@ -315,7 +315,7 @@ class ChunkWorkspaceProvider(Part):
 
     def _check_memory(self) -> None:
         if (
-            sum(one.fetched_bytes + one.made_bytes for one in self._work.values())
+            sum(workspace.fetched_bytes + workspace.made_bytes for workspace in self._work.values())
             > IN_MEMORY_CHUNK_BYTES_MAX
         ):
             raise NotReady(

@@ -167,12 +167,12 @@ class DumpRestorer:
         requests = [
             self._update(
                 decode_key(key),
-                Update((one,)),
+                Update((operation,)),
                 groups[key].read,
                 groups[key].quorum,
-                timeout_s=PAGE_S + len(one.state) // _UPDATE_BYTES_PER_S_MIN,
+                timeout_s=PAGE_S + len(operation.state) // _UPDATE_BYTES_PER_S_MIN,
             )
-            for key, one in operations.items()
+            for key, operation in operations.items()
         ]
         outcomes = {}
         replies = await asyncio.gather(*map(_result_of, requests), return_exceptions=True)

@@ -83,14 +83,14 @@ class KeyCounter(Part):
             return keys
 
         async def listed(partition: int) -> int:
-            one, quorum = range(partition, partition + 1), properties.read_quorum()
+            single_partition, quorum = range(partition, partition + 1), properties.read_quorum()
             pages = self._key_lister.list_keys(
                 bucket,
                 quorum,
                 properties.conflicts,
                 timeout_s=timeout_s,
                 step_timeout_s=timeout_s,
-                partitions=one,
+                partitions=single_partition,
                 unsure=unsure,
             )
             async with aclosing(pages):
@@ -123,11 +123,12 @@ class KeyCounter(Part):
         while view.level >= CountKeys.level and not replicas.sets:
             askable = view.reachable - failed
             nodes = choose_primaries(
-                needs, [one for one in view.sort_lagging_last(replicas.primaries) if one in askable]
+                needs,
+                [node for node in view.sort_lagging_last(replicas.primaries) if node in askable],
             )
             if first_unmet_requirement(needs, {*nodes}):
                 break
-            counts = await asyncio.gather(*(self._ask(one, request, failed) for one in nodes))
+            counts = await asyncio.gather(*(self._ask(node, request, failed) for node in nodes))
             if failed.isdisjoint(nodes):
                 is_agreed = len({*counts}) == 1 and view.generations.is_in_current_generation(
                     prefix
@@ -156,7 +157,7 @@ class KeyCounter(Part):
 
     # -- own copies ------------------------------------------------------------------------------
 
-    def _answer(self, request: CountKeys, asked: IncomingCall) -> None:
+    def _answer(self, request: CountKeys, incoming: IncomingCall) -> None:
         if not (
             0 <= request.partition < self._view.ring.partitions
             and request.policy in [*Conflicts]
@@ -176,7 +177,7 @@ class KeyCounter(Part):
         def count() -> KeysCounted:
             return self._count_page(request, *objects.read_range(*bounds))
 
-        answer = partial(objects.steps.run_and_respond, count, asked.respond)
+        answer = partial(objects.steps.run_and_respond, count, incoming.respond)
         if objects.fetcher.is_fetch_needed:
             objects.prefetch_range(*bounds, answer)
         else:

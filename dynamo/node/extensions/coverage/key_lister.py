@@ -180,13 +180,17 @@ class KeyLister(Part):
             quorum = replace(quorum, pr=max(quorum.required_acks, quorum.pr))
         coverage = self._coverage(query.bucket, quorum, conflicts, timeout_s)
 
-        def find(asked: RangeQuery, context: ListingContext) -> _Pages:
+        def find(range_query: RangeQuery, context: ListingContext) -> _Pages:
             def search(part: RangeQuery) -> _Pages:
                 return self._search(
                     part, context, partitions=None, wanted=wanted, completeness=completeness
                 )
 
-            return find_in_both_encodings(asked, search, wanted) if is_exact else search(asked)
+            return (
+                find_in_both_encodings(range_query, search, wanted)
+                if is_exact
+                else search(range_query)
+            )
 
         with self.limit_concurrency(logs=False):
             async with aclosing(self._in_current_generation(query, coverage, find)) as pages:
@@ -228,11 +232,13 @@ class KeyLister(Part):
         wanted: int | None = None,
         completeness: Completeness | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
-        asked = range(self._view.ring.partitions) if partitions is None else partitions
+        searched_partitions = (
+            range(self._view.ring.partitions) if partitions is None else partitions
+        )
         read = partial(
             self._read_starts, coverage, query.field, query.bucket, logs=completeness is None
         )
-        return IndexSearch(query, coverage, asked, read, completeness).pages(wanted)
+        return IndexSearch(query, coverage, searched_partitions, read, completeness).pages(wanted)
 
     async def _scanned_keys(
         self, coverage: ListingContext, partitions: range | None

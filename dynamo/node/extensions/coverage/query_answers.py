@@ -78,7 +78,9 @@ class LocalRangeQueryHandler(Part):
         self._check(request)
         if self._engine.is_cold:
             first = islice(self._candidates(request), request.limit + 1)
-            self._objects.fetcher.require_cached([one.key for one in first if one.key])
+            self._objects.fetcher.require_cached(
+                [candidate.key for candidate in first if candidate.key]
+            )
         return self._page(request)
 
     def _check(self, request: FindRows) -> None:

@@ -331,7 +331,9 @@ class PartitionScan:
 
     def _merge(self) -> MergedKeys:
         """Merge the keys that all replicas have listed."""
-        primaries = {one.slot.node for one in self._replicas if one.slot.stands_in_for is None}
+        primaries = {
+            replica.slot.node for replica in self._replicas if replica.slot.stands_in_for is None
+        }
         if self.coverage.unsure is not None and primaries.issubset(self._preference.newcomers):
             self.coverage.unsure.add(self.partition)
         ends = [replica.last for replica in self._replicas if replica.last]

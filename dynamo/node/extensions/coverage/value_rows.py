@@ -123,7 +123,7 @@ class IndexRowsCache:
                 shown = None
             elif len(siblings := decode_siblings(state)) > 1:
                 expiries_ms += filter(
-                    None, (one.expires_at_ms for one in decoded_siblings_of(siblings))
+                    None, (sibling.expires_at_ms for sibling in decoded_siblings_of(siblings))
                 )
                 expired += self._expired(expiries_ms[len(expired) :])
                 shown = EncodedTermSet(
@@ -137,7 +137,7 @@ class IndexRowsCache:
             return ObjectIndexRows(held, NO_ROWS.held)
         rows = ObjectIndexRows(held, shown)
         if len(starts) >= _CACHED_TERMS_MIN:
-            size_bytes = _ENTRY_BYTES + len(key) + sum(one.size_bytes for one in {*rows} if one)
+            size_bytes = _ENTRY_BYTES + len(key) + sum(row.size_bytes for row in {*rows} if row)
             cached = _CachedRows(
                 rows, hash(state), expiries_ms, expired, size_bytes, self._clock_s()
             )

@@ -148,10 +148,10 @@ class Flusher(Part):
                 due.append((shared, known))
         for at in range(0, len(due), GENERATIONS_SENT_AT_ONCE):
             some = due[at : at + GENERATIONS_SENT_AT_ONCE]
-            await _all([self._store_in_region(region, *one) for one in some])
+            await _all([self._store_in_region(region, *delivery) for delivery in some])
 
     async def answer_region_generation(
-        self, request: RegionGeneration, asked: IncomingCall
+        self, request: RegionGeneration, incoming: IncomingCall
     ) -> GenerationReply:
         """Store a bucket's generation number from another region, and reply with the highest.
 
@@ -160,7 +160,7 @@ class Flusher(Part):
         Otherwise storing it on this node is enough: the flush that raised the number has either
         reached its quorum here already, or has failed and guarantees nothing.
         """
-        self._check_asker(request, asked)
+        self._check_asker(request, incoming)
         generation = _numbered(self._generations.current_generation(request.key), request.number)
         if request.among or request.key.startswith(
             self._view.regions.region_config.not_yet_served_prefixes
@@ -170,13 +170,13 @@ class Flusher(Part):
             self._view.merge_fact(generation.to_fact())
             if not self._generations.is_generation_on_disk(request.key):
                 raise NotReady(f"{self._view.me} is still storing the bucket's new generation")
-        self._check_asker(request, asked)
+        self._check_asker(request, incoming)
         return GenerationReply(self._generations.current_generation(request.key).number)
 
-    def _check_asker(self, request: RegionGeneration, asked: IncomingCall) -> None:
+    def _check_asker(self, request: RegionGeneration, incoming: IncomingCall) -> None:
         region_config = self._view.regions.region_config
         if not region_config.may_replicate_keys(
-            request.origin, RegionId(asked.node), [request.key]
+            request.origin, RegionId(incoming.node), [request.key]
         ):
             raise NotReady(
                 f"{region_config.name} does not share the bucket with this region;"

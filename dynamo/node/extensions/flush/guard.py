@@ -53,14 +53,14 @@ class FlushAgreementGuard(Part):
     def handlers(self) -> Handlers:
         return {StoreGenerations: self._store}
 
-    def _store(self, request: StoreGenerations, asked: IncomingCall) -> None:
+    def _store(self, request: StoreGenerations, incoming: IncomingCall) -> None:
         async def answer() -> None:
             try:
-                await self._save(one.bucket for one in heard)
+                await self._save(generation.bucket for generation in heard)
             except DynamoError as error:
-                asked.respond(error)
+                incoming.respond(error)
             else:
-                asked.respond(GenerationsStored(not self._refill.has_all_data))
+                incoming.respond(GenerationsStored(not self._refill.has_all_data))
 
         heard = [decode_generation(decode_fact(encoded)) for encoded in request.facts]
         for generation in heard:
@@ -73,19 +73,19 @@ class FlushAgreementGuard(Part):
                 await self._fact_store.save_durably(GENERATION + bucket)
 
     def delay_reply_if_flush_missed(
-        self, request: Request[Any], asked: IncomingCall
+        self, request: Request[Any], incoming: IncomingCall
     ) -> IncomingCall:
-        """Wrap `asked` so that its reply waits if either node may have missed a bucket flush."""
+        """Wrap `incoming` so that its reply waits if either node may have missed a bucket flush."""
         # The reply to a request without a placement epoch counts towards no quorum, so it need not
         # wait.
         if getattr(request, "epoch", ANY_EPOCH) == ANY_EPOCH:
-            return asked
+            return incoming
         # Only for a request to a replica can it be decided now that the reply need not wait. For a
         # forwarded write, a flush may become known while it is being coordinated here.
         if request.awaits is not Precondition.NOTHING and not self._may_differ(request):
-            return asked
-        respond = partial(self._respond, request, asked)
-        return IncomingCall(asked.node, asked.deadline_s, respond, asked.sent_s)
+            return incoming
+        respond = partial(self._respond, request, incoming)
+        return IncomingCall(incoming.node, incoming.deadline_s, respond, incoming.sent_s)
 
     def _may_differ(self, request: Any) -> bool:  # noqa: ANN401  `fence` says which fields it has
         generations, fence = self._generations, request.fence
@@ -101,18 +101,18 @@ class FlushAgreementGuard(Part):
             return False
         return not all(map(generations.is_in_current_generation, keys))
 
-    def _respond(self, request: Request[Any], asked: IncomingCall, outcome: _Outcome) -> None:
+    def _respond(self, request: Request[Any], incoming: IncomingCall, outcome: _Outcome) -> None:
         if not self._may_differ(request):
-            asked.respond(outcome)
+            incoming.respond(outcome)
             return
         try:
-            if asked.node not in self._held:
-                self._tasks.spawn(self._release(asked.node), "telling generations")
-            if len(held := self._held.setdefault(asked.node, [])) >= HELD_REPLIES_MAX:
+            if incoming.node not in self._held:
+                self._tasks.spawn(self._release(incoming.node), "telling generations")
+            if len(held := self._held.setdefault(incoming.node, [])) >= HELD_REPLIES_MAX:
                 raise Overloaded(f"{len(held)} replies are already waiting for the comparison")
-            held.append((asked.respond, outcome))
+            held.append((incoming.respond, outcome))
         except DynamoError as error:
-            asked.respond(self._failure(asked.node, error))
+            incoming.respond(self._failure(incoming.node, error))
 
     async def _release(self, peer: NodeId) -> None:
         """Exchange gossip with a peer, so that both know the same flushes, then send its replies.

@@ -77,8 +77,10 @@ class FlushQuorum:
             BadRequest: as for `can_flush_without`.
         """
         view, until_s = self._view, self._clock_s() + ROUND_S_MAX
-        buckets = [one.bucket for one in generations]
-        facts = [encode_fact(one.to_fact()) for one in generations if one.number]
+        buckets = [generation.bucket for generation in generations]
+        facts = [
+            encode_fact(generation.to_fact()) for generation in generations if generation.number
+        ]
         while not (missing := self._missing(buckets, dict.fromkeys(view.reachable, False))):
             try:
                 missing = await self._ask_all(buckets, facts, until_s)
@@ -121,7 +123,11 @@ class FlushQuorum:
         if nodes <= may_lack.keys():
             return set()
         missing = {node for node in nodes if may_lack.get(node, True)}
-        return set() if all(can_flush_without(view, one, missing) for one in buckets) else missing
+        return (
+            set()
+            if all(can_flush_without(view, bucket, missing) for bucket in buckets)
+            else missing
+        )
 
     async def _ask_all(
         self, buckets: Sequence[bytes], facts: list[bytes], until_s: float

@@ -116,8 +116,10 @@ class FlushedKeySweeper(Part):
             prefix_range_end(last) or b"",
             map(partition_prefix, range(self._partitions)),
         )
-        ranges = [(one + first, one + stop) for one in prefixes]
-        return any(any(self._engine.may_hold(one, ranges)) for one in (Table.OBJECTS, Table.CHUNKS))
+        ranges = [(prefix + first, prefix + stop) for prefix in prefixes]
+        return any(
+            any(self._engine.may_hold(table, ranges)) for table in (Table.OBJECTS, Table.CHUNKS)
+        )
 
     async def _sweep(self, bucket: bytes, below: int) -> bool:
         """Drop a bucket's flushed keys, whose generation (flush counter) is less than `below`.
@@ -129,7 +131,11 @@ class FlushedKeySweeper(Part):
         before = bucket, bucket + generation_tag(below)
         behind = prefix_range_end(bucket + TAG_START) or b"", prefix_range_end(bucket) or b""
         prefixes = map(partition_prefix, range(self._partitions))
-        ranges = [(one + start, one + stop) for one in prefixes for start, stop in (before, behind)]
+        ranges = [
+            (prefix + start, prefix + stop)
+            for prefix in prefixes
+            for start, stop in (before, behind)
+        ]
         for bounds in ranges:
             if (
                 self._objects.has_lost_records

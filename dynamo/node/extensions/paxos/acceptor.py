@@ -67,7 +67,7 @@ class Acceptor(Part):
         return timestamp_us_of(ballot) > self.promises.floor_us
 
     def delay_read_until_promised(
-        self, request: ReplicaGet, asked: IncomingCall, handle: Handler
+        self, request: ReplicaGet, incoming: IncomingCall, handle: Handler
     ) -> bool:
         """Begin to promise a read's ballot if needed. Returns whether the read must wait for that.
 
@@ -79,10 +79,10 @@ class Acceptor(Part):
         floor_us = min(timestamp_us_of(request.ballot), INSTANT_US_MAX)
         if term < promises.terms[partition] or floor_us < promises.floor_us:
             return False
-        self.coordinators[partition] = asked.node
+        self.coordinators[partition] = incoming.node
         if promises.has_promised(partition, term, floor_us):
             return False
-        promises.promise({partition: term}, floor_us, partial(_resume, request, asked, handle))
+        promises.promise({partition: term}, floor_us, partial(_resume, request, incoming, handle))
         return True
 
     def check_write(self, key: bytes, stamp: bytes) -> None:
@@ -151,7 +151,11 @@ class Acceptor(Part):
         """
         for source in await self._refill.wait_for_sources():
             shared = self._refill.partitions_to_copy_from(source)
-            if left := [one for one in shared if (one, source) not in self._fetched_promises]:
+            if left := [
+                partition
+                for partition in shared
+                if (partition, source) not in self._fetched_promises
+            ]:
                 with suppress(DynamoError):
                     await self.fetch_promises(source, left)
         if self._refill.has_all_data:
@@ -160,9 +164,9 @@ class Acceptor(Part):
 
 
 def _resume(
-    request: ReplicaGet, asked: IncomingCall, handle: Handler, error: StorageError | None
+    request: ReplicaGet, incoming: IncomingCall, handle: Handler, error: StorageError | None
 ) -> None:
     try:
-        handle(request, asked) if error is None else asked.respond(error)
+        handle(request, incoming) if error is None else incoming.respond(error)
     except DynamoError as refusal:
-        asyncio.get_running_loop().call_soon(asked.respond, refusal)
+        asyncio.get_running_loop().call_soon(incoming.respond, refusal)

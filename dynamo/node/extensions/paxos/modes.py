@@ -103,9 +103,11 @@ class UpdateModeSelector:
             return
         view, before = self._view, self.ordered
         known = {
-            one: its for one in DATABASES if (its := view.properties.properties_of(one)) is not None
+            database: its
+            for database in DATABASES
+            if (its := view.properties.properties_of(database)) is not None
         }
-        self.linearizable = {one for one, its in known.items() if its.linearizable_reads}
+        self.linearizable = {database for database, its in known.items() if its.linearizable_reads}
         self.ordered = {
             database: properties
             for database, properties in known.items()

@@ -260,18 +260,20 @@ class TermRegistry(Part):
         nodes -= view.lagging - {view.me}
         requests = dict.fromkeys(sorted(nodes & view.reachable), EndTerm(partition))
         replies = await self._stragglers.call_responsive(requests, HANDOVER_S_MAX)
-        told = [one for one in replies.values() if isinstance(one, PromisesReply)]
+        told = [reply for reply in replies.values() if isinstance(reply, PromisesReply)]
         told.append(self.acceptor.promised_terms([partition]))
-        return max(term for one in told for term in one.terms), max(one.floor_us for one in told)
+        return max(term for reply in told for term in reply.terms), max(
+            reply.floor_us for reply in told
+        )
 
-    def _end(self, request: EndTerm, asked: IncomingCall) -> None:
+    def _end(self, request: EndTerm, incoming: IncomingCall) -> None:
         def answer() -> None:
-            asked.respond(self.acceptor.promised_terms([request.partition]))
+            incoming.respond(self.acceptor.promised_terms([request.partition]))
 
         if (term := self._terms.get(request.partition)) is None:
             answer()
         else:
-            term.end(asked.node, answer)
+            term.end(incoming.node, answer)
 
     def on_write_refused(self, key: bytes, stamp: bytes) -> None:
         """A replica has refused a write. End the current term if the write belongs to it."""

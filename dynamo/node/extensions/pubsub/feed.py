@@ -87,7 +87,10 @@ class SubscriptionFeed(Part):
     async def wait_until_confirmed(self) -> None:
         """Wait, at most `CONFIRM_S_MAX`, until connected peers know this node's subscriptions."""
         until_s = self._loop.time() + CONFIRM_S_MAX
-        needed = [(one, one.sent + len(one.changed)) for one in self._followers.values()]
+        needed = [
+            (follower, follower.sent + len(follower.changed))
+            for follower in self._followers.values()
+        ]
         for follower, count in needed:
             while follower.confirmed < count and follower.node in self._connected_peers():
                 if (left_s := until_s - self._loop.time()) <= 0:
@@ -100,17 +103,17 @@ class SubscriptionFeed(Part):
         for follower in [*self._followers.values()]:
             self._drop(follower)
 
-    def _on_poll(self, poll: PollSubscriptions, asked: IncomingCall) -> None:
+    def _on_poll(self, poll: PollSubscriptions, incoming: IncomingCall) -> None:
         if self._is_closed:
             raise NotReady(f"{self._me} is stopping")
-        follower = self._followers.get(asked.node)
+        follower = self._followers.get(incoming.node)
         if follower is None or poll.is_first or follower.respond is not None:
             if follower is not None:
                 self._drop(follower)
-            follower = _Follower(asked.node, self._table.topics_of(self._me))
-            self._followers[asked.node] = follower
+            follower = _Follower(incoming.node, self._table.topics_of(self._me))
+            self._followers[incoming.node] = follower
         follower.confirm(follower.sent)
-        follower.respond = asked.respond
+        follower.respond = incoming.respond
         if follower.changed or follower.is_new:
             self._answer_poll(follower)
         else:

@@ -105,7 +105,9 @@ class SubscriptionTable:
         found = [own] if (own := Topic(channel, False)) in self._counts else []
         for length in self._prefix_lengths:
             if length <= len(channel) and (patterns := self._by_prefix.get(channel[:length])):
-                found += [topic for topic, one in patterns.items() if one.matches_key(channel)]
+                found += [
+                    topic for topic, pattern in patterns.items() if pattern.matches_key(channel)
+                ]
         return found
 
     def counts_by_node(self, topic: Topic) -> Mapping[NodeId, int]:

@@ -81,7 +81,7 @@ class ActorRenewer:
         region configs (its *seal*). Does nothing if the current actor already has these hashes.
         """
         view = self._view
-        seals = tuple(sorted(one.seal for one in rounds if one.paused))
+        seals = tuple(sorted(region_round.seal for region_round in rounds if region_round.paused))
         inner, dot_generator = (
             view.regions.pause_actors_by_node.get(view.me, NodePauseActors()),
             self._objects.dot_generator,

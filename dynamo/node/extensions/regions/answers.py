@@ -93,21 +93,25 @@ class RegionRequestHandler(Part):
         """The handlers for requests from other regions. `IncomingCall.node` is that region."""
         relay, later, crossing = self._relay, self._as_task_handler, self._only_for_shared_keys
         return {
-            messages.RegionPing: lambda _, asked: asked.respond(self._pong(RegionId(asked.node))),
-            messages.RegionShares: lambda _, asked: asked.respond(
-                self._answer_shares(RegionId(asked.node))
+            messages.RegionPing: lambda _, incoming: incoming.respond(
+                self._pong(RegionId(incoming.node))
             ),
-            messages.RegionOwners: lambda request, asked: asked.respond(
-                self._answer_owners(request, asked)
+            messages.RegionShares: lambda _, incoming: incoming.respond(
+                self._answer_shares(RegionId(incoming.node))
+            ),
+            messages.RegionOwners: lambda request, incoming: incoming.respond(
+                self._answer_owners(request, incoming)
             ),
             messages.RegionClockPoll: later(self._answer_round),
             messages.RegionPausedActors: immediate_handler(
-                lambda asked: messages.PausedActors(
-                    self._view.regions.actors_created_in_pause(asked.seal)
+                lambda request: messages.PausedActors(
+                    self._view.regions.actors_created_in_pause(request.seal)
                 )
             ),
             messages.RegionPut: crossing(
-                lambda page, asked: store_states_from_region(self._ctx, self._services, page, asked)
+                lambda page, incoming: store_states_from_region(
+                    self._ctx, self._services, page, incoming
+                )
             ),
             messages.RegionPutPiece: crossing(self._piece_assembler.forward),
             RegionStoreChunks: crossing(
@@ -137,17 +141,17 @@ class RegionRequestHandler(Part):
         The check is repeated at the reply, because the region config may change meanwhile.
         """
 
-        def guarded(request: Any, asked: IncomingCall) -> None:  # noqa: ANN401  any that has an origin
-            origin, region = request.origin, RegionId(asked.node)
+        def guarded(request: Any, incoming: IncomingCall) -> None:  # noqa: ANN401  any that has an origin
+            origin, region = request.origin, RegionId(incoming.node)
             keys = [request.key] if hasattr(request, "key") else getattr(request, "keys", ())
 
             def respond(reply: Reply | DynamoError) -> None:
                 may_cross = self._local.config.may_replicate_keys(origin, region, ())
-                asked.respond(reply if may_cross else self._not_shared_error())
+                incoming.respond(reply if may_cross else self._not_shared_error())
 
             if not self._local.config.may_replicate_keys(origin, region, keys):
                 raise self._not_shared_error()
-            handler(request, structs.replace(asked, respond=respond))
+            handler(request, structs.replace(incoming, respond=respond))
 
         return guarded
 
@@ -158,18 +162,20 @@ class RegionRequestHandler(Part):
         )
 
     def _as_task_handler(self, answer: Callable[[Any, IncomingCall], Awaitable[Reply]]) -> Handler:
-        async def respond(request: object, asked: IncomingCall) -> None:
+        async def respond(request: object, incoming: IncomingCall) -> None:
             reply: Reply | DynamoError = OutcomeUnknown(
                 f"{self._view.me} failed or stopped while handling the request"
             )
             try:
-                reply = await answer(request, asked)
+                reply = await answer(request, incoming)
             except DynamoError as error:
                 reply = error
             finally:
-                asked.respond(reply)
+                incoming.respond(reply)
 
-        return lambda request, asked: self._tasks.spawn(respond(request, asked), "for a region")
+        return lambda request, incoming: self._tasks.spawn(
+            respond(request, incoming), "for a region"
+        )
 
     # -- the status of this region ---------------------------------------------------------------
 
@@ -196,17 +202,17 @@ class RegionRequestHandler(Part):
             delivered = await self._local.ask_all(messages.ReadDeliveryProgress(region))
         except NotReady:
             return
-        self._delivered_ms[region] = min(one.at_ms for one in delivered.values())
+        self._delivered_ms[region] = min(progress.at_ms for progress in delivered.values())
         self._asked_s[region] = began_s + FRESH_S
 
     def _answer_shares(self, region: RegionId) -> messages.SharedBucketsReply:
-        shares = (one for one in self._local.config.shares.values() if region in one.among)
+        shares = (share for share in self._local.config.shares.values() if region in share.among)
         return messages.SharedBucketsReply(
             [*map(msgspec.msgpack.encode, shares)], [*self._local.removed_nodes], self._authority()
         )
 
     def _answer_owners(
-        self, request: messages.RegionOwners, asked: IncomingCall
+        self, request: messages.RegionOwners, incoming: IncomingCall
     ) -> messages.OwnersReply:
         view = self._view
         if not request.origin:
@@ -214,7 +220,7 @@ class RegionRequestHandler(Part):
                 first_reachable_replica(view, partition) or ""
                 for partition in range(view.ring.partitions)
             ]
-        elif share := self._local.config.share_with_region(request.origin, RegionId(asked.node)):
+        elif share := self._local.config.share_with_region(request.origin, RegionId(incoming.node)):
             owners = [*map("+".join, quorums_by_partition(view, share))]
         else:
             raise self._not_shared_error()
@@ -223,42 +229,48 @@ class RegionRequestHandler(Part):
         return replace(found, are_quorums=True, epoch=view.ring.epoch) if request.origin else found
 
     async def _answer_round(
-        self, request: messages.RegionClockPoll, asked: IncomingCall
+        self, request: messages.RegionClockPoll, incoming: IncomingCall
     ) -> messages.RegionClocks:
-        if self._local.config.share_with_region(request.origin, RegionId(asked.node)) is None:
+        if self._local.config.share_with_region(request.origin, RegionId(incoming.node)) is None:
             raise self._not_shared_error()
         self._relay.is_asked = True
         return await self._relay.poll_clocks(request.origin)
 
-    def _sync_barrier(self, request: messages.RegionBarrier, asked: IncomingCall) -> None:
-        barriers = self._channels.stream_of(request.origin, asked.node).barriers
-        asked.respond(messages.BarrierReached(barriers.check_or_request_sync_by_id(request.ticket)))
+    def _sync_barrier(self, request: messages.RegionBarrier, incoming: IncomingCall) -> None:
+        barriers = self._channels.stream_of(request.origin, incoming.node).barriers
+        incoming.respond(
+            messages.BarrierReached(barriers.check_or_request_sync_by_id(request.ticket))
+        )
 
     # -- keys ------------------------------------------------------------------------------------
 
     async def _answer_search(
-        self, request: messages.RegionSessionSearch, asked: IncomingCall
+        self, request: messages.RegionSessionSearch, incoming: IncomingCall
     ) -> CopyReply:
         entry = SessionEntry(decode_context(request.context), request.primaries)
         return CopyReply(
             encode_siblings(
-                await self._session_search.search_this_region(request.key, entry, asked.deadline_s)
+                await self._session_search.search_this_region(
+                    request.key, entry, incoming.deadline_s
+                )
             )
         )
 
     async def _trees_of_nodes(
         self, request: messages.RegionReadTrees, _asked: IncomingCall
     ) -> DigestsReply:
-        asked = {NodeId(node): replace(request, node=node) for node in request.node.split("+")}
+        requests = {NodeId(node): replace(request, node=node) for node in request.node.split("+")}
         try:
-            held = await self._local.ask_each(asked)
+            held = await self._local.ask_each(requests)
         except NotReady:
-            if len(asked) == 1:
+            if len(requests) == 1:
                 raise
             # Report a difference, not an error: other primaries may still form a quorum.
             return DigestsReply([_MISMATCH_DIGEST] * len(request.nodes))
-        columns = zip(*(one.digests for one in held.values()), strict=False)
-        return DigestsReply([one[0] if len({*one}) == 1 else _MISMATCH_DIGEST for one in columns])
+        columns = zip(*(reply.digests for reply in held.values()), strict=False)
+        return DigestsReply(
+            [column[0] if len({*column}) == 1 else _MISMATCH_DIGEST for column in columns]
+        )
 
     async def _digests_of_nodes(
         self, request: messages.RegionReadDigests, _: IncomingCall
@@ -272,10 +284,10 @@ class RegionRequestHandler(Part):
             )
         )
 
-    def _prefix(self, origin: bytes, asked: Sequence[object], most: int) -> bytes:
-        if len(asked) > most:
+    def _prefix(self, origin: bytes, requested: Sequence[object], most: int) -> bytes:
+        if len(requested) > most:
             raise BadRequest(
-                f"too many digests in one request: the limit is {most}, got {len(asked)}"
+                f"too many digests in one request: the limit is {most}, got {len(requested)}"
             )
         if origin not in self._local.config.shares:
             raise self._not_shared_error()

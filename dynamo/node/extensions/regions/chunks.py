@@ -106,13 +106,13 @@ class CollectionTransfer:
         await self._admit()
         request = RegionStoreChunks(self._head.origin, page.key, page.roots, page.chunks)
         size_bytes = sum(map(len, page.chunks))
-        wanted = await self._link.call_in_window(
+        missing = await self._link.call_in_window(
             self._region, request, TrafficLane.LARGE, size_bytes
         )
         self.arrived_bytes += size_bytes
         if is_paced:
             await self._local.pause_after_sending(page.chunks)
-        return wanted
+        return missing
 
 
 async def store_chunks_from_region(
@@ -138,10 +138,19 @@ async def _fill_here(services: RegionServices, page: StoreChunks) -> MissingChun
     raise NotReady(problem)
 
 
-async def read_chunks_for_region(chunks: ChunkCopier, asked: RegionReadChunks) -> ChunksReply:
+async def read_chunks_for_region(
+    chunks: ChunkCopier, region_request: RegionReadChunks
+) -> ChunksReply:
     """Read a page of chunks for another region."""
-    request = ReadChunks(asked.key, asked.roots, asked.ids, asked.is_deep, asked.bytes_max, 0)
-    return await chunks.read_page(chunks.chunk_sources(asked.key), request)
+    request = ReadChunks(
+        region_request.key,
+        region_request.roots,
+        region_request.ids,
+        region_request.is_deep,
+        region_request.bytes_max,
+        0,
+    )
+    return await chunks.read_page(chunks.chunk_sources(region_request.key), request)
 
 
 async def fetch_chunks_from_region(

@@ -100,7 +100,7 @@ class RegionLink:
             view.me, view.regions, program, unfit, has_tls=wire.has_tls
         )
         self.expulsions = self._party.expulsions
-        wire.trust(lambda: [one.card for one in view.regions.region_config.regions.values()])
+        wire.trust(lambda: [region.card for region in view.regions.region_config.regions.values()])
         self._peers = Peers(
             wire,
             self._party,
@@ -157,7 +157,7 @@ class RegionLink:
         The nodes of this region start at different addresses of that region.
         """
         if region not in self._contacts:
-            slot = sum(one < self._view.me for one in self._view.peers())
+            slot = sum(peer < self._view.me for peer in self._view.peers())
             self._contacts[region] = RegionContact(slot, self._stragglers_s_max)
         return self._contacts[region]
 

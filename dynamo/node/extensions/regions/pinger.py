@@ -113,9 +113,10 @@ class RegionPinger:
         least_ms = pong.now_ms - self._time.now_ms()
         heard.clock_ahead_ms = min(max(least_ms, 0), least_ms + took_ms) if pong.now_ms else None
         facts.received_ms[region] = max(facts.received_ms.get(region, 0), pong.delivered_ms)
-        shares = (one for one in self._local.config.shares.values() if region in one.among)
+        shares = (share for share in self._local.config.shares.values() if region in share.among)
         is_agreed = all(
-            heard.terms.get(one.origin) == self._local.share_settings_hash(one) for one in shares
+            heard.terms.get(share.origin) == self._local.share_settings_hash(share)
+            for share in shares
         )
         try:
             self._rollback_guard.remember_counter(region, pong.mark)

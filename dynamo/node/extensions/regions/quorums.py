@@ -44,7 +44,9 @@ class KeyWriteQuorum(NamedTuple):
 
     def first_primaries_among(self, nodes: Set[NodeId]) -> list[NodeId]:
         """The first primaries among these nodes, as many as the quorum needs."""
-        return choose_primaries(self.needs, [one for one in self.primaries if one in nodes])
+        return choose_primaries(
+            self.needs, [primary for primary in self.primaries if primary in nodes]
+        )
 
 
 def _quorum(preference: PreferenceList, w: int, n: int) -> KeyWriteQuorum:
@@ -91,21 +93,23 @@ def quorums_by_partition(view: ClusterView, share: Share) -> list[list[NodeId]]:
     whole = Bucket(*map(str.encode, share.type_and_bucket))
     kinds = {
         (
-            one.write_quorum().w,
-            one.n_val,
-            view.replica_count_overrides.override_for(key_prefix_of(bucket), one.n_val),
+            properties.write_quorum().w,
+            properties.n_val,
+            view.replica_count_overrides.override_for(key_prefix_of(bucket), properties.n_val),
         )
-        for bucket, one in {
+        for bucket, properties in {
             **view.properties.properties_in_use(),
             whole: view.properties.properties_of(whole),
         }.items()
-        if one and key_prefix_of(bucket).startswith(share.prefix)
+        if properties and key_prefix_of(bucket).startswith(share.prefix)
     }
     found = []
     for partition in range(view.ring.partitions):
         quorums = [_quorum(view.ring.preference_list(partition, n, c), w, n) for w, n, c in kinds]
-        nodes = {node for one in quorums for node in one.first_primaries_among(view.reachable)}
-        found.append(sorted(nodes) if all(one.is_met_by(nodes) for one in quorums) else [])
+        nodes = {
+            node for quorum in quorums for node in quorum.first_primaries_among(view.reachable)
+        }
+        found.append(sorted(nodes) if all(quorum.is_met_by(nodes) for quorum in quorums) else [])
     return found
 
 
@@ -114,16 +118,16 @@ async def quorum_digests(
 ) -> list[int]:
     """For each key, the digest of the state that a write quorum holds; 0 if no quorum agrees."""
     quorums = dict(zip(keys, write_quorums_of(view, keys), strict=True))
-    asked: dict[NodeId, RegionReadDigests] = {}
+    requests: dict[NodeId, RegionReadDigests] = {}
     for key, quorum in quorums.items():
         for node in filter(view.reachable.__contains__, quorum.primaries):
-            if node not in asked:
-                asked[node] = RegionReadDigests(origin, node, [], view.ring.epoch)
-            asked[node].keys.append(key)
+            if node not in requests:
+                requests[node] = RegionReadDigests(origin, node, [], view.ring.epoch)
+            requests[node].keys.append(key)
     holders = {key: defaultdict[int, set[NodeId]](set) for key in keys}
-    for node, reply in (await call_all(send, asked, ctx.config.replica_timeout_s)).items():
+    for node, reply in (await call_all(send, requests, ctx.config.replica_timeout_s)).items():
         if not isinstance(reply, DynamoError):
-            for key, digest in zip(asked[node].keys, reply.digests, strict=False):
+            for key, digest in zip(requests[node].keys, reply.digests, strict=False):
                 holders[key][digest].add(node)
     return [
         next((digest for digest, who in holders[key].items() if quorums[key].is_met_by(who)), 0)

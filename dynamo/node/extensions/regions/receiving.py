@@ -27,7 +27,7 @@ from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
 
 def store_states_from_region(
-    ctx: NodeContext, services: RegionServices, page: RegionPut, asked: IncomingCall
+    ctx: NodeContext, services: RegionServices, page: RegionPut, incoming: IncomingCall
 ) -> None:
     """Store another region's states, and answer once each has its write quorum (`quorums.py`).
 
@@ -53,14 +53,16 @@ def store_states_from_region(
 
     def on_end(unstored: list[int]) -> None:
         if is_timed and lack_chunks.issuperset(unstored):
-            asked.respond(RegionStored(ctx.ms_since(began_s), unstored))
+            incoming.respond(RegionStored(ctx.ms_since(began_s), unstored))
         else:
-            asked.respond(too_few_primaries_error(services.local.config.name) if unstored else DONE)
+            incoming.respond(
+                too_few_primaries_error(services.local.config.name) if unstored else DONE
+            )
 
     storing = _Confirmations(dict(positions), quorums, on_end)
     lack_chunks = storing.lack_chunks
-    services.stores.objects.chunks.cache.receive(page.chunks, passes_on_from=asked.node)
-    timeout_s, epoch = asked.deadline_s - began_s, view.ring.epoch
+    services.stores.objects.chunks.cache.receive(page.chunks, passes_on_from=incoming.node)
+    timeout_s, epoch = incoming.deadline_s - began_s, view.ring.epoch
     for node, those in positions.items():
         keys, states = [page.keys[at] for at in those], [page.states[at] for at in those]
         # a single state may be large, and only `ReplicaPut` can be split into parts

@@ -154,7 +154,9 @@ class RegionReplication:
 
     async def close(self) -> None:
         """End all jobs and connections."""
-        self._view.on_change[:] = [one for one in self._view.on_change if one != self._on_fact]
+        self._view.on_change[:] = [
+            callback for callback in self._view.on_change if callback != self._on_fact
+        ]
         for tasks in (self._tasks, *(channel.tasks for channel in self.channels)):
             await tasks.close()
         await self._bridge.tasks.close()
@@ -176,7 +178,8 @@ class RegionReplication:
         for tasks in self.channels.match_streams_to_config():
             self._tasks.spawn(tasks.close(), "closing a channel")
         self._rounds = {
-            one: self._rounds.get(one) or self._new_rounds(one) for one in region_config.shares
+            origin: self._rounds.get(origin) or self._new_rounds(origin)
+            for origin in region_config.shares
         }
         self._link.keep_connected()
         if region_config.me and not self._is_region:
@@ -225,7 +228,9 @@ class RegionReplication:
         return None if share is None else self._rounds[share.origin]
 
     def _dead_keys(self, share: Share) -> int:
-        return sum(one.waiting_for[self._rounds[share.origin]] for one in self._collectors)
+        return sum(
+            collector.waiting_for[self._rounds[share.origin]] for collector in self._collectors
+        )
 
     async def _maintain_shares(self) -> None:
         await asyncio.sleep(PING_S / 2)

@@ -108,7 +108,7 @@ class TombstoneRelay:
     def _questions(
         self, collectable: Sequence[CollectableKey], settled: ClockPoll
     ) -> LocalTombstoneInquiry:
-        partitions = sorted({one.partition for one in collectable})
+        partitions = sorted({dead_key.partition for dead_key in collectable})
         timeout_s = self._ctx.config.replica_timeout_s
         return LocalTombstoneInquiry(
             self._view, self._send, partitions, settled, call_timeout_s=timeout_s

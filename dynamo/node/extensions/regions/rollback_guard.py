@@ -54,14 +54,14 @@ class RollbackGuard(Part):
             )
         }
 
-    async def _store(self, request: StoreRollbackCounters, asked: IncomingCall) -> None:
+    async def _store(self, request: StoreRollbackCounters, incoming: IncomingCall) -> None:
         try:
             self._view.merge_fact(Fact(ROLLBACK_COUNTERS, b"", request.marks))
             await self._fact_store.save_durably(ROLLBACK_COUNTERS)
         except DynamoError as error:
-            asked.respond(error)
+            incoming.respond(error)
         else:
-            asked.respond(DONE)
+            incoming.respond(DONE)
 
     def remember_counter(self, region: RegionId, counter: int) -> None:
         """Record that all nodes of a region have stored this value of its rollback counter."""

@@ -48,9 +48,11 @@ class ShareJoiner:
         Once all of them confirm that a bucket is complete here, it begins to serve clients.
         """
         region_config = self._local.config
-        filling = [one for one in region_config.shares.values() if one.stage is ShareStage.FILLING]
+        filling = [
+            share for share in region_config.shares.values() if share.stage is ShareStage.FILLING
+        ]
         self._tickets = {
-            one: self._tickets.get(one) or 1 + self._rng.getrandbits(62) for one in filling
+            share: self._tickets.get(share) or 1 + self._rng.getrandbits(62) for share in filling
         }
         if not self._local.is_lowest_reachable_node:
             return
@@ -58,8 +60,8 @@ class ShareJoiner:
             barrier = RegionBarrier(share.origin, ticket)
             try:
                 answers = [
-                    await self._link.call(one, barrier)
-                    for one in region_config.other_regions_of(share)
+                    await self._link.call(region, barrier)
+                    for region in region_config.other_regions_of(share)
                 ]
             except DynamoError:
                 continue

@@ -59,11 +59,11 @@ def in_flight_wait_s(stragglers_s_max: float) -> float:
     return 3 * stragglers_s_max + 2 * HANDSHAKE_S_MAX
 
 
-async def _gather_answers(asked: Mapping[RegionId, Awaitable[_T]]) -> dict[RegionId, _T]:
+async def _gather_answers(calls: Mapping[RegionId, Awaitable[_T]]) -> dict[RegionId, _T]:
     """The answers of some regions, once all have answered or failed. Raises the first error."""
     answers = {}
-    outcomes = await asyncio.gather(*asked.values(), return_exceptions=True)
-    for region, outcome in zip(asked, outcomes, strict=True):
+    outcomes = await asyncio.gather(*calls.values(), return_exceptions=True)
+    for region, outcome in zip(calls, outcomes, strict=True):
         if isinstance(outcome, BaseException) and not isinstance(outcome, DynamoError):
             raise outcome
         answers[region] = raise_if_error(outcome)
@@ -137,9 +137,9 @@ class CrossRegionClockPoller(ClockPoller):
         for region in linked:
             if not self._link.is_up(region):
                 raise NotReady(f"region {region_config.name_of(region)} cannot be reached")
-        asked = {region: self._link.call(region, RegionClockPoll(self.origin)) for region in linked}
+        calls = {region: self._link.call(region, RegionClockPoll(self.origin)) for region in linked}
         answers = await _gather_answers(
-            {region_config.me: self._relay.poll_clocks(self.origin), **asked}
+            {region_config.me: self._relay.poll_clocks(self.origin), **calls}
         )
         for region, clocks in answers.items():
             if not 0 < len(clocks.nodes) == len(clocks.processes) == len(clocks.clocks_ms):
@@ -167,11 +167,13 @@ class CrossRegionClockPoller(ClockPoller):
         Remote nodes are named `REGION/NODE`.
         """
         clocks = {}
-        for region, one in answers.items():
+        for region, answer in answers.items():
             prefix = "" if region == self._local.config.me else f"{region}/"
-            for node, process, at_ms in zip(one.nodes, one.processes, one.clocks_ms, strict=True):
+            for node, process, at_ms in zip(
+                answer.nodes, answer.processes, answer.clocks_ms, strict=True
+            ):
                 clocks[NodeId(prefix + node)] = ProcessTimestamp(process, at_ms)
-        members = {region: one.members for region, one in answers.items()}
+        members = {region: answer.members for region, answer in answers.items()}
         return ClockPoll(msgspec.msgpack.encode(members), clocks)
 
     def new_inquiry(
@@ -232,22 +234,22 @@ class CrossRegionTombstoneCheck:
                 waits |= more
             others = [region for region in self._members if region != self._me]
             for regions in (others, [self._me]):
-                if left := [one for one in collectable if one.key not in waits]:
+                if left := [dead_key for dead_key in collectable if dead_key.key not in waits]:
                     for kept in (
                         await _gather_answers({r: self._collect(r, left) for r in regions})
                     ).values():
                         waits |= dict.fromkeys(kept, "not yet collected by all replicas")
         except DynamoError as error:
-            return {one.key: str(error) for one in collectable}
+            return {dead_key.key: str(error) for dead_key in collectable}
         return waits
 
     def _keys_and_digests(
         self, region: RegionId, collectable: Sequence[CollectableKey]
     ) -> tuple[list[bytes], list[bytes]]:
-        keys = [one.key for one in collectable]
+        keys = [dead_key.key for dead_key in collectable]
         if region != self._me and not self._link.can_replicate_to(self._origin, region, keys):
             raise NotReady(f"region {self._local.config.name_of(region)} cannot be reached")
-        return keys, [one.digest for one in collectable]
+        return keys, [dead_key.digest for dead_key in collectable]
 
     async def _ask(
         self, region: RegionId, collectable: Sequence[CollectableKey]

@@ -100,7 +100,7 @@ class QuorumDiskSpaceChecker(Part):
             short = self.full | {node for node, space in spaces.items() if space.is_short}
             if self._refusal(key, quorum, short):
                 spaces |= await self._read_spaces(request, preference.stand_ins)
-        self.full -= {node for node, one in spaces.items() if not one.is_short}
+        self.full -= {node for node, space in spaces.items() if not space.is_short}
         return spaces
 
     def require_space(
@@ -115,9 +115,10 @@ class QuorumDiskSpaceChecker(Part):
         """Raise `OutOfSpace`, before any write, unless a quorum can hold the key at this size."""
         full = [
             node
-            for node, one in spaces.items()
-            if one.free_bytes is not None
-            and size_bytes - one.held_bytes > (one.spare_bytes if is_removal else one.free_bytes)
+            for node, space in spaces.items()
+            if space.free_bytes is not None
+            and size_bytes - space.held_bytes
+            > (space.spare_bytes if is_removal else space.free_bytes)
         ]
         self.full.update(full)
         if full and (refusal := self._refusal(key, quorum, full, replaces_full=True)):
@@ -140,8 +141,8 @@ class QuorumDiskSpaceChecker(Part):
         view = self._view
         if view.level < request.level:
             return {}
-        asked = {node: request for node in nodes if node != view.me and node in view.reachable}
-        return await call_all(self._send, asked, ASK_S_MAX)
+        requests = {node: request for node in nodes if node != view.me and node in view.reachable}
+        return await call_all(self._send, requests, ASK_S_MAX)
 
     def _refusal(
         self,

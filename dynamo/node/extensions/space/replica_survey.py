@@ -193,7 +193,7 @@ class EvictionReplicaReader:
         def may_have_hint(node: NodeId) -> bool:
             report = reports[node]
             return report is None or any(
-                one.target in primaries or one.removed for one in report.hints
+                backlog.target in primaries or backlog.removed for backlog in report.hints
             )
 
         request = FindCopies(key, view.ring.epoch)
@@ -201,5 +201,7 @@ class EvictionReplicaReader:
         replies = (await call_all(self._send, requests, self._timeout_s)).values()
         held = [reply for reply in replies if isinstance(reply, ClocksReply)]
         return (
-            [clock for one in held for clock in one.clocks] if len(held) == len(replies) else None
+            [clock for reply in held for clock in reply.clocks]
+            if len(held) == len(replies)
+            else None
         )

@@ -187,7 +187,7 @@ class VictimSelector:
             present = (node for node in view.primaries(victim.key) if node in view.reachable)
             return next(present, view.me) != view.me
 
-        return sorted({one.key: one for _, one in ranked}.values(), key=is_of_another)
+        return sorted({victim.key: victim for _, victim in ranked}.values(), key=is_of_another)
 
     def _has_copy(self, key: bytes) -> bool:
         return self._stores.trees.proves_object_exists(key)
@@ -219,7 +219,10 @@ class VictimSelector:
         """Runs of adjacent keys of buckets with `ALLKEYS_RANDOM` that are not deleted."""
         registry = self._view.properties
         in_use = (*registry.properties_in_use().values(), registry.properties_of((REDIS_TYPE, b"")))
-        if not any(one and one.eviction is EvictionPolicy.ALLKEYS_RANDOM for one in in_use):
+        if not any(
+            properties and properties.eviction is EvictionPolicy.ALLKEYS_RANDOM
+            for properties in in_use
+        ):
             return
         for partition in range(self._view.ring.partitions):
             after = b""

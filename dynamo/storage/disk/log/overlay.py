@@ -97,7 +97,7 @@ class MemtableOverlay:
         """As `Engine.may_hold`. A key that a memtable deletes counts too."""
         if self.steps:
             self.steps.require_ranges_cached(
-                *[KeyRange(table, *one, 1, values=False) for one in ranges]
+                *[KeyRange(table, *key_range, 1, values=False) for key_range in ranges]
             )
         memtables = self.memtables
         found = self._store.has_keys_in_ranges(table, ranges)
@@ -126,7 +126,9 @@ class MemtableOverlay:
             return found
         if self.steps:
             self.steps.require_ranges_cached(KeyRange(table, start, stop, limit, bytes_max, values))
-        memtables = [one for one in self.memtables if one.has_changes_in(table, start, stop)]
+        memtables = [
+            memtable for memtable in self.memtables if memtable.has_changes_in(table, start, stop)
+        ]
         with self._store.rows(table, start, stop, values=values) as stored:
             if not memtables and bytes_max is None:
                 return [*islice(stored, limit)]
@@ -162,11 +164,16 @@ class MemtableOverlay:
         This blocks, so it is called on the writer's thread.
         """
         keys = {
-            table: [one.key for batch in batches for one in batch if one.table is table]
+            table: [
+                operation.key
+                for batch in batches
+                for operation in batch
+                if operation.table is table
+            ]
             for table in [*self._counts]
         }
         self._store.pages.load_keys(
-            {one: self.keys_not_in_memtables(one, keys[one]) for one in keys}, 0
+            {table: self.keys_not_in_memtables(table, keys[table]) for table in keys}, 0
         )
 
     def make_visible(self, batches: Sequence[Batch]) -> None:
@@ -190,9 +197,15 @@ class MemtableOverlay:
 
     def _count(self, batches: Sequence[Batch]) -> None:
         counts = self._counts
-        counted = [one for batch in batches for one in batch if one.table in counts]
-        for table in {one.table for one in counted}:
-            exists = {one.key: type(one) is PutRow for one in counted if one.table is table}
+        counted = [
+            operation for batch in batches for operation in batch if operation.table in counts
+        ]
+        for table in {operation.table for operation in counted}:
+            exists = {
+                operation.key: type(operation) is PutRow
+                for operation in counted
+                if operation.table is table
+            }
             counts[table] += sum(exists.values()) - self._count_held(table, {*exists})
 
     def _count_held(self, table: Table, keys: set[bytes]) -> int:

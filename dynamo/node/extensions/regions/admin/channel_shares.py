@@ -16,11 +16,11 @@ from dynamo.rpc.messages.pubsub import RegionChannels
 
 
 async def change_channel_share(
-    view: ClusterView, publisher: FactPublisher, local: LocalRegion, asked: ChannelSharing
+    view: ClusterView, publisher: FactPublisher, local: LocalRegion, request: ChannelSharing
 ) -> None:
     """Begin, change or end the sharing of pub/sub channels. Raises `BadRequest` if invalid."""
     view.require_feature(Feature.PUBSUB, "sharing channels")
-    fact = view.regions.channels.change_fact(local.config, asked)
+    fact = view.regions.channels.change_fact(local.config, request)
     await publisher.publish(fact, peers_max=FACTS_MAX)
 
 
@@ -40,9 +40,9 @@ async def channel_share_status(
             prefix=prefix.decode(errors="replace"),
             among=sorted(map(region_config.name_of, (region_config.me, *others))),
             refused_by=sorted(
-                region_config.name_of(one)
-                for one in others
-                if not prefix.startswith(theirs.get(one, b""))
+                region_config.name_of(region)
+                for region in others
+                if not prefix.startswith(theirs.get(region, b""))
             ),
         )
         for prefix, others in shares.items()

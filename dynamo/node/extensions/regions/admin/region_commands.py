@@ -71,7 +71,7 @@ class RegionCommands(Part):
         if prefix and not (stores.hints.is_empty and stores.refill.has_all_data):
             raise NotReady("replica repair is still in progress; try again")
         partitions = range(self._view.ring.partitions if prefix else 0)
-        holds = any(stores.objects.keys(one, prefix, b"", 1)[0] for one in partitions)
+        holds = any(stores.objects.keys(partition, prefix, b"", 1)[0] for partition in partitions)
         return RegionChangeReadiness(
             str(self._address or ""), holds, msgspec.json.encode(self._report())
         )
@@ -79,11 +79,11 @@ class RegionCommands(Part):
     async def status(self) -> Regions:
         """The status of all regions, combined from the reports of this region's nodes."""
         ctx, reports, silent = self._ctx, [], []
-        asked = dict.fromkeys(
+        requests = dict.fromkeys(
             sorted(self._view.peers() if self._local.config.me else ()), ReadChangeReadiness(b"")
         )
         for node, reply in (
-            await call_all(self._services.send, asked, ctx.config.replica_timeout_s)
+            await call_all(self._services.send, requests, ctx.config.replica_timeout_s)
         ).items():
             if isinstance(reply, RegionChangeReadiness):
                 reports.append(msgspec.json.decode(reply.report, type=Regions))
@@ -97,27 +97,27 @@ class RegionCommands(Part):
             ),
         )
 
-    async def make_region_card(self, asked: CardRequest) -> Card:
+    async def make_region_card(self, request: CardRequest) -> Card:
         """This region's card: the name, addresses and CA that other regions need to link with it.
 
         The first call names the region.
         """
         self._view.require_feature(Feature.REGIONS)
         identity = RegionId(self._rng.randbytes(8).hex())
-        changes.with_region_name(self._local.config, asked.name, identity)
+        changes.with_region_name(self._local.config, request.name, identity)
         readiness_reports = await self._local.ask_all(ReadChangeReadiness(b""))
-        own = [one.address for one in readiness_reports.values() if one.address]
+        own = [report.address for report in readiness_reports.values() if report.address]
         if not own:
             raise BadRequest(
                 "no node is listening for connections from other regions; set [node] link_port and"
                 " restart"
             )
         addresses, authority = (
-            _checked_addresses(asked.addresses or own[:ADDRESSES_MAX]),
+            _checked_addresses(request.addresses or own[:ADDRESSES_MAX]),
             self._wire.authority(),
         )
         await self._local.publish_config(
-            changes.with_region_name(self._local.config, asked.name, identity)
+            changes.with_region_name(self._local.config, request.name, identity)
         )
         return Card(
             name=self._local.config.name,
@@ -138,36 +138,36 @@ class RegionCommands(Part):
         )
         return await self.status()
 
-    async def set_region_state(self, asked: RegionStateChange) -> Regions:
+    async def set_region_state(self, request: RegionStateChange) -> Regions:
         """Pause, resume or remove a region."""
         await self._local.publish_config(
-            changes.with_region_state(self._local.config, asked.region, asked.state)
+            changes.with_region_state(self._local.config, request.region, request.state)
         )
         return await self.status()
 
-    async def share(self, asked: ShareRequest) -> Regions:
+    async def share(self, request: ShareRequest) -> Regions:
         """Begin, change or end the sharing of a bucket with other regions (`ShareChanger`)."""
-        warning = await self._share_changes.apply_change(asked)
+        warning = await self._share_changes.apply_change(request)
         return replace(await self.status(), warning=warning)
 
-    async def share_channels(self, asked: ChannelSharing) -> Regions:
+    async def share_channels(self, request: ChannelSharing) -> Regions:
         """Begin, change or end the sharing of pub/sub channels with other regions."""
-        await channel_shares.change_channel_share(self._view, self._publisher, self._local, asked)
+        await channel_shares.change_channel_share(self._view, self._publisher, self._local, request)
         return await self.status()
 
-    async def wait_for_region(self, asked: WaitRequest) -> Regions:
+    async def wait_for_region(self, request: WaitRequest) -> Regions:
         """Wait until another region serves every write acknowledged here before this call.
 
         Raises:
             DeadlineExceeded: the region has not caught up in time.
         """
         region, since_s = (
-            changes.other_region_id(self._local.config, asked.region),
+            changes.other_region_id(self._local.config, request.region),
             self._ctx.clock_s(),
         )
-        while obstacle := await self._why_not_delivered(region, asked.region, since_s):
-            if self._ctx.clock_s() > since_s + asked.timeout_s:
-                why = f"{asked.region} may still be missing writes: {obstacle}"
+        while obstacle := await self._why_not_delivered(region, request.region, since_s):
+            if self._ctx.clock_s() > since_s + request.timeout_s:
+                why = f"{request.region} may still be missing writes: {obstacle}"
                 raise DeadlineExceeded(why, definite=True)
             await asyncio.sleep(POLL_S)
         return await self.status()
@@ -177,7 +177,9 @@ class RegionCommands(Part):
         if not (channels := self._channels.streams_to_region(region)):
             raise BadRequest(f"no buckets are replicated with {name}")
         if left := [
-            one.barriers for one in channels if not one.barriers.check_or_request_sync(since_s)
+            stream.barriers
+            for stream in channels
+            if not stream.barriers.check_or_request_sync(since_s)
         ]:
             return left[0].obstacle or "the comparison has not finished"
         try:
@@ -185,7 +187,7 @@ class RegionCommands(Part):
         except DynamoError as error:
             return str(error)
         is_filled = all(
-            decode_region_record(one, Share).stage is ShareStage.SERVING for one in shares
+            decode_region_record(record, Share).stage is ShareStage.SERVING for record in shares
         )
         return "" if is_filled else "the initial sync is still in progress"
 

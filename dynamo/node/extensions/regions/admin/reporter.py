@@ -58,7 +58,8 @@ class RegionReporter(Part):
         """
         region_config = self._local.config
         regions = sorted(
-            map(self._status_of, region_config.regions), key=lambda one: (one.name, one.state)
+            map(self._status_of, region_config.regions),
+            key=lambda status: (status.name, status.state),
         )
         shares = [*map(self._share_status, region_config.shares.values())]
         fenced = [*self._view.regions.fenced.values()]
@@ -82,7 +83,9 @@ class RegionReporter(Part):
         )
         if not self._link.is_up(region):
             return status
-        obstacles = (one.barriers.obstacle for one in channels if one.outbox.lag_s > SLOW_S)
+        obstacles = (
+            stream.barriers.obstacle for stream in channels if stream.outbox.lag_s > SLOW_S
+        )
         return replace(
             status,
             waits_for=max(obstacles, default=""),
@@ -154,7 +157,10 @@ class RegionReporter(Part):
             return round(min(worst_s, ctx.clock_s() - self._started_s), 3)
 
         def clock_difference_s() -> float:
-            return max((abs(one.clock_ahead_ms or 0) for one in report().regions), default=0) / 1000
+            return (
+                max((abs(region.clock_ahead_ms or 0) for region in report().regions), default=0)
+                / 1000
+            )
 
         return [
             Gauge(

@@ -65,7 +65,7 @@ class ShareChanger:
         self._view = view
         self._rng = ctx.rng
 
-    async def apply_change(self, asked: ShareRequest) -> str:
+    async def apply_change(self, request: ShareRequest) -> str:
         """Share or unshare a bucket. Returns a warning if the change may be irreversible.
 
         Raises:
@@ -75,31 +75,31 @@ class ShareChanger:
                 still lack some that succeeded elsewhere.
         """
         before, fences = self._local.config, self._view.regions.fences
-        if not asked.among and asked.prefix in fences.prefixes_fenced_by_restore:
+        if not request.among and request.prefix in fences.prefixes_fenced_by_restore:
             await self._publisher.publish(
-                fences.lift_restore_fence_fact(asked.prefix), peers_max=FACTS_MAX
+                fences.lift_restore_fence_fact(request.prefix), peers_max=FACTS_MAX
             )
             return ""
         for prefix, reason in fences.prefixes_fenced_by_restore.items():
-            if prefixes_overlap(prefix, asked.prefix):
+            if prefixes_overlap(prefix, request.prefix):
                 raise BadRequest(f"{reason}; unshare it by that name first")
-        if asked.among:
-            await self._apply_share(asked)
+        if request.among:
+            await self._apply_share(request)
         else:
-            await self._local.publish_config(changes.without_share(before, asked))
-        if warning := changes.share_change_warning(before, self._local.config, asked.prefix):
+            await self._local.publish_config(changes.without_share(before, request))
+        if warning := changes.share_change_warning(before, self._local.config, request.prefix):
             log.warning("region removed from a replicated bucket", extra={"reason": warning})
         return warning
 
-    async def _apply_share(self, asked: ShareRequest) -> None:
-        if asked.deletes == "win":
+    async def _apply_share(self, request: ShareRequest) -> None:
+        if request.deletes == "win":
             self._view.require_feature(Feature.WINNING_DELETES)
         for _ in range(TRIES_MAX):
-            if await self._try_share(asked):
+            if await self._try_share(request):
                 return
         raise NotReady("the replication settings were changed concurrently; try again")
 
-    async def _try_share(self, asked: ShareRequest) -> bool:
+    async def _try_share(self, request: ShareRequest) -> bool:
         """Try once to enter a shared bucket in the region config.
 
         Returns False if the region config changed while other nodes were asked, as when another
@@ -107,9 +107,9 @@ class ShareChanger:
         """
         ctx, region_config = self._ctx, self._local.config
         share = changes.draft_share(
-            region_config, asked, self._properties(asked), self._rng.randbytes(8)
+            region_config, request, self._properties(request), self._rng.randbytes(8)
         )
-        changes.check_conditional_takeover(region_config, share, asked)
+        changes.check_conditional_takeover(region_config, share, request)
         before = region_config.shares.get(share.origin)
         is_growing = before is None or not {*share.among} <= {*before.among}
         offered = {
@@ -117,7 +117,7 @@ class ShareChanger:
             for region in region_config.other_regions_of(share)
             if is_growing or region in region_config.linked_regions
         }
-        theirs = {region: one for region, one in offered.items() if one is not None}
+        theirs = {region: offer for region, offer in offered.items() if offer is not None}
         is_joining = theirs and before is None
         readiness_reports = await self._local.ask_all(
             ReadChangeReadiness(share.prefix if is_joining else b"")
@@ -128,7 +128,7 @@ class ShareChanger:
         )
         if self._local.config.entries != region_config.entries:
             return False
-        is_empty = not any(one.holds for one in readiness_reports.values())
+        is_empty = not any(report.holds for report in readiness_reports.values())
         era = self._view.generations.next_era() if self._view.level >= Feature.FLUSH.level else 0
         changed = changes.with_share(
             self._local.config, share, theirs, is_empty=is_empty, is_undone=is_undone, era=era
@@ -189,8 +189,8 @@ class ShareChanger:
         except DynamoError:
             return False
 
-    def _properties(self, asked: ShareRequest) -> Properties:
-        registry, names = self._view.properties, asked.type_and_bucket
+    def _properties(self, request: ShareRequest) -> Properties:
+        registry, names = self._view.properties, request.type_and_bucket
         if (properties := registry.properties_of(names)) is None:
             raise UnknownBucketType(names.bucket_type)
         if properties.consistent:
@@ -198,14 +198,14 @@ class ShareChanger:
                 "a consistent bucket cannot be shared, because each region would accept writes"
                 " independently"
             )
-        if names.bucket_type == REDIS_TYPE and not asked.claims:
+        if names.bucket_type == REDIS_TYPE and not request.claims:
             raise BadRequest(
                 "specify which region decides conditional writes such as SET NX: `--claims REGION`"
                 " for a single winner (other regions reject these writes), or `--claims each` for"
                 " one winner per region"
             )
         for bucket, own in registry.properties_in_use().items():
-            is_part = changes.key_prefix_of(bucket).startswith(asked.prefix)
+            is_part = changes.key_prefix_of(bucket).startswith(request.prefix)
             if is_part and changes.conflict_policy_and_datatype(
                 own
             ) != changes.conflict_policy_and_datatype(properties):

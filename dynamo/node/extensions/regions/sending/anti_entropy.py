@@ -199,7 +199,7 @@ class RegionAntiEntropy:
 
     async def _compare_all(self, partitions: list[int], request: RegionOwners) -> bool:
         partners = await self._group_by_partner(partitions, request) if partitions else {}
-        return all([await self._compare_with(*one) for one in partners.items()])
+        return all([await self._compare_with(*partner) for partner in partners.items()])
 
     async def _group_by_partner(
         self, partitions: Iterable[int], request: RegionOwners
@@ -227,7 +227,9 @@ class RegionAntiEntropy:
                 theirs = await self._digests(
                     RegionReadDigests(self._origin, node, keys), keys, keys
                 )
-                lacking = [key for key, one in zip(keys, theirs, strict=True) if one != listed[key]]
+                lacking = [
+                    key for key, digest in zip(keys, theirs, strict=True) if digest != listed[key]
+                ]
                 if not await self._send(lacking):
                     is_whole, self.problem = False, self._outbox.problem
         except DynamoError as error:  # go on with the other partners, which may answer
@@ -252,11 +254,11 @@ class RegionAntiEntropy:
             partitions_to_bits(partitions, self._view.ring.partitions),
         )
         descent = TreeDescent(nodes, breadth_max=nodes, turn=0)
-        while asked := descent.asked:
+        while tree_nodes := descent.asked:
             ours: list[int] = []
             theirs: list[int] = []
-            for start in range(0, len(asked), NODES_MAX):
-                some = asked[start : start + NODES_MAX]
+            for start in range(0, len(tree_nodes), NODES_MAX):
+                some = tree_nodes[start : start + NODES_MAX]
                 request = RegionReadTrees(self._origin, partner.name, bits, some, partner.epoch)
                 theirs += await self._digests(request, some)
                 ours += map(self._tree(partitions).digest, some)
@@ -266,18 +268,20 @@ class RegionAntiEntropy:
     async def _digests(
         self,
         request: RegionReadTrees | RegionReadDigests,
-        asked: Sequence[object],
+        requested: Sequence[object],
         keys: Sequence[bytes] = (),
     ) -> list[int]:
         await self._window.admit(TrafficLane.COMPARISON)
         if not self._link.can_replicate_to(self._origin, self._region, keys):
             raise NotReady("the region link is closed")
-        link, size_bytes = self._link, _DIGEST_BYTES * len(asked) + sum(map(len, keys))
+        link, size_bytes = self._link, _DIGEST_BYTES * len(requested) + sum(map(len, keys))
         digests = (
             await link.call_in_window(self._region, request, TrafficLane.COMPARISON, size_bytes)
         ).digests
-        if len(digests) != len(asked):
-            raise ProtocolError(f"invalid reply: expected {len(asked)} digests, got {len(digests)}")
+        if len(digests) != len(requested):
+            raise ProtocolError(
+                f"invalid reply: expected {len(requested)} digests, got {len(digests)}"
+            )
         return digests
 
     async def _list_keys(

@@ -104,14 +104,14 @@ class LargeKeySender:
     @property
     def oldest_write_s(self) -> float:
         """The time of the oldest write that waits here; infinite without one."""
-        return min((one.since_s for one in self._keys.values()), default=math.inf)
+        return min((large_key.since_s for large_key in self._keys.values()), default=math.inf)
 
     def slowest_key(self) -> SlowKey | None:
         """The key that has waited longest, if it has waited at least `SLOW_S`."""
-        key = min(self._keys, key=lambda one: self._keys[one].since_s, default=None)
+        key = min(self._keys, key=lambda candidate: self._keys[candidate].since_s, default=None)
         if key is None or self._ctx.clock_s() < (waiting := self._keys[key]).since_s + SLOW_S:
             return None
-        bucket_type, bucket, name = (one.decode(errors="replace") for one in decode_key(key))
+        bucket_type, bucket, name = (part.decode(errors="replace") for part in decode_key(key))
         return SlowKey(
             bucket=f"{bucket_type}/{bucket}",
             key=name,
@@ -161,9 +161,9 @@ class LargeKeySender:
         now_s, free_bytes, count = self._ctx.clock_s(), self._contact.window.size_bytes, 0
         if not self._link.can_replicate_to(self._origin, self._region):
             return
-        for key, one in keys.items():
-            if one.due_s <= now_s:
-                free_bytes, count = free_bytes - one.size_bytes, count + 1
+        for key, large_key in keys.items():
+            if large_key.due_s <= now_s:
+                free_bytes, count = free_bytes - large_key.size_bytes, count + 1
                 if count > KEYS_MAX or (free_bytes < 0 and count > 1):
                     return
                 yield key

@@ -72,8 +72,8 @@ class RegionPubSubBridge(Part):
         """The handlers for requests from other regions."""
         return {
             RegionDeliver: self._receive,
-            RegionChannels: lambda _, asked: asked.respond(
-                ChannelPrefixes([*self._shared_channels.prefixes(asked.node)])
+            RegionChannels: lambda _, incoming: incoming.respond(
+                ChannelPrefixes([*self._shared_channels.prefixes(incoming.node)])
             ),
         }
 
@@ -96,7 +96,7 @@ class RegionPubSubBridge(Part):
         self, batch: MessageBatch | DeliverMessages, region: str
     ) -> DeliverMessages:
         prefixes = self._shared_channels.prefixes(region)
-        messages = [one for one in batch.messages if one[0].startswith(prefixes)]
+        messages = [message for message in batch.messages if message[0].startswith(prefixes)]
         return DeliverMessages(batch.source, batch.sequence, messages)
 
     def _on_batch(self, batch: MessageBatch) -> None:
@@ -124,9 +124,9 @@ class RegionPubSubBridge(Part):
             del unconfirmed.sent_s[batch.sequence]
             unconfirmed.size_bytes -= size_bytes
 
-    def _receive(self, request: RegionDeliver, asked: IncomingCall) -> None:
-        shared = self._shared_messages(request.batch, asked.node)
+    def _receive(self, request: RegionDeliver, incoming: IncomingCall) -> None:
+        shared = self._shared_messages(request.batch, incoming.node)
         self._dropped_count += len(request.batch.messages) - len(shared.messages)
         if shared.messages:
             self._broker.relay_from_region(shared)
-        asked.respond(DONE)
+        incoming.respond(DONE)

@@ -190,39 +190,39 @@ class RegionStateAssembler(Part):
     def handlers(self) -> Handlers:
         return {RegionPutPiece: self._receive_piece}
 
-    def forward(self, piece: RegionPutPiece, asked: IncomingCall) -> None:
+    def forward(self, piece: RegionPutPiece, incoming: IncomingCall) -> None:
         """Forward a piece from another region to the key's first reachable primary."""
         ctx, began_s = self._ctx, self._ctx.clock_s()
         primaries = write_quorum_of(self._view, piece.key).primaries
-        node = next((one for one in primaries if one in self._view.reachable), None)
+        node = next((primary for primary in primaries if primary in self._view.reachable), None)
         if node is None:
             raise too_few_primaries_error(self._local.config.name)
 
         def on_reply(_node: NodeId, reply: LargeStateProgress | DynamoError) -> None:
             if isinstance(reply, DynamoError):
-                asked.respond(NotReady(f"{node} in {self._local.config.name}: {reply}"))
+                incoming.respond(NotReady(f"{node} in {self._local.config.name}: {reply}"))
             else:
-                asked.respond(replace(reply, took_ms=ctx.ms_since(began_s)))
+                incoming.respond(replace(reply, took_ms=ctx.ms_since(began_s)))
 
-        self._services.send(node, piece, asked.deadline_s - began_s, on_reply)
+        self._services.send(node, piece, incoming.deadline_s - began_s, on_reply)
 
     def drop_idle(self, idle_s: float = KEPT_S) -> None:
         """Free the incomplete states that have received no piece for `idle_s`."""
         since_s = self._ctx.clock_s() - idle_s
         self._incoming_states = {
-            k: one for k, one in self._incoming_states.items() if one.heard_s > since_s
+            k: state for k, state in self._incoming_states.items() if state.heard_s > since_s
         }
         lately_s = self._ctx.clock_s() - self._ctx.cluster.stragglers_s_max
         self._stored_s = {name: at_s for name, at_s in self._stored_s.items() if at_s > lately_s}
 
-    def _receive_piece(self, piece: RegionPutPiece, asked: IncomingCall) -> None:
+    def _receive_piece(self, piece: RegionPutPiece, incoming: IncomingCall) -> None:
         ctx, state = self._ctx, self._incoming_states.get(piece.key)
         lately_s, name = ctx.clock_s() - ctx.cluster.stragglers_s_max, piece.checksum + piece.key
         is_sent_by_other = state and state.heard_s > lately_s and state.sender != piece.sender
         # Refuse the piece if another node is sending this key, or if this very state was just
         # stored. The sender asks again later, and stops once this region has the state.
         if is_sent_by_other or self._stored_s.get(name, lately_s) > lately_s:
-            asked.respond(LargeStateProgress(0, is_taken=True))
+            incoming.respond(LargeStateProgress(0, is_taken=True))
             return
         if state is None or (state.checksum, state.size_bytes) != (
             piece.checksum,
@@ -235,7 +235,7 @@ class RegionStateAssembler(Part):
         state.sender, state.heard_s = piece.sender, ctx.clock_s()
         state.data[piece.offset : end] = piece.data
         if end < state.size_bytes:
-            asked.respond(LargeStateProgress(len(state.data)))
+            incoming.respond(LargeStateProgress(len(state.data)))
             return
         whole = bytes(state.data)
         if checksum_of(whole) != piece.checksum:
@@ -244,15 +244,17 @@ class RegionStateAssembler(Part):
 
         def stored(reply: Reply | DynamoError) -> None:
             if isinstance(reply, DynamoError):  # the last piece can be sent again
-                asked.respond(reply)
+                incoming.respond(reply)
                 return
             if self._incoming_states.get(piece.key) is state:
                 del self._incoming_states[piece.key]
             self._stored_s[name] = ctx.clock_s()
-            asked.respond(LargeStateProgress(end))
+            incoming.respond(LargeStateProgress(end))
 
         page = RegionPut(piece.origin, [piece.key], [whole])
-        store_states_from_region(ctx, self._services, page, structs.replace(asked, respond=stored))
+        store_states_from_region(
+            ctx, self._services, page, structs.replace(incoming, respond=stored)
+        )
 
     def _begin(self, piece: RegionPutPiece) -> _PartialState:
         if not 0 < piece.size_bytes <= STATE_BYTES_MAX:
@@ -267,6 +269,6 @@ class RegionStateAssembler(Part):
         )
 
     def _has_space(self, size_bytes: int) -> bool:
-        taken_bytes = sum(one.size_bytes for one in self._incoming_states.values())
+        taken_bytes = sum(state.size_bytes for state in self._incoming_states.values())
         fits = not taken_bytes or taken_bytes + size_bytes <= INCOMING_BYTES_MAX
         return fits and len(self._incoming_states) < STATES_MAX

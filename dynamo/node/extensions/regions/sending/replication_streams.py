@@ -69,7 +69,7 @@ class ReplicationStreams(Part):
         return {
             ReadComparisonProgress: immediate_handler(self._passes),
             ReadDeliveryProgress: immediate_handler(
-                lambda asked: DeliveryProgress(self._delivered_ms(asked.region))
+                lambda request: DeliveryProgress(self._delivered_ms(request.region))
             ),
         }
 

@@ -103,19 +103,23 @@ class SyncBarriers:
                 break
             await wait_for(f"{hinting[0]} in {self._local.config.name} has hints to deliver")
         before = await self._local.ask_all(read)
-        wanted = {
+        requests = {
             n: ReadComparisonProgress(self._origin, self._region, p.begun + 1)
             for n, p in before.items()
         }
         while True:
-            now = await self._local.ask_each(wanted)
+            now = await self._local.ask_each(requests)
             if any(passes.process != before[node].process for node, passes in now.items()):
                 raise NotReady("a node restarted during the comparison")
-            if not (wanted := {n: one for n, one in wanted.items() if now[n].done < one.wanted}):
+            if not (
+                requests := {
+                    n: request for n, request in requests.items() if now[n].done < request.wanted
+                }
+            ):
                 break
-            problem = max(now[node].problem for node in wanted)
+            problem = max(now[node].problem for node in requests)
             await wait_for(
-                problem or f"{min(wanted)} in {self._local.config.name} is still comparing data"
+                problem or f"{min(requests)} in {self._local.config.name} is still comparing data"
             )
         if same != (view.ring.epoch, view.peers()):
             raise NotReady("partitions moved during the comparison")
