@@ -6,6 +6,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOption
 from dynamo.core.buckets.quorum_checks import quorum_warnings
 from dynamo.core.ids import Bucket, NodeId, encode_bucket
 from dynamo.core.reports.wording import list_nodes
+from dynamo.core.support.warning_codes import WarningCode
 from dynamo.errors import UnknownBucketType
 from dynamo.node.node import Node
 
@@ -62,7 +63,7 @@ class BucketService:
         """A warning for each unattainable value that a bucket did not have `before` a change."""
         nodes = len(self._view.placement.staying_members)
         found = quorum_warnings(before, self.properties(*bucket).everything, nodes)
-        return tuple(f"unattainable-quorum: {warning}" for warning in found)
+        return tuple(f"{WarningCode.UNATTAINABLE_QUORUM}: {warning}" for warning in found)
 
     async def reset_properties(self, bucket: Bucket, warnings: list[str] | None = None) -> None:
         """Give a bucket the properties of its type again."""
@@ -118,6 +119,6 @@ class BucketService:
 def _warn_of_unconfirmed(nodes: list[NodeId], warnings: list[str] | None) -> None:
     if nodes and warnings is not None:
         warnings.append(
-            f"unconfirmed-change: {list_nodes(nodes)} did not confirm the change, and may use the"
-            " previous properties until shortly after reconnecting"
+            f"{WarningCode.UNCONFIRMED_CHANGE}: {list_nodes(nodes)} did not confirm the change,"
+            " and may use the previous properties until shortly after reconnecting"
         )

@@ -11,14 +11,15 @@ from dynamo.core.encoding.codec import is_tombstone
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum
 from dynamo.core.retries.attempts import Attempt
+from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ALWAYS, Condition, condition_in_consistent_bucket
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import ConditionFailed
 
 UNSERIALIZED_CONDITION: Final = (
-    "unserialized-condition: concurrent conditional writes can all succeed and overwrite each other"
-    " until `dynamo cluster upgrade` raises the feature level"
+    f"{WarningCode.UNSERIALIZED_CONDITION}: concurrent conditional writes can all succeed and"
+    " overwrite each other until `dynamo cluster upgrade` raises the feature level"
 )
 """The warning for a conditional write whose condition is checked by a separate read."""
 

@@ -18,13 +18,15 @@ import msgspec
 from dynamo.core.cluster.features import Feature
 from dynamo.core.encoding.codec import KEY_HASH_BYTES, BoundContext, bind_context_to_key
 from dynamo.core.ids import Key, encode_key
+from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.versioning.siblings import Context
 from dynamo.node.node import Node
 
 FOREIGN_CONTEXT: Final = (
-    "foreign-context: the context belongs to a different key, so no values are replaced or removed"
+    f"{WarningCode.FOREIGN_CONTEXT}: the context belongs to a different key, so no values are"
+    " replaced or removed"
 )
-"""The warning for a write with another key's context. Clients match on its first word."""
+"""The warning for a write with another key's context. Clients match on its code."""
 
 _BINDING_FEATURE_LEVEL: Final = Feature.BOUND_CONTEXTS.level
 _pack = msgspec.msgpack.encode

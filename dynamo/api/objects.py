@@ -38,6 +38,7 @@ from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.objects.views import ObjectView, object_view_of
 from dynamo.core.retries.attempts import Attempt, RecordedAttempt
 from dynamo.core.retries.cancellations import earlier_attempts, may_have_taken_effect
+from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import Value, value_bytes
 from dynamo.core.versioning.conditions import ALWAYS, Condition, find_mismatch, require_match
 from dynamo.core.versioning.siblings import Context
@@ -52,14 +53,14 @@ from dynamo.node.requests.tracing import Trace as Trace
 _T = TypeVar("_T")
 
 NO_VALUE_FOUND: Final = (
-    "no-value-found: some nodes did not respond, so a tombstone was stored in case they have a"
-    " value"
+    f"{WarningCode.NO_VALUE_FOUND}: some nodes did not respond, so a tombstone was stored in"
+    " case they have a value"
 )
 """The warning for a precautionary delete. Clients match on its first word."""
 
 REDUCED_DURABILITY: Final = (
-    "reduced-durability: the write met its w, but fewer than a majority of replicas have stored it"
-    " (set dw to require more, or dw=1 to accept this)"
+    f"{WarningCode.REDUCED_DURABILITY}: the write met its w, but fewer than a majority of"
+    " replicas have stored it (set dw to require more, or dw=1 to accept this)"
 )
 """The warning for a write that has succeeded without the built-in `dw`."""
 

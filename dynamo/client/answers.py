@@ -24,7 +24,6 @@ from dynamo.client.errors import (
 )
 from dynamo.client.headers import (
     DELETED,
-    FOREIGN_CONTEXT,
     PRIMARIES,
     WARNING,
     parse_context,
@@ -33,9 +32,9 @@ from dynamo.client.headers import (
 )
 from dynamo.client.multipart import boundary_of, split_parts
 from dynamo.client.paths import Name
-from dynamo.client.usage_warnings import NO_VALUE_FOUND
 from dynamo.client.values import Found, Resolver
 from dynamo.core.support.error_codes import ERROR_HEADER, EXPLANATION_HEADER, ErrorCode
+from dynamo.core.support.warning_codes import WarningCode, parse_warning_codes
 from dynamo.errors import DeadlineExceeded, QuorumError, RequestError, only_stand_ins, out_of_space
 
 Json = None | bool | int | float | str | list["Json"] | dict[str, "Json"]
@@ -93,6 +92,13 @@ class HttpAnswer:
     headers: Mapping[str, str]
     body: bytes
     may_be_resent: bool = False
+
+    @property
+    def warning_codes(self) -> frozenset[str]:
+        """The codes in the `X-Dynamo-Warning` header."""
+        if WARNING not in self.headers:
+            return frozenset()
+        return parse_warning_codes(self.headers[WARNING])
 
 
 def error_code(answer: HttpAnswer) -> str | None:
@@ -186,19 +192,21 @@ def did_key_exist(answer: HttpAnswer) -> bool:
         Refused: the server rejected the request.
         BadAnswer: malformed.
     """
-    warnings = answer.headers.get(WARNING, "")
     if is_not_found(answer):
-        if not has_reached_primary(answer) and NO_VALUE_FOUND not in warnings:
+        if not (has_reached_primary(answer) or WarningCode.NO_VALUE_FOUND in answer.warning_codes):
             raise only_stand_ins()
         return False
     expect_status(answer, 204, read=False)
-    return not reports_no_value(warnings)
+    return not reports_no_value(answer.headers.get(WARNING, ""))
 
 
 def reports_no_value(warnings: str) -> bool:
     """Whether the warnings of a successful delete say that it has not found a value to remove."""
+    if not warnings:
+        return False
+    codes = parse_warning_codes(warnings)
     # Nodes of release 0.8.0 send `NO_VALUE_FOUND` with status 204 instead of 404.
-    return FOREIGN_CONTEXT in warnings or NO_VALUE_FOUND in warnings
+    return WarningCode.FOREIGN_CONTEXT in codes or WarningCode.NO_VALUE_FOUND in codes
 
 
 def require_route(answer: HttpAnswer, feature: str) -> HttpAnswer:

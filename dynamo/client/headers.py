@@ -26,7 +26,6 @@ TTL = "x-dynamo-ttl"
 PRIMARIES = "x-dynamo-primaries"
 """The header that a node sends, with the value 0, only if no primary of the key answered."""
 WARNING = "x-dynamo-warning"
-FOREIGN_CONTEXT = "foreign-context:"  # starts the warning that a context was read from another key
 
 _META = "x-riak-meta-"
 _INDEX = "x-riak-index-"

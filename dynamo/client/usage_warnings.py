@@ -8,6 +8,7 @@ from typing import Final
 
 from dynamo.core.buckets.property_rules import DW_REQUIRED, known_property_names
 from dynamo.core.support.typos import probably_meant_name
+from dynamo.core.support.warning_codes import WarningCode, split_warnings
 
 UNDELETED: Final = "an older value may survive the delete"
 """The warning for a delete that has reached no primary."""
@@ -15,15 +16,16 @@ UNDELETED: Final = "an older value may survive the delete"
 UNREPLACED: Final = "the write was stored, but might not replace an older value"
 """The warning for a put that has reached no primary."""
 
-NO_VALUE_FOUND: Final = "no-value-found:"
-"""The start of the server's warning that a delete only stored a tombstone."""
-
-IGNORED_DEADLINE: Final = "ignored-header: x-dynamo-deadline "
+IGNORED_DEADLINE: Final = f"{WarningCode.IGNORED_HEADER}: x-dynamo-deadline "
 """The start of an older node's warning about the deadline that the client adds to writes."""
 
-_BEFORE_WARNING_CODE: Final = re.compile(r"; (?=[a-z]+(?:-[a-z]+)+: )")
-_IGNORED_PROPERTY: Final = re.compile(r"ignored-property: (\S*)")
-_IGNORED_TIMEOUT: Final = ("ignored-parameter: timeout ", "unknown-parameter: timeout ")
+_IGNORED_PROPERTY: Final = re.compile(rf"{WarningCode.IGNORED_PROPERTY}: (\S*)")
+_SUPPRESSED_PREFIXES: Final = (
+    f"{WarningCode.IGNORED_PARAMETER}: timeout ",
+    f"{WarningCode.UNKNOWN_PARAMETER}: timeout ",
+    IGNORED_DEADLINE,
+    f"{WarningCode.NO_VALUE_FOUND}:",
+)
 
 
 class UsageWarning(UserWarning):
@@ -65,8 +67,8 @@ def warn_of_server_warnings(headers: Mapping[str, str]) -> None:
     value reports that in its result.
     """
     if text := headers.get("x-dynamo-warning"):
-        for warning in _BEFORE_WARNING_CODE.split(text):
-            if warning.startswith((*_IGNORED_TIMEOUT, IGNORED_DEADLINE, NO_VALUE_FOUND)):
+        for warning in split_warnings(text):
+            if warning.startswith(_SUPPRESSED_PREFIXES):
                 continue
             ignored = _IGNORED_PROPERTY.match(warning)
             if not (ignored and unknown_properties([ignored[1]])):

@@ -14,9 +14,12 @@ from typing import Final
 import msgspec
 
 from dynamo.core.support.deadline_headers import CLOCK_HEADER, DEADLINE_HEADER, TIME_DIGITS_MAX
+from dynamo.core.support.warning_codes import WarningCode
 from dynamo.errors import BadRequest, RequestError
 
-IGNORED_DEADLINE: Final = f"ignored-header: {DEADLINE_HEADER.lower()} has no effect on a read"
+IGNORED_DEADLINE: Final = (
+    f"{WarningCode.IGNORED_HEADER}: {DEADLINE_HEADER.lower()} has no effect on a read"
+)
 
 
 class DeadlinePassed(RequestError):

@@ -14,6 +14,7 @@ from functools import cache, lru_cache
 from typing import Final, NamedTuple, cast
 
 from dynamo.core.support.typos import probably_meant_name
+from dynamo.core.support.warning_codes import WarningCode
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.negotiation import has_quoted_etag, parse_condition, parse_http_date_s
 from dynamo.http.openapi.parameters import PARAMETERS, PRECONDITIONS
@@ -136,7 +137,7 @@ def _family_of(name: str) -> str:
 
 
 def _ignored_header(name: str) -> str:
-    message = f"ignored-header: {printable_name(name)} has no effect on this endpoint"
+    message = f"{WarningCode.IGNORED_HEADER}: {printable_name(name)} has no effect on this endpoint"
     return f"{message} ({_HEADER_ADVICE[name]})" if name in _HEADER_ADVICE else message
 
 
@@ -144,19 +145,28 @@ def _header_value_warnings(headers: Headers, used: Headers, *, is_write: bool) -
     """Warnings for the headers in `used`, which the route supports, with unusable values."""
     for name in ("if-modified-since", "if-unmodified-since"):
         if name in used and parse_http_date_s(used[name]) is None:
-            yield f"unknown-value: {name} {_EXPECTED_DATE}"
+            yield f"{WarningCode.UNKNOWN_VALUE}: {name} {_EXPECTED_DATE}"
     if "if-match" in used and not parse_condition(headers).if_match:
-        yield "unknown-value: if-match cannot match, because it lists no strong ETag (remove W/)"
+        yield (
+            f"{WarningCode.UNKNOWN_VALUE}: if-match cannot match, because it lists no strong ETag"
+            " (remove W/)"
+        )
     if "if-match" in used and "if-unmodified-since" in used:
-        yield "ignored-header: if-unmodified-since has no effect together with if-match"
+        yield (
+            f"{WarningCode.IGNORED_HEADER}: if-unmodified-since has no effect together"
+            " with if-match"
+        )
     if "if-none-match" in used and not (
         parse_condition(headers).if_none_match
         if is_write
         else has_quoted_etag(used["if-none-match"])
     ):
-        yield "unknown-value: if-none-match must be * or a list of ETags in double quotes"
+        yield (
+            f"{WarningCode.UNKNOWN_VALUE}: if-none-match must be * or a list of ETags"
+            " in double quotes"
+        )
     if EPOCH.lower() in used and known_epoch(headers) is None:
-        yield f"unknown-value: {EPOCH.lower()} must be a non-negative integer"
+        yield f"{WarningCode.UNKNOWN_VALUE}: {EPOCH.lower()} must be a non-negative integer"
 
 
 # -- query parameters ----------------------------------------------------------------------------
@@ -176,7 +186,7 @@ def _check_query(query: str, deletes: bool, declared: frozenset[str]) -> Finding
     warnings = (
         *(_unused_parameter(name, declared) for name in unused[:_WARNED_NAMES_MAX]),
         *(
-            f"repeated-parameter: only one value of {name} is used"
+            f"{WarningCode.REPEATED_PARAMETER}: only one value of {name} is used"
             for name in sorted(repeated - {"member"})
         ),
         *_parameter_value_warnings(used),
@@ -192,7 +202,7 @@ def _unused_parameter(name: str, declared: frozenset[str]) -> str:
     if name in _QUERY_PARAMETERS:
         message = ignored_parameter(name, "on this endpoint")
     else:
-        message = f"unknown-parameter: {printable_name(name)} has no effect"
+        message = f"{WarningCode.UNKNOWN_PARAMETER}: {printable_name(name)} has no effect"
     meant = probably_meant_name(name, sorted(declared))
     return f"{message} (did you mean {meant}?)" if meant else message
 
@@ -208,8 +218,8 @@ def _parameter_value_warnings(used: dict[str, str]) -> Iterator[str]:
                 yield ignored_parameter(name, "in this store")
         elif name in _CHOICES and value not in (*_CHOICES[name], "false"):
             choices = " or ".join(choice for choice in _CHOICES[name] if choice != "default")
-            yield f"unknown-value: {name} should be {choices}"
+            yield f"{WarningCode.UNKNOWN_VALUE}: {name} should be {choices}"
         elif name == "n_val" and parse_n_val(used) is None:
-            yield "unknown-value: n_val should be a positive integer"
+            yield f"{WarningCode.UNKNOWN_VALUE}: n_val should be a positive integer"
         elif name == "rw" and any(used.get(other, "default") != "default" for other in "rw"):
             yield ignored_parameter(name, "together with r or w")

@@ -13,6 +13,7 @@ from dynamo.core.buckets.property_rules import (
     known_property_names,
 )
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
+from dynamo.core.support.warning_codes import WarningCode
 from dynamo.http.warning_texts import printable_name
 
 _WARNINGS_MAX: Final = 16
@@ -32,11 +33,13 @@ class PropertyChanges(NamedTuple):
         """A warning for each ignored property. `before` has all properties before the change."""
         ignored = self._ignored(bucket, before)
         warnings = [
-            f"ignored-property: {printable_name(name)} has no effect ({reason})"
+            f"{WarningCode.IGNORED_PROPERTY}: {printable_name(name)} has no effect ({reason})"
             for name, reason in islice(ignored, _WARNINGS_MAX)
         ]
         if next(ignored, None):
-            warnings.append(f"ignored-property: only the first {_WARNINGS_MAX} are listed")
+            warnings.append(
+                f"{WarningCode.IGNORED_PROPERTY}: only the first {_WARNINGS_MAX} are listed"
+            )
         return tuple(warnings)
 
     def _ignored(self, bucket: Bucket, before: Mapping[str, object]) -> Iterator[tuple[str, str]]:

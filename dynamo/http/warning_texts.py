@@ -4,12 +4,14 @@ from collections.abc import Container, Iterable
 from typing import Final
 from urllib.parse import quote
 
+from dynamo.core.support.warning_codes import WarningCode
+
 NAME_CHARS_MAX: Final = 40
 
 
 def ignored_parameter(name: str, reason: str) -> str:
     """The warning for a known query parameter that has no effect on a request."""
-    return f"ignored-parameter: {name} has no effect {reason}"
+    return f"{WarningCode.IGNORED_PARAMETER}: {name} has no effect {reason}"
 
 
 def ignored_parameters(names: Iterable[str], given: Container[str], reason: str) -> tuple[str, ...]:
@@ -19,7 +21,7 @@ def ignored_parameters(names: Iterable[str], given: Container[str], reason: str)
 
 def missing_listing_parameter(name: str) -> str:
     """The warning for a listing that is empty because `keys` or `buckets` was not given."""
-    return f"missing-parameter: add {name}=true or {name}=stream to list the {name}"
+    return f"{WarningCode.MISSING_PARAMETER}: add {name}=true or {name}=stream to list the {name}"
 
 
 def printable_name(name: str) -> str:

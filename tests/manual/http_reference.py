@@ -4,6 +4,7 @@ import json
 import re
 from collections import defaultdict
 
+from dynamo.core.support.warning_codes import WarningCode
 from dynamo.http.description import openapi_document
 from dynamo.version import VERSION
 
@@ -82,6 +83,10 @@ def http_reference_page():
         "These codes appear in `X-Dynamo-Error`, and in the `code` of a failed bulk result. Later"
         " releases may add codes,\nso handle an unknown code according to its status.",
         format_table(("Code", "Status", "Description"), rows),
+        "## Warning codes",
+        "The `X-Dynamo-Warning` header contains one or more warnings, separated by semicolons. Each"
+        " starts with one of these codes:",
+        format_table(("Code", "Cause"), [(f"`{code}`", code.description) for code in WarningCode]),
     ]
     return "\n\n".join(parts) + "\n"
 

@@ -17,15 +17,14 @@ from dataclasses import replace
 
 from dynamo.client.answers import HttpAnswer, body_text, has_reached_primary, is_not_found
 from dynamo.client.errors import NoAnswer
-from dynamo.client.headers import WARNING
 from dynamo.client.network.tasks import stop_tasks
 from dynamo.client.requests import ClientRequest, RetryState
 from dynamo.client.retryable.attempts import overdue_answers, time_of_rejection
 from dynamo.client.retryable.keys import IdempotencyKeys, Lane
 from dynamo.client.retryable.support import RetryMode, RetryModes, Send
-from dynamo.client.usage_warnings import NO_VALUE_FOUND
 from dynamo.core.ids import Bucket
 from dynamo.core.support.backoff import next_backoff_s
+from dynamo.core.support.warning_codes import WarningCode
 from dynamo.errors import DynamoError, OutOfSpace
 
 _PAUSE_S_MIN = 0.05
@@ -74,7 +73,7 @@ class WriteRetrier:
                         raise
                     break
                 if time_of_rejection(answer) is None:
-                    if "not-retryable:" in answer.headers.get(WARNING, ""):
+                    if WarningCode.NOT_RETRYABLE in answer.warning_codes:
                         self._modes.forget(bucket)
                     return answer
                 # In an ordinary bucket, the rejected attempt may have been visible until a flush.
@@ -140,5 +139,5 @@ class WriteRetrier:
 def _settles_outcome(answer: HttpAnswer) -> bool:
     """Whether the response to a retry is the outcome of the whole write."""
     is_negative = answer.status == 412 or is_not_found(answer)
-    is_stored = answer.status <= 300 or NO_VALUE_FOUND in answer.headers.get(WARNING, "")
+    is_stored = answer.status <= 300 or WarningCode.NO_VALUE_FOUND in answer.warning_codes
     return is_stored or (is_negative and has_reached_primary(answer))

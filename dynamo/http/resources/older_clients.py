@@ -6,10 +6,12 @@ stored. It therefore gets the same information as a warning, which it passes on 
 
 from typing import Final
 
+from dynamo.core.support.warning_codes import WarningCode
 from dynamo.http.request import HttpRequest
 
 ONLY_STAND_INS: Final = (
-    "only-stand-ins: no primary was reached, so a tombstone was stored in case one has a value"
+    f"{WarningCode.ONLY_STAND_INS}: no primary was reached, so a tombstone was stored in case"
+    " one has a value"
 )
 
 

@@ -7,6 +7,7 @@ from dynamo.api.api import Api
 from dynamo.core.ids import Bucket
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.limits import ATTEMPTS_MAX
+from dynamo.core.support.warning_codes import WarningCode
 from dynamo.errors import AttemptRejected, BadRequest
 from dynamo.http.paths import PathNames
 from dynamo.http.request import Headers, HttpRequest
@@ -40,7 +41,7 @@ def attempt_of(
         return Attempt(key, number)
     if number > 1:
         raise AttemptRejected(reason)
-    request.warnings += (f"not-retryable: {reason}",)
+    request.warnings += (f"{WarningCode.NOT_RETRYABLE}: {reason}",)
     return None
 
 

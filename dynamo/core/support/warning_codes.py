@@ -1,0 +1,100 @@
+"""The stable codes of HTTP warnings, shared by the server, the client and the HTTP reference.
+
+A warning has the form `code: text`. The `X-Dynamo-Warning` header and the `warning` field of a bulk
+result contain one or more, separated by `; `. A released code never changes its name or meaning.
+"""
+
+import re
+from enum import StrEnum
+from typing import Final, Self
+
+_CODE: Final = r"[a-z]+(?:-[a-z]+)+"
+_SEPARATOR: Final = re.compile(rf"; (?={_CODE}: )")
+_LEADING_CODE: Final = re.compile(rf"(?:^|[;,] ?)({_CODE}):")  # commas join repeated headers
+
+
+class WarningCode(StrEnum):
+    """A warning code, with its description in the reference, to which the links are relative."""
+
+    description: str
+
+    def __new__(cls, code: str, description: str) -> Self:
+        """Create a member whose value is `code`."""
+        member = str.__new__(cls, code)
+        member._value_ = code
+        member.description = description
+        return member
+
+    UNKNOWN_PARAMETER = "unknown-parameter", "No endpoint has this query parameter."
+    IGNORED_PARAMETER = (
+        "ignored-parameter",
+        "The parameter does not apply to this request, such as `w` on a read or `r` on an"
+        " unconditional write.",
+    )
+    MISSING_PARAMETER = (
+        "missing-parameter",
+        "A listing is empty because the request lacks `keys=true` or `buckets=true`.",
+    )
+    REPEATED_PARAMETER = (
+        "repeated-parameter",
+        "The parameter has several different values, and only one is used.",
+    )
+    UNKNOWN_VALUE = (
+        "unknown-value",
+        "The value cannot be used, such as `sloppy_quorum=no` or a weak ETag in `If-Match`.",
+    )
+    IGNORED_HEADER = (
+        "ignored-header",
+        "The header does not apply to this request, such as `X-Dynamo-TTL`, which is only a"
+        " response header.",
+    )
+    IGNORED_PROPERTY = (
+        "ignored-property",
+        "The bucket property is unknown, is used only by Riak, or does not apply to this bucket.",
+    )
+    UNATTAINABLE_QUORUM = (
+        "unattainable-quorum",
+        "An update of a bucket or type left a quorum above `n_val`, or `n_val` above the number"
+        " of nodes. A change to a type is rejected instead if it would put a quorum above `n_val`"
+        " in a bucket with its own properties.",
+    )
+    UNCONFIRMED_CHANGE = (
+        "unconfirmed-change",
+        "The named nodes did not confirm a property change, and may use the previous properties"
+        " until shortly after they reconnect.",
+    )
+    REDUCED_DURABILITY = (
+        "reduced-durability",
+        "A write met its `w`, but not the [built-in `dw`](../http/buckets.md#n-r-and-w).",
+    )
+    NO_VALUE_FOUND = (
+        "no-value-found",
+        "A delete found no value, but [stored a tombstone"
+        " anyway](promises.md#deletes-during-outages).",
+    )
+    ONLY_STAND_INS = (
+        "only-stand-ins",
+        "Such a delete [reached no primary](promises.md#when-no-primary-responds). This replaces"
+        " `X-Dynamo-Primaries` and `primaries` in the response to a POST with aiohttp's default"
+        " `User-Agent`, which older Python clients send.",
+    )
+    UNSERIALIZED_CONDITION = (
+        "unserialized-condition",
+        "The cluster is [below feature level 6](older-releases.md#lower-feature-levels), so"
+        " competing conditional writes can all succeed.",
+    )
+    NOT_RETRYABLE = (
+        "not-retryable",
+        "The write's [idempotency key](../http/retries.md) cannot be honoured.",
+    )
+    FOREIGN_CONTEXT = "foreign-context", "The context was read from a different key."
+
+
+def split_warnings(text: str) -> list[str]:
+    """The warnings in a non-empty header. A warning's own text may contain semicolons."""
+    return _SEPARATOR.split(text)
+
+
+def parse_warning_codes(text: str) -> frozenset[str]:
+    """The codes of the warnings in `text`, including any that only a later release declares."""
+    return frozenset(_LEADING_CODE.findall(text))
