@@ -171,7 +171,7 @@ def state_after_update(
     old, update_context = found.content, found.update_context
     old_at_ms = old.expires_at_ms if old else None
     if context and old and is_chunked(old.root) and update.operations == (Delete(),):
-        is_covered = all(context.get(one, 0) >= counter for one, counter in replaced.items())
+        is_covered = all(context.get(writer, 0) >= counter for writer, counter in replaced.items())
         # If the context covers every write, delete the whole key without visiting its members.
         context = None if is_covered else context
     old_count = len(old.root.children) if old else 0
@@ -257,7 +257,7 @@ class _StateBefore:
         self._values = values
         self._versions = versions = datatype_versions_of(values, update_context.workspace)
         # Another writer may have learned of a higher feature level before this node.
-        level = max([update_context.encoding, *[one.level for one in versions]])
+        level = max([update_context.encoding, *[version.level for version in versions]])
         if level < 3 and any(map(feature_needing_level_3, update.operations)):
             level = 3  # the node that accepted the request has seen level 3
         self.update_context = (
@@ -281,7 +281,7 @@ class _StateBefore:
             self.expired = [
                 incarnation
                 for incarnation in incarnations
-                if not any(incarnation is one for one in shown)
+                if not any(incarnation is visible for visible in shown)
             ]
         # If a sibling is a live plain object, show the key as that object. Then only an operation
         # that works on any kind, such as SET or DEL, can replace it.
@@ -300,7 +300,9 @@ class _StateBefore:
 
         A write that only renews the ordering stamp does not advance it.
         """
-        return reduce(join_contexts, [one.seen for one in self._versions], dict[Actor, int]())
+        return reduce(
+            join_contexts, [version.seen for version in self._versions], dict[Actor, int]()
+        )
 
     def version(self, replaced: Context, draft: Draft) -> int:
         """The key's version for WATCH.
@@ -318,7 +320,9 @@ class _StateBefore:
         """Whether a value must be written although the update has changed nothing."""
         if (stamping := self.update_context.stamping) is None:
             # A delete always leaves a tombstone, even if the stored values are no longer visible.
-            return Delete() in update.operations and not all(one.deleted for one in self._values)
+            return Delete() in update.operations and not all(
+                value.deleted for value in self._values
+            )
         if self.content is not None and self.content.kind is Kind.OBJECT:
             return False
         deletes = draft.has_deleted or GetAndDelete() in update.operations
@@ -338,7 +342,7 @@ class _StateBefore:
         if update_context.stamping is not None:
             stamp = update_context.stamping.stamp
         else:
-            stamp = inherited_stamps(one.stamp for one in self._versions)
+            stamp = inherited_stamps(version.stamp for version in self._versions)
         whole = least = DatatypeVersion(seen, shown, level, stamp=stamp)
         if (
             draft.expired
@@ -462,9 +466,9 @@ def has_droppable_data(state: Siblings, settled_ms: int) -> bool:
         CodecError: a stored value is malformed.
     """
     old = (
-        resets.is_reset_droppable(one, settled_ms)
+        resets.is_reset_droppable(reset, settled_ms)
         for value in decoded_siblings_of(state)
-        for one in resets_of(value)
+        for reset in resets_of(value)
     )
     return has_data_expiring_by(state, settled_ms) or any(old)
 
