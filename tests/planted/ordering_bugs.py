@@ -242,7 +242,7 @@ def delete_of_a_miss_writes_nothing():
     """A key of which a majority holds nothing needs no tombstone."""
 
     def is_written(right, found, *given):
-        return bool(found._values) and right(found, *given)
+        return bool(found.values) and right(found, *given)
 
     return _instead(updates._StateBefore, "is_written_anyway", is_written)
 

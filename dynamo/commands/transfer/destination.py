@@ -75,7 +75,9 @@ class ImportDestination:
                     self._check_siblings(entry.siblings)
                 for position, sibling in enumerate(entry.siblings):
                     if not sibling.value.deleted:
-                        entry.siblings[position] = self._checked(sibling, len(entry.siblings) == 1)
+                        entry.siblings[position] = self._validate_value(
+                            sibling, is_only_sibling=len(entry.siblings) == 1
+                        )
             except BadRequest as error:
                 raise BadLine(entry.line, error) from None
             yield entry
@@ -94,8 +96,11 @@ class ImportDestination:
                 f" ({most})"
             )
 
-    def _checked(self, sibling: ImportedValue, is_only_sibling: bool) -> ImportedValue:
-        value, at_s, limits = sibling.value, sibling.expires_at_s, self._limits
+    def _validate_value(self, sibling: ImportedValue, *, is_only_sibling: bool) -> ImportedValue:
+        """Check one value against the bucket's limits, and return it in the form to store."""
+        value = sibling.value
+        at_s = sibling.expires_at_s
+        limits = self._limits
         is_redis = self.is_redis and not sibling.is_object
         is_collection = value.content_type in redis_values.COLLECTIONS
         if value.content_type.startswith(_DATATYPE) and not (is_redis and is_collection):
@@ -108,27 +113,7 @@ class ImportDestination:
                 raise BadRequest(
                     "a Redis key cannot have siblings; keep only one, or pass --objects"
                 )
-            held = redis_values.as_redis_value(value)
-            if limits and limits.level < Feature.SORTED_SETS.level and is_sorted_set(held):
-                raise BadRequest(
-                    "sorted sets require feature level 3; run `dynamo cluster upgrade` first"
-                )
-            if limits and limits.level < Feature.ORDERING.level and isinstance(held, ListElements):
-                raise BadRequest(
-                    "lists require feature level 4; run `dynamo cluster upgrade` first"
-                )
-            sibling, size_bytes = replace(sibling, redis=held), redis_values.stored_bytes_max(held)
-            is_too_large = limits and size_bytes > limits.object_bytes_max
-            has_chunks = limits and limits.allows_large_collections
-            if is_collection and is_too_large and has_chunks and sibling.large is None:
-                sibling = replace(sibling, large=SpooledCollection(held))
-            if limits and sibling.large is not None:
-                size_bytes = sibling.large.member_bytes_max
-                if not has_chunks or sibling.large.count > limits.members_max:
-                    raise BadRequest(
-                        "cannot import this multi-part collection: keys in this bucket cannot have"
-                        f" {limits.why_too_many_members}"
-                    )
+            sibling, size_bytes = self._convert_for_redis(sibling, is_collection=is_collection)
         else:
             size_bytes = value_bytes(value)
             if at_s is not None and at_s - time.time() > TTL_S_MAX:
@@ -146,3 +131,30 @@ class ImportDestination:
                 "expiry is not supported at feature level 1; run `dynamo cluster upgrade` first"
             )
         return sibling
+
+    def _convert_for_redis(
+        self, sibling: ImportedValue, *, is_collection: bool
+    ) -> tuple[ImportedValue, int]:
+        """Convert a value to a Redis key. Also returns the size that `object_bytes_max` limits."""
+        limits = self._limits
+        held = redis_values.as_redis_value(sibling.value)
+        if limits and limits.level < Feature.SORTED_SETS.level and is_sorted_set(held):
+            raise BadRequest(
+                "sorted sets require feature level 3; run `dynamo cluster upgrade` first"
+            )
+        if limits and limits.level < Feature.ORDERING.level and isinstance(held, ListElements):
+            raise BadRequest("lists require feature level 4; run `dynamo cluster upgrade` first")
+        sibling = replace(sibling, redis=held)
+        size_bytes = redis_values.stored_bytes_max(held)
+        is_too_large = limits and size_bytes > limits.object_bytes_max
+        has_chunks = limits and limits.allows_large_collections
+        if is_collection and is_too_large and has_chunks and sibling.large is None:
+            sibling = replace(sibling, large=SpooledCollection(held))
+        if limits and sibling.large is not None:
+            size_bytes = sibling.large.member_bytes_max
+            if not has_chunks or sibling.large.count > limits.members_max:
+                raise BadRequest(
+                    "cannot import this multi-part collection: keys in this bucket cannot have"
+                    f" {limits.why_too_many_members}"
+                )
+        return sibling, size_bytes

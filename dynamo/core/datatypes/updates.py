@@ -156,38 +156,9 @@ def state_after_update(
         BadRequest: the key would grow beyond a limit, or the results would be too large.
         CodecError: a stored value is malformed.
     """
-    values = (
-        []
-        if update_context.stamping and update_context.stamping.is_blind
-        else decoded_siblings_of(state)
-    )
-    replaced, context = state.version_vector(), update.context
-    found = _StateBefore(values, update, update_context)
-    if context and update_context.deletes_win and update.operations == (Delete(),):
-        # Under delete-wins, a delete removes everything, even writes in its context that have not
-        # reached this replica yet.
-        found.named, replaced, context = context, join_contexts(replaced, context), None
-    dot = Dot(actor, max(replaced.get(actor, 0), minted_count) + 1)
-    old, update_context = found.content, found.update_context
-    old_at_ms = old.expires_at_ms if old else None
-    if context and old and is_chunked(old.root) and update.operations == (Delete(),):
-        is_covered = all(context.get(writer, 0) >= counter for writer, counter in replaced.items())
-        # If the context covers every write, delete the whole key without visiting its members.
-        context = None if is_covered else context
-    old_count = len(old.root.children) if old else 0
-    draft = Draft(old, found.expired, dot, update_context, context, found.ending)
-    # Store the merged siblings even if no operation changes them, in two cases: the merge took
-    # long, so later requests should not repeat it; or the update is empty, and was sent to free the
-    # siblings' chunks.
-    draft.is_changed = (
-        len(values) > 1
-        and update_context.workspace is not None
-        and (
-            update_context.workspace.has_paused
-            or (not update.operations and bool(root_chunk_ids_in_siblings(state)))
-        )
-    )
-    draft.version = partial(found.version, replaced)
+    found = _StateBefore(state, update, update_context)
+    update_context = found.update_context
+    draft = _prepare_draft(found, update, actor, minted_count)
     # Merging the siblings does not count against the budget: a client cannot reduce that work.
     if workspace := update_context.workspace:
         workspace.budget = LoadBudget(workspace.steps, bytes_max)
@@ -206,39 +177,26 @@ def state_after_update(
         return unchanged._replace(results=results)
     if not (draft.is_changed or found.is_written_anyway(draft, update)):
         return UpdateOutcome(state, results)
-    is_stamped, new = update_context.stamping is not None, draft.content
-    if new is not None and len(new.root.children) > max(MEMBERS_MAX, old_count):
-        _check_growth(old_count, len(new.root.children), update_context)
-    is_changed = draft.is_changed or not is_stamped
-    seen = {**replaced, actor: dot.counter} if is_changed else found.seen
-    value = found.replacement(draft, seen, bytes_max)
-    if new is not None and type(new.root.children) is ChunkedMembers:
-        _check_member(new.root.children.grown, bytes_max)
-    else:
-        _check_size(value, new, values, update_context, bytes_max)
-    due_ms = None
-    if new is old and new is not None and old_at_ms is not None and old_at_ms < new.expiry_ms:
-        due_ms = old_at_ms + LATE_MS
-    confirm = Confirm(*dot, new.expires_at_ms) if new and draft.has_claims else None
-    if confirm is not None:
-        due_ms = min(due_ms or NEVER_MS, update_context.read_at_ms + CLAIMED_MS)
-    # Only strings are compressed: a collection would be compressed again at each member's change.
-    compress = update_context.compresses and new is not None and new.kind is Kind.STRING
-    after = state.write(actor, encode_value(value, compress=compress), replaced, minted_count)
-    has_won = False
+    outcome = _encode_outcome(found, draft, results, minted_count, bytes_max)
     if update.confirms and not update_context.is_ordered:
         for operation, result in zip(update.operations, results, strict=True):
-            has_won = has_won or (result.number > 0 and allows_only_one_winner(operation))
-    return UpdateOutcome(after, results, has_won, confirm, due_ms, is_changed, is_stamped)
+            if result.number > 0 and allows_only_one_winner(operation):
+                return outcome._replace(has_won=True)
+    return outcome
 
 
 class _StateBefore:
     """The joined state of a key before an update, which also builds the value that replaces it.
 
     Attributes:
+        state: the stored siblings.
+        values: the decoded siblings; empty for a blind write.
+        replaced: the writes that the new value replaces.
         update_context: the update's `UpdateContext`. Its `encoding` is raised if a sibling or an
             operation needs a higher feature level.
         content: the visible content; the update changes it in place.
+        member_count: the number of top-level members in `content` before the update.
+        expires_at_ms: the expiry time of `content` before the update.
         ending: finds the entries that expire before the key
             (`ContentOverlay.dots_expiring_before_key`).
         expired: the stored incarnations (lifetimes of the key) that are not visible.
@@ -251,10 +209,12 @@ class _StateBefore:
     _has_expired = False
     _reset_finder: resets.ResetFinder | None = None
 
-    def __init__(
-        self, values: Sequence[Value], update: Update, update_context: UpdateContext
-    ) -> None:
-        self._values = values
+    def __init__(self, state: Siblings, update: Update, update_context: UpdateContext) -> None:
+        is_blind = update_context.stamping and update_context.stamping.is_blind
+        values = [] if is_blind else decoded_siblings_of(state)
+        self.state = state
+        self.values = values
+        self.replaced: Context = state.version_vector()
         self._versions = versions = datatype_versions_of(values, update_context.workspace)
         # Another writer may have learned of a higher feature level before this node.
         level = max([update_context.encoding, *[version.level for version in versions]])
@@ -292,7 +252,10 @@ class _StateBefore:
         self.content = shown[0] if shown else None
         if len(shown) > 1:
             self._overlay = overlay = ContentOverlay(shown)
-            self.content, self.ending = overlay.content, overlay.dots_expiring_before_key
+            self.content = overlay.content
+            self.ending = overlay.dots_expiring_before_key
+        self.member_count = len(self.content.root.children) if self.content else 0
+        self.expires_at_ms = self.content.expires_at_ms if self.content else None
 
     @property
     def seen(self) -> Context:
@@ -320,13 +283,11 @@ class _StateBefore:
         """Whether a value must be written although the update has changed nothing."""
         if (stamping := self.update_context.stamping) is None:
             # A delete always leaves a tombstone, even if the stored values are no longer visible.
-            return Delete() in update.operations and not all(
-                value.deleted for value in self._values
-            )
+            return Delete() in update.operations and not all(value.deleted for value in self.values)
         if self.content is not None and self.content.kind is Kind.OBJECT:
             return False
         deletes = draft.has_deleted or GetAndDelete() in update.operations
-        if not self._values:
+        if not self.values:
             return deletes
         return self._has_expired or not stamping.can_skip_restamping(deletes=deletes)
 
@@ -391,6 +352,46 @@ class _StateBefore:
         return version._replace(origins=origins if version.incarnations else None, ended=ended)
 
 
+def _prepare_draft(found: _StateBefore, update: Update, actor: Actor, minted_count: int) -> Draft:
+    """Choose the update's dot, and create the draft that its operations change."""
+    update_context = found.update_context
+    context = update.context
+    if context and update.operations == (Delete(),):
+        context = _resolve_delete_context(found, context)
+    dot = Dot(actor, max(found.replaced.get(actor, 0), minted_count) + 1)
+    draft = Draft(found.content, found.expired, dot, update_context, context, found.ending)
+    # Store the merged siblings even if no operation changes them, in two cases: the merge took
+    # long, so later requests should not repeat it; or the update is empty, and was sent to free the
+    # siblings' chunks.
+    draft.is_changed = (
+        len(found.values) > 1
+        and update_context.workspace is not None
+        and (
+            update_context.workspace.has_paused
+            or (not update.operations and bool(root_chunk_ids_in_siblings(found.state)))
+        )
+    )
+    draft.version = partial(found.version, found.replaced)
+    return draft
+
+
+def _resolve_delete_context(found: _StateBefore, context: Context) -> Context | None:
+    """Return the context that selects the entries to delete, or None to delete the whole key.
+
+    Under delete-wins, a delete removes everything, even writes in its context that have not reached
+    this replica yet. Those writes are recorded in `found`.
+    """
+    if found.update_context.deletes_win:
+        found.named = context
+        found.replaced = join_contexts(found.replaced, context)
+        return None
+    if not (found.content and is_chunked(found.content.root)):
+        return context
+    # If the context covers every write, delete the whole key without visiting its members.
+    is_covered = all(context.get(actor, 0) >= counter for actor, counter in found.replaced.items())
+    return None if is_covered else context
+
+
 def _results(
     draft: Draft, update: Update, bytes_max: int, run_script: RunScript | None
 ) -> list[Result]:
@@ -445,6 +446,45 @@ def _results(
 def _ends(update: Update, refused: Result) -> bool:
     """Whether a refused operation aborts the whole update."""
     return update.is_atomic or refused.refusal in (Refusal.CHANGED, Refusal.TOO_EARLY)
+
+
+def _encode_outcome(
+    found: _StateBefore, draft: Draft, results: list[Result], minted_count: int, bytes_max: int
+) -> UpdateOutcome:
+    """Check the draft against the size limits, and write it as the key's new value."""
+    update_context = found.update_context
+    actor, counter = draft.dot
+    new = draft.content
+    if new is not None and len(new.root.children) > max(MEMBERS_MAX, found.member_count):
+        _check_growth(found.member_count, len(new.root.children), update_context)
+    is_stamped = update_context.stamping is not None
+    is_changed = draft.is_changed or not is_stamped
+    seen = {**found.replaced, actor: counter} if is_changed else found.seen
+    value = found.replacement(draft, seen, bytes_max)
+    if new is not None and type(new.root.children) is ChunkedMembers:
+        _check_member(new.root.children.grown, bytes_max)
+    else:
+        _check_size(value, new, found.values, update_context, bytes_max)
+    due_ms = None
+    if new is not None and new is found.content:
+        old_expiry_ms = found.expires_at_ms
+        if old_expiry_ms is not None and old_expiry_ms < new.expiry_ms:
+            due_ms = old_expiry_ms + LATE_MS
+    confirm = None
+    if new and draft.has_claims:
+        confirm = Confirm(actor, counter, new.expires_at_ms)
+        due_ms = min(due_ms or NEVER_MS, update_context.read_at_ms + CLAIMED_MS)
+    # Only strings are compressed: a collection would be compressed again at each member's change.
+    compress = update_context.compresses and new is not None and new.kind is Kind.STRING
+    encoded = encode_value(value, compress=compress)
+    return UpdateOutcome(
+        state=found.state.write(actor, encoded, found.replaced, minted_count),
+        results=results,
+        confirm=confirm,
+        due_ms=due_ms,
+        is_changed=is_changed,
+        is_stamped=is_stamped,
+    )
 
 
 def has_data_expiring_by(state: Siblings, at_ms: float) -> bool:

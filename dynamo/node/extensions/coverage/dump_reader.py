@@ -115,7 +115,7 @@ class DumpReader:
         page, size_bytes = DumpPage([], [], wanted.cursor), 0
         while page.cursor.partition < self._view.ring.partitions:
             try:
-                more = page.cursor.page_of_partly_dumped_key() or await self._part(
+                more = page.cursor.page_of_partly_dumped_key() or await self._read_partition(
                     wanted, page.cursor, limits
                 )
                 gaps = gaps.union(more.gaps)
@@ -216,7 +216,7 @@ class DumpReader:
             is_n_val_changing=self._view.replica_count_overrides.is_changing,
         )
 
-    async def _part(
+    async def _read_partition(
         self, wanted: DumpPageRequest, cursor: DumpCursor, limits: AbsenceLimits
     ) -> DumpPage:
         """Read the next keys and states of one partition for a dump.
@@ -225,7 +225,8 @@ class DumpReader:
         because all nodes have listed that far.
         """
         placement = self._view.placement  # a later one says nothing about these listings
-        ring, generations = self._view.ring, self._view.generations
+        ring = self._view.ring
+        generations = self._view.generations
         prefix = generations.add_generation_tag(wanted.selection.encoded_key_prefix())
         listings = await self._listings(cursor, prefix)
         # This node has learned of a flush while the keys were listed, so list them again.
@@ -238,47 +239,26 @@ class DumpReader:
             return DumpPage(
                 [], [], DumpCursor(cursor.partition, prefix_range_end(tagged_keys) or b"")
             )
-        ends = [listing.last for listing in listings.values() if listing.last]
-        until = min(ends, key=merge_sort_key, default=None)
-        taken = {node: listing.pop_keys_until(until) for node, listing in listings.items()}
-        # Move the cursor past keys that were flushed earlier. Otherwise the next call would take
-        # the bucket for one that was flushed during the dump, and skip its keys.
-        until = until and max(until, self._generation_start(until))
-        holders = [node for node, (live, dead) in taken.items() if live or dead]
-        types = set(wanted.bucket_types)
-        listed = {
-            key
-            for live, _ in taken.values()
-            for key in live
-            if generations.is_in_current_generation(key)
-        }
-        keys = sorted(
-            (
-                key
-                for key in listed
-                if key.startswith(prefix) and bucket_and_type_prefixes(key)[1][1:] in types
-            ),
-            key=merge_sort_key,
-        )
+        keys, holders, until = self._merge_listings(listings, prefix, set(wanted.bucket_types))
         found = await self._replica_client.read(
             keys[: scans.PAGE_KEYS], lambda _: holders, ring.epoch
         )
         if len(found) < len(keys):
             until = found[-1].key
-        unheard = {*wanted.behind, *self._keepers().difference(listings)}
+        absent = {*wanted.behind, *self._keepers().difference(listings)}
         # Count the missing answers per key: different keys may be damaged on different nodes.
         unread = [
-            {*holders} - {*copies.clocks} for copies in found if len(copies.clocks) < len(holders)
+            set(holders) - set(copies.clocks)
+            for copies in found
+            if len(copies.clocks) < len(holders)
         ]
-        absences = (unheard | nodes for nodes in unread)
-        worst = max(absences, key=placement.largest_quorum_among, default=unheard)
-        hidden_copies = placement.largest_quorum_among(worst)
-        if hidden_copies >= limits.fails_at and not wanted.best_effort:
-            raise _too_few_nodes_error(worst, min(limits.copies.values(), default=1), placement)
+        hidden_copies = _count_hidden_copies(
+            absent, unread, placement, limits, best_effort=wanted.best_effort
+        )
         at_risk = limits.buckets_at_risk(hidden_copies)
-        gaps = DumpGaps(tuple(unheard.union(*unread)), tuple(at_risk))
+        gaps = DumpGaps(tuple(absent.union(*unread)), tuple(at_risk))
         now_ms = self._cluster_ms()
-        live = [one for one in found if one.state and not is_dead(one.state, now_ms)]
+        live = [copies for copies in found if copies.state and not is_dead(copies.state, now_ms)]
         after = (
             DumpCursor(cursor.partition + 1)
             if until is None
@@ -286,6 +266,31 @@ class DumpReader:
         )
         states = [copies.state for copies in live]
         return DumpPage([copies.key for copies in live], states, after, bool(at_risk), gaps=gaps)
+
+    def _merge_listings(
+        self, listings: Mapping[NodeId, ReplicaScan], prefix: bytes, bucket_types: Set[bytes]
+    ) -> tuple[list[bytes], list[NodeId], bytes | None]:
+        """Take the range of keys that every listing covers.
+
+        Returns:
+            The selected keys in order, the nodes that have any key in the range, and the end of the
+            range, which is None at the end of the partition.
+        """
+        ends = [listing.last for listing in listings.values() if listing.last]
+        until = min(ends, key=merge_sort_key, default=None)
+        taken = {node: listing.pop_keys_until(until) for node, listing in listings.items()}
+        # Move the cursor past keys that were flushed earlier. Otherwise the next call would take
+        # the bucket for one that was flushed during the dump, and skip its keys.
+        until = until and max(until, self._generation_start(until))
+        holders = [node for node, (live, dead) in taken.items() if live or dead]
+        is_current = self._view.generations.is_in_current_generation
+        listed = {key for live, _ in taken.values() for key in live if is_current(key)}
+        selected = (
+            key
+            for key in listed
+            if key.startswith(prefix) and bucket_and_type_prefixes(key)[1][1:] in bucket_types
+        )
+        return sorted(selected, key=merge_sort_key), holders, until
 
     def _generation_start(self, key: bytes) -> bytes:
         """The prefix of all keys written to an encoded key's bucket since its last flush."""
@@ -329,6 +334,29 @@ def _held(reports: Mapping[NodeId, Hints | None]) -> set[tuple[NodeId, NodeId]]:
 
 def _is_valid(page: KeysPage) -> bool:
     return all(page.keys)
+
+
+def _count_hidden_copies(
+    absent: set[NodeId],
+    unread: list[set[NodeId]],
+    placement: Placement,
+    limits: AbsenceLimits,
+    *,
+    best_effort: bool,
+) -> int:
+    """The most copies of one write that a page may have missed.
+
+    `absent` nodes count for all keys, and each set in `unread` counts for one key.
+
+    Raises:
+        NotReady: an acknowledged write could be missing, and the dump is not `best_effort`.
+    """
+    absences = (absent | nodes for nodes in unread)
+    worst = max(absences, key=placement.largest_quorum_among, default=absent)
+    hidden_copies = placement.largest_quorum_among(worst)
+    if hidden_copies >= limits.fails_at and not best_effort:
+        raise _too_few_nodes_error(worst, min(limits.copies.values(), default=1), placement)
+    return hidden_copies
 
 
 def _too_few_nodes_error(nodes: Set[NodeId], needed: int, placement: Placement) -> NotReady:

@@ -15,7 +15,7 @@ from dynamo.core.encoding.codec import alias_of, decode_value, encode_siblings, 
 from dynamo.core.ids import Actor
 from dynamo.core.objects.conflicts import has_non_tombstone_value
 from dynamo.core.objects.hidden_writes import values_hidden_by_write
-from dynamo.core.objects.views import object_view_of
+from dynamo.core.objects.views import ObjectView, object_view_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.retries.cancellations import (
     may_have_taken_effect,
@@ -23,7 +23,7 @@ from dynamo.core.retries.cancellations import (
     require_only_earlier_attempts,
 )
 from dynamo.core.versioning.conditions import find_mismatch
-from dynamo.core.versioning.siblings import Siblings, join_contexts
+from dynamo.core.versioning.siblings import Context, Siblings, join_contexts
 from dynamo.errors import BadRequest
 from dynamo.node.extensions.updates.handover import CoordinatorHandover
 from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
@@ -90,23 +90,12 @@ class ObjectUpdater:
         minted_count: int,
         update_context: UpdateContext,
     ) -> UpdateOutcome:
+        """Check the condition of an unordered put or delete, and write if it holds."""
         request.attempt.hidden = ()
         self._handover.require_current_route(request)
         self._rivals.require_no_new_claim(request)
         self._winners.require_last_write_seen(request, before)
-        conflicts, context = operation.conflicts, operation.context
-        joined = None
-        if (
-            update_context.workspace is not None
-        ):  # only its chunks show whether a large collection is empty
-            joined = ReadResult(
-                content_of(
-                    decoded_siblings_of(before), update_context.now_ms, update_context.workspace
-                )
-            )
-        view = object_view_of(
-            before, conflicts, lambda: update_context.now_ms, not request.primaries, joined
-        )
+        view = _client_view(request, operation, before, update_context)
         mismatch = find_mismatch(operation.condition, view.as_resource_state())
         alias = alias_of(operation.value)
         is_repeated = may_have_taken_effect(before, alias)
@@ -116,29 +105,18 @@ class ObjectUpdater:
         result = ObjectResult(view.exists, mismatch, view.is_from_stand_ins)
         if mismatch is not None:
             return UpdateOutcome(before, [result.to_result()])
-        view.refuse_if_absence_unconfirmed(conflicts)
+        view.refuse_if_absence_unconfirmed(operation.conflicts)
         deletes = is_tombstone(operation.value)
         if (
             deletes
-            and context is None
+            and operation.context is None
             and not is_repeated
             and not (update_context.deletes_win or has_non_tombstone_value(before))
         ):
             return UpdateOutcome(before, [result.to_result()])
-        # The write replaces the values that its condition was checked against, so timestamps never
-        # decide between it and them. The exception is a condition such as `If-Match: *`, which says
-        # nothing of values outside the client's context. In a bucket with siblings those values
-        # stay; in other buckets they are replaced unseen.
-        may_miss_values = view.exists and not (
-            operation.condition.requires_exact_version or (deletes and context is None)
+        replaced, spares_siblings = _choose_replaced_writes(
+            request, operation, before, update_context, exists=view.exists, deletes=deletes
         )
-        spares_siblings = may_miss_values and conflicts is Conflicts.SIBLINGS
-        if may_miss_values and context and conflicts is Conflicts.LATEST:
-            seen = join_contexts(context, request.known or {})
-            request.attempt.hidden = values_hidden_by_write(
-                before, operation.value, seen, lambda: update_context.now_ms
-            )
-        replaced = join_contexts(context or {}, {} if spares_siblings else before.version_vector())
         if deletes and (
             update_context.deletes_win or update_context.is_ordered or holds_datatype(before)
         ):
@@ -148,6 +126,7 @@ class ObjectUpdater:
                 before, actor, minted_count, update, update_context, self._bytes_max
             )
             return deleted._replace(results=[result.to_result()])
+        conflicts = operation.conflicts
         if conflicts is not Conflicts.SIBLINGS:
             replaced = join_contexts(replaced, request.known or {})
         put = PutChange(request.encoded, operation.value, replaced, conflicts, is_blind=True)
@@ -155,3 +134,50 @@ class ObjectUpdater:
         if operation.returns_state and len(state := encode_siblings(after)) <= self._bytes_max:
             result.state = state
         return UpdateOutcome(after, [result.to_result()], is_changed=True)
+
+
+def _client_view(
+    request: AnyUpdateRequest,
+    operation: ReplaceObject,
+    before: Siblings,
+    update_context: UpdateContext,
+) -> ObjectView:
+    """The key as a GET would show it, which is what the condition is checked against."""
+    now_ms = update_context.now_ms
+    joined = None
+    # Only its chunks show whether a large collection is empty.
+    if (workspace := update_context.workspace) is not None:
+        joined = ReadResult(content_of(decoded_siblings_of(before), now_ms, workspace))
+    return object_view_of(
+        before, operation.conflicts, lambda: now_ms, by_stand_ins=not request.primaries, seen=joined
+    )
+
+
+def _choose_replaced_writes(
+    request: AnyUpdateRequest,
+    operation: ReplaceObject,
+    before: Siblings,
+    update_context: UpdateContext,
+    *,
+    exists: bool,
+    deletes: bool,
+) -> tuple[Context, bool]:
+    """Return the context that a write replaces, and whether it keeps unseen values as siblings.
+
+    The write replaces the values that its condition was checked against, so timestamps never decide
+    between it and them. The exception is a condition such as `If-Match: *`, which says nothing of
+    values outside the client's context. In a bucket with siblings those values stay; in other
+    buckets they are replaced unseen, which `request.attempt.hidden` may record.
+    """
+    context = operation.context
+    may_miss_values = exists and not (
+        operation.condition.requires_exact_version or (deletes and context is None)
+    )
+    spares_siblings = may_miss_values and operation.conflicts is Conflicts.SIBLINGS
+    if may_miss_values and context and operation.conflicts is Conflicts.LATEST:
+        seen = join_contexts(context, request.known or {})
+        request.attempt.hidden = values_hidden_by_write(
+            before, operation.value, seen, lambda: update_context.now_ms
+        )
+    replaced = join_contexts(context or {}, {} if spares_siblings else before.version_vector())
+    return replaced, spares_siblings

@@ -221,52 +221,17 @@ class Updater:
         """
         if request.members:
             request.require_no_member_cancelled()
-        time, update, before = self._time, request.change, held.merge(request.state)
-        has_flushes = self._view.generations.known or TAG_BYTE in request.encoded
-        generation = self._generation_of(request.encoded) if has_flushes else 0
-        needs_time = time.why_unsynchronised and (
-            updates.has_data_expiring_by(before, NEVER_MS)
-            or any(map(may_set_expiry_time, update.operations))
-        )
-        now_ms = time.synchronised_now_ms() if needs_time else time.now_ms()
-        since_read_s = self._clock_s() - (request.attempt.sends_until_s - self._stragglers_s_max)
-        regions, level = self._view.regions, self._view.level
+        before = held.merge(request.state)
+        regions = self._view.regions
         share = (
             regions.region_config.share_of(request.encoded)
             if regions.region_config.prefixes
             else None
         )
-        workspace = self._workspace_for(request, update, held, before)
-        stamping = (
-            paxos_steps.assign_stamp(self._terms, request, before)
-            if request.attempt.read_condition
-            else None
-        )
-        if stamping is not None:
-            self._estimate_round_trip(request.attempt, since_read_s)
-            if request.attempt.hold:
-                update = paxos_steps.apply_rename_lock(request, request.attempt.hold, stamping)
-        if stamping is not None or not records_exact_resets(
-            self._view, request.encoded, request.read, request.write
-        ):
-            level = min(level, 3)
-        properties = self._view.properties.properties_of(request.key[:2])
-        compresses = properties is not None and properties.compression
-        update_context = UpdateContext(
-            now_ms,
-            now_ms - round(1000 * since_read_s),
-            request.attempt.settled_ms,
-            level,
-            share is not None and share.deletes_win,
-            regions.is_actor_of_other_region,
-            self._replica.space.is_near and self._replica.space.is_below_target,
-            stamping is not None,
-            stamping,
-            workspace=workspace,
-            generation=generation,
-            compresses=compresses and self._view.level >= Feature.COMPRESSION.level,
-            retry_window_ms=self._retry_window_ms,
-        )
+        deletes_win = share is not None and share.deletes_win
+        update, update_context = self._prepare(request, held, before, deletes_win=deletes_win)
+        workspace = update_context.workspace
+        stamping = update_context.stamping
         if workspace is not None:
             minted_count = self._dot_counter_base(
                 workspace, before, (actor, minted_count, request.attempt.sends_until_s)
@@ -309,6 +274,57 @@ class Updater:
         request.attempt.minted_by = actor if updated.is_changed else None
         request.attempt.is_final = is_final
         return updated.state
+
+    def _prepare(
+        self, request: AnyUpdateRequest, held: Siblings, before: Siblings, *, deletes_win: bool
+    ) -> tuple[Update, UpdateContext]:
+        """Collect an update's inputs, such as the time, the chunks and the ordering stamp.
+
+        Returns:
+            The update to apply, which a rename lock may have replaced, and its context.
+        """
+        time = self._time
+        update = request.change
+        has_flushes = self._view.generations.known or TAG_BYTE in request.encoded
+        generation = self._generation_of(request.encoded) if has_flushes else 0
+        needs_time = time.why_unsynchronised and (
+            updates.has_data_expiring_by(before, NEVER_MS)
+            or any(map(may_set_expiry_time, update.operations))
+        )
+        now_ms = time.synchronised_now_ms() if needs_time else time.now_ms()
+        since_read_s = self._clock_s() - (request.attempt.sends_until_s - self._stragglers_s_max)
+        level = self._view.level
+        workspace = self._workspace_for(request, update, held, before)
+        stamping = (
+            paxos_steps.assign_stamp(self._terms, request, before)
+            if request.attempt.read_condition
+            else None
+        )
+        if stamping is not None:
+            self._estimate_round_trip(request.attempt, since_read_s)
+            if request.attempt.hold:
+                update = paxos_steps.apply_rename_lock(request, request.attempt.hold, stamping)
+        if stamping is not None or not records_exact_resets(
+            self._view, request.encoded, request.read, request.write
+        ):
+            level = min(level, 3)
+        properties = self._view.properties.properties_of(request.key[:2])
+        compresses = properties is not None and properties.compression
+        return update, UpdateContext(
+            now_ms=now_ms,
+            read_at_ms=now_ms - round(1000 * since_read_s),
+            settled_ms=request.attempt.settled_ms,
+            encoding=level,
+            deletes_win=deletes_win,
+            is_remote=self._view.regions.is_actor_of_other_region,
+            is_space_short=self._replica.space.is_near and self._replica.space.is_below_target,
+            is_ordered=stamping is not None,
+            stamping=stamping,
+            workspace=workspace,
+            generation=generation,
+            compresses=compresses and self._view.level >= Feature.COMPRESSION.level,
+            retry_window_ms=self._retry_window_ms,
+        )
 
     def _generation_of(self, key: bytes) -> int:
         """The generation (flush counter) in an encoded key.
