@@ -293,10 +293,12 @@ def _object_in(state: Siblings, now_ms: int, remedy: str = _REMEDY_FOR_STORED) -
         )
     for dot, shown in visible_values(state, Conflicts.LATEST):
         others = [
-            one for at, one in values_with_expiry(state) if at != dot and one.is_alive(now_ms)
+            sibling
+            for at, sibling in values_with_expiry(state)
+            if at != dot and sibling.is_alive(now_ms)
         ]
         # A value without a recorded policy may have been written as a sibling too.
-        if others and any(one.policy is not Conflicts.LATEST for one in (shown, *others)):
+        if others and any(sibling.policy is not Conflicts.LATEST for sibling in (shown, *others)):
             raise BadRequest(
                 f"this key has siblings, but a consistent bucket would keep only one: {remedy},"
                 " then resolve the siblings by writing with their context"

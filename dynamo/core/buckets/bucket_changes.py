@@ -202,19 +202,19 @@ def _revision(number: int, by: str) -> Revision:
     return decode_revision(Revision(number, NodeId(by)).encode())
 
 
-def merge_bucket_change_facts(one: Fact, other: Fact) -> Fact:
+def merge_bucket_change_facts(first: Fact, second: Fact) -> Fact:
     """Merge two gossiped facts with the property changes of one bucket.
 
     Raises:
         CodecError: one of them is malformed.
     """
-    changes = decode_changes(one).join(decode_changes(other))
-    fact = _fact(one.name, changes)
+    changes = decode_changes(first).join(decode_changes(second))
+    fact = _fact(first.name, changes)
     while len(fact.body) > JOINED_BYTES_MAX:
         after_all = Revision(changes.latest_revision.number + 1, changes.latest_revision.by)
         revisions = [*changes.revisions, after_all]
         changes = changes.without_changes_before(revisions[len(revisions) // 2])
-        fact = _fact(one.name, changes)
+        fact = _fact(first.name, changes)
     return fact
 
 

@@ -32,5 +32,6 @@ def eviction_of(properties: Mapping[str, object]) -> EvictionPolicy:
     An invalid value, which an earlier release may have stored, means no eviction.
     """
     return next(
-        (one for one in EvictionPolicy if one == properties.get("eviction")), EvictionPolicy.NONE
+        (policy for policy in EvictionPolicy if policy == properties.get("eviction")),
+        EvictionPolicy.NONE,
     )

@@ -211,11 +211,13 @@ class PropertyRegistry:
 
     def ttls_s(self) -> dict[tuple[bytes, bytes], float]:
         """The TTLs of active types, and of buckets that differ from their type."""
-        types = {name: one.default_lifetime.ttl_s for name, one in self._types.items()}
+        types = {
+            name: properties.default_lifetime.ttl_s for name, properties in self._types.items()
+        }
         found = {(name, b""): ttl_s for name, ttl_s in types.items() if ttl_s}
-        for bucket, one in self._buckets.items():
-            if one.default_lifetime.ttl_s not in (0, types[bucket[0]]):
-                found[bucket] = one.default_lifetime.ttl_s
+        for bucket, properties in self._buckets.items():
+            if properties.default_lifetime.ttl_s not in (0, types[bucket[0]]):
+                found[bucket] = properties.default_lifetime.ttl_s
         return found
 
     def active_flag_by_type(self) -> dict[bytes, bool]:

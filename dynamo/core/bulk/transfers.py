@@ -126,7 +126,7 @@ class RedisWrite(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=
         if self.is_list and not isinstance(self.value, list):
             raise ValueError("a list must be an array")
         held = self.value.values() if isinstance(self.value, dict) else ()
-        scores = [one for one in held if isinstance(one, float)]
+        scores = [score for score in held if isinstance(score, float)]
         if scores and (len(scores) < len(held) or any(map(math.isnan, scores))):
             raise ValueError("sorted set scores must be numbers")
 

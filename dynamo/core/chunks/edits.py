@@ -97,21 +97,21 @@ def _cut_to_key(path: str, key: bytes) -> str:
     return path if start.startswith(path) else _common_prefix(path, start)
 
 
-def _shared_path(one: bytes, other: bytes) -> str:
+def _shared_path(first: bytes, second: bytes) -> str:
     """The trie path of the branch at which two different keys part."""
-    return _cut_to_key(trie_path_of(one[: len(_common_prefix(one, other)) + 1]), other)
+    return _cut_to_key(trie_path_of(first[: len(_common_prefix(first, second)) + 1]), second)
 
 
-def _common_prefix(one: AnyStr, other: AnyStr) -> AnyStr:
+def _common_prefix(first: AnyStr, second: AnyStr) -> AnyStr:
     """The longest common prefix of two keys or paths, by bisection, since they can be huge."""
-    low, high = 0, min(len(one), len(other))
+    low, high = 0, min(len(first), len(second))
     while low < high:
         middle = (low + high + 1) // 2
-        if one[low:middle] == other[low:middle]:
+        if first[low:middle] == second[low:middle]:
             low = middle
         else:
             high = middle - 1
-    return one[:low]
+    return first[:low]
 
 
 def _applied(old: dict[bytes, bytes], edits: list[_Edit]) -> dict[bytes, bytes]:

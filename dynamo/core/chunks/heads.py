@@ -144,4 +144,4 @@ def _refs_of(encoded: Encoded) -> list[ChunkRef]:
         )
     except CodecError:
         return []
-    return [ref for one in tries if one for ref in one.refs]
+    return [ref for trie in tries if trie for ref in trie.refs]

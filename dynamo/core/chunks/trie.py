@@ -68,10 +68,10 @@ def items_from(workspace: ChunkWorkspace, trie: Trie, rank: int = 0) -> Iterator
             waiting += reversed(chunk.slots.values())
 
 
-def differing_keys(workspace: ChunkWorkspace, one: Trie, other: Trie) -> Iterator[bytes]:
+def differing_keys(workspace: ChunkWorkspace, first: Trie, second: Trie) -> Iterator[bytes]:
     """The keys in which two tries differ, in order. Shared subtrees are skipped."""
-    ours: list[ChunkRef | _Pair] = [one] if one else []
-    theirs: list[ChunkRef | _Pair] = [other] if other else []
+    ours: list[ChunkRef | _Pair] = [first] if first else []
+    theirs: list[ChunkRef | _Pair] = [second] if second else []
     while ours or theirs:
         left, right = ours[-1] if ours else None, theirs[-1] if theirs else None
         if left == right:
@@ -111,10 +111,10 @@ def _rest(
     workspace: ChunkWorkspace, left: ChunkRef, right: ChunkRef
 ) -> tuple[list[_Pair], list[_Pair]] | None:
     """The items unique to each of two leaves, in descending order; None unless both are leaves."""
-    one, other = workspace.load(left), workspace.load(right)
-    if not (isinstance(one, LeafChunk) and isinstance(other, LeafChunk)):
+    first, second = workspace.load(left), workspace.load(right)
+    if not (isinstance(first, LeafChunk) and isinstance(second, LeafChunk)):
         return None
-    ours, theirs = set(one.items.items()), set(other.items.items())
+    ours, theirs = set(first.items.items()), set(second.items.items())
     return sorted(ours - theirs, reverse=True), sorted(theirs - ours, reverse=True)
 
 

@@ -189,7 +189,7 @@ class ChunkWorkspace:
             if (chunk_id := waiting.pop()) in self.made and chunk_id not in found:
                 found[chunk_id], chunk = self.made[chunk_id]
                 if isinstance(chunk, InnerChunk):
-                    waiting += [one.id for one in chunk.slots.values() if one.id in self.made]
+                    waiting += [child.id for child in chunk.slots.values() if child.id in self.made]
         return found
 
     def take_new_chunks(self, roots: Iterable[ChunkId]) -> Iterator[bytes]:
@@ -202,7 +202,7 @@ class ChunkWorkspace:
             if found := made.pop(waiting.pop(), None):
                 yield found[0]
                 if isinstance(found[1], InnerChunk):
-                    waiting += [one.id for one in found[1].slots.values() if one.id in made]
+                    waiting += [child.id for child in found[1].slots.values() if child.id in made]
         made.clear()
 
     def begin_attempt(self) -> None:
@@ -221,7 +221,10 @@ class ChunkWorkspace:
 
     def roots_of_saved_progress(self) -> list[ChunkId]:
         """The trie roots that saved progress refers to, whose chunks a retry still needs."""
-        used = [(*one.inputs, *one.earlier, one.result) for one in self.progress.values()]
+        used = [
+            (*progress.inputs, *progress.earlier, progress.result)
+            for progress in self.progress.values()
+        ]
         return sorted({ref.id for some in used for tries in some for ref in tries.refs})
 
     @property
@@ -284,9 +287,11 @@ class ChunkWorkspace:
         """
         calls = (self._calls or Counter()).items()
         used = {(work, at + 1) for work, count in calls for at in range(count)}
-        awaited = [key for key, one in self.progress.items() if one.pauses and key not in used]
+        awaited = [
+            key for key, progress in self.progress.items() if progress.pauses and key not in used
+        ]
         kept = {*used, *awaited[-_UNUSED_PROGRESS_MAX:]}
-        self.progress = {key: one for key, one in self.progress.items() if key in kept}
+        self.progress = {key: progress for key, progress in self.progress.items() if key in kept}
         self.searched = dict([*self.searched.items()][-len(kept) :])
 
     def _slices(self, work: Iterator[None]) -> Iterator[None]:

@@ -55,8 +55,8 @@ def compute_clock_agreement(votes: Collection[ClockOffset], machines: int) -> Cl
     """Combine the clock offsets in `votes`. `machines` also counts those whose clock is unknown."""
     if not votes:
         return ClockAgreement()
-    lows = sorted((one.low_ms for one in votes), reverse=True)
-    highs = sorted(one.high_ms for one in votes)
+    lows = sorted((vote.low_ms for vote in votes), reverse=True)
+    highs = sorted(vote.high_ms for vote in votes)
     middle, majority = len(votes) // 2, machines // 2 + 1
     tie_ms = 0 if len(votes) % 2 else max(lows[middle - 1] - highs[middle - 1], 0)
     passed_ms = lows[majority - 1] if len(votes) >= majority else -math.inf

@@ -153,9 +153,9 @@ def fits_one_gossip_batch(encoded: list[bytes]) -> bool:
     return len(encoded) <= PIECE_FACTS_MAX and sum(map(len, encoded)) <= PIECE_BYTES_MAX
 
 
-def newer_fact(one: Fact, other: Fact) -> Fact:
+def newer_fact(first: Fact, second: Fact) -> Fact:
     """Return the fact with the higher version. This is the default merge function."""
-    return max(one, other)
+    return max(first, second)
 
 
 class FactRegistry:
@@ -232,7 +232,10 @@ class FactRegistry:
         names, encoded = [fact.name for fact in facts], map(msgspec.msgpack.encode, facts)
         self._facts.update(zip(names, facts, strict=True))
         # Digests are cached: the hash of the registry is read far more often than a fact changes.
-        self.groups.put(names, [hashlib.blake2b(one, digest_size=16).digest() for one in encoded])
+        self.groups.put(
+            names,
+            [hashlib.blake2b(encoded_fact, digest_size=16).digest() for encoded_fact in encoded],
+        )
         self._hash = None
 
     def growth_bytes(self, fact: Fact) -> int:

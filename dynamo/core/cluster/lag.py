@@ -79,7 +79,9 @@ class LagDetector:
         `PROBATION_S_MIN`.
         """
         self._slow_checks = self._slow_checks + 1 if delay_s > DELAY_S_MAX else 0
-        usual_s = median_low([delay_s, *(math.inf if one is None else one for one in peers_s)])
+        usual_s = median_low(
+            [delay_s, *(math.inf if peer_s is None else peer_s for peer_s in peers_s)]
+        )
         kept_up_s = now_s - self._last_slow_at_s
         self.is_slow = self._slow_checks >= SLOW_CHECKS_MIN and delay_s > DELAY_RATIO_MAX * usual_s
         if self.is_slow:

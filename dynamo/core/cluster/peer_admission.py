@@ -188,37 +188,39 @@ def _is_full(names: bytes) -> bool:
     return len(names) == NAMES_MAX * _HASH_BYTES
 
 
-def _has_unshared_removal(one: MembershipStatement, other: MembershipStatement) -> bool:
-    """Whether `one` certainly knows a removal that `other` does not."""
+def _has_unshared_removal(statement: MembershipStatement, other: MembershipStatement) -> bool:
+    """Whether `statement` certainly knows a removal that `other` does not."""
     return (
-        bool(_removals_only_in_first(one, other))
-        or _summary_shows_surplus(one, other)
-        or _summary_shows_running(one, other)
+        bool(_removals_only_in_first(statement, other))
+        or _summary_shows_surplus(statement, other)
+        or _summary_shows_running(statement, other)
     )
 
 
-def _has_removed_running_node(one: MembershipStatement, other: MembershipStatement) -> bool:
-    """Whether `one` has removed a node that `other` reaches."""
-    listed = _removals_only_in_first(one, other)
-    return not listed.isdisjoint(_split_hashes(other.reached)) or _summary_shows_running(one, other)
+def _has_removed_running_node(statement: MembershipStatement, other: MembershipStatement) -> bool:
+    """Whether `statement` has removed a node that `other` reaches."""
+    listed = _removals_only_in_first(statement, other)
+    return not listed.isdisjoint(_split_hashes(other.reached)) or _summary_shows_running(
+        statement, other
+    )
 
 
-def _summary_shows_running(one: MembershipStatement, other: MembershipStatement) -> bool:
-    """Whether the summaries show that `one` has removed a node that `other` reaches.
+def _summary_shows_running(statement: MembershipStatement, other: MembershipStatement) -> bool:
+    """Whether the summaries show that `statement` has removed a node that `other` reaches.
 
     Removals of running nodes must account for a group's whole difference, because a running node
     may merely share its group with stopped nodes that were removed.
     """
-    if not (one.removal_summary or other.removal_summary):
+    if not (statement.removal_summary or other.removal_summary):
         return False
-    pairs = zip(_groups_of(one), _groups_of(other), strict=False)
+    pairs = zip(_groups_of(statement), _groups_of(other), strict=False)
     return any(
         first[0] - len(by_one) == second[0] - len(by_other)
         and (first[1] - sum(by_one) - second[1] + sum(by_other)) % _MODULUS == 0
         for group, (first, second) in enumerate(pairs)
         if first != second
         for by_one, by_other in product(
-            _reached_subsets(other, group), [(), *_reached_subsets(one, group)]
+            _reached_subsets(other, group), [(), *_reached_subsets(statement, group)]
         )
     )
 
@@ -230,20 +232,22 @@ def _reached_subsets(statement: MembershipStatement, group: int) -> list[tuple[i
     return [some for size in range(len(checksums)) for some in combinations(checksums, size + 1)]
 
 
-def _removals_only_in_first(one: MembershipStatement, other: MembershipStatement) -> set[bytes]:
-    """The hashed ids that only `one` lists as removed, within the range that `other` covers."""
-    listed, known = _split_hashes(one.removed), set(_split_hashes(other.removed))
-    if _is_full(other.removed):
+def _removals_only_in_first(
+    statement: MembershipStatement, second: MembershipStatement
+) -> set[bytes]:
+    """The hashed ids that only `statement` lists as removed, in the range that `other` covers."""
+    listed, known = _split_hashes(statement.removed), set(_split_hashes(second.removed))
+    if _is_full(second.removed):
         while listed and listed[-1] not in known:
             listed.pop()
     return set(listed) - known
 
 
-def _summary_shows_surplus(one: MembershipStatement, other: MembershipStatement) -> bool:
-    """Whether a group differs although `one` has at least as many removals in it."""
-    if not (one.removal_summary or other.removal_summary):
+def _summary_shows_surplus(statement: MembershipStatement, other: MembershipStatement) -> bool:
+    """Whether a group differs although `statement` has at least as many removals in it."""
+    if not (statement.removal_summary or other.removal_summary):
         return False
-    pairs = zip(_groups_of(one), _groups_of(other), strict=False)
+    pairs = zip(_groups_of(statement), _groups_of(other), strict=False)
     return any(first != second and first[0] >= second[0] for first, second in pairs)
 
 

@@ -263,7 +263,9 @@ class Placement:
     def n_vals_in_use(self) -> Sequence[int]:
         """The distinct replication factors currently in use, in ascending order."""
         counts = self.counts.values()
-        return sorted({min(one) if self.resizing else one.n for one in counts}) or [self.n_max]
+        return sorted({min(count) if self.resizing else count.n for count in counts}) or [
+            self.n_max
+        ]
 
     @property
     def n_min(self) -> int:

@@ -263,7 +263,11 @@ class Ring:
 
     def owners(self) -> tuple[NodeId, ...]:
         """The owner of each partition, the first in its preference list; () without nodes."""
-        return () if self.placement is None else tuple(one[0] for one in self.placement.replicas)
+        return (
+            ()
+            if self.placement is None
+            else tuple(replicas[0] for replicas in self.placement.replicas)
+        )
 
     def partition_counts(self, n: int) -> dict[NodeId, int]:
         """The number of partitions that each node serves as a primary."""

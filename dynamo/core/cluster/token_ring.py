@@ -20,7 +20,9 @@ def placement_of_tokens(records: Iterable[MemberRecord], partitions: int) -> Pla
 
     The placement lists as many replicas as any bucket can have.
     """
-    members = sorted((one for one in records if one.tokens), key=lambda one: one.node_id)
+    members = sorted(
+        (record for record in records if record.tokens), key=lambda record: record.node_id
+    )
     owners: dict[int, NodeId] = {}
     for member in members:
         for token in member.tokens:

@@ -195,7 +195,7 @@ def random_members_command(kind: Kind, option: bytes | None = None) -> Planner:
                 return selected.names if len(words) == 3 else next(iter(selected.names), None)
             is_scored, members = kind is Kind.ZSET, selected.members
             return PairsReply(
-                [(name, one.score if is_scored else one.text) for name, one in members]
+                [(name, member.score if is_scored else member.text) for name, member in members]
             )
 
         query = AtRandom(kind, abs(count), count < 0, caller.new_seed())

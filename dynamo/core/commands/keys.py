@@ -36,13 +36,15 @@ class ScanOptions(NamedTuple):
 def delete(caller: CommandCaller, words: Words) -> CommandPlan:
     """DEL key [key ...], and UNLINK."""
     steps = [(caller.key(name), Delete()) for name in words[1:]]
-    return CommandPlan(steps, lambda outcomes: sum(one.number for one in outcomes))
+    return CommandPlan(steps, lambda outcomes: sum(outcome.number for outcome in outcomes))
 
 
 def exists(caller: CommandCaller, words: Words) -> CommandPlan:
     """EXISTS key [key ...]."""
     steps = [(caller.key(name), READ_KEY) for name in words[1:]]
-    return CommandPlan(steps, lambda outcomes: sum(one.found is not None for one in outcomes))
+    return CommandPlan(
+        steps, lambda outcomes: sum(outcome.found is not None for outcome in outcomes)
+    )
 
 
 def type_(caller: CommandCaller, words: Words) -> CommandPlan:

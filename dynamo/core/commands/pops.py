@@ -125,7 +125,7 @@ def _move(*, has_ends: bool, blocks: bool) -> PopParser:
             )
         keys = [caller.key(words[1])]
         return PopRequest(
-            keys, Kind.LIST, rotate, lambda _, one: popped_items(one)[0][0], wait_s, None
+            keys, Kind.LIST, rotate, lambda _, outcome: popped_items(outcome)[0][0], wait_s, None
         )
 
     return parse

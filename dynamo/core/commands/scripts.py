@@ -99,7 +99,10 @@ def require_scripts_within_size(operations: Iterable[Operation]) -> None:
 
     A script that was called by EVALSHA counts with its full source.
     """
-    if sum(len(one.source) for one in operations if type(one) is Script) > _SOURCES_BYTES_MAX:
+    if (
+        sum(len(operation.source) for operation in operations if type(operation) is Script)
+        > _SOURCES_BYTES_MAX
+    ):
         raise BadRequest(
             f"the scripts for one key in a MULTI must total at most {_SOURCES_BYTES_MAX} bytes"
         )
@@ -242,9 +245,9 @@ class _Caller:
                 *children_with_possible_claims(incarnation.root).values(),
             ):
                 if len(node.entries) > 1:
-                    own = [one for one in node.entries if draft.is_claim_of_this_region(one)]
-                    is_open = len(own) > 1 and not any(one.is_confirmed for one in own)
-                    if is_open and max(one.time_ms for one in own) > lost_ms:
+                    own = [entry for entry in node.entries if draft.is_claim_of_this_region(entry)]
+                    is_open = len(own) > 1 and not any(claim.is_confirmed for claim in own)
+                    if is_open and max(claim.time_ms for claim in own) > lost_ms:
                         raise Failure(_CONTESTED)
 
 

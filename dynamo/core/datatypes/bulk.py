@@ -57,12 +57,14 @@ def apply_in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
 
     Raises `WorkSliceExceeded`, and what `Draft.apply` raises.
     """
-    for (kind, removes), group in groupby(update.operations, lambda one: _group_of(one, update)):
+    for (kind, removes), group in groupby(
+        update.operations, lambda operation: _group_of(operation, update)
+    ):
         operations = [*group]
         if kind is not None and _is_bulk(draft, kind, operations, removes=removes):
             yield from _applied(draft, kind, operations, update)
         else:
-            yield from (_restored(draft, one, update) for one in operations)
+            yield from (_restored(draft, operation, update) for operation in operations)
 
 
 def may_need_bulk_apply(draft: Draft, update: op.Update) -> bool:

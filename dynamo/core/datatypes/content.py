@@ -196,9 +196,11 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
     def score_terms(self) -> list[float]:
         """The terms that add up to a member's score: the winning assignment and all increments."""
         scores = [entry for entry in self.entries if type(entry) is Score]
-        best = min if all(one.prefers_lower for one in scores) else max
-        parts = (part for one in self.entries if type(one) is ActorScoreTotal for part in one.parts)
-        return [best([one.score for one in scores], default=0.0), *parts]
+        best = min if all(entry.prefers_lower for entry in scores) else max
+        parts = (
+            part for entry in self.entries if type(entry) is ActorScoreTotal for part in entry.parts
+        )
+        return [best([entry.score for entry in scores], default=0.0), *parts]
 
     @property
     def members_by_score(self) -> list[tuple[float, bytes]]:
@@ -218,7 +220,9 @@ class ContentNode(Struct, array_like=True, omit_defaults=True, gc=False):
     def dots(self) -> set[tuple[Actor, int]]:
         """The dots of all entries, at any depth."""
         return {
-            (one.actor, one.counter) for node in (self, *self.descendants()) for one in node.entries
+            (entry.actor, entry.counter)
+            for node in (self, *self.descendants())
+            for entry in node.entries
         }
 
     def descendants(self) -> Iterator["ContentNode"]:

@@ -317,9 +317,9 @@ class Draft(ListEditor):
                 *children_with_possible_claims(incarnation.root, dot).items(),
             ]:
                 claims = {
-                    (one.actor, one.counter): one
-                    for one in node.entries
-                    if is_unconfirmed_claim(one)
+                    (entry.actor, entry.counter): entry
+                    for entry in node.entries
+                    if is_unconfirmed_claim(entry)
                 }
                 if (claim := claims.get(dot)) is None:
                     continue
@@ -348,11 +348,11 @@ class Draft(ListEditor):
             incarnation.root if name is None else incarnation.root.children.get(name, ContentNode())
         )
         rivals = [
-            one
-            for one in node.entries
-            if is_unconfirmed_claim(one) and self.is_claim_of_this_region(one)
+            entry
+            for entry in node.entries
+            if is_unconfirmed_claim(entry) and self.is_claim_of_this_region(entry)
         ]
-        node.entries = tuple(one for one in node.entries if one not in rivals)
+        node.entries = tuple(entry for entry in node.entries if entry not in rivals)
         if incarnation.expiry_ms <= winner.created_ms:
             node.entries, node.children = (), {}
         elif rivals and name is None and winner.expiry_ms < incarnation.expiry_ms:

@@ -112,10 +112,14 @@ class ContentEditor:
         # One actor's total can overflow 64 bits while the sum of all totals does not. The increment
         # then goes into a new `ActorTotal` entry.
         lasting = self._lasting(node, path)
-        runs = [one for one in lasting if type(one) is ActorTotal and one.actor == self.dot.actor]
-        if all(one.counter != self.dot.counter for one in runs):
+        runs = [
+            entry
+            for entry in lasting
+            if type(entry) is ActorTotal and entry.actor == self.dot.actor
+        ]
+        if all(run.counter != self.dot.counter for run in runs):
             runs.append(ActorTotal(*self.dot, 0, 0))
-        run = next((one for one in runs if one.total + by in NUMBERS), None)
+        run = next((run for run in runs if run.total + by in NUMBERS), None)
         if number + by not in NUMBERS or (run is None and not self.update_context.is_ordered):
             raise OperationRefused(
                 Refusal.OVERFLOW, f"{number} + {by} would overflow a 64-bit counter"
@@ -177,7 +181,7 @@ class ContentEditor:
     def _lasting(self, node: ContentNode, path: Path = ()) -> list[Entry]:
         """The node's entries that live as long as the key. Increments may go only into these."""
         ending = self._ending(path)
-        return [one for one in node.entries if (one.actor, one.counter) not in ending]
+        return [entry for entry in node.entries if (entry.actor, entry.counter) not in ending]
 
     def _remove(self, remove: Remove) -> int:
         children = self._find(remove.kind, remove.path).children
@@ -361,11 +365,11 @@ def _remove_covered(node: ContentNode, context: Context) -> bool:
         node.children = large.map_children(
             frozenset(context.items()),
             children,
-            lambda one: one if _remove_covered(one, context) else None,
+            lambda child: child if _remove_covered(child, context) else None,
         )
     else:
         node.children = {
-            name: one for name, one in children.items() if _remove_covered(one, context)
+            name: child for name, child in children.items() if _remove_covered(child, context)
         }
     return node.exists
 

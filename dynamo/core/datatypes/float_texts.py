@@ -28,11 +28,13 @@ def is_infinite(text: bytes) -> bool:
     return _INFINITE.fullmatch(text) is not None
 
 
-def add_float_texts(one: bytes, other: bytes) -> bytes | None:
+def add_float_texts(first_text: bytes, second_text: bytes) -> bytes | None:
     """The sum of two texts that are floats; None if it is not finite."""
-    if not math.isfinite(float(one) + float(other)):
+    if not math.isfinite(float(first_text) + float(second_text)):
         return None
-    first, second = (_rounded(Fraction(Decimal(text.decode()))) for text in (one, other))
+    first, second = (
+        _rounded(Fraction(Decimal(text.decode()))) for text in (first_text, second_text)
+    )
     scaled = round(_rounded(first + second) * 10**_PLACES)
     text = b"%d.%017d" % divmod(abs(scaled), 10**_PLACES)
     return (b"-" if scaled < 0 else b"") + text.rstrip(b"0").rstrip(b".")

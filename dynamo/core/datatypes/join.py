@@ -109,7 +109,7 @@ def content_at_current_time(
 
 def expiry_check_time_ms(values: Iterable[Value], cluster_ms: Callable[[], int]) -> int:
     """The cluster's time if a sibling has an expiry; otherwise 0, without reading the clock."""
-    return cluster_ms() if any(first_expiry_ms(one) is not None for one in values) else 0
+    return cluster_ms() if any(first_expiry_ms(value) is not None for value in values) else 0
 
 
 def plain_object_placeholder(values: Sequence[Value], now_ms: int) -> Content | None:
@@ -117,7 +117,11 @@ def plain_object_placeholder(values: Sequence[Value], now_ms: int) -> Content | 
 
     It expires with the last of them. None if none of them is alive.
     """
-    ends = [one.expires_at_ms for one in values if not one.datatype_state and one.is_alive(now_ms)]
+    ends = [
+        value.expires_at_ms
+        for value in values
+        if not value.datatype_state and value.is_alive(now_ms)
+    ]
     if not ends:
         return None
     return Content(Kind.OBJECT, ContentNode(), 0, None if None in ends else max(filter(None, ends)))

@@ -69,9 +69,11 @@ def _may_move(before: float, score: float, adding: AddScores) -> bool:
 def _incremented(member: ContentNode, score: float, dot: Dot, ending: Dots) -> ContentNode | None:
     """The member with this actor's increments adjusted to give `score`; None if not finite."""
     runs = (
-        one for one in member.entries if type(one) is ActorScoreTotal and one.actor == dot.actor
+        entry
+        for entry in member.entries
+        if type(entry) is ActorScoreTotal and entry.actor == dot.actor
     )
-    run = next((one for one in runs if (one.actor, one.counter) not in ending), None)
+    run = next((run for run in runs if (run.actor, run.counter) not in ending), None)
     run = run or ActorScoreTotal(*dot, 0, ())
     others = ContentNode(tuple(entry for entry in member.entries if entry is not run))
     if (parts := exact_sum_parts([score, *(-term for term in others.score_terms)])) is None:

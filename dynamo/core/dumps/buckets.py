@@ -92,7 +92,7 @@ def bucket_entries_of(
     for name, properties in found.items():
         changes = registry.stored_changes(name)
         own = changes if name.bucket else _type_properties(properties, level)
-        encoded = to_json_text({one: own[one] for one in own if one not in _CLUSTER_SPECIFIC})
+        encoded = to_json_text({key: own[key] for key in own if key not in _CLUSTER_SPECIFIC})
         if name.bucket or level < _RUN_TIME_NAMES_LEVEL:
             entries.append(BucketEntry(*name, encoded))
         else:
@@ -107,14 +107,14 @@ def _type_properties(properties: Properties, level: int) -> Given:
     if level < _OMITTED_QUORUMS_LEVEL:
         return properties.everything
     is_set = {"dw": properties.dw_is_set, "rw": properties.rw is not None}
-    return {one: value for one, value in properties.everything.items() if is_set.get(one, True)}
+    return {name: value for name, value in properties.everything.items() if is_set.get(name, True)}
 
 
 def _non_default_names(name: Bucket, given: Given) -> set[str]:
     defaults = DEFAULTS if name.bucket_type == DEFAULT_BUCKET_TYPE else TYPE_DEFAULTS
     if name.bucket_type == REDIS_TYPE:
         defaults = {**defaults, "sloppy_quorum": False}
-    return {one for one, value in given.items() if value != defaults.get(one)}
+    return {name for name, value in given.items() if value != defaults.get(name)}
 
 
 def consistent_types_of(header: DumpHeader) -> list[bytes]:
@@ -229,7 +229,7 @@ def _set_at_run_time(entry: BucketEntry, header: DumpHeader, is_own: bool) -> Gi
             names.discard("n_val")
     else:
         names = set(entry.set_at_run_time)
-    return {one: value for one, value in given.items() if one in names}
+    return {name: value for name, value in given.items() if name in names}
 
 
 def _restorable(name: Bucket, wanted: Given, registry: PropertyRegistry, nodes: int) -> Given:
@@ -242,10 +242,10 @@ def _restorable(name: Bucket, wanted: Given, registry: PropertyRegistry, nodes: 
         kept.update(initial.given)
     if min(cast(int, wanted.get("n_val", 0)), nodes) < known.n_val:
         kept.add("n_val")
-    unset = {one: value for one, value in wanted.items() if one not in kept}
+    unset = {key: value for key, value in wanted.items() if key not in kept}
     kept.update(registry.validate_changes(name, unset))
     kept.update(quorum for _, quorum in broken_inheritors(registry, name, unset))
-    return {one: value for one, value in unset.items() if one not in kept}
+    return {key: value for key, value in unset.items() if key not in kept}
 
 
 def _given_properties(entry: BucketEntry) -> Given:
@@ -274,9 +274,9 @@ def _plan_properties(
     assert isinstance(wanted, int), "properties are checked"
     n = min(wanted, nodes)
     lowered = {
-        one: n
-        for one in ("n_val", *QUORUMS, *QUORUMS_FROM_0)
-        if isinstance(count := given.get(one), int) and count > n
+        key: n
+        for key in ("n_val", *QUORUMS, *QUORUMS_FROM_0)
+        if isinstance(count := given.get(key), int) and count > n
     }
     made.missing[name] = {**given, **lowered}
     done = "is created" if creates else f"gets its properties {to_json_text(given).decode():.400}"
@@ -334,10 +334,13 @@ def _without(given: Given, names: Container[str]) -> Given:
 
 def _compare(name: Bucket, dumped: Given, known: Given, made: RestorePlan, accepts: bool) -> None:
     dumped, here = {**_UNLESS_SET, **dumped}, {**_UNLESS_SET, **known}
-    for one in sorted({*dumped, *here}.difference(_CLUSTER_SPECIFIC)):
-        theirs, ours = (to_json_text(side.get(one)).decode() for side in (dumped, here))
+    for property_name in sorted({*dumped, *here}.difference(_CLUSTER_SPECIFIC)):
+        theirs, ours = (to_json_text(side.get(property_name)).decode() for side in (dumped, here))
         if theirs != ours:
-            messages = made.conflicts if one in _MUST_MATCH and not accepts else made.notes
+            messages = (
+                made.conflicts if property_name in _MUST_MATCH and not accepts else made.notes
+            )
             messages.append(
-                f"{describe_bucket(name)} has {one} {ours:.80} here, and {theirs:.80} in the dump"
+                f"{describe_bucket(name)} has {property_name} {ours:.80} here, and"
+                f" {theirs:.80} in the dump"
             )

@@ -86,11 +86,13 @@ class _KeepIfClashing(Struct, frozen=True):
     def _changes(self, node: ContentNode) -> ContentNode:
         common = dict(self.common)
         return ContentNode(
-            tuple(one for one in node.entries if not is_entry_dot_covered(common, one))
+            tuple(entry for entry in node.entries if not is_entry_dot_covered(common, entry))
         )
 
 
-def _may_keep_a_member(rule: MemberRule, one: ContentNode, other: ContentNode) -> bool:
-    if is_chunked(one) or is_chunked(other):
-        return large.may_rule_keep_any_member(rule, one, other)
-    return any(rule(name, [node, other.children.get(name)]) for name, node in one.children.items())
+def _may_keep_a_member(rule: MemberRule, first: ContentNode, second: ContentNode) -> bool:
+    if is_chunked(first) or is_chunked(second):
+        return large.may_rule_keep_any_member(rule, first, second)
+    return any(
+        rule(name, [node, second.children.get(name)]) for name, node in first.children.items()
+    )

@@ -94,9 +94,9 @@ def check_join_cost(values: Sequence[Value]) -> None:
     # There is one join per creation time, and each incarnation is compared with all others.
     beginnings = {
         incarnation.created_at_ms
-        for one in versions
-        if one.level > 2
-        for incarnation in one.incarnations
+        for version in versions
+        if version.level > 2
+        for incarnation in version.incarnations
     }
     unvisited, steps = (
         [[incarnation.root for incarnation in incarnations]],
@@ -105,7 +105,9 @@ def check_join_cost(values: Sequence[Value]) -> None:
     while unvisited:
         nodes = unvisited.pop()  # the siblings' nodes at one path
         entries = [entry for node in nodes for entry in node.entries]
-        if any(type(one) is Sketch and len(one.registers) > _REGISTERS_MAX for one in entries):
+        if any(
+            type(entry) is Sketch and len(entry.registers) > _REGISTERS_MAX for entry in entries
+        ):
             raise CodecError("HyperLogLog exceeds the maximum precision")
         dots = {(entry.actor, entry.counter) for entry in entries}
         steps += len(versions) * (1 + len(dots)) + max(len(beginnings) - 1, 0) * len(nodes)

@@ -198,12 +198,14 @@ class _DecodedState(Struct, frozen=True):
     ) -> "_DecodedState":
         values = decoded_siblings_of(state)
         if not holds_datatype(state):
-            shown = [one for _, one in visible_values(state, conflicts) if one.is_alive(now_ms)]
+            shown = [
+                value for _, value in visible_values(state, conflicts) if value.is_alive(now_ms)
+            ]
             return _DecodedState(state, values, shown, None, state.version_vector())
         content, seen = content_of(values, now_ms, workspace), state.version_vector()
-        shown = [one for one in values if content and one.is_alive(now_ms)]
-        if all(one.datatype_state and not one.deleted for one in values):
-            seen = reduce(join_contexts, [one.seen for one in datatype_versions_of(values)])
+        shown = [value for value in values if content and value.is_alive(now_ms)]
+        if all(value.datatype_state and not value.deleted for value in values):
+            seen = reduce(join_contexts, [version.seen for version in datatype_versions_of(values)])
         return _DecodedState(
             state, values, shown, content if all(v.datatype_state for v in shown) else None, seen
         )
@@ -223,8 +225,8 @@ class _DecodedState(Struct, frozen=True):
         return max(map(expiry_times.dead_from_ms, self.shown))
 
 
-def _covers(one: Context, other: Context) -> bool:
-    return all(one.get(actor, 0) >= counter for actor, counter in other.items())
+def _covers(context: Context, other: Context) -> bool:
+    return all(context.get(actor, 0) >= counter for actor, counter in other.items())
 
 
 def _may_be_older_copy(old: _DecodedState, live: _DecodedState) -> bool:
@@ -248,7 +250,7 @@ def _is_later_state(old: _DecodedState, live: _DecodedState) -> bool:
 
     The caller has checked that the live clock covers the dumped clock.
     """
-    if live.content is None or any(isinstance(one, Text) for one in live.content.root.entries):
+    if live.content is None or any(isinstance(entry, Text) for entry in live.content.root.entries):
         return True
     return old.content is not None and have_common_creation(old.content, live.content)
 
@@ -284,7 +286,9 @@ def _can_merge(
     old: _DecodedState, live: _DecodedState, conflicts: Conflicts, *, is_own: bool
 ) -> bool:
     """Whether the merge of two concurrent states loses nothing."""
-    common = {one: min(at, live.seen[one]) for one, at in old.seen.items() if one in live.seen}
+    common = {
+        actor: min(at, live.seen[actor]) for actor, at in old.seen.items() if actor in live.seen
+    }
     if old.content and live.content:
         versions = datatype_versions_of(old.values + live.values)
         # Unrelated contents from one cluster must not be joined: each clock may cover the other's
@@ -310,7 +314,7 @@ def _can_merge(
     # In a bucket that keeps no siblings, merge only if each live write that the dump has not seen
     # has the counter 1. That marks a value to which an earlier restore gave a new dot, as the only
     # write of a new actor.
-    unseen = [at for one, at in live.seen.items() if at > old.seen.get(one, 0)]
+    unseen = [at for actor, at in live.seen.items() if at > old.seen.get(actor, 0)]
     return conflicts is Conflicts.SIBLINGS or (is_own and bool(common) and {*unseen} == {1})
 
 

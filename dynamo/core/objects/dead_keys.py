@@ -53,7 +53,7 @@ def death_ms(encoded: bytes) -> int | None:
                 incarnation.expires_at_ms
                 for incarnation in incarnations_of(datatype_versions_of(values), NEVER_MS)
             ]
-            plain = [one for one in values if not (one.datatype_state or one.deleted)]
+            plain = [value for value in values if not (value.datatype_state or value.deleted)]
             instants += [1, *(value.expires_at_ms for value in plain)]
     except CodecError:
         return None
@@ -82,7 +82,7 @@ def cancels_writes_until_ms(encoded: bytes) -> int:
         ended = filter(
             None, map(cancelled_creations_of, decoded_siblings_of(decode_siblings(encoded)))
         )
-        return max((one.at_ms for one in ended), default=-1)
+        return max((creations.at_ms for creations in ended), default=-1)
     except CodecError:
         return -1
 
@@ -123,16 +123,20 @@ def tombstone_for(state: Siblings, *, wins: bool = False, has_expired: bool = Fa
         )
         return encode_value(encode_version(version, at_ms))
     policies = {value.policy for value in values}
-    policy = next((one for one in (Conflicts.LATEST, Conflicts.SIBLINGS) if one in policies), None)
-    has_delete = any(one.deleted and not (one.is_touch or is_reclaimed(one)) for one in values)
+    policy = next(
+        (policy for policy in (Conflicts.LATEST, Conflicts.SIBLINGS) if policy in policies), None
+    )
+    has_delete = any(
+        value.deleted and not (value.is_touch or is_reclaimed(value)) for value in values
+    )
     kind = EXPIRED_TYPE if has_expired and not has_delete else ""
     tombstone = Value(
         body=b"", content_type=kind, modified_at_ms=at_ms, deleted=True, policy=policy
     )
     ordered = [
-        (stamp_of(one), its, ledger_of(one))
-        for _, one in state.dots()
-        if (its := consistent_version_of(one))
+        (stamp_of(encoded), its, ledger_of(encoded))
+        for _, encoded in state.dots()
+        if (its := consistent_version_of(encoded))
     ]
     return (
         with_stamp_and_version(encode_value(tombstone), *max(ordered))

@@ -173,7 +173,7 @@ class GenerationRegistry:
 
     def _first_generation(self, bucket: bytes) -> Generation:
         shares = self._regions.region_config.entries.values()
-        era = max((one.era for one in shares if bucket.startswith(one.prefix)), default=0)
+        era = max((share.era for share in shares if bucket.startswith(share.prefix)), default=0)
         return Generation(bucket, era, 0)
 
     def next_era(self) -> int:
@@ -181,8 +181,8 @@ class GenerationRegistry:
 
         A higher era outranks every generation of a lower one, so the bucket can restart at 0.
         """
-        eras = [one.era for one in self._regions.region_config.entries.values()]
-        return 1 + max([0, *eras, *(one.era for one in self.known.values())])
+        eras = [share.era for share in self._regions.region_config.entries.values()]
+        return 1 + max([0, *eras, *(generation.era for generation in self.known.values())])
 
     def generation_reset_facts(self) -> Iterator[Fact]:
         """Yield a gossip fact that resets the generation to 0, for each bucket that needs one.

@@ -82,7 +82,9 @@ def state_after_touch(
         if not value.deleted
     }
     writers = {dot.actor for dot in values}
-    touches = {one: seen for one, seen in state.version_vector().items() if one not in writers}
+    touches = {
+        toucher: seen for toucher, seen in state.version_vector().items() if toucher not in writers
+    }
     made = encode_value(replace(asked, body=encode_expiry_times(instants)))
     return state.write(_touch_actor(state, actor, minted_count), made, touches, minted_count)
 

@@ -179,9 +179,13 @@ def require_in_each_replica_set(
     if not sets:
         return []
     return [
-        replace(one, count=min(scaled_quorum(one.count, len(nodes), n), most), among=nodes)
+        replace(
+            requirement,
+            count=min(scaled_quorum(requirement.count, len(nodes), n), most),
+            among=nodes,
+        )
         for nodes, most in _counted(sets, sloppy_slots)
-        for one in requirements
+        for requirement in requirements
     ]
 
 

@@ -150,7 +150,9 @@ class ProbeLog:
 
     def forget_failures(self, before_s: float) -> None:
         """Clear the nodes whose last probe failed so long ago that they may have recovered."""
-        self.overdue = {node: one for node, one in self.overdue.items() if one.failed_s >= before_s}
+        self.overdue = {
+            node: overdue for node, overdue in self.overdue.items() if overdue.failed_s >= before_s
+        }
 
     def witnesses_against(self, overdue: Overdue, now_s: float, delay_s: float) -> set[NodeId]:
         """The nodes whose recent replies show that `overdue` is not a cluster-wide delay.
@@ -167,7 +169,7 @@ class ProbeLog:
                 is_late = own is not None and own.probed_s <= now_s - delay_s
                 is_recent = not is_late and received_s > now_s - _ROUND_TRIP_AGE_S_MAX
             if sent_s >= from_s and is_recent:
-                round_trip_s = max(one.received_s - one.sent_s for one in replies)
+                round_trip_s = max(reply.received_s - reply.sent_s for reply in replies)
                 if sent_s - overdue.since_s >= WITNESS_ROUND_TRIPS * round_trip_s:
                     witnesses.add(node)
         return witnesses

@@ -75,7 +75,9 @@ class Tally:
     def drop_optional_requirements(self) -> None:
         """Stop waiting for the replies that the request can do without, as its time is up."""
         self._awaits_optional = False
-        self._requirements = [one for one in self._requirements if not one.is_optional]
+        self._requirements = [
+            requirement for requirement in self._requirements if not requirement.is_optional
+        ]
 
     def record_success(self, node: NodeId) -> None:
         """Record a success: the node stored the write, or a read found a value or tombstone."""
@@ -105,7 +107,8 @@ class Tally:
     def needs_any_of(self, nodes: Set[NodeId]) -> bool:
         """Whether a requirement, even an optional one, would be missed without these nodes."""
         return any(
-            self._count(one, self._possible(one) - nodes) < one.count for one in self._requirements
+            self._count(requirement, self._possible(requirement) - nodes) < requirement.count
+            for requirement in self._requirements
         )
 
     def shortfall(self, *, before_sending: bool = False) -> Shortfall:
@@ -197,7 +200,9 @@ class ReadTally(Tally):
         self._quorum = quorum
         self._judges = judges = self._requirements[0].among
         self._requirements_of_judges = [
-            one for one in self._requirements if one.among is judges and not one.machines
+            requirement
+            for requirement in self._requirements
+            if requirement.among is judges and not requirement.machines
         ]
         self._others: Sequence[QuorumRequirement] = self._requirements[
             len(self._requirements_of_judges) :

@@ -158,7 +158,7 @@ def with_card(
             if is_same
             else region_config.with_region(replace(known, card=card, version=known.version + 1))
         )
-    if sum(not one.is_removed for one in region_config.regions.values()) + 1 >= REGIONS_MAX:
+    if sum(not region.is_removed for region in region_config.regions.values()) + 1 >= REGIONS_MAX:
         raise BadRequest(f"the limit of {REGIONS_MAX} regions has been reached")
     return region_config.with_region(Region(card))
 
@@ -167,7 +167,7 @@ def other_region_id(region_config: RegionConfig, name: str) -> RegionId:
     """The identity of another region that is not removed."""
     identity = region_config.region_named(name)
     if identity is None:
-        if any(one.card.name == name for one in region_config.regions.values()):
+        if any(region.card.name == name for region in region_config.regions.values()):
             raise BadRequest(f"{name} was permanently removed")
         raise BadRequest(f"unknown region {name}: add its card with `dynamo region add`")
     if identity == region_config.me:
@@ -311,9 +311,9 @@ def check_conditional_takeover(
     """
     before = region_config.shares.get(share.origin)
     paused = [
-        region_config.name_of(one)
-        for one in region_config.other_regions_of(share)
-        if one not in region_config.linked_regions
+        region_config.name_of(region_id)
+        for region_id in region_config.other_regions_of(share)
+        if region_id not in region_config.linked_regions
     ]
     if (
         before
@@ -347,14 +347,14 @@ def unshare_warning(share: str, here: str, left: Sequence[str], *, is_ended: boo
 
 def share_change_warning(region_config: RegionConfig, changed: RegionConfig, prefix: bytes) -> str:
     """A warning if a change of a share may be irreversible; otherwise ""."""
-    before, after = (one.entries.get(prefix.hex()) for one in (region_config, changed))
+    before, after = (config.entries.get(prefix.hex()) for config in (region_config, changed))
     if before is None or after is None or before.stage is ShareStage.ENDED:
         return ""
     is_ended = after.stage is ShareStage.ENDED
     left = [
-        region_config.name_of(one)
-        for one in region_config.other_regions_of(before)
-        if is_ended or one not in after.among
+        region_config.name_of(region_id)
+        for region_id in region_config.other_regions_of(before)
+        if is_ended or region_id not in after.among
     ]
     if not left:
         return ""

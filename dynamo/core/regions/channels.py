@@ -52,8 +52,13 @@ class SharedChannels:
 
     def regions_by_prefix(self, region_config: RegionConfig) -> dict[bytes, list[RegionId]]:
         """The prefixes that are shared, each with its other regions, linked or paused."""
-        present = {region for region, one in region_config.regions.items() if not one.is_removed}
-        shares = {one: sorted(present.intersection(its)) for one, its in self._others.items()}
+        present = {
+            region for region, record in region_config.regions.items() if not record.is_removed
+        }
+        shares = {
+            prefix: sorted(present.intersection(regions))
+            for prefix, regions in self._others.items()
+        }
         return {prefix: others for prefix, others in sorted(shares.items()) if others}
 
     def prefix_usage(self) -> float:

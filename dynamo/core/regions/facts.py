@@ -83,7 +83,7 @@ class NodePauseActors(msgspec.Struct, frozen=True):
         `seals` identify the current pauses of regions. Actors that have none of them belong to
         earlier pauses, and are dropped.
         """
-        kept = [one for one in self.actors if set(one[1]) & set(seals)]
+        kept = [entry for entry in self.actors if set(entry[1]) & set(seals)]
         return NodePauseActors(self.version + 1, (*kept, (actor, seals))[-INNER_MAX:])
 
     def to_fact(self, node: NodeId) -> Fact:
@@ -97,33 +97,33 @@ def are_actors_from_region_pause(actors: Iterable[Actor], inner: Iterable[bytes]
     `inner` lists the actors created then. The actors derived from them for touches (TTL changes)
     count too.
     """
-    numbers = [int.from_bytes(one) for one in inner]
+    numbers = [int.from_bytes(actor) for actor in inner]
     return all(
-        any((number - one) % 2**64 < _TOUCH_ACTORS for one in numbers)
+        any((number - base) % 2**64 < _TOUCH_ACTORS for base in numbers)
         for number in map(int.from_bytes, actors)
     )
 
 
-def join_region_facts(one: Fact, other: Fact) -> Fact:
+def join_region_facts(first: Fact, second: Fact) -> Fact:
     """Merge two versions of one gossiped fact about regions.
 
     Raises:
         CodecError: one is malformed.
     """
-    if one.name == NAME:
+    if first.name == NAME:
         return join_configs(
-            decode_region_record(one.body, RegionConfig),
-            decode_region_record(other.body, RegionConfig),
+            decode_region_record(first.body, RegionConfig),
+            decode_region_record(second.body, RegionConfig),
         ).to_fact()
-    if one.name == ROLLBACK_COUNTERS:
+    if first.name == ROLLBACK_COUNTERS:
         ours, theirs = (
-            decode_region_record(one.body, RollbackCounters),
-            decode_region_record(other.body, RollbackCounters),
+            decode_region_record(first.body, RollbackCounters),
+            decode_region_record(second.body, RollbackCounters),
         )
         return RollbackCounters(
             max(ours.own, theirs.own), merge_mappings(ours.stored, theirs.stored, max)
         ).to_fact()
-    return newer_fact(one, other)
+    return newer_fact(first, second)
 
 
 class RegionFacts:
@@ -237,4 +237,4 @@ class RegionFacts:
 
         `seal` is the hash that identifies that pause (`NodePauseActors`).
         """
-        return [a for one in self._inner.values() for a, seals in one.actors if seal in seals]
+        return [a for record in self._inner.values() for a, seals in record.actors if seal in seals]

@@ -196,13 +196,15 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
     def not_yet_served_prefixes(self) -> tuple[bytes, ...]:
         """The key prefixes of the shared buckets that this region does not serve to clients yet."""
         return tuple(
-            one.prefix for one in self.shares.values() if one.stage is not ShareStage.SERVING
+            share.prefix for share in self.shares.values() if share.stage is not ShareStage.SERVING
         )
 
     @cached_property
     def linked_regions(self) -> Mapping[RegionId, Region]:
         """The regions that are neither paused nor removed."""
-        return {key: one for key, one in sorted(self.regions.items()) if one.state == "linked"}
+        return {
+            key: region for key, region in sorted(self.regions.items()) if region.state == "linked"
+        }
 
     def share_of(self, key: bytes) -> Share | None:
         """The `Share` that covers an encoded key or bucket; None if it is not shared."""
@@ -235,7 +237,7 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
         """The region of this name that is not removed; it may be this one."""
         if name == self.name:
             return self.me
-        present = (key for key, one in sorted(self.regions.items()) if not one.is_removed)
+        present = (key for key, region in sorted(self.regions.items()) if not region.is_removed)
         return next((key for key in present if self.regions[key].card.name == name), None)
 
     def name_of(self, region: str) -> str:
@@ -270,9 +272,9 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
 _encode = msgspec.msgpack.Encoder(order="deterministic").encode
 
 
-def prefixes_overlap(one: bytes, other: bytes) -> bool:
+def prefixes_overlap(first: bytes, second: bytes) -> bool:
     """Whether a key can begin with both of these prefixes."""
-    return one.startswith(other) or other.startswith(one)
+    return first.startswith(second) or second.startswith(first)
 
 
 def decode_region_record(data: bytes, kind: type[_V]) -> _V:
@@ -287,36 +289,43 @@ def decode_region_record(data: bytes, kind: type[_V]) -> _V:
         raise CodecError(f"invalid region record: {error!s:.100}") from error
 
 
-def join_configs(one: RegionConfig, other: RegionConfig) -> RegionConfig:
+def join_configs(first: RegionConfig, second: RegionConfig) -> RegionConfig:
     """The region config that has the changes of both."""
-    me, name = max((one.me, one.name), (other.me, other.name))
-    regions = merge_mappings(one.regions, other.regions, _join_regions)
-    return RegionConfig(me, name, regions, merge_mappings(one.entries, other.entries, _join_shares))
-
-
-def merge_mappings(
-    one: Mapping[_K, _V], other: Mapping[_K, _V], join: Callable[[_V, _V], _V]
-) -> dict[_K, _V]:
-    """Merge two mappings, combining the values of a common key with `join`."""
-    return {**one, **{key: join(one[key], it) if key in one else it for key, it in other.items()}}
-
-
-def _join_regions(one: Region, other: Region) -> Region:
-    newer = max(one, other, key=lambda region: (region.version, _encode(region.card)))
-    return replace(
-        newer,
-        turns=max(one.turns, other.turns),
-        is_removed=one.is_removed or other.is_removed,
-        gone=tuple(sorted({*one.gone, *other.gone})),
+    me, name = max((first.me, first.name), (second.me, second.name))
+    regions = merge_mappings(first.regions, second.regions, _join_regions)
+    return RegionConfig(
+        me, name, regions, merge_mappings(first.entries, second.entries, _join_shares)
     )
 
 
-def _join_shares(one: Share, other: Share) -> Share:
+def merge_mappings(
+    first: Mapping[_K, _V], second: Mapping[_K, _V], join: Callable[[_V, _V], _V]
+) -> dict[_K, _V]:
+    """Merge two mappings, combining the values of a common key with `join`."""
+    return {
+        **first,
+        **{
+            key: join(first[key], value) if key in first else value for key, value in second.items()
+        },
+    }
+
+
+def _join_regions(first: Region, second: Region) -> Region:
+    newer = max(first, second, key=lambda region: (region.version, _encode(region.card)))
+    return replace(
+        newer,
+        turns=max(first.turns, second.turns),
+        is_removed=first.is_removed or second.is_removed,
+        gone=tuple(sorted({*first.gone, *second.gone})),
+    )
+
+
+def _join_shares(first: Share, second: Share) -> Share:
     def beginning(share: Share) -> tuple[int, bytes]:
         return share.since, share.origin
 
-    if beginning(one) != beginning(other):
-        return max(one, other, key=beginning)
-    stage = max(one.stage, other.stage)
-    both = replace(one, stage=stage), replace(other, stage=stage)
+    if beginning(first) != beginning(second):
+        return max(first, second, key=beginning)
+    stage = max(first.stage, second.stage)
+    both = replace(first, stage=stage), replace(second, stage=stage)
     return max(both, key=lambda share: (share.version, _encode(share)))

@@ -71,9 +71,11 @@ def count_compared_partitions(report: Divergence, now_ms: int) -> ComparisonCoun
 
     Each counts once, although it is compared for each `n_val`.
     """
-    different = {one.partition for one in report.partitions if not one.equal}
-    incomplete = {one.partition for one in report.partitions if one.silent} - different
-    equal = {one.partition for one in report.partitions} - different - incomplete
+    different = {comparison.partition for comparison in report.partitions if not comparison.equal}
+    incomplete = {
+        comparison.partition for comparison in report.partitions if comparison.silent
+    } - different
+    equal = {comparison.partition for comparison in report.partitions} - different - incomplete
     return ComparisonCounts(
         at_ms=now_ms, equal=len(equal), incomplete=len(incomplete), different=len(different)
     )

@@ -104,12 +104,14 @@ class HealthSummary:
 
     def __init__(self, situation: ClusterHealthInput) -> None:
         self.situation = situation
-        self.vitals = {one.node: one.vitals for one in situation.nodes if one.vitals is not None}
+        self.vitals = {
+            health.node: health.vitals for health in situation.nodes if health.vitals is not None
+        }
         self.away = {
-            one.node
-            for one in situation.nodes
-            if one.opinion != "up"
-            and all(one.node in vitals.unreached for vitals in self.vitals.values())
+            health.node
+            for health in situation.nodes
+            if health.opinion != "up"
+            and all(health.node in vitals.unreached for vitals in self.vitals.values())
         }
         self.refilling = self.nodes_where(lambda vitals: vitals.refills)
         self.full = self.nodes_where(lambda vitals: vitals.is_full)
@@ -120,13 +122,13 @@ class HealthSummary:
         self.hints = Counter[NodeId]()
         for vitals in self.vitals.values():
             self.hints.update({kept.target: kept.hints for kept in vitals.hints if kept.hints})
-        sound = {one.node for one in situation.nodes} - self.away - self.refilling
+        sound = {health.node for health in situation.nodes} - self.away - self.refilling
         self.live = {n: Counter[int]() for n in situation.replica_sets}
         for n, sets in situation.replica_sets.items():
             for nodes, partitions in sets.items():
                 self.live[n][min(len(nodes & sound), n)] += partitions
         self.fewest_replicas = min(min(live) for live in self.live.values())
-        self.machines = {one.node: one.machine or one.node for one in situation.nodes}
+        self.machines = {health.node: health.machine or health.node for health in situation.nodes}
         self.unit = "node" if len({*self.machines.values()}) == len(self.machines) else "machine"
         self.fewest_machines = min(
             min(len({self.machines[node] for node in nodes & sound}), n)
@@ -162,4 +164,4 @@ class HealthSummary:
 
     def nodes_in_state(self, state: str) -> set[NodeId]:
         """The reachable nodes that are in `state`, such as "joining"."""
-        return {one.node for one in self.situation.nodes if one.state == state} - self.away
+        return {health.node for health in self.situation.nodes if health.state == state} - self.away

@@ -78,14 +78,16 @@ class HiddenWrites(Struct, frozen=True, kw_only=True):
     def with_permitted_keys(self, may_list: Callable[[Bucket], bool]) -> "HiddenWrites":
         """This report with only the keys of the buckets that the caller `may_list`."""
 
-        def is_listable(one: BucketHiddenWrites) -> bool:
-            names = one.bucket_type, one.bucket
+        def is_listable(bucket: BucketHiddenWrites) -> bool:
+            names = bucket.bucket_type, bucket.bucket
             try:
                 return may_list(Bucket(*(name.encode(errors="surrogateescape") for name in names)))
             except UnicodeError:  # a peer may send any text
                 return False
 
-        buckets = [one if is_listable(one) else replace(one, key=None) for one in self.buckets]
+        buckets = [
+            bucket if is_listable(bucket) else replace(bucket, key=None) for bucket in self.buckets
+        ]
         return describe_hidden_writes(buckets, self.silent)
 
 
@@ -105,8 +107,10 @@ def add_up_hidden_writes(
             writes=count.writes + (earlier.writes if earlier else 0),
             last_at_ms=now_ms - count.age_ms,
         )
-    most = sorted(buckets.values(), key=lambda one: -one.writes)[:BUCKETS_MAX]
-    return describe_hidden_writes(most, [node for node, one in reports.items() if one is None])
+    most = sorted(buckets.values(), key=lambda bucket: -bucket.writes)[:BUCKETS_MAX]
+    return describe_hidden_writes(
+        most, [node for node, report in reports.items() if report is None]
+    )
 
 
 def describe_hidden_writes(
@@ -117,16 +121,16 @@ def describe_hidden_writes(
         return HiddenWrites(silent=silent)
     clauses = [*map(_describe_bucket, buckets[:_NAMED_MAX])]
     if others := buckets[_NAMED_MAX:]:
-        writes = sum(one.writes for one in others)
+        writes = sum(bucket.writes for bucket in others)
         clauses.append(f"{writes:,} in {pluralize(len(others), 'other bucket')}")
     sentence = f"Concurrent writes were stored, but are hidden: {'; '.join(clauses)}."
     return HiddenWrites(buckets=buckets, sentence=sentence, to_do=_REMEDIES, silent=silent)
 
 
-def _describe_bucket(one: BucketHiddenWrites) -> str:
-    of_type = "" if one.bucket_type == "default" else f" of type {_quote(one.bucket_type)}"
-    example = "" if one.key is None else f" (for example, key {_quote(one.key)})"
-    return f"{one.writes:,} in bucket {_quote(one.bucket)}{of_type}{example}"
+def _describe_bucket(bucket: BucketHiddenWrites) -> str:
+    of_type = "" if bucket.bucket_type == "default" else f" of type {_quote(bucket.bucket_type)}"
+    example = "" if bucket.key is None else f" (for example, key {_quote(bucket.key)})"
+    return f"{bucket.writes:,} in bucket {_quote(bucket.bucket)}{of_type}{example}"
 
 
 def _quote(name: str) -> str:

@@ -262,12 +262,16 @@ def compare_copies(
     partition: int,
 ) -> KeyCopies:
     """Merge what the nodes hold (None: no answer), and compare each copy with the merge."""
-    excerpts = {(node, one.hint_for): one for node, some in held.items() for one in some or ()}
-    merged = reduce(Siblings.merge, (one.state() for one in excerpts.values()), EMPTY)
+    excerpts = {
+        (node, excerpt.hint_for): excerpt for node, some in held.items() for excerpt in some or ()
+    }
+    merged = reduce(Siblings.merge, (excerpt.state() for excerpt in excerpts.values()), EMPTY)
     names = ActorNames(merged.entries, origins)
     # Put up-to-date copies last, so that their values win below: they have all TTL changes.
-    ordered = sorted(excerpts.values(), key=lambda one: one.state().clock().covers(merged.clock()))
-    known = {dot: value for one in ordered for dot, value in one.siblings().items()}
+    ordered = sorted(
+        excerpts.values(), key=lambda excerpt: excerpt.state().clock().covers(merged.clock())
+    )
+    known = {dot: value for excerpt in ordered for dot, value in excerpt.siblings().items()}
     stamps = {dot: bytes.fromhex(known[dot].stamp) for dot, _ in merged.dots() if dot in known}
     highest = winning_stamps(stamps.values())
     live = [dot for dot, stamp in stamps.items() if stamp in highest]
@@ -302,7 +306,9 @@ def compare_copies(
     return KeyCopies(
         hash=f"{key_hash:016x}",
         partition=partition,
-        copies=sorted(copies, key=lambda one: rank.get(one.stands_in_for or one.node, len(rank))),
+        copies=sorted(
+            copies, key=lambda copy: rank.get(copy.stands_in_for or copy.node, len(rank))
+        ),
         siblings=[replace(known[dot], named_dot=names.name_dot(dot)) for _, dot in dots],
         clock=names.name_clock(merged.version_vector()),
         allow_mult=conflicts is Conflicts.SIBLINGS,

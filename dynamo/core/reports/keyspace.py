@@ -41,13 +41,13 @@ def extrapolate_count(samples: Sequence[KeySample], partitions: int) -> KeyCount
 
     This works because hashing spreads keys evenly.
     """
-    covered = sum(one.partitions for one in samples)
+    covered = sum(sample.partitions for sample in samples)
     if covered < 2**-32:
         return None
-    expiring = sum(one.expiring for one in samples)
+    expiring = sum(sample.expiring for sample in samples)
     return KeyCount(
-        keys=round(sum(one.keys for one in samples) * partitions / covered),
+        keys=round(sum(sample.keys for sample in samples) * partitions / covered),
         expiring=round(expiring * partitions / covered),
-        mean_ttl_ms=round(sum(one.ttl_ms for one in samples) / max(expiring, 1)),
+        mean_ttl_ms=round(sum(sample.ttl_ms for sample in samples) / max(expiring, 1)),
         is_estimate=covered != partitions,
     )

@@ -50,7 +50,9 @@ def metadata_limit_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Warn of each limit that is nearly reached."""
     for limit in MetadataLimit:
         name = limit.name.lower()
-        percent = max((one.near_limits.get(name, 0) for one in seen.vitals.values()), default=0)
+        percent = max(
+            (vitals.near_limits.get(name, 0) for vitals in seen.vitals.values()), default=0
+        )
         if percent >= WARNING_PERCENT:
             yield Finding(
                 Severity.WARN,

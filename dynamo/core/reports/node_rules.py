@@ -35,10 +35,12 @@ _SIGNS: Final[Mapping[str, Callable[[LocalHealthReport], object]]] = {
 }
 
 
-def worst_problem(one: NodeHealth) -> str | None:
+def worst_problem(health: NodeHealth) -> str | None:
     """A running node's worst problem in a word or two, such as "full"; None if it has none."""
-    words = (word for word, shows in _SIGNS.items() if one.vitals is not None and shows(one.vitals))
-    return next(words, "lagging" if one.is_lagging else "slow" if is_slow(one) else None)
+    words = (
+        word for word, shows in _SIGNS.items() if health.vitals is not None and shows(health.vitals)
+    )
+    return next(words, "lagging" if health.is_lagging else "slow" if is_slow(health) else None)
 
 
 def cannot_store(vitals: LocalHealthReport) -> bool:
@@ -125,7 +127,7 @@ def expired_key_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 def duplicate_node_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report node ids that two processes use at once."""
-    if twice := [one.node for one in seen.situation.nodes if one.duplicate]:
+    if twice := [health.node for health in seen.situation.nodes if health.duplicate]:
         yield Finding(
             Severity.BAD,
             "Duplicate node ID",
@@ -176,7 +178,7 @@ def membership_conflict_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 def link_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report partial network failures: running nodes that only some peers can reach."""
-    running = {one.node for one in seen.situation.nodes} - seen.away
+    running = {health.node for health in seen.situation.nodes} - seen.away
     cut = {node: running.intersection(vitals.unreached) for node, vitals in seen.vitals.items()}
     if broken := sum(map(len, cut.values())):
         worst = max(cut, key=lambda node: len(cut[node]))
@@ -194,7 +196,7 @@ def link_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 def slow_node_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Nodes that can be reached, but answer late or not at all."""
-    if lagging := [one.node for one in seen.situation.nodes if one.is_lagging]:
+    if lagging := [health.node for health in seen.situation.nodes if health.is_lagging]:
         yield Finding(
             Severity.WARN,
             "A node is lagging",
@@ -203,7 +205,9 @@ def slow_node_findings(seen: HealthSummary) -> Iterator[Finding]:
             f"If this persists, check `dynamo_commit_delay_seconds` on {list_nodes(lagging)}. A"
             " high value indicates the disk, and a low value the network.",
         ).about(Condition.LAGGING, lagging)
-    if slow := [one.node for one in seen.situation.nodes if is_slow(one) and not one.is_lagging]:
+    if slow := [
+        health.node for health in seen.situation.nodes if is_slow(health) and not health.is_lagging
+    ]:
         # A high request latency can originate on any node, unlike a late health report.
         late = {
             node.node
@@ -220,13 +224,13 @@ def slow_node_findings(seen: HealthSummary) -> Iterator[Finding]:
         ).about(Condition.SLOW, late)
 
 
-def is_slow(one: NodeHealth) -> bool:
+def is_slow(health: NodeHealth) -> bool:
     """Whether a node answers the reporting node slowly, or has a high median request latency."""
-    if one.opinion != "up":
+    if health.opinion != "up":
         return False
-    times_ms = [one.answer_ms or 0]
-    if one.vitals is not None and one.vitals.requests_s >= _MEDIAN_REQUESTS_S_MIN:
-        times_ms += [one.vitals.latencies.get_p50_ms, one.vitals.latencies.put_p50_ms]
+    times_ms = [health.answer_ms or 0]
+    if health.vitals is not None and health.vitals.requests_s >= _MEDIAN_REQUESTS_S_MIN:
+        times_ms += [health.vitals.latencies.get_p50_ms, health.vitals.latencies.put_p50_ms]
     return max(times_ms) > SLOW_MS
 
 

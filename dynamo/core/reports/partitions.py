@@ -92,9 +92,13 @@ def buckets_in_use(
 ) -> dict[Bucket, Properties]:
     """The bucket types and buckets that the health verdict covers; the Redis type only if used."""
     found, redis = registry.properties_in_use(), Bucket(REDIS_TYPE, b"")
-    answers = {one.has_redis_use for one in vitals if one}
+    answers = {node_vitals.has_redis_use for node_vitals in vitals if node_vitals}
     if answers == {False} and registry.is_built_in_type(REDIS_TYPE):
-        return {bucket: one for bucket, one in found.items() if bucket.bucket_type != REDIS_TYPE}
+        return {
+            bucket: properties
+            for bucket, properties in found.items()
+            if bucket.bucket_type != REDIS_TYPE
+        }
     if True in answers and (properties := registry.properties_of(redis)):
         found[redis] = properties  # even if this node itself has no Redis port
     return found
@@ -103,10 +107,12 @@ def buckets_in_use(
 def quorums_in_use(properties: Mapping[Bucket, Properties]) -> dict[Quorums, list[str]]:
     """Each distinct pair of quorums, with the names of the types and buckets that use it."""
     found: dict[Quorums, list[str]] = {}
-    for bucket, one in properties.items():
+    for bucket, bucket_properties in properties.items():
         name = _describe_bucket(bucket)
         with suppress(BadRequest):  # reported by `invalid_quorums_in_use`
-            found.setdefault(Quorums(one.read_quorum(), one.write_quorum()), []).append(name)
+            found.setdefault(
+                Quorums(bucket_properties.read_quorum(), bucket_properties.write_quorum()), []
+            ).append(name)
     return found
 
 

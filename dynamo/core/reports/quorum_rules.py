@@ -82,12 +82,14 @@ def _meets_quorum(supply: _UsableMachines, quorum: _Quorum, machines_max: int) -
             and _fills_slots(supply, needed, machines_max, has_stand_ins=has_stand_ins)
         ):
             return False
-    primaries = sum(one.primaries for one in supply)
-    open_slots = max(quorum.n - primaries - sum(one.refilling for one in supply), 0)
-    stand_ins = min(open_slots, sum(one.spare for one in supply)) if has_stand_ins else 0
+    primaries = sum(machine.primaries for machine in supply)
+    open_slots = max(quorum.n - primaries - sum(machine.refilling for machine in supply), 0)
+    stand_ins = min(open_slots, sum(machine.spare for machine in supply)) if has_stand_ins else 0
     # Stand-ins are taken from machines without a primary first.
-    machines = sum(one.primaries > 0 for one in supply)
-    machines += min(stand_ins, sum(one.spare > 0 for one in supply if not one.primaries))
+    machines = sum(machine.primaries > 0 for machine in supply)
+    machines += min(
+        stand_ins, sum(machine.spare > 0 for machine in supply if not machine.primaries)
+    )
     return (
         primaries >= primaries_min
         and primaries + stand_ins >= quorum.required_acks
@@ -144,11 +146,11 @@ def _supplies(
             if node in up and node in staying:
                 spare -= 1
             found[machine] = counted, uncounted, spare, missing
-        return tuple(sorted((sizes[name], _Machine(*one)) for name, one in found.items()))
+        return tuple(sorted((sizes[name], _Machine(*counts)) for name, counts in found.items()))
 
     def supply_of(kind: _MachineLayout) -> _UsableMachines:
         others = Counter(sizes.values()) - Counter(size for size, _ in kind)
-        return (*(one for _, one in kind), *(_Machine(0, 0, n) for n in others.elements()))
+        return (*(machine for _, machine in kind), *(_Machine(0, 0, n) for n in others.elements()))
 
     kinds, supplies = Counter[_MachineLayout](), Counter[_UsableMachines]()
     for nodes, partitions in sets.items():
@@ -197,7 +199,9 @@ class QuorumOutlook:
         worst = max(cut_off, key=lambda node: len(cut_off[node]), default=seen.situation.me)
         lost = seen.away | cut_off.get(worst, set())
         self._at = f" at {worst}" if lost != seen.away else ""
-        running = {one.node for one in seen.situation.nodes if one.state != "gateway"} - lost
+        running = {
+            health.node for health in seen.situation.nodes if health.state != "gateway"
+        } - lost
         self._running_per_machine = sorted(
             Counter(seen.machines[node] for node in running).values()
         )
@@ -217,8 +221,8 @@ class QuorumOutlook:
         The nodes in `lost` are not usable.
         """
         situation, machines = self._evidence.situation, self._evidence.machines
-        up = {one.node for one in situation.nodes} - lost
-        staying = {one.node for one in situation.nodes if one.state in _STAND_IN_STATES}
+        up = {health.node for health in situation.nodes} - lost
+        staying = {health.node for health in situation.nodes if health.state in _STAND_IN_STATES}
         return {
             n: [*_supplies(sets, machines, up, staying, refilling)]
             for n, sets in situation.replica_sets.items()

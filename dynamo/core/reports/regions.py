@@ -139,8 +139,8 @@ class Regions(msgspec.Struct, frozen=True, kw_only=True):
     def without_key_names(self) -> "Regions":
         """The report for somebody who may not see the names of keys."""
         regions = [
-            replace(one, slow_key=one.slow_key and replace(one.slow_key, key=""))
-            for one in self.regions
+            replace(region, slow_key=region.slow_key and replace(region.slow_key, key=""))
+            for region in self.regions
         ]
         return replace(self, regions=regions)
 
@@ -155,37 +155,39 @@ def combine_region_reports(own: Regions, others: list[Regions], silent: list[str
     for region in own.regions:
         same = [
             r
-            for one in reports
-            for r in one.regions
+            for report in reports
+            for r in report.regions
             if (r.name, r.state) == (region.name, region.state)
         ]
-        ahead_ms = [one.clock_ahead_ms for one in same if one.clock_ahead_ms is not None]
+        ahead_ms = [status.clock_ahead_ms for status in same if status.clock_ahead_ms is not None]
         is_whole = not silent or region.state == "removed"
         regions.append(
             replace(
                 region,
-                problem=max(one.problem for one in same),
-                lag_ms=longest_time([one.lag_ms for one in same]) if is_whole else None,
-                queued_keys=sum(one.queued_keys for one in same),
-                compared_ms_ago=longest_time([one.compared_ms_ago for one in same]),
-                waits_for=max(one.waits_for for one in same),
-                slow_key=slowest_key(one.slow_key for one in same),
+                problem=max(status.problem for status in same),
+                lag_ms=longest_time([status.lag_ms for status in same]) if is_whole else None,
+                queued_keys=sum(status.queued_keys for status in same),
+                compared_ms_ago=longest_time([status.compared_ms_ago for status in same]),
+                waits_for=max(status.waits_for for status in same),
+                slow_key=slowest_key(status.slow_key for status in same),
                 clock_ahead_ms=max(ahead_ms, key=abs, default=None),
             )
         )
     shares = []
     for share in own.shares:
         name = share.bucket_type, share.bucket
-        alike = [s for one in reports for s in one.shares if (s.bucket_type, s.bucket) == name]
+        alike = [
+            s for report in reports for s in report.shares if (s.bucket_type, s.bucket) == name
+        ]
         shares.append(
             replace(
                 share,
-                problem=max(one.problem for one in alike),
-                keys_received=sum(one.keys_received for one in alike),
-                dead_keys=sum(one.dead_keys for one in alike),
+                problem=max(status.problem for status in alike),
+                keys_received=sum(status.keys_received for status in alike),
+                dead_keys=sum(status.dead_keys for status in alike),
             )
         )
-    fenced = sorted({reason for one in reports for reason in one.fenced})
+    fenced = sorted({reason for report in reports for reason in report.fenced})
     return Regions(name=own.name, regions=regions, shares=shares, silent=silent, fenced=fenced)
 
 
@@ -193,7 +195,7 @@ def slowest_key(keys: Iterable[SlowKey | None]) -> SlowKey | None:
     """The key most worth reporting: a stuck one, or else one in transit."""
     found = filter(None, keys)
     return max(
-        found, key=lambda it: (bool(it.problem), it.arrived_bytes, it.waited_ms), default=None
+        found, key=lambda key: (bool(key.problem), key.arrived_bytes, key.waited_ms), default=None
     )
 
 

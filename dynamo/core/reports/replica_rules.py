@@ -135,7 +135,7 @@ def _unreachable_advice(seen: HealthSummary) -> str:
 
 def _away_text(seen: HealthSummary) -> str:
     names = seen.node_or_machine_names(seen.away)
-    if all(one.opinion == "down" for one in seen.situation.nodes if one.node in seen.away):
+    if all(health.opinion == "down" for health in seen.situation.nodes if health.node in seen.away):
         return subject_and_verb(names, "is down", "are down")
     return subject_and_verb(names, "is not responding", "are not responding")
 

@@ -145,9 +145,13 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
         # The status stays good, but must not claim that there is nothing to fix.
         first = replace(first, can_wait=warning.can_wait)
         cause = replace(cause, to_do=warning.to_do)
-    pressing = next((one for one in findings if one.presses), first)
-    silent = [one.node for one in situation.nodes if one.vitals is None]
-    down = [one.node for one in situation.nodes if one.opinion == "down" and one.node in seen.away]
+    pressing = next((finding for finding in findings if finding.presses), first)
+    silent = [health.node for health in situation.nodes if health.vitals is None]
+    down = [
+        health.node
+        for health in situation.nodes
+        if health.opinion == "down" and health.node in seen.away
+    ]
     is_removable = (
         len(down) == len(seen.away) == 1 and seen.fewest_replicas and len(situation.nodes) > 2
     )
@@ -169,7 +173,9 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
         live=[seen.live[situation.n_val][replicas] for replicas in range(situation.n_val + 1)],
         away=sorted(seen.away),
         troubles={
-            one.node: word for one in situation.nodes if (word := node_rules.worst_problem(one))
+            health.node: word
+            for health in situation.nodes
+            if (word := node_rules.worst_problem(health))
         },
         removable=down[0] if is_removable else None,
     )

@@ -17,9 +17,9 @@ class _OnMachine(Protocol):
 _Member = TypeVar("_Member", bound=_OnMachine)
 
 
-def pluralize(count: int, one: str, more: str = "") -> str:
+def pluralize(count: int, singular: str, plural: str = "") -> str:
     """A count with the words that follow it: "1 write waits", "2,418 writes wait"."""
-    return f"{count:,} {one if count == 1 else more or one + 's'}"
+    return f"{count:,} {singular if count == 1 else plural or singular + 's'}"
 
 
 def list_nodes(nodes: Collection[str], what: str = "nodes") -> str:
@@ -38,13 +38,13 @@ def group_by_machine(members: Iterable[_Member]) -> list[_Member]:
     return [
         member
         for mates in machines.values()
-        for member in sorted(mates, key=lambda one: (len(one.node), one.node))
+        for member in sorted(mates, key=lambda mate: (len(mate.node), mate.node))
     ]
 
 
-def subject_and_verb(nodes: Collection[str], one: str, more: str) -> str:
+def subject_and_verb(nodes: Collection[str], singular: str, plural: str) -> str:
     """Nodes with their verb: "n3 is down", "n3 and n5 are down"."""
-    return f"{list_nodes(nodes)} {one if len(nodes) == 1 else more}"
+    return f"{list_nodes(nodes)} {singular if len(nodes) == 1 else plural}"
 
 
 def pronoun_for(nodes: Collection[str]) -> str:

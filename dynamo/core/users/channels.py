@@ -23,8 +23,8 @@ class ChannelGrants(NamedTuple):
     @classmethod
     def from_grants(cls, grants: Iterable[Grant]) -> "ChannelGrants":
         """The channel grants among a user's grants."""
-        own = (one for one in grants if one.permission in OF_CHANNELS)
-        return cls(tuple(f"{one.permission} {one.bucket or '*'}" for one in own))
+        own = (grant for grant in grants if grant.permission in OF_CHANNELS)
+        return cls(tuple(f"{grant.permission} {grant.bucket or '*'}" for grant in own))
 
     def allows_channel(
         self, permission: Permission, name: bytes, *, is_prefix: bool = False
@@ -38,7 +38,9 @@ class ChannelGrants(NamedTuple):
 
     def may_see_subscribers(self, channel: bytes) -> bool:
         """Whether the user may know who has subscribed to a channel."""
-        return self == ALL_CHANNELS or any(self.allows_channel(one, channel) for one in OF_CHANNELS)
+        return self == ALL_CHANNELS or any(
+            self.allows_channel(permission, channel) for permission in OF_CHANNELS
+        )
 
 
 ALL_CHANNELS: Final = ChannelGrants.from_grants(map(Grant, OF_CHANNELS))

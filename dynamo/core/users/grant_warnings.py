@@ -21,7 +21,9 @@ def warnings_about_user_change(
     `user` is the user after it, and `types` tells for each bucket type whether it is active.
     """
     by_type = {grant.bucket_type: grant for grant in change.grant if grant.bucket_type}
-    warnings = (one for grant in by_type.values() for one in _warnings_about_type(grant, types))
+    warnings = (
+        warning for grant in by_type.values() for warning in _warnings_about_type(grant, types)
+    )
     warning_lines = list(islice(warnings, _TYPES_NAMED_MAX))
     warning_lines += [
         f"channels do not belong to a database, so {grant.permission} is granted only on the"
@@ -41,7 +43,7 @@ def warnings_about_user_change(
 def _warnings_about_type(grant: Grant, types: Mapping[bytes, bool]) -> Iterator[str]:
     name, is_active = grant.bucket_type, types.get(grant.scope[0])
     if is_active is None:
-        known = [one.decode("utf-8", "replace") for one in types]
+        known = [type_name.decode("utf-8", "replace") for type_name in types]
         similar = difflib.get_close_matches(name[:BUCKET_TYPE_BYTES_MAX], known, n=1, cutoff=0.8)
         meant = (
             f"did you mean {similar[0]}?" if similar else "use `default` for buckets without a type"

@@ -91,7 +91,9 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
         ours, theirs = dict(self.entries), dict(other.entries)
         joined = {name: max(_entry(ours, name), _entry(theirs, name)) for name in ours | theirs}
         floor = joined.get(_FLOOR)
-        kept = [(name, one) for name, one in joined.items() if one != floor or not _is_grant(name)]
+        kept = [
+            (name, entry) for name, entry in joined.items() if entry != floor or not _is_grant(name)
+        ]
         return replace(self, entries=tuple(sorted(kept)))
 
     @property
@@ -127,7 +129,7 @@ def decode_user(fact: Fact) -> tuple[str, UserRecord]:
         raise CodecError(f"invalid user record: {error!s:.100}") from error
 
 
-def join_users(one: Fact, other: Fact) -> Fact:
+def join_users(first: Fact, second: Fact) -> Fact:
     """Merge two gossiped records of one user name; raises as `decode_user`."""
-    name, record = decode_user(one)
-    return user_fact(name, record.join(decode_user(other)[1]))
+    name, record = decode_user(first)
+    return user_fact(name, record.join(decode_user(second)[1]))

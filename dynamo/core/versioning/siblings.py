@@ -227,12 +227,12 @@ class DottedVersionVector:
         return missing
 
 
-def join_contexts(one: Context, other: Context) -> Context:
+def join_contexts(first: Context, second: Context) -> Context:
     """The smallest context that covers both contexts."""
-    if not other:
-        return one
-    both = dict(one)
-    for actor, counter in other.items():
+    if not second:
+        return first
+    both = dict(first)
+    for actor, counter in second.items():
         both[actor] = max(counter, both.get(actor, 0))
     return both
 

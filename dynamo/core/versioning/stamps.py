@@ -163,7 +163,9 @@ def latest_timestamp_us(stamps: Collection[bytes]) -> int:
     """The latest timestamp in some values' stamps, inherited ones included; 0 without any."""
     if max(map(len, stamps), default=0) > _INHERITED_BYTES:
         stamps = highest_stamps(stamps).values()
-    return int.from_bytes(max([one[_CLUSTER_BYTES:_INSTANT_END] for one in stamps], default=b""))
+    return int.from_bytes(
+        max([stamp[_CLUSTER_BYTES:_INSTANT_END] for stamp in stamps], default=b"")
+    )
 
 
 def inherited_stamps(stamps: Iterable[bytes]) -> bytes:

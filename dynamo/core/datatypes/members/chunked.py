@@ -207,7 +207,7 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         if self._is_all_loaded or trie.count_items(self._tries.members) > SELECTED_MAX:
             raise _too_many_names()
         opened: dict[bytes, ContentNode | None] = {
-            name: one for name, one in self._open.items() if one
+            name: member for name, member in self._open.items() if member
         }
         for key, value in trie.items_from(self.workspace, self._tries.members):
             name = self.member_name_in(key)
@@ -241,8 +241,10 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
     def _index_keys(self, name: bytes, node: ContentNode) -> list[bytes]:
         if self.kind is Kind.ZSET:
             return [encode_sortable_score(node.score) + name]
-        pending = [one for one in node.entries if type(one) is Claim and not one.is_confirmed]
-        keys = [_claim_prefix(one.actor, one.counter) + name for one in pending]
+        pending = [
+            entry for entry in node.entries if type(entry) is Claim and not entry.is_confirmed
+        ]
+        keys = [_claim_prefix(claim.actor, claim.counter) + name for claim in pending]
         return [*keys, _CONTESTED + name] if len(keys) > 1 else keys
 
 

@@ -73,7 +73,7 @@ def run_rewrite(
 ) -> ChunkedMembers:
     """Run or resume a rewrite, saving its progress and `notes` in the workspace, under `key`."""
     workspace, kind = rewrite.base.workspace, rewrite.base.kind
-    inputs = [one.trie_roots for one in rewrite.inputs]
+    inputs = [members.trie_roots for members in rewrite.inputs]
     earlier, member_at = workspace.progress.get(key), _member_finder(rewrite)
     keys: Iterable[bytes | None]
     if earlier is not None and earlier.is_done:
@@ -115,33 +115,37 @@ def as_rewrite_inputs(roots: Sequence[ContentNode]) -> list[ChunkedMembers]:
     return [as_chunked(root.children, first.kind, first.workspace) for root in roots]
 
 
-def keys_that_differ(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
-    """The keys in which any of `others` differs from `one`."""
+def keys_that_differ(base: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
+    """The keys in which any of `others` differs from `base`."""
     for other in others:
         yield from trie.differing_keys(
-            one.workspace, one.trie_roots.members, other.trie_roots.members
+            base.workspace, base.trie_roots.members, other.trie_roots.members
         )
 
 
-def keys_in_common(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
-    """A superset of the keys that `one` shares with any of `others`."""
+def keys_in_common(base: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
+    """A superset of the keys that `base` shares with any of `others`."""
     for other in others:
-        yield from min(one, other, key=len).trie_keys()
+        yield from min(base, other, key=len).trie_keys()
 
 
-def trie_keys_of_all(one: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
+def trie_keys_of_all(base: ChunkedMembers, others: Iterable[ChunkedMembers]) -> Iterator[bytes]:
     """The keys of all these collections, duplicates included."""
-    for members in (one, *others):
+    for members in (base, *others):
         yield from members.trie_keys()
 
 
 def _member_finder(rewrite: CollectionRewrite) -> Callable[[bytes], ContentNode | None]:
     base = rewrite.base
-    cursors = [trie.TrieCursor(base.workspace, one.trie_roots.members) for one in rewrite.inputs]
+    cursors = [
+        trie.TrieCursor(base.workspace, members.trie_roots.members) for members in rewrite.inputs
+    ]
 
     def member_at(key: bytes) -> ContentNode | None:
         base.workspace.steps += _MEMBER_STEPS
-        nodes = [decode_member(value) if (value := one.value_at(key)) else None for one in cursors]
+        nodes = [
+            decode_member(value) if (value := cursor.value_at(key)) else None for cursor in cursors
+        ]
         node = rewrite.rule(base.member_name_in(key), nodes)
         return node if node is not None and node.exists else None
 

@@ -26,7 +26,10 @@ def with_key_creations(versions: Sequence[DatatypeVersion]) -> list[DatatypeVers
 
     Below feature level 4, origins are derived from the entries, which an update is about to change.
     """
-    return [one._replace(origins=_origins_of(one)) if one.incarnations else one for one in versions]
+    return [
+        version._replace(origins=_origins_of(version)) if version.incarnations else version
+        for version in versions
+    ]
 
 
 def without_cancelled_versions(versions: Sequence[DatatypeVersion]) -> Sequence[DatatypeVersion]:
@@ -40,14 +43,16 @@ def without_cancelled_versions(versions: Sequence[DatatypeVersion]) -> Sequence[
         return is_named or origins.at_ms <= ended.at_ms
 
     return [
-        one._replace(incarnations=()) if one.incarnations and is_ended(_origins_of(one)) else one
-        for one in versions
+        version._replace(incarnations=())
+        if version.incarnations and is_ended(_origins_of(version))
+        else version
+        for version in versions
     ]
 
 
 def merge_cancellations(versions: Iterable[DatatypeVersion]) -> KeyCreations | None:
     """Merge the versions' records of the key creations that deletes have cancelled."""
-    return _highest([one.ended for one in versions if one.ended])
+    return _highest([version.ended for version in versions if version.ended])
 
 
 def cancellations_after_delete(
@@ -58,8 +63,10 @@ def cancellations_after_delete(
     It names the creations of the key whose updates are void: those in earlier records, those of
     `versions`, the dots in `context`, and every creation up to `until_ms`.
     """
-    found = [KeyCreations(_origins_of(one).dots, -1) for one in versions if one.incarnations]
-    before = [one.ended for one in versions if one.ended]
+    found = [
+        KeyCreations(_origins_of(version).dots, -1) for version in versions if version.incarnations
+    ]
+    before = [version.ended for version in versions if version.ended]
     return _highest([*before, *found, KeyCreations([*context.items()], until_ms)])
 
 
@@ -76,11 +83,17 @@ def origins_after_update(
     `is_new` means that the current update created the key.
     """
     found = (
-        [] if is_new else [one for one in without_cancelled_versions(versions) if one.incarnations]
+        []
+        if is_new
+        else [version for version in without_cancelled_versions(versions) if version.incarnations]
     )
     if not found:
         return KeyCreations([dot], max(update_context.now_ms, ended.at_ms + 1 if ended else 0))
-    alive = [one for one in found if update_context.read_at_ms < one.incarnations[-1].expiry_ms]
+    alive = [
+        version
+        for version in found
+        if update_context.read_at_ms < version.incarnations[-1].expiry_ms
+    ]
     all_origins = [*map(_origins_of, alive or found)]
     # Of each actor's dots that created the key, keep only the first and the last. A delete that
     # cancels any of them cancels the first, and one that cancels the last cancels all.
@@ -104,8 +117,10 @@ def _origins_of(version: DatatypeVersion) -> KeyCreations:
 def _highest(ended: Sequence[KeyCreations]) -> KeyCreations | None:
     """Merge records of cancelled creations: each actor's highest dot, and the latest time."""
     counters: Context = dict[Actor, int]()
-    for one in ended:
-        counters = join_contexts(counters, dict(sorted(one.dots)))
+    for creations in ended:
+        counters = join_contexts(counters, dict(sorted(creations.dots)))
     return (
-        KeyCreations(sorted(counters.items()), max(one.at_ms for one in ended)) if ended else None
+        KeyCreations(sorted(counters.items()), max(creations.at_ms for creations in ended))
+        if ended
+        else None
     )

@@ -87,7 +87,7 @@ class IncarnationJoiner:
     def __init__(self, versions: Sequence[DatatypeVersion]) -> None:
         # A canonical order, so that every replica breaks ties the same way.
         versions = sorted(
-            resets.rebase_on_resets(versions), key=lambda one: sorted(one.seen.items())
+            resets.rebase_on_resets(versions), key=lambda version: sorted(version.seen.items())
         )
         owned = [
             (incarnation, at)
@@ -101,9 +101,9 @@ class IncarnationJoiner:
         # its later increments.
         trees = [(incarnation.root, at) for incarnation, at in owned]
         trees += [
-            (resets.tree_of_reset_totals(one.resets), at)
-            for at, one in enumerate(versions)
-            if one.resets
+            (resets.tree_of_reset_totals(version.resets), at)
+            for at, version in enumerate(versions)
+            if version.resets
         ]
         self._dots = cache(partial(_dots_of, self._incarnations))
         seen = [version.seen for version in versions]
@@ -126,19 +126,19 @@ class IncarnationJoiner:
                 found.append((replace(group.incarnation, root=root), updated_ms))
         incarnations = [replace(incarnation) for incarnation, _ in found]
         texts = cache(lambda at: winning_texts(found[at][0].root))
-        for at, (one, updated_ms) in enumerate(found):
+        for at, (candidate, updated_ms) in enumerate(found):
             hiding = [
                 position
                 for position, (other, _) in enumerate(found)
-                if position != at and _overlap(one, other) and updated_ms < other.expiry_ms
+                if position != at and _overlap(candidate, other) and updated_ms < other.expiry_ms
             ]
             for position in hiding:
-                _hide(incarnations[at], one, found[position][0])
-            alike = [position for position in hiding if found[position][0].kind is one.kind]
-            if not (alike and one.kind in (Kind.STRING, Kind.HASH, Kind.MAP)):
+                _hide(incarnations[at], candidate, found[position][0])
+            alike = [position for position in hiding if found[position][0].kind is candidate.kind]
+            if not (alike and candidate.kind in (Kind.STRING, Kind.HASH, Kind.MAP)):
                 continue
             roots = [found[position][0].root for position in alike]
-            if any(map(is_chunked, (one.root, *roots))):
+            if any(map(is_chunked, (candidate.root, *roots))):
                 incarnations[at].root = reduce(
                     without_texts_hidden_by, roots, incarnations[at].root
                 )
@@ -220,11 +220,11 @@ class IncarnationJoiner:
             or self._share_an_entry(at, group.members[0])
         )
 
-    def _share_an_entry(self, one: int, other: int) -> bool:
-        roots = self._incarnations[one].root, self._incarnations[other].root
+    def _share_an_entry(self, first: int, second: int) -> bool:
+        roots = self._incarnations[first].root, self._incarnations[second].root
         if any(map(is_chunked, roots)):
             return large.have_common_entry(*roots)
-        return not self._dots(one).isdisjoint(self._dots(other))
+        return not self._dots(first).isdisjoint(self._dots(second))
 
     def _expiry_rank(self, at: int) -> _ExpiryRank:
         incarnation = self._incarnations[at]
@@ -252,11 +252,11 @@ class IncarnationJoiner:
         )
 
 
-def _is_copy(one: Content, other: Content) -> bool:
+def _is_copy(first: Content, second: Content) -> bool:
     """Whether both are the same incarnation. Two SETs in the same millisecond are distinct."""
-    if one.created_at_ms != other.created_at_ms:
+    if first.created_at_ms != second.created_at_ms:
         return False
-    ours, theirs = _texts(one), _texts(other)
+    ours, theirs = _texts(first), _texts(second)
     return not (ours and theirs and ours.keys().isdisjoint(theirs))
 
 
@@ -273,12 +273,14 @@ def _is_pending_expiry(incarnation: Content) -> bool:
 
 def _texts(incarnation: Content) -> dict[tuple[Actor, int], Text]:
     return {
-        (one.actor, one.counter): one for one in incarnation.root.entries if isinstance(one, Text)
+        (entry.actor, entry.counter): entry
+        for entry in incarnation.root.entries
+        if isinstance(entry, Text)
     }
 
 
-def _overlap(one: Content, other: Content) -> bool:
-    return one.created_ms < other.expiry_ms and other.created_ms < one.expiry_ms
+def _overlap(first: Content, second: Content) -> bool:
+    return first.created_ms < second.expiry_ms and second.created_ms < first.expiry_ms
 
 
 def _group_preference(incarnation: Content, home: _Group) -> tuple[int, bool, bool, float]:

@@ -57,12 +57,14 @@ def join_children(
 
 
 def overlay_children(
-    one: ContentNode, other: ContentNode, overlay: Callable[[ContentNode, ContentNode], ContentNode]
+    first: ContentNode,
+    second: ContentNode,
+    overlay: Callable[[ContentNode, ContentNode], ContentNode],
 ) -> Children:
     """The union of the members of both roots. `overlay` combines a member that is in both."""
-    if lacks_chunk_source(one) or lacks_chunk_source(other):
-        return _outline([one, other])
-    small, base = sorted(inputs := as_rewrite_inputs([one, other]), key=len)
+    if lacks_chunk_source(first) or lacks_chunk_source(second):
+        return _outline([first, second])
+    small, base = sorted(inputs := as_rewrite_inputs([first, second]), key=len)
 
     def rule(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
         ours, theirs = nodes
@@ -75,19 +77,19 @@ def overlay_children(
 
 
 def subtract_children(
-    one: ContentNode,
-    other: ContentNode,
+    first: ContentNode,
+    second: ContentNode,
     rest: Callable[[ContentNode, ContentNode], ContentNode],
     *,
     drops_equal: bool = False,
 ) -> Children:
-    """Subtract `other` from `one`, member by member: `rest` gives what remains of a shared member.
+    """Subtract `second` from `first`, member by member: `rest` subtracts a shared member.
 
     `drops_equal` promises that `rest` returns an empty node for two equal members.
     """
-    if lacks_chunk_source(one) or lacks_chunk_source(other):
-        return _outline([one])
-    base, others = inputs = as_rewrite_inputs([one, other])
+    if lacks_chunk_source(first) or lacks_chunk_source(second):
+        return _outline([first])
+    base, others = inputs = as_rewrite_inputs([first, second])
 
     def rule(_: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
         ours, theirs = nodes
@@ -114,24 +116,24 @@ def map_children(
     )
 
 
-def have_common_entry(one: ContentNode, other: ContentNode) -> bool:
+def have_common_entry(first: ContentNode, second: ContentNode) -> bool:
     """Whether two collections have entries with the same dot, at the root or in the same member."""
-    if _shared(b"", [ContentNode(one.entries), ContentNode(other.entries)]):
+    if _shared(b"", [ContentNode(first.entries), ContentNode(second.entries)]):
         return True
     # If the chunks are unavailable, this returns True. That is safe: the later expiry then wins.
     return may_rule_keep_any_member(
-        _shared, *sorted((one, other), key=lambda root: len(root.children))
+        _shared, *sorted((first, second), key=lambda root: len(root.children))
     )
 
 
-def may_rule_keep_any_member(rule: MemberRule, one: ContentNode, other: ContentNode) -> bool:
-    """Whether `rule` keeps any member of `one`, given the member of that name in `other`.
+def may_rule_keep_any_member(rule: MemberRule, root: ContentNode, other_root: ContentNode) -> bool:
+    """Whether `rule` keeps any member of `root`, given the member of that name in `other_root`.
 
     Returns True if the chunks of either collection are not available.
     """
-    if lacks_chunk_source(one) or lacks_chunk_source(other):
+    if lacks_chunk_source(root) or lacks_chunk_source(other_root):
         return True
-    ours, theirs = inputs = as_rewrite_inputs([one, other])
+    ours, theirs = inputs = as_rewrite_inputs([root, other_root])
     first = islice(ours.members_from(0), BATCH_MEMBERS)
     if any(rule(name, [node, theirs.get(name)]) for name, node in first):
         return True

@@ -105,5 +105,5 @@ class ContentOverlay:
         ]
 
 
-def _common(one: ContentNode, other: ContentNode) -> ContentNode:
-    return subtract_entries(one, subtract_entries(one, other))
+def _common(first: ContentNode, second: ContentNode) -> ContentNode:
+    return subtract_entries(first, subtract_entries(first, second))

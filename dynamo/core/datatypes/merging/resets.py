@@ -201,18 +201,24 @@ def _removed_runs(before: Content, left: Sequence[Content]) -> list[dict[RunId, 
     old = before.root.children
     assert type(old) is ChunkedMembers
     same = (
-        one for one in left if (one.kind, one.created_at_ms) == (old.kind, before.created_at_ms)
+        incarnation
+        for incarnation in left
+        if (incarnation.kind, incarnation.created_at_ms) == (old.kind, before.created_at_ms)
     )
-    new = [one.root.children for one in same if type(one.root.children) is ChunkedMembers]
+    new = [
+        incarnation.root.children
+        for incarnation in same
+        if type(incarnation.root.children) is ChunkedMembers
+    ]
     keys = keys_that_differ(old, new) if new else old.trie_keys()
-    after = [replace(before, root=ContentNode((), one.copy())) for one in new]
+    after = [replace(before, root=ContentNode((), members.copy())) for members in new]
 
     def removed(key: bytes) -> dict[RunId, AnyRun]:
         runs = actor_totals_in([before], names := [old.member_name_in(key)])
         kept = actor_totals_in(after, names) if runs else {}
         return {name: run for name, run in runs.items() if name not in kept}
 
-    inputs = [one.trie_roots for one in (old, *new)]
+    inputs = [members.trie_roots for members in (old, *new)]
     return old.workspace.collect_in_slices(
         _removed_runs, inputs, map(removed, islice(keys, LARGE_SPENT_MAX))
     )
@@ -280,12 +286,13 @@ def _map_runs(
 ) -> ContentNode:
     """A copy of a tree with `new` applied to each counter total, and with empty nodes dropped."""
     entries = (
-        new(path, one) if isinstance(one, ActorTotal | ActorScoreTotal) else one
-        for one in node.entries
+        new(path, entry) if isinstance(entry, ActorTotal | ActorScoreTotal) else entry
+        for entry in node.entries
     )
     children = {name: _map_runs(child, (*path, name), new) for name, child in node.children.items()}
     return ContentNode(
-        tuple(filter(None, entries)), {name: one for name, one in children.items() if one.exists}
+        tuple(filter(None, entries)),
+        {name: child for name, child in children.items() if child.exists},
     )
 
 
@@ -294,14 +301,14 @@ def _moved(run: AnyRun, old: CounterReset | None, new: CounterReset | None) -> A
     signed = [(sign, reset.run) for sign, reset in ((1, old), (-1, new)) if reset is not None]
     if isinstance(run, ActorTotal):
         total = run.total + sum(
-            sign * one.total for sign, one in signed if isinstance(one, ActorTotal)
+            sign * entry.total for sign, entry in signed if isinstance(entry, ActorTotal)
         )
         return replace(run, total=total) if total in NUMBERS else None
     terms = [
         sign * part
-        for sign, one in signed
-        if isinstance(one, ActorScoreTotal)
-        for part in one.parts
+        for sign, entry in signed
+        if isinstance(entry, ActorScoreTotal)
+        for part in entry.parts
     ]
     parts = exact_sum_parts([*run.parts, *terms])
     return None if parts is None else replace(run, parts=parts)

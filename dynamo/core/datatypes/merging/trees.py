@@ -162,16 +162,16 @@ class SiblingTrees:
         return survivors
 
 
-def overlay_trees(one: ContentNode, other: ContentNode) -> ContentNode:
+def overlay_trees(first: ContentNode, second: ContentNode) -> ContentNode:
     """The union of two joined trees. If a node gets several texts, the winning one comes first."""
-    entries = dict.fromkeys((*one.entries, *other.entries))
+    entries = dict.fromkeys((*first.entries, *second.entries))
     texts = sorted((entry for entry in entries if isinstance(entry, Text)), key=_rank, reverse=True)
-    if is_chunked(one) or is_chunked(other):
-        children = large.overlay_children(one, other, overlay_trees)
+    if is_chunked(first) or is_chunked(second):
+        children = large.overlay_children(first, second, overlay_trees)
     else:
-        children = {**one.children, **other.children}
-        for name in one.children.keys() & other.children.keys():
-            children[name] = overlay_trees(one.children[name], other.children[name])
+        children = {**first.children, **second.children}
+        for name in first.children.keys() & second.children.keys():
+            children[name] = overlay_trees(first.children[name], second.children[name])
     return ContentNode(
         (*texts, *(entry for entry in entries if not isinstance(entry, Text))), children
     )
@@ -288,9 +288,12 @@ def _without_outranked_texts(
     texts = [(entry, trees) for entry, trees in survivors if isinstance(entry, Text)]
     if len(texts) < 2:
         return survivors
-    texts.sort(key=lambda one: _rank(one[0]), reverse=True)
-    others = [one for one in survivors if not isinstance(one[0], Text)]
-    return [*(one for one in texts if not _is_outranked(one[0], texts[0][0])), *others]
+    texts.sort(key=lambda survivor: _rank(survivor[0]), reverse=True)
+    others = [survivor for survivor in survivors if not isinstance(survivor[0], Text)]
+    return [
+        *(survivor for survivor in texts if not _is_outranked(survivor[0], texts[0][0])),
+        *others,
+    ]
 
 
 def _is_outranked(entry: Entry, shown: Text) -> bool:

@@ -128,7 +128,7 @@ def clock_of(encoded: bytes) -> bytes:
 def highest_counter(clocks: Iterable[bytes], actor: Actor) -> int:
     """The highest counter of an actor in some valid encoded clocks; 0 if none has the actor."""
     entries = _CLOCK_ENTRY.iter_unpack(b"".join(clocks))
-    return max([counter for one, counter, _ in entries if one == actor], default=0)
+    return max([counter for writer, counter, _ in entries if writer == actor], default=0)
 
 
 def decode_clock(clock: bytes) -> DottedVersionVector:
