@@ -43,6 +43,7 @@ def add_float_texts(first_text: bytes, second_text: bytes) -> bytes | None:
 def _rounded(number: Fraction) -> Fraction:
     """Round to `_BITS` significant bits, with ties to even."""
     exponent = number.numerator.bit_length() - number.denominator.bit_length()
-    exponent += abs(number) >= Fraction(2) ** exponent
+    if abs(number) >= Fraction(2) ** exponent:
+        exponent += 1
     unit = Fraction(2) ** (exponent - _BITS)
     return round(number / unit) * unit

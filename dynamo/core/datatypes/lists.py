@@ -114,7 +114,10 @@ class ListEditor(ContentEditor):
     def _insert(self, root: ContentNode, insert: InsertElement) -> int:
         if not (found := find_equal_elements(root, EqualTo(Kind.LIST, insert.pivot, count=1))):
             return -1
-        order, rank = self._list_order(), found[0].rank + insert.is_after
+        order = self._list_order()
+        rank = found[0].rank
+        if insert.is_after:
+            rank += 1
         if rank in (0, len(order)):
             return self._push([insert.text], at_end=rank > 0)
         return len(order) + self._store(

@@ -187,7 +187,8 @@ def with_region_state(region_config: RegionConfig, name: str, state: State) -> R
         return region_config.with_region(
             replace(region, card=bare, version=region.version + 1, is_removed=True)
         )
-    return region_config.with_region(replace(region, turns=region.turns + (region.state != state)))
+    turns = region.turns if region.state == state else region.turns + 1
+    return region_config.with_region(replace(region, turns=turns))
 
 
 def without_share(region_config: RegionConfig, asked: ShareRequest) -> RegionConfig:

@@ -127,7 +127,8 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         return node
 
     def __setitem__(self, name: bytes, node: ContentNode) -> None:
-        self._count += self._load_member(name) is None
+        if self._load_member(name) is None:
+            self._count += 1
         self._open[name] = node
 
     def __delitem__(self, name: bytes) -> None:
