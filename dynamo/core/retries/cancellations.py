@@ -22,6 +22,8 @@ from dynamo.errors import AttemptRejected, OutcomeUnknown
 CLOCK_ENTRIES_MAX: Final = 200
 """Retries do not enlarge a clock beyond this size, so that its context still fits in a header."""
 
+DATATYPE_RETRY = "the deletion of a data type cannot be retried"
+
 
 def is_retry(alias: Dot | None) -> bool:
     """Whether the write with this alias has earlier attempts to cancel."""
@@ -31,7 +33,7 @@ def is_retry(alias: Dot | None) -> bool:
 def reject_datatype_retry(alias: Dot | None) -> None:
     """Raise `AttemptRejected` for a retry. Data type updates store no alias to cancel them by."""
     if is_retry(alias):
-        raise AttemptRejected("the deletion of a data type cannot be retried")
+        raise AttemptRejected(DATATYPE_RETRY)
 
 
 def context_of_attempt(held: Siblings, alias: Dot, context: Context) -> Context:

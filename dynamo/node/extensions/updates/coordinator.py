@@ -2,7 +2,6 @@
 
 import asyncio
 import math
-from contextlib import suppress
 from operator import attrgetter
 from typing import Any, Final, NamedTuple, TypeVar
 
@@ -18,20 +17,17 @@ from dynamo.core.datatypes.operations import (
     touch_with_remaining_ttl,
 )
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
-from dynamo.core.encoding.codec import decode_clock, encode_siblings
+from dynamo.core.encoding.codec import decode_clock
 from dynamo.core.encoding.session_tokens import SessionState
-from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.core.objects.conflicts import has_non_tombstone_value, visible_values
-from dynamo.core.objects.dead_keys import is_dead
+from dynamo.core.ids import Bucket, Key
+from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.objects.deletes import DeleteAction, DeletePolicy, choose_delete
 from dynamo.core.objects.touches import make_touch_marker
-from dynamo.core.quorums.grace import primaries_needed
-from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, could_acknowledge
-from dynamo.core.receipts import Receipt
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.retries.attempts import Attempt
-from dynamo.core.retries.cancellations import is_retry, reject_datatype_retry
-from dynamo.core.values import Value
+from dynamo.core.retries.cancellations import DATATYPE_RETRY
 from dynamo.core.versioning.siblings import Context
-from dynamo.errors import DynamoError, NotReady, QuorumError, QuorumTooLarge
+from dynamo.errors import AttemptRejected, DynamoError, NotReady
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.extensions.updates.groups import UpdateGrouper
@@ -44,10 +40,11 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.coordinator import Coordinator
-from dynamo.node.requests.key_request import AnyKeyRequest, AnyWriteRequest
-from dynamo.node.requests.observers import RequestObservers, SlowOrFailedRequest
+from dynamo.node.requests.key_request import AnyKeyRequest
+from dynamo.node.requests.observers import RequestObservers
 from dynamo.node.requests.tracing import Trace
-from dynamo.node.requests.writes.forwarder import primaries_before_me
+from dynamo.node.requests.writes.delete import DeleteResult as DeleteResult
+from dynamo.node.requests.writes.delete import DeleteSteps, Deletion
 from dynamo.node.requests.writes.put import PutSteps
 from dynamo.node.requests.writes.writer import Writer
 
@@ -71,24 +68,6 @@ class AppliedUpdate(NamedTuple):
     def version_vector(self) -> Context:
         """The version vector of the key after the update."""
         return {actor: counter for actor, (counter, _) in decode_clock(self.clock).entries.items()}
-
-
-class DeleteResult(NamedTuple):
-    """The result of a delete.
-
-    Attributes:
-        was_there: False if no context was given and no value was found.
-        is_from_stand_ins: no primary has answered the read before the delete, or no primary has
-            stored the tombstone.
-        is_precautionary: no value was found, but too few nodes answered to rule one out, so a
-            tombstone was stored anyway.
-        is_less_durable: fewer disks have stored it than the built-in `dw` waits for.
-    """
-
-    was_there: bool
-    is_from_stand_ins: bool
-    is_precautionary: bool = False
-    is_less_durable: bool = False
 
 
 class DataTypeCoordinator(Coordinator):
@@ -116,10 +95,10 @@ class DataTypeCoordinator(Coordinator):
         self._time = time
         self.late_attempts = LateAttemptGuard(ctx, view, time)
         self._modes = modes
-        self._writer = writer
         self._update_steps = updates
-        self._observers = observers
-        self._stragglers = stragglers
+        self._delete_steps = DeleteSteps(
+            ctx, view, time, writer, observers, stragglers, self._encode_key
+        )
 
     def _encode_if_served(self, key: Key) -> bytes:
         """Encode a key. Raises `NotReady` while this region does not serve its bucket."""
@@ -260,140 +239,114 @@ class DataTypeCoordinator(Coordinator):
     ) -> DeleteResult:
         """Store a tombstone for the versions in `context`; without one, for all that a read finds.
 
-        Nothing is stored if the read finds no value, unless the value has expired: it may still be
-        alive by another node's clock, or through a TTL extension in flight. Nothing is read if too
-        few replicas can be reached for the tombstone.
-
-        A read does not show that the key is absent if it misses most primaries, or if the
-        unreachable nodes could have acknowledged a write on their own. In a bucket without
-        siblings, the tombstone is then stored anyway, and supersedes older values by its timestamp.
-        A retry always stores a tombstone to cancel its earlier attempts.
-
-        A data type is deleted by an update if the delete must record more than a tombstone can: the
-        counter values that it has seen, its priority over concurrent updates, or its ordering
-        stamp. `is_typed` says that the bucket is for data types, as a Redis database always is.
+        `requests/writes/delete.py` has the steps for a plain object. `is_typed` says that the
+        bucket has the property `datatype`.
 
         A bulk request passes `grace_start_s` to limit the wait for primaries.
 
         Raises:
             RequestError: as for `get` and `put`.
         """
-        ctx, deadline_s = self._ctx, self._clock_s() + timeout_s
-        existed, has_primaries, may_exist = True, True, False
-        encoded, began_s = self._encode_key(key), min(ctx.stopwatch_s(), grace_start_s)
-        alias = None if attempt is None else attempt.alias
+        steps = self._delete_steps
+        deadline_s = self._clock_s() + timeout_s
+        encoded = self._encode_key(key)
+        began_s = min(self._ctx.stopwatch_s(), grace_start_s)
+        deletion = Deletion(
+            key,
+            context,
+            read,
+            write,
+            conflicts,
+            attempt,
+            timeout_s,
+            trace,
+            session,
+            began_s,
+            deadline_s,
+        )
+        share = self._regions.region_config.share_of(encoded)
 
-        def terms() -> dict[str, Any]:
-            left_s = max(deadline_s - self._clock_s(), 0.0)
-            return {"timeout_s": left_s, "trace": trace, "session": session}
-
-        wins = (
-            share := self._regions.region_config.share_of(encoded)
-        ) is not None and share.deletes_win
         # The siblings of a data type are merged, so a concurrent update would keep the deleted
-        # entries alive. To remove them, the tombstone must record the dots that it has seen.
-        seen, is_blind = None, context is None
+        # entries alive. To remove them, the delete must record the dots that it has seen.
+        seen = None
         if context is None:
-            try:
-                self._check_reachable(key, write, trace)
-            except QuorumError as error:
-                ctx.counters.writes_unmet += 1
-                if self._observers.count_and_check_report_limit(error):
-                    task = asyncio.current_task()
-                    self._observers.report(
-                        SlowOrFailedRequest(key, "delete", 0.0, error, Receipt(), task)
-                    )
-                raise
-            reading = self.get(key, read, timeout_s=timeout_s, trace=trace, session=session)
-            reading.decides_change = True
-            state, has_primaries = await _as_step(reading, began_s), reading.primaries > 0
+            reading = steps.make_read(self, deletion)
+            state = await reading
             if attempt is not None:
                 self.late_attempts.check(Bucket(*key[:2]), attempt)
-            may_exist = conflicts is not Conflicts.SIBLINGS and (
-                self._missed_majority(reading) or self._may_exist_elsewhere(key, write)
-            )
-            if not (wins or may_exist or is_retry(alias) or has_non_tombstone_value(state)):
-                return DeleteResult(False, not has_primaries)
-            context = state.context()
-            existed = has_non_tombstone_value(state) and not is_dead(
-                encode_siblings(state), self._time.now_ms()
-            )
-            if holds_datatype(state):
-                seen, is_typed = state.version_vector(), True
-                existed = content_of(decoded_siblings_of(state), self._time.now_ms()) is not None
-        elif conflicts is Conflicts.SIBLINGS and self._view.level >= Feature.DATA_TYPES.level:
-            seen = await self._put_steps.expand_context(encoded, context, write, deadline_s)
+            steps.record_read(deletion, reading)
+            if deletion.found.has_target and holds_datatype(state):
+                deletion.found.holds_datatype = True
+                seen = state.version_vector()
+        else:
+            deletion.found.has_target = True
+            if conflicts is Conflicts.SIBLINGS and self._view.level >= Feature.DATA_TYPES.level:
+                seen = await self._put_steps.expand_context(encoded, context, write, deadline_s)
+        deletion.found.has_seen_dots = bool(seen)
 
-        def result_of(request: AnyWriteRequest) -> DeleteResult:
-            is_from_stand_ins = request.is_at_stand_ins_only or not has_primaries
-            return DeleteResult(
-                existed, is_from_stand_ins, may_exist and not existed, request.is_less_durable
-            )
-
-        if wins or is_typed:
-            reject_datatype_retry(alias)
-        update = Update((Delete(),), dict(seen) if seen else None)
-        if wins:
-            updating = _as_step(self.update(key, update, read, write, **terms()), began_s)
-            self.late_attempts.admit(updating, attempt)
-            return await updating.with_result(result_of)
-        is_typed |= key.bucket_type == REDIS_TYPE
-        is_ordered = key[:2] in self._modes.ordered
-        if seen and (
-            is_ordered or (is_typed and records_exact_resets(self._view, encoded, read, write))
-        ):
-            try:
-                updating = _as_step(self.update(key, update, read, write, **terms()), began_s)
-                self.late_attempts.admit(updating, attempt)
-                _, [result], _ = await updating
-                if result.refusal is None:
-                    return result_of(updating)
-            except DynamoError as error:
-                # If the update certainly had no effect, try a plain tombstone, which needs no read.
-                if not error.definite:
-                    raise
-        tombstone = Value(body=b"", content_type="", modified_at_ms=ctx.wall_ms(), deleted=True)
-        if seen:
-            tombstone = encode_version(DatatypeVersion(seen), tombstone.modified_at_ms)
-        putting = self.put(
-            key, tombstone, context, write, conflicts, is_blind=is_blind, alias=alias, **terms()
+        policy = DeletePolicy(
+            deletes_win=share is not None and share.deletes_win,
+            is_typed=is_typed,
+            is_redis=key.bucket_type == REDIS_TYPE,
+            is_ordered=key[:2] in self._modes.ordered,
+            records_exact_resets=bool(seen)
+            and records_exact_resets(self._view, encoded, read, write),
         )
+        is_retry = attempt is not None and attempt.number > 1
+        action = choose_delete(deletion.found, policy, is_retry=is_retry)
+        if action is DeleteAction.NOTHING:
+            return DeleteResult(was_there=False, is_from_stand_ins=deletion.is_read_from_stand_ins)
+        if deletion.found.holds_datatype:
+            content = content_of(decoded_siblings_of(deletion.state), self._time.now_ms())
+            deletion.was_there = content is not None
+
+        match action:
+            case DeleteAction.REJECT_RETRY:
+                raise AttemptRejected(DATATYPE_RETRY)
+            case DeleteAction.UPDATE:
+                return await self._make_delete_update(deletion, seen).with_result(deletion.result)
+            case DeleteAction.UPDATE_OR_TOMBSTONE:
+                if (result := await self._try_delete_update(deletion, seen)) is not None:
+                    return result
+        tombstone = encode_version(DatatypeVersion(seen), self._ctx.wall_ms()) if seen else None
+        putting = steps.make_put(self, deletion, tombstone)
         self.late_attempts.admit(putting, attempt)
-        return await _as_step(putting, began_s).with_result(result_of)
+        return await putting.with_result(deletion.result)
 
-    def _missed_majority(self, reading: AnyKeyRequest) -> bool:
-        """Whether a finished read had to do without primaries that the majority rule requires."""
-        replicas = len(self._view.preference_list(reading.encoded, reading.read.n).replica_sets[0])
-        has_rule = reading.read.sloppy and self._stragglers.grace_s > 0
-        return has_rule and reading.primaries < primaries_needed(reading.read, replicas)
+    def _make_delete_update(
+        self, deletion: Deletion, seen: Context | None
+    ) -> UpdateRequest[AppliedUpdate]:
+        """Make the update that deletes the dots in `seen` from a data type."""
+        update = Update((Delete(),), dict(seen) if seen else None)
+        left_s = max(deletion.deadline_s - self._clock_s(), 0.0)
+        updating = self.update(
+            deletion.key,
+            update,
+            deletion.read,
+            deletion.write,
+            timeout_s=left_s,
+            trace=deletion.trace,
+            session=deletion.session,
+        )
+        updating.first_step_began_s = deletion.began_s
+        self.late_attempts.admit(updating, deletion.attempt)
+        return updating
 
-    def _may_exist_elsewhere(self, key: Key, write: WriteQuorum) -> bool:
-        """Whether the unreachable nodes can meet the write quorum of the delete or its bucket."""
-        view = self._view
-        absent = (view.peers() - view.reachable) | self._stragglers.stalled_peers()
-        if not absent:
-            return False
-        quorums = [write]
-        if (properties := view.properties.properties_of(key[:2])) is not None:
-            with suppress(QuorumTooLarge):
-                quorums.append(properties.write_quorum())
-        absent_primaries = absent.intersection(view.primaries(self._encode_key(key)))
-        primaries = view.placement.largest_quorum_among(absent_primaries)
-        others = view.placement.largest_quorum_among(absent) - primaries
-        return any(could_acknowledge(one, primaries=primaries, others=others) for one in quorums)
+    async def _try_delete_update(
+        self, deletion: Deletion, seen: Context | None
+    ) -> DeleteResult | None:
+        """Delete by an update. Returns None if the update certainly had no effect.
 
-    def _check_reachable(self, key: Key, quorum: WriteQuorum, trace: Trace | None) -> None:
-        """Check that enough nodes can be reached for a write, if this node would coordinate it.
-
-        Writes that would be forwarded are not checked, because the other node may reach more.
-
-        Raises:
-            QuorumError: too few nodes can be reached. The request had no effect (`definite`).
+        A tombstone may then still succeed, because it needs no read.
         """
-        me, encoded = self._ctx.me, encode_key(key)
-        route = self._view.route(encoded, quorum.n, sloppy=quorum.sloppy)
-        if route.can_coordinate(me) or not primaries_before_me(me, route):
-            self._writer.check_enough_reachable(encoded, quorum, trace)
+        try:
+            updating = self._make_delete_update(deletion, seen)
+            _, [result], _ = await updating
+        except DynamoError as error:
+            if not error.definite:
+                raise
+            return None
+        return deletion.result(updating) if result.refusal is None else None
 
 
 def _as_step(request: _Request, began_s: float) -> _Request:

@@ -1,0 +1,225 @@
+"""The steps of a delete, which is a put of a tombstone.
+
+1. If the client sent no context, read the key to get one (`make_read`, `record_read`).
+2. Decide whether anything must be written (`core/objects/deletes.py`).
+3. Store a tombstone that replaces the versions in the context (`make_put`).
+
+`DataTypeCoordinator.delete` runs these steps, because any key may turn out to hold a data type.
+"""
+
+import asyncio
+from contextlib import suppress
+from typing import NamedTuple
+
+from msgspec import Struct, field
+
+from dynamo.core.encoding.codec import encode_siblings
+from dynamo.core.encoding.session_tokens import SessionState
+from dynamo.core.ids import Key, encode_key
+from dynamo.core.objects.conflicts import has_non_tombstone_value
+from dynamo.core.objects.dead_keys import is_dead
+from dynamo.core.objects.deletes import DeleteFindings
+from dynamo.core.quorums.grace import primaries_needed
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, could_acknowledge
+from dynamo.core.receipts import Receipt
+from dynamo.core.retries.attempts import Attempt
+from dynamo.core.values import Value
+from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
+from dynamo.errors import QuorumError, QuorumTooLarge
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.straggler_detector import StragglerDetector
+from dynamo.node.requests.coordinator import Coordinator, EncodeKey
+from dynamo.node.requests.key_request import AnyKeyRequest, AnyWriteRequest, KeyRequest
+from dynamo.node.requests.observers import RequestObservers, SlowOrFailedRequest
+from dynamo.node.requests.tracing import Trace
+from dynamo.node.requests.writes.forwarder import primaries_before_me
+from dynamo.node.requests.writes.writer import Writer
+
+
+class DeleteResult(NamedTuple):
+    """The result of a delete.
+
+    Attributes:
+        was_there: False if no context was given and no value was found.
+        is_from_stand_ins: no primary has answered the read before the delete, or no primary has
+            stored the tombstone.
+        is_precautionary: no value was found, but too few nodes answered to rule one out, so a
+            tombstone was stored anyway.
+        is_less_durable: fewer disks have stored it than the built-in `dw` waits for.
+    """
+
+    was_there: bool
+    is_from_stand_ins: bool
+    is_precautionary: bool = False
+    is_less_durable: bool = False
+
+
+class Deletion(Struct):
+    """A delete in progress.
+
+    Attributes:
+        context: the client's context; None if the key must be read first.
+        deadline_s: when the whole delete times out, by the event loop's clock.
+        state: the versions that the read found.
+        was_there: the client sent a context, or the read found a live value.
+        is_read_from_stand_ins: the key was read, and no primary answered.
+    """
+
+    key: Key
+    context: Context | None
+    read: ReadQuorum
+    write: WriteQuorum
+    conflicts: Conflicts
+    attempt: Attempt | None
+    timeout_s: float
+    trace: Trace | None
+    session: SessionState | None
+    began_s: float
+    deadline_s: float
+
+    found: DeleteFindings = field(default_factory=DeleteFindings)
+    state: Siblings = EMPTY
+    was_there: bool = True
+    is_read_from_stand_ins: bool = False
+
+    def result(self, written: AnyWriteRequest) -> DeleteResult:
+        """The result of the delete, once its write has succeeded."""
+        is_from_stand_ins = written.is_at_stand_ins_only or self.is_read_from_stand_ins
+        is_precautionary = self.found.may_exist and not self.was_there
+        return DeleteResult(
+            self.was_there, is_from_stand_ins, is_precautionary, written.is_less_durable
+        )
+
+
+class DeleteSteps:
+    """Makes the key requests of a delete, which start when they are awaited."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        writer: Writer,
+        observers: RequestObservers,
+        stragglers: StragglerDetector,
+        encode_key: EncodeKey,
+    ) -> None:
+        self._ctx = ctx
+        self._view = view
+        self._time = time
+        self._writer = writer
+        self._observers = observers
+        self._stragglers = stragglers
+        self._encode_key = encode_key
+
+    def make_read(self, coordinator: Coordinator, deletion: Deletion) -> KeyRequest[Siblings]:
+        """Make the read that finds the versions to delete.
+
+        Raises:
+            QuorumError: too few replicas can be reached for the tombstone, so nothing is read.
+        """
+        key = deletion.key
+        try:
+            self._check_reachable(key, deletion.write, deletion.trace)
+        except QuorumError as error:
+            self._ctx.counters.writes_unmet += 1
+            if self._observers.count_and_check_report_limit(error):
+                task = asyncio.current_task()
+                self._observers.report(
+                    SlowOrFailedRequest(key, "delete", 0.0, error, Receipt(), task)
+                )
+            raise
+        reading = coordinator.get(
+            key,
+            deletion.read,
+            timeout_s=deletion.timeout_s,
+            trace=deletion.trace,
+            session=deletion.session,
+        )
+        reading.first_step_began_s = deletion.began_s
+        reading.decides_change = True
+        return reading
+
+    def record_read(self, deletion: Deletion, reading: AnyKeyRequest) -> None:
+        """Record in `deletion` what its finished read has found.
+
+        A read does not show that the key is absent if it misses most primaries, or if the
+        unreachable nodes could have acknowledged a write on their own. That matters only in a
+        bucket without siblings, where a tombstone supersedes older values that it has not seen.
+        """
+        found = deletion.found
+        found.may_exist = deletion.conflicts is not Conflicts.SIBLINGS and (
+            self._missed_majority(reading)
+            or self._may_exist_elsewhere(deletion.key, deletion.write)
+        )
+        found.has_target = has_non_tombstone_value(reading.state)
+        deletion.state = reading.state
+        deletion.is_read_from_stand_ins = not reading.primaries
+        deletion.was_there = found.has_target and not is_dead(
+            encode_siblings(reading.state), self._time.now_ms()
+        )
+
+    def make_put(
+        self, coordinator: Coordinator, deletion: Deletion, tombstone: Value | None
+    ) -> AnyWriteRequest:
+        """Make the put that stores `tombstone`, or a plain tombstone if it is None."""
+        if tombstone is None:
+            now_ms = self._ctx.wall_ms()
+            tombstone = Value(body=b"", content_type="", modified_at_ms=now_ms, deleted=True)
+        is_blind = deletion.context is None
+        context = deletion.state.context() if is_blind else deletion.context
+        alias = None if deletion.attempt is None else deletion.attempt.alias
+        left_s = max(deletion.deadline_s - self._ctx.clock_s(), 0.0)
+        putting = coordinator.put(
+            deletion.key,
+            tombstone,
+            context,
+            deletion.write,
+            deletion.conflicts,
+            timeout_s=left_s,
+            trace=deletion.trace,
+            session=deletion.session,
+            is_blind=is_blind,
+            alias=alias,
+        )
+        putting.first_step_began_s = deletion.began_s
+        return putting
+
+    def _missed_majority(self, reading: AnyKeyRequest) -> bool:
+        """Whether a finished read had to do without primaries that the majority rule requires."""
+        replicas = len(self._view.preference_list(reading.encoded, reading.read.n).replica_sets[0])
+        has_rule = reading.read.sloppy and self._stragglers.grace_s > 0
+        return has_rule and reading.primaries < primaries_needed(reading.read, replicas)
+
+    def _may_exist_elsewhere(self, key: Key, write: WriteQuorum) -> bool:
+        """Whether the unreachable nodes can meet the write quorum of the delete or its bucket."""
+        view = self._view
+        absent = (view.peers() - view.reachable) | self._stragglers.stalled_peers()
+        if not absent:
+            return False
+        quorums = [write]
+        if (properties := view.properties.properties_of(key[:2])) is not None:
+            with suppress(QuorumTooLarge):
+                quorums.append(properties.write_quorum())
+        absent_primaries = absent.intersection(view.primaries(self._encode_key(key)))
+        primaries = view.placement.largest_quorum_among(absent_primaries)
+        others = view.placement.largest_quorum_among(absent) - primaries
+        return any(
+            could_acknowledge(quorum, primaries=primaries, others=others) for quorum in quorums
+        )
+
+    def _check_reachable(self, key: Key, quorum: WriteQuorum, trace: Trace | None) -> None:
+        """Check that enough nodes can be reached for a write, if this node would coordinate it.
+
+        Writes that would be forwarded are not checked, because the other node may reach more.
+
+        Raises:
+            QuorumError: too few nodes can be reached. The request had no effect (`definite`).
+        """
+        me = self._ctx.me
+        encoded = encode_key(key)
+        route = self._view.route(encoded, quorum.n, sloppy=quorum.sloppy)
+        if route.can_coordinate(me) or not primaries_before_me(me, route):
+            self._writer.check_enough_reachable(encoded, quorum, trace)
