@@ -46,7 +46,9 @@ def answers_reads_from_one_replica() -> Iterator[None]:
         def verdict(tally: ReadTally) -> QuorumVerdict:
             original: QuorumVerdict = right.fget(tally)
             return (
-                QuorumVerdict.MET if original is QuorumVerdict.PENDING and tally.good else original
+                QuorumVerdict.MET
+                if original is QuorumVerdict.PENDING and tally.succeeded
+                else original
             )
 
         return property(verdict)

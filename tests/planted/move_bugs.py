@@ -77,7 +77,7 @@ def a_refused_write_keeps_its_answers():
     def wrong(right):
         def new_write(writer, key_request, *more):
             before, anew = key_request.phase, right(writer, key_request, *more)
-            for node in before.write._tally.good if isinstance(before, WritingPhase) else ():
+            for node in before.write._tally.succeeded if isinstance(before, WritingPhase) else ():
                 anew._tally.record_stand_in_asked(f"earlier {node}", None)
                 anew._tally.record_success(f"earlier {node}")
             return anew

@@ -81,7 +81,7 @@ def judge_replies(route: Route, quorum: ReadQuorum | WriteQuorum, mask: int) -> 
         tally.record_success(node)
     if tally.verdict is not QuorumVerdict.MET:
         return SHORT
-    if primaries_to_await(quorum, preference.replica_sets, tally.good, tally.awaited):
+    if primaries_to_await(quorum, preference.replica_sets, tally.succeeded, tally.awaited):
         return LACKS_PRIMARIES
     return COMPLETE
 

@@ -31,7 +31,7 @@ class Tally:
     """Counts the replicas' successes and failures for one request. Report each node once.
 
     Attributes:
-        good: the nodes that have succeeded.
+        succeeded: the nodes that have succeeded.
     """
 
     def __init__(
@@ -51,7 +51,7 @@ class Tally:
         self._requirements = self._requirements_for(self._slots)
         self._awaits_optional = True
         self._waiting = set(self._stands_in_for)
-        self.good: set[NodeId] = set()
+        self.succeeded: set[NodeId] = set()
 
     def record_stand_in_asked(self, stand_in: NodeId, primary: NodeId) -> None:
         """Record that a stand-in was asked for `primary`. A lost quorum may be pending again."""
@@ -82,12 +82,12 @@ class Tally:
     def record_success(self, node: NodeId) -> None:
         """Record a success: the node stored the write, or a read found a value or tombstone."""
         self._waiting.discard(node)
-        self.good.add(node)
+        self.succeeded.add(node)
 
     def record_failure(self, node: NodeId) -> None:
         """Record a rejection, disconnect or timeout. This cancels the node's earlier success."""
         self._waiting.discard(node)
-        self.good.discard(node)
+        self.succeeded.discard(node)
 
     @property
     def awaited(self) -> Set[NodeId]:
@@ -122,7 +122,9 @@ class Tally:
             self._requirements[0],
         )
         for requirement in self._requirements:
-            nodes = self._waiting | self.good if before_sending else self._answered(requirement)
+            nodes = (
+                self._waiting | self.succeeded if before_sending else self._answered(requirement)
+            )
             got = self._count(requirement, nodes)
             if got < requirement.count and (requirement.among, requirement.machines) == (
                 lost.among,
@@ -155,17 +157,17 @@ class Tally:
 
     def _answered(self, _requirement: QuorumRequirement) -> Set[NodeId]:
         """The nodes whose replies may count towards a requirement."""
-        return self.good
+        return self.succeeded
 
     def _counted_nodes(self, _requirement: QuorumRequirement) -> Set[NodeId]:
         """The nodes whose replies already count, regardless of how the others reply."""
-        return self.good
+        return self.succeeded
 
     def _possible(self, requirement: QuorumRequirement) -> Set[NodeId]:
         """The nodes that would count if every outstanding request succeeded."""
         return self._waiting | self._answered(requirement)
 
-    def _in(self, among: Set[NodeId] | None, nodes: Set[NodeId]) -> Set[NodeId]:
+    def _within_replica_set(self, among: Set[NodeId] | None, nodes: Set[NodeId]) -> Set[NodeId]:
         """The subset of `nodes` that are in the replica set `among`, or stand in for a member."""
         if among is None:
             return nodes
@@ -182,10 +184,10 @@ class ReadTally(Tally):
     counts only together with a primary's reply. Otherwise two fast stand-ins could outvote the one
     slow primary that has the newest value.
 
-    With `notfound_ok` off, "not found" does not count if it comes from one of the *judges*. These
-    are normally all replicas, but during a move only the old set: the new replicas are still
-    copying, so a key that is missing there proves nothing. Even so, the judges alone cannot declare
-    a key missing, because the new set may have writes that they lack.
+    With `notfound_ok` off, "not found" does not count if it comes from an *authoritative* replica.
+    These are normally all replicas, but during a move only the old set: the new replicas are still
+    copying, so a key that is missing there proves nothing. Even so, the old set alone cannot
+    declare a key missing, because the new set may have writes that it lacks.
     """
 
     def __init__(
@@ -198,14 +200,14 @@ class ReadTally(Tally):
     ) -> None:
         super().__init__(quorum, slots, sets, machines, machines_max)
         self._quorum = quorum
-        self._judges = judges = self._requirements[0].among
-        self._requirements_of_judges = [
+        self._authoritative_replicas = authoritative = self._requirements[0].among
+        self._authoritative_requirements = [
             requirement
             for requirement in self._requirements
-            if requirement.among is judges and not requirement.machines
+            if requirement.among is authoritative and not requirement.machines
         ]
         self._others: Sequence[QuorumRequirement] = self._requirements[
-            len(self._requirements_of_judges) :
+            len(self._authoritative_requirements) :
         ]
         self._missing: set[NodeId] = set()
         self._failed: set[NodeId] = set()
@@ -231,15 +233,18 @@ class ReadTally(Tally):
     @property
     def verdict(self) -> QuorumVerdict:
         """Whether the read quorum is pending, met or lost, given the replies so far."""
-        judged, others = self._verdict(self._requirements_of_judges), self._verdict(self._others)
-        if judged is QuorumVerdict.PENDING and self._quorum.basic_quorum:
-            against = self._not_found() | self._in(self._judges, self._failed)
-            if len(against) > (len(self._judges or ()) or self._quorum.n) // 2:
-                judged = QuorumVerdict.LOST
+        authoritative = self._verdict(self._authoritative_requirements)
+        others = self._verdict(self._others)
+        if authoritative is QuorumVerdict.PENDING and self._quorum.basic_quorum:
+            against = self._not_found() | self._within_replica_set(
+                self._authoritative_replicas, self._failed
+            )
+            if len(against) > (len(self._authoritative_replicas or ()) or self._quorum.n) // 2:
+                authoritative = QuorumVerdict.LOST
         if others is QuorumVerdict.MET or (
-            judged is QuorumVerdict.LOST and not self._has_uncounted_not_found()
+            authoritative is QuorumVerdict.LOST and not self._has_uncounted_not_found()
         ):
-            return judged
+            return authoritative
         return others
 
     @property
@@ -253,35 +258,46 @@ class ReadTally(Tally):
     @property
     def failed_only_by_not_found(self) -> bool:
         """Whether the read missed its quorum only because no node that replied has the key."""
-        return not self.good and self.may_answer_not_found
+        return not self.succeeded and self.may_answer_not_found
 
     def _not_found(self) -> Set[NodeId]:
         """The replicas whose "not found" reply does not count, because `notfound_ok` is off."""
-        return frozenset() if self._quorum.notfound_ok else self._in(self._judges, self._missing)
+        if self._quorum.notfound_ok:
+            return frozenset()
+        return self._within_replica_set(self._authoritative_replicas, self._missing)
 
     def _has_uncounted_not_found(self) -> bool:
         """Whether a "not found" was not counted (`notfound_ok` is off), and no replica failed.
 
         During a move, only the old replica set is considered.
         """
-        return bool(self._not_found()) and not self._in(self._judges, self._failed)
+        return bool(self._not_found()) and not self._within_replica_set(
+            self._authoritative_replicas, self._failed
+        )
 
     def _answered(self, requirement: QuorumRequirement) -> Set[NodeId]:
         if self._missing and (self._quorum.notfound_ok or requirement in self._others):
-            return self.good | self._missing
-        return self.good
+            return self.succeeded | self._missing
+        return self.succeeded
 
     def _counted_nodes(self, requirement: QuorumRequirement) -> Set[NodeId]:
         nodes = self._answered(requirement)
-        if not self._primaries(self._in(requirement.among, self._waiting)):
+        if not self._primaries(self._within_replica_set(requirement.among, self._waiting)):
             return nodes
         primaries = self._primaries(nodes)
-        return self.good | primaries if primaries else frozenset()
+        return self.succeeded | primaries if primaries else frozenset()
 
     def _possible(self, requirement: QuorumRequirement) -> Set[NodeId]:
-        judges, nodes = self._judges, super()._possible(requirement)
+        authoritative = self._authoritative_replicas
+        nodes = super()._possible(requirement)
         # Wait for the last reply, to distinguish a missing key from one on too few nodes.
-        is_open = self._has_uncounted_not_found() and not self._in(judges, self.good)
-        if is_open and self._in(judges, self._waiting) and not self._quorum.basic_quorum:
+        is_open = self._has_uncounted_not_found() and not self._within_replica_set(
+            authoritative, self.succeeded
+        )
+        if (
+            is_open
+            and self._within_replica_set(authoritative, self._waiting)
+            and not self._quorum.basic_quorum
+        ):
             return nodes | self._missing
         return nodes

@@ -149,17 +149,17 @@ class SlowPathWrite:
     @property
     def stored_by(self) -> set[NodeId]:
         """The nodes that have stored the write."""
-        return self._tally.good
+        return self._tally.succeeded
 
     @property
     def acks(self) -> int:
         """Number of nodes that have stored the write, or of machines if quorums count those."""
-        return self._preference.quorum_size_of(self._tally.good, self._stands_in_for.items())
+        return self._preference.quorum_size_of(self._tally.succeeded, self._stands_in_for.items())
 
     @property
     def is_at_stand_ins_only(self) -> bool:
         """Whether the coordinator is not a primary, and no primary has stored the write so far."""
-        took_part = {self._ctx.me, *self._tally.good}
+        took_part = {self._ctx.me, *self._tally.succeeded}
         return took_part.isdisjoint(self._preference.primaries)
 
     @property
@@ -307,7 +307,7 @@ class SlowPathWrite:
             quorum = QuorumState.SHORT
         else:
             quorum = QuorumState.REACHABLE
-        others = self._tally.good.union(self._tally.awaited).difference(without)
+        others = self._tally.succeeded.union(self._tally.awaited).difference(without)
         is_evicting = failure is Failure.EVICTING
         return choose_action(
             failure,
@@ -364,7 +364,7 @@ class SlowPathWrite:
         verdict = self._tally.verdict
         if verdict is QuorumVerdict.MET:
             wait = self._primary_wait
-            if wait is not None and wait.awaited(self._tally.good, self._tally.awaited):
+            if wait is not None and wait.awaited(self._tally.succeeded, self._tally.awaited):
                 return
             if self._trace_recorder is not None:
                 self._trace_recorder.record_quorum_met()
@@ -437,7 +437,7 @@ class SlowPathWrite:
             return frozenset()
         if self._is_relayable:  # replicas can serve such a write before it is durable
             wait.track_delivery(self._tally.awaited)
-        return wait.poll(self._tally.good, self._tally.awaited)
+        return wait.poll(self._tally.succeeded, self._tally.awaited)
 
     def _relay(self, primary: NodeId, responsive: Set[NodeId]) -> bool:
         """Send the write to a straggler through other nodes. Returns whether any was asked."""

@@ -62,7 +62,9 @@ class WriteFailures:
         if self._error_from_hooks is not None:
             return self._error_from_hooks
         what, needed, got = tally.shortfall()
-        error = QuorumError(what, needed=needed, got=got, definite=definite, acks=len(tally.good))
+        error = QuorumError(
+            what, needed=needed, got=got, definite=definite, acks=len(tally.succeeded)
+        )
         return self.with_cause(error, self._errors)
 
     def with_cause(self, error: QuorumError, replies: Mapping[NodeId, object]) -> QuorumError:

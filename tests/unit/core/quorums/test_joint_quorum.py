@@ -40,7 +40,7 @@ def test_outcome_is_decided_as_soon_as_both_replica_sets_allow(old, new, needed,
         assert (read.verdict is QuorumVerdict.LOST) == (
             min(len(old - bad), len(new - bad)) < needed
         )
-    assert write.good == good
+    assert write.succeeded == good
 
 
 def test_scaled_quorums_intersect_for_any_set_size_and_n_val():
