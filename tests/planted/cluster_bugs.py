@@ -12,7 +12,7 @@ from typing import Any, Final
 from zlib import crc32
 
 from dynamo.api.objects import ObjectService
-from dynamo.core.cluster.route_rules import ALL_SLOTS, COMPLETE, SHORT, QuorumRules
+from dynamo.core.cluster.route_rules import ALL_SLOTS, BELOW_QUORUM, COMPLETE, QuorumRules
 from dynamo.core.objects import conflicts
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally
@@ -85,7 +85,7 @@ def counts_its_own_vote_twice() -> Iterator[None]:
     def wrong_add(right: Wrong) -> Wrong:
         def add(batch: object, write: write_batches.BatchedWrite, size_bytes: int) -> None:
             needed = write.request.write.required_acks - 1
-            write.rule = lambda acked: COMPLETE if acked.bit_count() >= needed else SHORT
+            write.rule = lambda acked: COMPLETE if acked.bit_count() >= needed else BELOW_QUORUM
             right(batch, write, size_bytes)
 
         return add

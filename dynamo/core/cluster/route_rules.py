@@ -6,7 +6,7 @@ rule (`core/quorums/grace.py`) the first time, and then remembers the answer. De
 stand-ins, moves and `node_confirms` therefore need no quorum logic of their own on the fast path.
 
     slots A, B and D (standing in for C), W = 2
-    A        0b001   SHORT
+    A        0b001   BELOW_QUORUM
     A, D     0b101   LACKS_PRIMARIES
     A, B     0b011   COMPLETE
 
@@ -37,18 +37,18 @@ ALL_SLOTS: Final = -1
 class Progress(enum.Enum):
     """How far a set of successful replies takes a request."""
 
-    SHORT = "they do not meet the quorum"
+    BELOW_QUORUM = "they do not meet the quorum"
     LACKS_PRIMARIES = "they meet the quorum, but not the majority rule"
     COMPLETE = "they meet both"
 
 
 # Aliases, because each reply is tested and a global is faster than an enum member.
-SHORT: Final = Progress.SHORT
+BELOW_QUORUM: Final = Progress.BELOW_QUORUM
 LACKS_PRIMARIES: Final = Progress.LACKS_PRIMARIES
 COMPLETE: Final = Progress.COMPLETE
 
 QuorumRule = Callable[[int], Progress]
-"""Judges a bit mask, in which bit i is set if the node in the route's slot i has succeeded."""
+"""Evaluates a bit mask, in which bit i is set if the node in the route's slot i has succeeded."""
 
 
 class QuorumRules:
@@ -68,19 +68,19 @@ class QuorumRules:
         if rule is None:
             if len(self._rules) >= RULES_MAX:
                 self._rules.clear()
-            rule = lru_cache(maxsize=ANSWERS_MAX)(partial(judge_replies, route, quorum))
+            rule = lru_cache(maxsize=ANSWERS_MAX)(partial(evaluate_replies, route, quorum))
             self._rules[shape, quorum] = rule
         return rule
 
 
-def judge_replies(route: Route, quorum: ReadQuorum | WriteQuorum, mask: int) -> Progress:
+def evaluate_replies(route: Route, quorum: ReadQuorum | WriteQuorum, mask: int) -> Progress:
     """What a rule returns, computed without a cache."""
     preference = route.preference
     tally = preference.new_tally(quorum, route.slots)
     for node, _ in slots_in(route, mask):
         tally.record_success(node)
     if tally.verdict is not QuorumVerdict.MET:
-        return SHORT
+        return BELOW_QUORUM
     if primaries_to_await(quorum, preference.replica_sets, tally.succeeded, tally.awaited):
         return LACKS_PRIMARIES
     return COMPLETE

@@ -36,7 +36,7 @@ from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import WorkSliceExceeded
 from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.ring import Route
-from dynamo.core.cluster.route_rules import ALL_SLOTS, SHORT
+from dynamo.core.cluster.route_rules import ALL_SLOTS, BELOW_QUORUM
 from dynamo.core.datatypes.operations import (
     GroupUpdate,
     ObjectOperation,
@@ -263,7 +263,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         await self._updater.read_all_if_incomplete(request, until_s)
 
     def admit(self, request: AnyUpdateRequest, route: Route) -> FallbackReason | None:
-        if self._writer.rules.rule_for(route, request.write)(ALL_SLOTS) is SHORT:
+        if self._writer.rules.rule_for(route, request.write)(ALL_SLOTS) is BELOW_QUORUM:
             return FallbackReason.PLACEMENT  # skip the read, since the write would be rejected
         if request.is_ordinary_conditional_write and (
             self._handover.former_coordinators(request.encoded)

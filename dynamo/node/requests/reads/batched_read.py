@@ -5,7 +5,7 @@ import math
 from msgspec import Struct
 
 from dynamo.core.cluster.ring import Route
-from dynamo.core.cluster.route_rules import COMPLETE, LACKS_PRIMARIES, SHORT, QuorumRule
+from dynamo.core.cluster.route_rules import BELOW_QUORUM, COMPLETE, LACKS_PRIMARIES, QuorumRule
 from dynamo.core.ids import NodeId
 from dynamo.core.receipts import QuorumTrace
 from dynamo.node.context import NodeContext
@@ -74,7 +74,7 @@ class BatchedRead(Struct, eq=False):
             wait := request.new_primary_wait(ctx, detector, request.read, self.route.preference)
         ):
             return wait.until_s
-        return math.inf if progress is SHORT else -math.inf
+        return math.inf if progress is BELOW_QUORUM else -math.inf
 
     def reply_trace(self) -> QuorumTrace:
         """The replicas' answers so far, for a receipt. All show the first answer's vector clock."""

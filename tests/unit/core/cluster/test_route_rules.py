@@ -6,12 +6,12 @@ from dynamo.core.cluster.ring import PreferenceList, Route, Slot
 from dynamo.core.cluster.route_rules import (
     ALL_SLOTS,
     ANSWERS_MAX,
+    BELOW_QUORUM,
     COMPLETE,
     LACKS_PRIMARIES,
     RULES_MAX,
-    SHORT,
     QuorumRules,
-    judge_replies,
+    evaluate_replies,
     slots_in,
 )
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -43,7 +43,7 @@ def random_route(rng):
 
 def test_stand_in_meets_the_quorum_but_not_the_majority_rule():
     rule = QuorumRules().rule_for(route(down="c"), W2)
-    assert [*map(rule, [0b001, 0b101, 0b011])] == [SHORT, LACKS_PRIMARIES, COMPLETE]
+    assert [*map(rule, [0b001, 0b101, 0b011])] == [BELOW_QUORUM, LACKS_PRIMARIES, COMPLETE]
 
 
 def test_majority_rule_does_not_wait_for_primaries_that_are_down():
@@ -52,7 +52,12 @@ def test_majority_rule_does_not_wait_for_primaries_that_are_down():
 
 def test_moving_partition_needs_a_quorum_in_both_replica_sets():
     rule = QuorumRules().rule_for(route(new="abd"), W2)
-    assert [*map(rule, [0b0101, 0b1001, 0b0011, 0b1101])] == [SHORT, SHORT, COMPLETE, COMPLETE]
+    assert [*map(rule, [0b0101, 0b1001, 0b0011, 0b1101])] == [
+        BELOW_QUORUM,
+        BELOW_QUORUM,
+        COMPLETE,
+        COMPLETE,
+    ]
 
 
 def test_shared_rule_matches_uncached_result():
@@ -60,7 +65,7 @@ def test_shared_rule_matches_uncached_result():
     quorums = W2, WriteQuorum(n=3, w=1, node_confirms=2), WriteQuorum(n=3, w=3, pw=1)
     for _ in range(sized(1500, thorough=50_000)):
         drawn, quorum, mask = random_route(rng), rng.choice(quorums), rng.randrange(64)
-        assert rules.rule_for(drawn, quorum)(mask) is judge_replies(drawn, quorum, mask)
+        assert rules.rule_for(drawn, quorum)(mask) is evaluate_replies(drawn, quorum, mask)
 
 
 def test_primaries_that_complete_a_read_also_meet_its_read_tally():
@@ -69,7 +74,7 @@ def test_primaries_that_complete_a_read_also_meet_its_read_tally():
         drawn, quorum = random_route(rng), ReadQuorum(n=3, r=rng.randint(1, 3), pr=rng.randrange(3))
         mask = sum(1 << at for at, slot in enumerate(drawn.slots) if not slot.stands_in_for)
         mask &= rng.randrange(64) | rng.randrange(64)
-        if judge_replies(drawn, quorum, mask) is COMPLETE:
+        if evaluate_replies(drawn, quorum, mask) is COMPLETE:
             tally = ReadTally(quorum, drawn.slots, drawn.preference.sets)
             for node, _ in slots_in(drawn, mask):
                 rng.choice([tally.record_success, tally.record_not_found])(node)
@@ -81,7 +86,7 @@ def test_primaries_that_complete_a_read_also_meet_its_read_tally():
 def test_rule_for_64_replicas_is_lazy_and_bounded():
     rule = QuorumRules().rule_for(route([f"n{at}" for at in range(64)]), WriteQuorum(n=64, w=33))
     assert rule(ALL_SLOTS) is COMPLETE
-    assert {*map(rule, range(2 * ANSWERS_MAX))} == {SHORT}
+    assert {*map(rule, range(2 * ANSWERS_MAX))} == {BELOW_QUORUM}
     assert rule.cache_info().currsize == ANSWERS_MAX
 
 

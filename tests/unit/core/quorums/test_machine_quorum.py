@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.cluster.placement import PlacementMember, QuorumUnit, decode_placement
 from dynamo.core.cluster.ring import Ring, Route
-from dynamo.core.cluster.route_rules import SHORT, QuorumRules, slots_in
+from dynamo.core.cluster.route_rules import BELOW_QUORUM, QuorumRules, slots_in
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.quorums.tally import QuorumVerdict, ReadTally, Tally
 from dynamo.core.rebalancing.report import preview_of
@@ -155,7 +155,7 @@ def test_quorum_needs_w_machines_or_all_of_them(machines, w):
         route = Route(preference.slots, preference, 1)
         replied = [placement.machines[slot.node] for slot in slots_in(route, mask)]
         is_met = len(replied) >= w and len(set(replied)) >= min(w, len(set(machines)))
-        assert (rules.rule_for(route, WriteQuorum(n=3, w=w))(mask) is not SHORT) == is_met
+        assert (rules.rule_for(route, WriteQuorum(n=3, w=w))(mask) is not BELOW_QUORUM) == is_met
 
 
 @pytest.mark.parametrize("slots", [SLOTS[:2], [("b2", "a1"), ("c1", "a2")]])
