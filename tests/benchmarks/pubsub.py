@@ -25,7 +25,7 @@ from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.against_redis import redis_server
 from tests.benchmarks.figures import tell
 from tests.support.processes import eventually, free_base_port
-from tests.support.redis_client import connected, encoded
+from tests.support.redis_client import connected, encode_command
 
 TEXT = "x" * 100
 KEYS = 1000
@@ -63,7 +63,7 @@ class _Servers:
             for number in range(count):
                 port = ports[number % len(ports)]
                 made.append(await loop.create_connection(_Counting, "127.0.0.1", port))
-                made[-1][0].write(encoded("SUBSCRIBE", "c"))
+                made[-1][0].write(encode_command("SUBSCRIBE", "c"))
             await _received(listeners := [listener for _, listener in made], 1)
             yield listeners
         finally:
@@ -86,7 +86,7 @@ class _Servers:
                 "redis-benchmark", *map(str, options), stdout=asyncio.subprocess.DEVNULL
             )
             assert await process.wait() == 0
-            await _received(listeners, count * len(encoded("message", "c", TEXT)))
+            await _received(listeners, count * len(encode_command("message", "c", TEXT)))
             return count / (time.monotonic() - began_s), 1e6 * (cpu_s(self.pids) - before_s) / count
 
     async def idle(self, subscribers):

@@ -12,7 +12,7 @@ from dynamo.client.errors import Lost
 from tests.cluster.witnesses import Witnesses
 from tests.support.http_proxies import running_proxy
 from tests.support.processes import dynamo, eventually, free_base_port
-from tests.support.releases import BAD_LOG, NEW, RELEASES, built
+from tests.support.releases import BAD_LOG, NEW, RELEASES, build_release
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
 
@@ -121,7 +121,7 @@ class Operator:
 
 @pytest.fixture
 def old(tmp_path_factory):
-    command = built(RELEASES["0.9.0"], tmp_path_factory.mktemp("release"))
+    command = build_release(RELEASES["0.9.0"], tmp_path_factory.mktemp("release"))
     # Compile the server once, rather than in six nodes concurrently.
     subprocess.run([command[0], "-I", "-c", "import dynamo.serve"], check=True)
     return command

@@ -11,7 +11,7 @@ from dynamo import JSON, Client, DynamoError
 from dynamo.client.retryable.support import UNSUPPORTED_S
 from tests.cluster.witnesses import Witnesses
 from tests.support.processes import eventually, free_base_port
-from tests.support.releases import BAD_LOG, NEW, RELEASES, Node, built, upgrade
+from tests.support.releases import BAD_LOG, NEW, RELEASES, Node, build_release, upgrade
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
@@ -21,7 +21,7 @@ NODES = 5
 
 @pytest.fixture
 def old(request, tmp_path_factory):
-    command = built(getattr(request, "param", PREVIOUS), tmp_path_factory.mktemp("release"))
+    command = build_release(getattr(request, "param", PREVIOUS), tmp_path_factory.mktemp("release"))
     # Compile the server once, rather than in five nodes concurrently.
     subprocess.run([command[0], "-I", "-c", "import dynamo.serve"], check=True)
     return command

@@ -10,7 +10,15 @@ from redis import RedisError
 from redis.asyncio import Redis
 
 from tests.support.processes import eventually, free_base_port
-from tests.support.releases import BAD_LOG, NEW, RELEASES, Node, built, upgrade, whole
+from tests.support.releases import (
+    BAD_LOG,
+    NEW,
+    RELEASES,
+    Node,
+    build_release,
+    upgrade,
+    wait_until_connected,
+)
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
 
@@ -142,7 +150,7 @@ class Rivals:
     ids=lambda it: it.version,
 )
 async def test_redis_keys_stay_correct_during_rolling_upgrade(release, tmp_path, tmp_path_factory):
-    old = built(release, tmp_path_factory.mktemp("release"))
+    old = build_release(release, tmp_path_factory.mktemp("release"))
     base_port = free_base_port(9)
     nodes, ports = (
         [Node(tmp_path, base_port, n) for n in range(3)],
@@ -154,14 +162,14 @@ async def test_redis_keys_stay_correct_during_rolling_upgrade(release, tmp_path,
     rivals = Rivals(writer.clients)
     try:
         await asyncio.gather(*(node.start(old) for node in nodes))
-        await whole(nodes)
+        await wait_until_connected(nodes)
         writing = asyncio.gather(writer.run(), rivals.run())
         for node, program in [*((node, NEW) for node in nodes), (nodes[0], old), (nodes[0], NEW)]:
             await asyncio.gather(writer.goes_on(), rivals.goes_on())
             await node.stop()
             await rivals.goes_on()
             await node.start(program)
-            await whole(nodes)
+            await wait_until_connected(nodes)
         assert await upgrade(nodes[1]) == (0, "")
         await writer.goes_on()
         await rivals.goes_on()

@@ -11,7 +11,15 @@ from dynamo import JSON, Client
 from tests.cluster.regions import run
 from tests.support.processes import eventually, free_base_port
 from tests.support.redis_client import connected
-from tests.support.releases import BAD_LOG, NEW, RELEASES, Node, built, upgrade, whole
+from tests.support.releases import (
+    BAD_LOG,
+    NEW,
+    RELEASES,
+    Node,
+    build_release,
+    upgrade,
+    wait_until_connected,
+)
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(1200)]
 
@@ -61,7 +69,7 @@ class Region:
             await node.stop()
             await meanwhile()
             await node.start(NEW)
-            await whole(self.nodes)
+            await wait_until_connected(self.nodes)
             self._balanced = self.nodes
             await meanwhile()
 
@@ -106,7 +114,7 @@ async def regions(tmp_path):
 async def found(region, program):
     """A cluster with keys in a bucket of its own name."""
     await asyncio.gather(*(node.start(program) for node in region.nodes))
-    await whole(region.nodes)
+    await wait_until_connected(region.nodes)
     async with Client(region.urls) as client:
         await client.bucket("carts").set_properties({"allow_mult": True})
         await client.bucket(region.name).put_many({str(key): b"old" for key in range(KEYS)})
@@ -128,7 +136,7 @@ async def is_refused_at_level_2(region, *arguments):
 
 async def test_upgraded_clusters_become_regions_and_survive_rolling_restart(regions, tmp_path):
     eu, us = regions
-    old = built(RELEASES["0.2.0"], tmp_path)
+    old = build_release(RELEASES["0.2.0"], tmp_path)
     for region in regions:
         await found(region, old)
 

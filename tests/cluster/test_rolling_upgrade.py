@@ -11,7 +11,15 @@ from dynamo.errors import DynamoError
 from dynamo.version import VERSION
 from tests.cluster.witnesses import Witnesses
 from tests.support.processes import eventually, free_base_port
-from tests.support.releases import BAD_LOG, NEW, RELEASES, Node, built, upgrade, whole
+from tests.support.releases import (
+    BAD_LOG,
+    NEW,
+    RELEASES,
+    Node,
+    build_release,
+    upgrade,
+    wait_until_connected,
+)
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
 
@@ -23,7 +31,7 @@ def release(request):
 
 @pytest.fixture
 def old(release, tmp_path_factory):
-    return built(release, tmp_path_factory.mktemp("release"))
+    return build_release(release, tmp_path_factory.mktemp("release"))
 
 
 @pytest.fixture
@@ -42,7 +50,7 @@ async def test_rolling_upgrade_and_rollback_succeed_under_load(release, old, nod
         await node.stop()
         await clients.go_on()
         await node.start(program)
-        await whole(nodes)
+        await wait_until_connected(nodes)
         await clients.go_on()
 
     async def is_refused_for(reason):
@@ -54,7 +62,7 @@ async def test_rolling_upgrade_and_rollback_succeed_under_load(release, old, nod
             return (await sessions.query_page("user_bin", "ann")).keys == ["new", "old"]
 
     await asyncio.gather(*(node.start(old) for node in nodes))
-    await whole(nodes)
+    await wait_until_connected(nodes)
     await clients.write_all(urls, in_bulk=False)  # 0.1.0 has no bulk requests
     async with clients.asking(urls, direct=False), Client([n2.url]) as client:
         sessions = client.bucket("sessions")

@@ -10,7 +10,7 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 
 from tests.support.processes import unpack
-from tests.support.releases import Node, whole
+from tests.support.releases import Node, wait_until_connected
 
 ROOT = Path(__file__).parents[2]
 SAMPLE = "config/cluster.toml"
@@ -55,7 +55,7 @@ class Version:
                     cluster_settings + node.settings.read_text() + node_settings
                 )
                 await node.start(self.command("dynamo"))
-            await whole(nodes)
+            await wait_until_connected(nodes)
             yield nodes
         finally:
             for node in nodes:

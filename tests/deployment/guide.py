@@ -44,7 +44,7 @@ def blocks(page, heading, marked):
     return found
 
 
-def follow(machines, page, heading):
+def run_section(machines, page, heading):
     """Run the blocks of one section of the manual, and return what they print."""
     steps = blocks(page, heading, "as root on the ")
     return "".join(machines[FRONTS[front]].do(commands) for front, commands in steps)

@@ -13,7 +13,7 @@ from itertools import count
 import pytest
 
 from dynamo.core.dumps.frames import FrameReader
-from tests.deployment.guide import FRONTS, blocks, booted, follow
+from tests.deployment.guide import FRONTS, blocks, booted, run_section
 from tests.deployment.hosts import entered, until
 
 pytestmark = [pytest.mark.thorough, pytest.mark.linux, pytest.mark.timeout(1800)]
@@ -105,7 +105,7 @@ def assert_victim_has_no_quorum(application, port):
 def test_losing_isolated_machine_loses_no_acknowledged_write(debian, software, tmp_path):
     with booted([FRONT, VICTIM, *SURVIVORS, REPLACEMENT], debian, software, tmp_path) as machines:
         front = machines[FRONT]
-        follow(machines, "operate/deployment.md", "Three machines")
+        run_section(machines, "operate/deployment.md", "Three machines")
         application = Application(front)
 
         with application.writing():

@@ -5,7 +5,7 @@ from functools import partial
 
 import pytest
 
-from tests.deployment.guide import FRONTS, booted, follow
+from tests.deployment.guide import FRONTS, booted, run_section
 from tests.deployment.hosts import until
 
 pytestmark = [pytest.mark.thorough, pytest.mark.linux, pytest.mark.timeout(1800)]
@@ -27,7 +27,11 @@ def machines(debian, software, tmp_path):
 
 
 def test_documented_operating_procedures_work(machines):
-    do, front, n2 = partial(follow, machines), machines[FRONTS["front"]].do, machines[NODES[1]].do
+    do, front, n2 = (
+        partial(run_section, machines),
+        machines[FRONTS["front"]].do,
+        machines[NODES[1]].do,
+    )
     query = "promtool query instant http://localhost:9090 dynamo_verdict"
 
     printed = do("operate/deployment.md", "Three machines")

@@ -121,7 +121,7 @@ async def shows(holds: Callable[[], Awaitable[bool]], what: str) -> None:
     await eventually(holds, within_s=SHOWS_S_MAX, what=what)
 
 
-async def comes_about(holds: Callable[[], Awaitable[bool]]) -> bool:
+async def becomes_true(holds: Callable[[], Awaitable[bool]]) -> bool:
     """Whether it does within a short time."""
     try:
         await eventually(holds, within_s=ABSENT_S, what="")
@@ -210,7 +210,7 @@ async def drops_a_hint_for_a_silent_node(nodes: Nodes) -> bool:
     try:
         await nodes.put("n1", "v")
         await shows(is_held, "a hint for n2")
-        return await comes_about(is_gone)
+        return await becomes_true(is_gone)
     finally:
         nodes["n2"].resume()
 
@@ -223,7 +223,7 @@ async def collects_a_deleted_key_at_once(nodes: Nodes) -> bool:
     async def is_forgotten() -> bool:
         return await nodes.digest("n1") is None
 
-    return await comes_about(is_forgotten)
+    return await becomes_true(is_forgotten)
 
 
 async def miss_a_write(nodes: Nodes) -> None:
@@ -257,7 +257,7 @@ async def is_not_repaired_by_a_read(nodes: Nodes) -> bool:
     async def are_equal() -> bool:
         return not await are_unequal(nodes)
 
-    return not await comes_about(are_equal)
+    return not await becomes_true(are_equal)
 
 
 async def keeps_what_was_superseded(nodes: Nodes) -> bool:
@@ -323,7 +323,7 @@ async def takes_a_removed_node_back(nodes: Nodes) -> bool:
     async def is_back() -> bool:
         return (await nodes.member("n1", "n3"))[0] == "member"
 
-    return await comes_about(is_back)
+    return await becomes_true(is_back)
 
 
 async def deletes_by_less_than_a_write(nodes: Nodes) -> bool:

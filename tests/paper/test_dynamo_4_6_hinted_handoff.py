@@ -20,9 +20,9 @@ from dynamo.errors import QuorumError
 from dynamo.settings.schema import NodeConfig
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import get, key_of, put, seen_in
-from tests.simulation.support.copies import held, hints, holders
+from tests.simulation.support.copies import copies_by_node, hints, holders
 from tests.simulation.support.scenario import in_world
-from tests.unit.core.rebalancing.clusters import born
+from tests.unit.core.rebalancing.clusters import initial_placement
 
 pytestmark = pytest.mark.simulation
 
@@ -132,8 +132,8 @@ def test_stand_in_delivers_hint_when_primary_recovers() -> None:
         await asyncio.sleep(NOTICED_S)
         await put(world, names.b, K, "x", replace(WRITE, w=3))
         await world.start(names.a)
-        await until(lambda: held(world, K)[names.a][0] is not None, within_s=5)
-        copies = held(world, K)
+        await until(lambda: copies_by_node(world, K)[names.a][0] is not None, within_s=5)
+        copies = copies_by_node(world, K)
         assert copies[names.a][0] == copies[names.b][0]
 
     in_world(1, FIVE, scenario)
@@ -210,7 +210,7 @@ def test_strict_write_fails_where_sloppy_write_succeeds() -> None:
 
 
 def test_each_object_is_replicated_across_data_centers() -> None:
-    placement = born(9, zones=("east", "west", "north"))
+    placement = initial_placement(9, zones=("east", "west", "north"))
     ring = ring_of(placement)
     for partition in range(32):
         primaries = ring.preference_list(partition, 3).primaries

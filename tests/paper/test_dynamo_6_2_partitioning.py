@@ -13,7 +13,7 @@ from dynamo.core.cluster.placement import PlacementMember, PlacementRole, decode
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.rebalancing.transitions import begin_rebalance
-from tests.unit.core.rebalancing.clusters import born, finished
+from tests.unit.core.rebalancing.clusters import finished, initial_placement
 from tests.unit.node.replicas import record
 
 A, B, C, D, E, F, G = NODES = "ABCDEFG"
@@ -31,7 +31,7 @@ Q = 256
 @cache
 def cluster(size):
     """A ring of equally weighted nodes that started together."""
-    return Ring(Q, born(size, partitions=Q))
+    return Ring(Q, initial_placement(size, partitions=Q))
 
 
 def with_seats(ring, **seats):
@@ -108,7 +108,7 @@ def test_all_nodes_compute_the_same_preference_list() -> None:
 
 
 def test_preference_list_spans_data_centres() -> None:
-    ring = Ring(Q, born(7, ("dc0", "dc1", "dc2"), Q))
+    ring = Ring(Q, initial_placement(7, ("dc0", "dc1", "dc2"), Q))
     for partition in range(Q):
         primaries = ring.preference_list(partition, 3).primaries
         assert {ring.placement.members[node].zone for node in primaries} == {"dc0", "dc1", "dc2"}

@@ -24,7 +24,7 @@ class Error(str):
         return self.split()[0]
 
 
-def encoded(*words):
+def encode_command(*words):
     parts = [word if isinstance(word, bytes) else str(word).encode() for word in words]
     return b"*%d\r\n" % len(parts) + b"".join(b"$%d\r\n%b\r\n" % (len(p), p) for p in parts)
 
@@ -38,7 +38,7 @@ class RespClient:
         self.reader, self.writer = reader, writer
 
     def send(self, *commands):
-        self.writer.write(b"".join(encoded(*words) for words in commands))
+        self.writer.write(b"".join(encode_command(*words) for words in commands))
 
     async def ask(self, *words):
         self.send(words)

@@ -41,7 +41,7 @@ RELEASES = {
 }
 
 
-def built(release, home):
+def build_release(release, home):
     """The command of the release, built from the history. `-I` keeps it from this checkout."""
     root, archive = Path(__file__).parents[2], home / "dynamo-kv.tar.gz"
     pack = ["git", "archive", "--prefix=s/", "-o", archive, release.commit]
@@ -95,7 +95,7 @@ class Node:
         return True
 
 
-async def whole(nodes):
+async def wait_until_connected(nodes):
     for node in nodes:
         await eventually(node.reaches_all, within_s=60, what=f"{node.name} writes to all replicas")
 

@@ -24,9 +24,9 @@ from dynamo.storage.records import partition_prefix, storage_key_of
 from dynamo.storage.tables import Table
 from tests.search import sized
 from tests.simulation.support.asking import content, delete, get, key_of, put, seen_in
-from tests.simulation.support.copies import holders, primaries, unsettled
-from tests.simulation.support.reshaping import changed
-from tests.simulation.support.restoring import dumped, prepared, restored, states_in
+from tests.simulation.support.copies import convergence_problems, holders, primaries
+from tests.simulation.support.reshaping import change_membership
+from tests.simulation.support.restoring import prepared, restore_dump, states_in, take_dump
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -52,7 +52,7 @@ def dump_of(fill, options=THREE):
     async def scenario(world):
         await world.start_all()
         await fill(world)
-        return await dumped(world)
+        return await take_dump(world)
 
     return in_world(0, options, scenario)
 
@@ -101,16 +101,16 @@ def test_dump_during_rebalance_restores_into_smaller_cluster(seed):
             lambda: world.node("n1").ring.placement.joint_replicas, within_s=60, every_s=0.002
         )
         before = {key: set(texts) for key, texts in acknowledged.items()}
-        epoch, dump = world.node("n1").ring.epoch, await dumped(world, between=between)
+        epoch, dump = world.node("n1").ring.epoch, await take_dump(world, between=between)
         await world.heal_all()
         assert world.node("n1").ring.epoch > epoch
         return before, dump
 
     async def target(world):
         await world.start_all()
-        assert await restored(world, dump) == {"restored": len(states)}
-        assert await restored(world, dump, "n2") == {"kept": len(states)}
-        assert not unsettled(world, states)
+        assert await restore_dump(world, dump) == {"restored": len(states)}
+        assert await restore_dump(world, dump, "n2") == {"kept": len(states)}
+        assert not convergence_problems(world, states)
         assert {key: await get(world, "n3", key, R2) for key in states} == states
 
     before, dump = in_world(seed, FIVE, source)
@@ -133,7 +133,7 @@ def test_retried_restore_survives_crashes_and_rebalance(seed):
         rng, pages = world.rng("test"), list(dump[1])
         while pages:
             with suppress(RequestError):
-                await restored(world, (dump[0], pages[:1]))
+                await restore_dump(world, (dump[0], pages[:1]))
                 del pages[0]
             await unsteady(world, rng)
             await asyncio.sleep(rng.uniform(0, 0.05))
@@ -155,15 +155,15 @@ def test_dump_waits_for_write_held_only_by_stand_ins():
         await asyncio.sleep(NOTICED_S)
         await put(world, at, KEY, "sloppy", W2)
         with pytest.raises(NotReady, match=owners[0]):
-            await dumped(world, at)
-        assert all(page.may_lack for page in (await dumped(world, at, best_effort=True))[1])
+            await take_dump(world, at)
+        assert all(page.may_lack for page in (await take_dump(world, at, best_effort=True))[1])
         await asyncio.gather(*map(world.start, owners))
         await until(lambda: world.node(at).view.reachable.issuperset(owners), within_s=30)
         if world.options.settings.hinted_handoff:
-            assert KEY in states_in(await dumped(world, at))
+            assert KEY in states_in(await take_dump(world, at))
         else:
             with pytest.raises(NotReady, match="out of date"):
-                await dumped(world, at)
+                await take_dump(world, at)
 
     in_world(0, FIVE, scenario)
     in_world(0, replace(FIVE, settings=replace(FIVE.settings, hinted_handoff=False)), scenario)
@@ -176,9 +176,11 @@ def test_strict_dump_tolerates_one_down_node_unless_a_write_quorum_is_one():
         quick = Bucket(b"default", b"quick")
         await world.ask("n1", lambda api: api.buckets.change_properties(quick, {"w": 1, "dw": 1}))
         world.crash("n3")
-        assert KEY in states_in(await dumped(world, selection=KeySelection(b"default", KEY.bucket)))
+        assert KEY in states_in(
+            await take_dump(world, selection=KeySelection(b"default", KEY.bucket))
+        )
         with pytest.raises(NotReady, match="n3"):
-            await dumped(world)
+            await take_dump(world)
 
     in_world(0, THREE, scenario)
 
@@ -192,10 +194,10 @@ def test_dump_names_one_absent_node_and_the_buckets_at_risk(changes):
         await world.start_all()
         await put(world, "n1", KEY, "v", W2)
         await world.ask("n1", lambda api: api.buckets.change_properties(bucket, changes))
-        _, pages = await dumped(world, strict=False)
+        _, pages = await take_dump(world, strict=False)
         assert not any(page.gaps or page.may_lack for page in pages)
         world.crash("n3")
-        dump = await dumped(world, strict=False)
+        dump = await take_dump(world, strict=False)
         assert KEY in states_in(dump)
         for page in dump[1]:
             assert (page.gaps, page.may_lack) == (DumpGaps(("n3",), at_risk), bool(at_risk))
@@ -204,7 +206,7 @@ def test_dump_names_one_absent_node_and_the_buckets_at_risk(changes):
                 await world.ask("n1", lambda api: api.buckets.flush(bucket))
         world.crash("n2")
         with pytest.raises(NotReady, match="n2 and n3"):
-            await dumped(world, strict=False)
+            await take_dump(world, strict=False)
 
     in_world(0, THREE, scenario)
 
@@ -214,7 +216,7 @@ def test_dump_of_a_single_replica_requires_every_node():
         await world.start_all()
         world.crash("n3")
         with pytest.raises(NotReady, match="n3"):
-            await dumped(world, strict=False)
+            await take_dump(world, strict=False)
 
     cluster = replace(SIBLINGS, bucket_types={"single": {"n_val": 1, "dw": 1}})
     in_world(0, replace(THREE, cluster=cluster), scenario)
@@ -226,15 +228,15 @@ def test_dump_counts_down_gateway_as_unavailable_until_declared_dead():
         await world.start_all()
         await put(world, "n4", KEY, "v", W2)
         world.crash("n4")
-        assert KEY in states_in(await dumped(world))
+        assert KEY in states_in(await take_dump(world))
         world.crash("n3")
         with pytest.raises(NotReady, match="n3 and n4"):
-            await dumped(world)
+            await take_dump(world)
         await world.start("n3")
         await until(lambda: "n3" in world.node("n1").view.reachable, within_s=10)
-        await changed(world, MembershipChanges(dead=["n4"]))
+        await change_membership(world, MembershipChanges(dead=["n4"]))
         world.crash("n3")
-        assert KEY in states_in(await dumped(world))
+        assert KEY in states_in(await take_dump(world))
 
     in_world(0, replace(THREE, nodes=4), scenario)
 
@@ -251,11 +253,11 @@ def test_dump_counts_damaged_records_as_unavailable_replicas():
         await world.start_all()
         await put(world, "n1", KEY, "v", W3)
         rot(world, "n1")
-        assert KEY in states_in(await dumped(world))
+        assert KEY in states_in(await take_dump(world))
         rot(world, "n2")
         rot(world, "n3")
         with pytest.raises(NotReady, match="damaged"):
-            await dumped(world)
+            await take_dump(world)
 
     quiet = replace(THREE, settings=replace(THREE.settings, anti_entropy=False))
     in_world(0, quiet, scenario, excused=["a stored record is damaged"])
@@ -273,15 +275,15 @@ def test_selective_dump_handles_long_keys_and_large_values():
         for at in world.names:
             await put(world, at, KEY._replace(bucket=b"large"), at, W3, bytes_min=400_000)
         for prefix in (b"", b"ab", long, long + b"1"):
-            dump = await dumped(world, selection=KeySelection(b"default", KEY.bucket, prefix))
+            dump = await take_dump(world, selection=KeySelection(b"default", KEY.bucket, prefix))
             assert {key.key for key in states_in(dump)} == {
                 n for n in names if n.startswith(prefix)
             }
-        return await dumped(world)
+        return await take_dump(world)
 
     async def target(world):
         await world.start_all()
-        assert await restored(world, dump) == {"restored": len(names) + 1}
+        assert await restore_dump(world, dump) == {"restored": len(names) + 1}
         assert await values(world, KEY._replace(bucket=b"large")) == {"n1", "n2", "n3"}
 
     dump = in_world(0, THREE, scenario)
@@ -303,7 +305,7 @@ def test_dump_omits_deleted_and_expired_keys_and_preserves_expiry():
     async def target(world):
         await world.start_all()
         await asyncio.sleep(6)
-        assert await restored(world, dump) == {"restored": 1, "expired": 1}
+        assert await restore_dump(world, dump) == {"restored": 1, "expired": 1}
         for wait_s, exists in ((2, True), (8, False)):
             await asyncio.sleep(wait_s)
             view = await world.ask(
@@ -320,10 +322,10 @@ def test_restore_into_other_cluster_preserves_contexts_and_siblings():
     async def target(world):
         await world.start_all()
         await put(world, "n2", KEY, "theirs", W2)
-        await restored(world, dump)
+        await restore_dump(world, dump)
         assert await values(world) == {"dumped", "theirs"}
         await put(world, "n2", KEY, "newer", W2, context=states_in(dump)[KEY].context())
-        assert await restored(world, dump) == {"kept": 1}
+        assert await restore_dump(world, dump) == {"kept": 1}
         assert await values(world) == {"newer", "theirs"}
 
     dump = dump_of(lambda world: put(world, "n1", KEY, "dumped", W2))
@@ -335,12 +337,12 @@ def test_restore_skips_deleted_key_unless_undelete_is_set():
         await world.start_all()
         await put(world, "n1", KEY, "one", W3)
         await put(world, "n2", KEY, "two", W3)
-        dump = await dumped(world)
+        dump = await take_dump(world)
         await delete(world, "n1", KEY, R2, W2)
-        assert await restored(world, dump) == {"deleted": 1}
+        assert await restore_dump(world, dump) == {"deleted": 1}
         assert not await values(world)
-        await asyncio.gather(*(restored(world, dump, at, undelete=True) for at in world.names))
-        assert await restored(world, dump, undelete=True) == {"kept": 1}
+        await asyncio.gather(*(restore_dump(world, dump, at, undelete=True) for at in world.names))
+        assert await restore_dump(world, dump, undelete=True) == {"kept": 1}
         await asyncio.sleep(30)  # longer than it takes to collect a tombstone
         state = await get(world, "n2", KEY, R3)
         assert (len(state), seen_in(state).values) == (2, {"one", "two"})
@@ -352,12 +354,12 @@ def test_dots_are_not_reused_after_restoring_collected_key():
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "dumped", W3)
-        dump = await dumped(world)
+        dump = await take_dump(world)
         await put(world, "n1", KEY, "deleted", W3)
         old_context = (await get(world, "n1", KEY, R3)).context()
         await delete(world, "n1", KEY, R2, W3)
         await collected(world)
-        assert await restored(world, dump) == {"restored": 1}
+        assert await restore_dump(world, dump) == {"restored": 1}
         await put(world, "n1", KEY, "new", W3)
         await put(world, "n2", KEY, "late", W3, context=old_context)
         assert await values(world) == {"dumped", "new", "late"}
@@ -370,11 +372,11 @@ def test_restore_does_not_overwrite_recreated_key(writer, outcome):
     async def scenario(world):
         await world.start_all()
         await put(world, "n1", KEY, "dumped", W3)
-        dump = await dumped(world)
+        dump = await take_dump(world)
         await delete(world, "n1", KEY, R2, W3)
         await collected(world)
         await put(world, writer, KEY, "new", W2)
-        assert await restored(world, dump, undelete=True) == {outcome: 1}
+        assert await restore_dump(world, dump, undelete=True) == {outcome: 1}
         assert await values(world) == {"new"}
 
     in_world(0, THREE, scenario)
@@ -399,20 +401,20 @@ def test_restoring_data_types_is_complete_and_idempotent():
         for at in world.names:
             await update(world, at, counter, AddInteger(Kind.COUNTER, 5))
             await update(world, at, members, Add(Kind.SET, (at.encode(),)))
-        dump = await dumped(world)
+        dump = await take_dump(world)
         for key in (counter, members):
             await delete(world, "n2", key, R2, W3)
-        assert await restored(world, dump, undelete=True) == {"restored": 2}
+        assert await restore_dump(world, dump, undelete=True) == {"restored": 2}
         await update(world, "n1", counter, AddInteger(Kind.COUNTER, 1))
-        assert await restored(world, dump, undelete=True) == {"kept": 2}
+        assert await restore_dump(world, dump, undelete=True) == {"kept": 2}
         assert await shown(world) == [16, [b"n1", b"n2", b"n3"]]
         return dump
 
     async def target(world):
         await world.start_all()
-        await restored(world, dump)
+        await restore_dump(world, dump)
         await update(world, "n1", counter, AddInteger(Kind.COUNTER, 1))
-        await restored(world, dump)
+        await restore_dump(world, dump)
         assert await shown(world) == [16, [b"n1", b"n2", b"n3"]]
 
     dump = in_world(0, THREE, scenario)
@@ -425,10 +427,10 @@ def test_restore_succeeds_only_with_write_quorum_of_primaries():
         world.crash("n3")
         world.machines["n2"].disk.full = True
         with pytest.raises(QuorumError) as raised:
-            await restored(world, dump)
+            await restore_dump(world, dump)
         assert "n2" in raised.value.reason
         world.machines["n2"].disk.full = False
-        await restored(world, dump)
+        await restore_dump(world, dump)
         assert holders(world, KEY) == {"n1", "n2"}
         await world.start("n3")
         await until(lambda: "n3" in holders(world, KEY), within_s=120, every_s=1)
@@ -453,7 +455,7 @@ def test_restore_adapts_bucket_properties_to_smaller_cluster():
 
     async def target(world):
         await world.start_all()
-        assert await restored(world, dump) == {"restored": 2}
+        assert await restore_dump(world, dump) == {"restored": 2}
         await world.wait_until_healthy()
         for key, n_val in ((wide, 3), (own, 2)):
             assert world.node("n2").properties.properties_of(key[:2]).n_val == n_val
@@ -480,9 +482,9 @@ def test_restore_at_feature_level_1_rejects_unsupported_values():
             await world.ask("n1", lambda api: api.dumps.restore_page(given))
         assert not holders(world, KEY)
         await put(world, "n1", KEY, "v", W3)
-        own = await dumped(world)
+        own = await take_dump(world)
         await delete(world, "n1", KEY, R2, W2)
-        assert await restored(world, own, undelete=True) == {"restored": 1}
+        assert await restore_dump(world, own, undelete=True) == {"restored": 1}
 
     dump = dump_of(fill)
     in_world(0, OTHER, target)

@@ -12,7 +12,7 @@ from dynamo.errors import DynamoError
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import BUCKET, delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders
-from tests.simulation.support.restoring import backed_up, put_back
+from tests.simulation.support.restoring import restore_backups, take_backups
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -43,10 +43,10 @@ def test_backups_taken_during_rebalance_restore_all_keys(joiners, n):
         old, new = world.names, [world.add_machine() for _ in range(joiners)]
         await asyncio.gather(*map(world.start, new))
         await until(lambda: all(world.machines[name].is_serving for name in new), within_s=10)
-        copies = backed_up(world, new)
+        copies = take_backups(world, new)
         await asyncio.sleep(WINDOW_S - 0.1)
         assert not world.describe_disagreements(), "the move is over"
-        put_back(world, copies | backed_up(world, old))
+        restore_backups(world, copies | take_backups(world, old))
         await world.start_all()
         quorum = ReadQuorum(n=n, r=n // 2 + 1, sloppy=False)
         assert [await first_answer(world, key, quorum) for key in KEYS] == [{"v"}] * len(KEYS)
@@ -60,11 +60,11 @@ async def with_one_old_backup(world):
     read, write = ReadQuorum(n=3, r=3), WriteQuorum(n=3, w=3)
     for key in KEYS:
         await put(world, "n1", key, "v", write)
-    monday = backed_up(world, ["n3"])
+    monday = take_backups(world, ["n3"])
     for key in KEYS:
         await delete(world, "n1", key, read, write)
     await until(lambda: not any(holders(world, key) for key in KEYS), within_s=120, every_s=1)
-    put_back(world, monday | backed_up(world, ["n1", "n2"]))
+    restore_backups(world, monday | take_backups(world, ["n1", "n2"]))
 
 
 @pytest.mark.slow

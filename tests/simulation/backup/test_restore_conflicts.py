@@ -12,7 +12,7 @@ from dynamo.core.ids import Bucket, Key
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.one_object import bodies, context_in, read, remove, write
 from tests.simulation.support.redis_clients import redis
-from tests.simulation.support.restoring import dumped
+from tests.simulation.support.restoring import take_dump
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -37,7 +37,7 @@ def dumps_after(*commands):
 
     async def scenario(world):
         await asyncio.sleep(1)
-        return [await redis(world, "n1", one) and await dumped(world) for one in commands]
+        return [await redis(world, "n1", one) and await take_dump(world) for one in commands]
 
     return run(scenario, THERE, seed=0)
 
@@ -116,7 +116,7 @@ def test_restore_merges_large_key_when_primary_missed_chunks(properties):
 def test_restore_reports_conflict_for_recreated_key(mistake):
     async def scenario(world):
         await redis(world, "n1", BOARD)
-        dump = await dumped(world)
+        dump = await take_dump(world)
         await redis(world, "n1", mistake, "ZADD k 1 alice")
         assert await restore(world, dump, undelete=True) == "conflict"
         assert await redis(world, "n1", "RENAME k aside") == ["OK"]
@@ -172,7 +172,7 @@ def test_newer_dump_is_restored_after_an_older_one(properties, mistake):
         for day in (b"monday", b"tuesday"):
             await write(world, "n1", key, day, context=context)
             context = context_in(await read(world, "n1", key))
-            dumps.append(await dumped(world))
+            dumps.append(await take_dump(world))
         if mistake == "flush":
             await world.ask("n1", lambda api: api.buckets.flush(Bucket(b"t", b"b")))
         else:

@@ -25,7 +25,7 @@ from dynamo.errors import BadRequest, ConditionFailed, LevelTooLow, OutOfSpace, 
 from dynamo.node.calls import await_commit
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.regions.globe import on_globe
-from tests.simulation.support.copies import held, holders, primaries
+from tests.simulation.support.copies import copies_by_node, holders, primaries
 from tests.simulation.support.one_object import (
     bodies,
     context_in,
@@ -35,8 +35,8 @@ from tests.simulation.support.one_object import (
     split,
     write,
 )
-from tests.simulation.support.reshaping import changed
-from tests.simulation.support.restoring import dumped, restored
+from tests.simulation.support.reshaping import change_membership
+from tests.simulation.support.restoring import restore_dump, take_dump
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -198,9 +198,9 @@ def test_etag_and_context_are_preserved_when_coordinator_changes():
     async def _(world, first, second, _):
         old = await created(world, first)
         await cut_off(world, first)
-        stamps = stamps_in(held(world, KEY)[second][0])
+        stamps = stamps_in(copies_by_node(world, KEY)[second][0])
         again = await read(world, second, KEY)
-        assert stamps_in(held(world, KEY)[second][0]) > stamps
+        assert stamps_in(copies_by_node(world, KEY)[second][0]) > stamps
         assert (
             await world.ask(second, lambda api: api.admin.locate_key(KEY))
         ).coordinator == second
@@ -222,12 +222,12 @@ async def flush(world, node):
 def test_old_version_stays_stale_after_value_is_recreated(end, by_restore):
     @story()
     async def _(world, first, *_):
-        old, dump = await created(world, first), await dumped(world)
+        old, dump = await created(world, first), await take_dump(world)
         await end(world, first)
         assert await is_stale(world, first, old)
         if by_restore:
-            assert await restored(world, dump, undelete=True) == {"restored": 1}
-            assert await restored(world, dump, undelete=True) == {"kept": 1}
+            assert await restore_dump(world, dump, undelete=True) == {"restored": 1}
+            assert await restore_dump(world, dump, undelete=True) == {"kept": 1}
         else:
             await created(world, first)
         assert await is_stale(world, first, old)
@@ -371,7 +371,7 @@ def test_consistent_bucket_supports_ordinary_object_features(size_bytes):
         await created(world, second, value)
         await cut_off(world, first)
         assert [one for _, one in (await read(world, second, KEY)).values] == [value]
-        assert (len(held(world, KEY)[second][0]) < 500) == (size_bytes == 1000)
+        assert (len(copies_by_node(world, KEY)[second][0]) < 500) == (size_bytes == 1000)
         assert await world.ask(second, lambda api: api.buckets.count_keys(BUCKET, 5)) == 1
 
 
@@ -387,18 +387,18 @@ def test_data_type_update_is_rejected():
 
 def test_restore_into_other_cluster_does_not_undo_later_writes():
     async def source(world, first, *_):
-        return await created(world, first), await dumped(world)
+        return await created(world, first), await take_dump(world)
 
     old, dump = story()(source)
 
     @story(replace(THREE, cluster=ClusterConfig(name="other")))
     async def _(world, *_):
-        assert await restored(world, dump) == {"restored": 1}
+        assert await restore_dump(world, dump) == {"restored": 1}
         assert await is_stale(world, "n2", old)
         assert await write(world, "n2", KEY, b"new", if_match(await read(world, "n3", KEY)))
-        assert await restored(world, dump) == {"kept": 1}
+        assert await restore_dump(world, dump) == {"kept": 1}
         await remove(world, "n2", KEY)
-        assert await restored(world, dump) == {"deleted": 1}
+        assert await restore_dump(world, dump) == {"deleted": 1}
         assert not (await read(world, "n3", KEY)).exists
 
 
@@ -429,7 +429,7 @@ def test_restore_rejects_key_with_siblings():
     async def source(world, *_):
         for body in (b"a", b"b"):
             await write(world, "n1", KEY, body)
-        return await dumped(world)
+        return await take_dump(world)
 
     header, pages = story(replace(THREE, cluster=ClusterConfig(bucket_types={"one": {}})))(source)
     [page] = [one for one in pages if one.keys]
@@ -450,7 +450,7 @@ def test_no_increment_is_lost_while_replicas_change(change):
         if change == "join":
             await world.start(world.add_machine())
         elif change == "leave":
-            await changed(world, MembershipChanges(leave=[first]))
+            await change_membership(world, MembershipChanges(leave=[first]))
         else:
             await world.ask(
                 first, lambda api: api.buckets.change_properties(BUCKET, {"n_val": change})

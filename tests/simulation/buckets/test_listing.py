@@ -18,7 +18,7 @@ from dynamo.settings.schema import NodeConfig
 from dynamo.storage.records import storage_key_of
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
-from tests.simulation.support.copies import hints, primaries, unsettled
+from tests.simulation.support.copies import convergence_problems, hints, primaries
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -87,7 +87,7 @@ async def write(
 
 async def settled(world: World, names: Sequence[str]) -> None:
     keys = [key_of(name) for name in names]
-    await until(lambda: not unsettled(world, keys), within_s=300, every_s=1)
+    await until(lambda: not convergence_problems(world, keys), within_s=300, every_s=1)
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -23,7 +23,7 @@ from dynamo.settings.schema import ClusterConfig
 from tests.simulation.regions.globe import CARTS, on_globe
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.one_object import bodies, read, remove, split, write
-from tests.simulation.support.restoring import dumped, restored
+from tests.simulation.support.restoring import restore_dump, take_dump
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -123,17 +123,17 @@ def test_ledger_survives_dump_and_restore():
     @story()
     async def source(world, first, *_):
         await put(world, first, uuid := new_uuid(world), 1)
-        return uuid, await dumped(world)
+        return uuid, await take_dump(world)
 
     @story(replace(THREE, cluster=ClusterConfig(name="other")))
     async def _(world, first, *_):
         uuid, dump = source
-        assert await restored(world, dump) == {"restored": 1}
+        assert await restore_dump(world, dump) == {"restored": 1}
         await put(world, first, uuid, 2)
         await remove(world, first, KEY)
         await put(world, first, later := new_uuid(world, 9000), 1, b"later")
         await remove(world, first, KEY)
-        assert await restored(world, dump, undelete=True) == {"restored": 1}
+        assert await restore_dump(world, dump, undelete=True) == {"restored": 1}
         await put(world, first, later, 2, b"later")
         assert bodies(await read(world, first, KEY)) == [b"mine"]
 

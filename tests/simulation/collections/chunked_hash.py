@@ -8,7 +8,7 @@ from dynamo.core.ids import Bucket, Key
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.tables import Table
 from tests.simulation.support.chunks import ALL, lasting_wrong_chunks
-from tests.simulation.support.copies import primaries, unsettled
+from tests.simulation.support.copies import convergence_problems, primaries
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
 
@@ -35,7 +35,7 @@ async def values(world, at):
 
 
 async def settled(world, n=3):
-    await until(lambda: not unsettled(world, [KEY], n), within_s=120, every_s=0.2)
+    await until(lambda: not convergence_problems(world, [KEY], n), within_s=120, every_s=0.2)
 
 
 def chunks_at(world, name):

@@ -20,9 +20,9 @@ from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from tests.simulation.collections.chunked_hash import KEY, THREE, change, chunks_at, replicas
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.chunks import lasting_wrong_chunks
-from tests.simulation.support.copies import held, hints, stored_key, unsettled
+from tests.simulation.support.copies import convergence_problems, copies_by_node, hints, stored_key
 from tests.simulation.support.redis_clients import redis
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sickness import slow_network
 from tests.simulation.swarm.cluster.datatypes import update
@@ -93,8 +93,8 @@ def test_hinted_handoff_delivers_all_collection_types():
         world.crash("n1")
         world.crash("n2")
         await hints_wait(world)
-        assert all(root_chunk_ids_in_encoded(held(world, key)["n3"][0]) for key in keys)
-        assert not unsettled(world, keys)
+        assert all(root_chunk_ids_in_encoded(copies_by_node(world, key)["n3"][0]) for key in keys)
+        assert not convergence_problems(world, keys)
 
 
 @pytest.mark.parametrize("then", [f"HSET h f y{LONG}", "SET h small", "DEL h", "FLUSHDB"])
@@ -110,7 +110,7 @@ def test_hint_delivers_newer_state_if_its_chunks_were_freed(then, is_hinted):
         await redis(world, "n2", then)
         await asyncio.sleep(5)
         await hints_wait(world)
-        assert not unsettled(world, [KEY])
+        assert not convergence_problems(world, [KEY])
         assert not await lasting_wrong_chunks(world)
 
 
@@ -140,7 +140,7 @@ def test_leaving_node_forwards_collection_hint(is_sloppy):
         await world.call(first, lambda it: it.rebalancing.decommissioner._forward_hint(row))
         await until(lambda: (first, third) not in hints(world, KEY), within_s=5)
         await hints_wait(world)
-        assert not unsettled(world, [KEY])
+        assert not convergence_problems(world, [KEY])
 
 
 def test_hint_is_kept_while_target_disk_is_full():
@@ -155,7 +155,7 @@ def test_hint_is_kept_while_target_disk_is_full():
         assert hints(world, KEY)
         disk.bytes_max = before
         await hints_wait(world)
-        assert not unsettled(world, [KEY])
+        assert not convergence_problems(world, [KEY])
 
 
 def test_hint_is_kept_only_while_its_chunks_may_exist():
@@ -220,7 +220,7 @@ def test_background_transfers_are_throttled_on_sender_and_receiver(slow_pacers, 
             world.crash(new)
             world.wipe(new)
         if by == "move":
-            await changed(world, MembershipChanges(weight={new: 0}))
+            await change_membership(world, MembershipChanges(weight={new: 0}))
             [new] = {*world.names} - {*others, new}
         else:
             await world.start(new)
@@ -229,7 +229,7 @@ def test_background_transfers_are_throttled_on_sender_and_receiver(slow_pacers, 
         await until(lambda: chunks_at(world, new) > 50, within_s=300)
         if by == "refill":
             assert metric(world.node(new), "refill_bytes_per_second") > HUGE_BYTES / 100
-        await until(lambda: held(world, KEY)[new][0], within_s=300)
+        await until(lambda: copies_by_node(world, KEY)[new][0], within_s=300)
         assert asyncio.get_running_loop().time() - began_s > slow_pacers / 2
         sent = sum(node.ctx.pacer.units for node in world.running_nodes() if node.view.me != new)
         assert sent > HUGE_BYTES / UNIT_BYTES
@@ -244,9 +244,9 @@ def test_throttled_transfer_does_not_block_small_hints_or_writes(slow_pacers):
         await redis(world, "n1", *[f"SET k{at} v" for at in range(5)])
         await world.start_all()
         small = [Key(b"redis", b"0", b"k%d" % at) for at in range(5)]
-        await until(lambda: not unsettled(world, small), within_s=slow_pacers / 3)
+        await until(lambda: not convergence_problems(world, small), within_s=slow_pacers / 3)
         await until(lambda: chunks_at(world, "n3") > 1, within_s=60)
-        assert not held(world, KEY)["n3"][0]
+        assert not copies_by_node(world, KEY)["n3"][0]
         await change(world, w=3, dw=3)
         assert await redis(world, "n1", "HSET h new v") == [1]
 

@@ -38,11 +38,11 @@ from tests.simulation.collections.chunked_hash import (
 )
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.chunks import lasting_wrong_chunks, small_chunks
-from tests.simulation.support.copies import holders, misplaced, unsettled
+from tests.simulation.support.copies import convergence_problems, holders, misplaced_copies
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.redis_scenarios import cut_off
-from tests.simulation.support.reshaping import changed
-from tests.simulation.support.restoring import dumped, restored
+from tests.simulation.support.reshaping import change_membership
+from tests.simulation.support.restoring import restore_dump, take_dump
 from tests.simulation.support.scenario import in_world
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -224,7 +224,7 @@ def test_large_key_moves_from_old_replica_to_new_one():
     async def _(world):
         old, other, _ = replicas(world)
         async with increments(world, other, 0.3) as replies:
-            await changed(world, MembershipChanges(weight={old: 0}))
+            await change_membership(world, MembershipChanges(weight={old: 0}))
             await until(lambda: old not in holders(world, KEY), within_s=200, every_s=0.5)
         await settled(world)
         assert sum(await values(world, old)) == len(replies)
@@ -236,7 +236,7 @@ def test_changing_n_val_preserves_large_key(n):
     async def _(world):
         await change(world, n_val=n)
         await until(lambda: len(holders(world, KEY)) == n, within_s=200, every_s=0.5)
-        assert not misplaced(world, [KEY], n)
+        assert not misplaced_copies(world, [KEY], n)
         assert await redis(world, "n2", "HINCRBY h f1 5") == [5]
         assert sum(await values(world, "n3")) == 5
 
@@ -326,9 +326,9 @@ def beginnings(dump):
 def restored_values(dump):
     async def target(world):
         await world.start_all()
-        assert {*await restored(world, dump)} == {"restored"}
-        assert {*await restored(world, dump, "n2")} == {"kept"}
-        assert not unsettled(world, [KEY])
+        assert {*await restore_dump(world, dump)} == {"restored"}
+        assert {*await restore_dump(world, dump, "n2")} == {"kept"}
+        assert not convergence_problems(world, [KEY])
         return await values(world, "n3")
 
     check(dump[1])
@@ -347,7 +347,7 @@ def test_dump_of_continuously_written_key_is_a_snapshot():
         for name in "ab":
             await fill(world, name=name, fields=20)
         async with increments(world, "n2", 0.04):
-            return await dumped(world, between=between)
+            return await take_dump(world, between=between)
 
     assert beginnings(dump) == 1
     assert sum(restored_values(dump)) < 100
@@ -368,7 +368,7 @@ def test_dump_rereads_large_key_if_its_snapshot_is_gone():
                 assert not await lasting_wrong_chunks(world)
 
         pages = count()
-        return await dumped(world, between=between)
+        return await take_dump(world, between=between)
 
     assert beginnings(dump) == 2
     assert all(restored_values(dump))
@@ -377,10 +377,10 @@ def test_dump_rereads_large_key_if_its_snapshot_is_gone():
 def test_restore_undeletes_large_key():
     @story()
     async def _(world):
-        dump = await dumped(world)
+        dump = await take_dump(world)
         await redis(world, "n1", "DEL h")
-        assert await restored(world, dump) == {"deleted": 1}
-        assert await restored(world, dump, undelete=True) == {"restored": 1}
+        assert await restore_dump(world, dump) == {"deleted": 1}
+        assert await restore_dump(world, dump, undelete=True) == {"restored": 1}
         assert not any(await values(world, "n2"))
 
 
@@ -402,8 +402,8 @@ def test_dump_never_omits_members_silently():
             rot(world, name, rows_at(world, name)[:1])
         await world.start_all()
         with pytest.raises(NotReady):
-            await dumped(world)
-        assert any(page.may_lack for page in (await dumped(world, best_effort=True))[1])
+            await take_dump(world)
+        assert any(page.may_lack for page in (await take_dump(world, best_effort=True))[1])
         assert await redis(world, "n1", "DEL h") == [1]
 
 

@@ -28,7 +28,7 @@ from dynamo.storage.hints.hints import HintStore
 from tests.planted import datatype_bugs as bugs
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import delete, get, key_of, put
-from tests.simulation.support.copies import held, holders, primaries, unsettled
+from tests.simulation.support.copies import convergence_problems, copies_by_node, holders, primaries
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.datatypes import update, value_in
 
@@ -177,7 +177,9 @@ def test_no_op_update_creates_no_key_but_replicates_existing_state():
         await world.heal_all()
         [result] = await update(world, "n1", KEY, *ALL, Delete())
         assert result.number == 0
-        assert {value_in(decode_siblings(copy)) for copy, _ in held(world, KEY).values()} == {None}
+        assert {
+            value_in(decode_siblings(copy)) for copy, _ in copies_by_node(world, KEY).values()
+        } == {None}
 
     in_world(1, NO_REPAIR, scenario)
 
@@ -229,7 +231,7 @@ def test_fully_deleted_counter_is_not_read_or_listed():
         await update(world, "n1", KEY, *ONE, PLUS_ONE)
         await delete(world, "n2", KEY, *TWO)
         await world.heal_all()
-        await until(lambda: not unsettled(world, [KEY]), within_s=30.0)
+        await until(lambda: not convergence_problems(world, [KEY]), within_s=30.0)
 
         async def look(node):
             api = Api(node)

@@ -13,7 +13,7 @@ from dynamo.node.extensions.chunks import copier
 from dynamo.resp.commands.command import TIMEOUT_S
 from tests.simulation.support.chunks import wrong_chunks
 from tests.simulation.support.redis_clients import redis
-from tests.simulation.support.redis_scenarios import cut_off, say, story
+from tests.simulation.support.redis_scenarios import cut_off, run_command, story
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -46,12 +46,12 @@ def test_large_merge_converges_without_leaking_chunks(monkeypatch, one, other, l
     async def _(world, first, second, _third):
         loose = {"r": 1, "w": 1, "dw": 1, "pr": 0, "pw": 0}
         await world.call(first, lambda node: node.bucket_properties.change(DATABASES[0], loose))
-        assert await say(world, first, adding(range(300))) == 300
+        assert await run_command(world, first, adding(range(300))) == 300
         await asyncio.sleep(1)
         cut_off(world, [first])
         await until(lambda: first not in world.node(second).view.reachable, within_s=10)
-        assert await say(world, first, one) > 0
-        assert await say(world, second, other) > 0
+        assert await run_command(world, first, one) > 0
+        assert await run_command(world, second, other) > 0
         await world.heal_all()
         await world.call(first, lambda node: node.bucket_properties.change(DATABASES[0], {"r": 3}))
         before, names = slices(world), [f"m{number}" for number in left]
@@ -60,9 +60,9 @@ def test_large_merge_converges_without_leaking_chunks(monkeypatch, one, other, l
             assert shown == [len(names), names, ["k"] * bool(names)]
         assert slices(world) > before + 10
         await asyncio.sleep(10)  # the joins of the reads are forgotten
-        writes = [say(world, node, f"ZADD k 0 {node}") for node in world.names]
+        writes = [run_command(world, node, f"ZADD k 0 {node}") for node in world.names]
         assert await asyncio.gather(*writes) == [1] * 4
-        assert await say(world, second, "ZCARD k") == len(names) + 4
+        assert await run_command(world, second, "ZCARD k") == len(names) + 4
         await until(lambda: not wrong_chunks(world), within_s=90, every_s=1)
 
 
@@ -73,9 +73,9 @@ def test_write_waits_for_chunk_transfer_beyond_replica_timeout(monkeypatch):
     @story(WorldOptions(nodes=3, commit_s=(0.05, 0.05)))
     async def _(world, first, *_):
         loop = asyncio.get_running_loop()
-        assert await say(world, first, adding([0])) == 1
+        assert await run_command(world, first, adding([0])) == 1
         began_s = loop.time()
-        assert await say(world, first, adding(range(400))) == 399
+        assert await run_command(world, first, adding(range(400))) == 399
         assert loop.time() - began_s > world.node(first).config.replica_timeout_s
 
 
@@ -97,15 +97,18 @@ def test_large_command_is_sliced_and_interleaves_with_other_writes(monkeypatch, 
     async def _(world, first, second, third):
         async def increments():
             for _ in range(30):
-                await say(world, second, "ZINCRBY k 1 m0")
+                await run_command(world, second, "ZINCRBY k 1 m0")
 
         await world.call(
             first, lambda node: node.bucket_properties.change(DATABASES[0], properties)
         )
-        assert await say(world, first, adding(range(1000))) == 1000
+        assert await run_command(world, first, adding(range(1000))) == 1000
         await asyncio.sleep(1)
         removing = "ZREM k " + " ".join(f"m{number}" for number in range(1, 500))
-        long = say(world, first, adding(range(900, 2000))), say(world, third, removing)
+        long = (
+            run_command(world, first, adding(range(900, 2000))),
+            run_command(world, third, removing),
+        )
         assert await asyncio.gather(increments(), *long) == [None, 1000, 499]
         await asyncio.sleep(2)
         assert await redis(world, first, "ZCARD k", "ZSCORE k m0") == [1501, "30"]
@@ -120,5 +123,5 @@ def test_large_command_gets_extended_timeout(monkeypatch):
     @story(WorldOptions(nodes=3, commit_s=(0.05, 0.05)))
     async def _(world, first, *_):
         began_s = (loop := asyncio.get_running_loop()).time()
-        assert await say(world, first, adding(range(4000))) == 4000
+        assert await run_command(world, first, adding(range(4000))) == 4000
         assert loop.time() - began_s > TIMEOUT_S

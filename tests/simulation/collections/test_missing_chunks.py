@@ -17,7 +17,7 @@ from tests.simulation.collections.chunked_hash import (
     values,
 )
 from tests.simulation.support.chunks import small_chunks
-from tests.simulation.support.copies import held
+from tests.simulation.support.copies import copies_by_node
 from tests.simulation.support.redis_clients import redis
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -42,14 +42,14 @@ def test_whole_object_write_needs_no_local_chunks(write):
     async def _(world):
         at, other, _ = replicas(world)
         view = await world.ask(at, lambda api: api.objects.get(KEY, NO_OPTIONS, 5))
-        before = held(world, KEY)[other]
+        before = copies_by_node(world, KEY)[other]
         rot(world, at, rows_at(world, at))
         world.node(at).chunks.store.cache.__init__()
         await world.ask(at, lambda api: WRITES[write](api.objects, view.state.context()))
         world.crash(at)  # a start finds the damage
         await world.start_all()
         await settled(world)
-        assert held(world, KEY).get(other) != before
+        assert copies_by_node(world, KEY).get(other) != before
 
 
 def test_damaged_copy_is_kept_while_possible_chunk_source_is_down():
@@ -59,13 +59,13 @@ def test_damaged_copy_is_kept_while_possible_chunk_source_is_down():
         await asyncio.sleep(8)
         before = rows_at(world, "n1")
         assert await redis(world, "n1", "HSET h f1 1") == [0]
-        acknowledged, _ = held(world, KEY)["n1"]
+        acknowledged, _ = copies_by_node(world, KEY)["n1"]
         world.crash("n1")
         world.crash("n2")
         rot(world, "n1", {*rows_at(world, "n1")} - {*before})
         await asyncio.gather(world.start("n1"), world.start("n3"))
         await asyncio.sleep(20)
-        assert held(world, KEY)["n1"][0] == acknowledged
+        assert copies_by_node(world, KEY)["n1"][0] == acknowledged
         await world.start_all()
         await settled(world)
         assert sum(await values(world, "n1")) == 1

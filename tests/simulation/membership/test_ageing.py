@@ -14,7 +14,7 @@ from dynamo.node.extensions.flush.sweeper import FlushedKeySweeper
 from dynamo.node.membership import cluster_view
 from dynamo.rpc.connection import PeerConnection
 from tests.search import sized
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
 
@@ -53,7 +53,7 @@ async def replace_oldest_machine(world):
     await until(lambda: world.machines[new].is_serving, within_s=120)
     await until(lambda: old not in world.node(through).view.reachable, within_s=60)
     await asyncio.sleep(2)
-    await changed(world, MembershipChanges(replace={old: new}), at=through)
+    await change_membership(world, MembershipChanges(replace={old: new}), at=through)
     await until(lambda: world.node(through).view.is_removed(old), within_s=300, every_s=0.5)
     await until(lambda: not world.describe_disagreements(), within_s=300, every_s=0.5)
 

@@ -13,7 +13,7 @@ from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import Error, send
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
 
@@ -113,7 +113,7 @@ def test_leaving_node_closes_ports_and_reopens_them_if_needed_again():
     async def scenario(world):
         await start_with_sentinels(world)
         server = Server(world, "n4")
-        await changed(world, MembershipChanges(leave=["n4"]))
+        await change_membership(world, MembershipChanges(leave=["n4"]))
         await until(lambda: not server.is_open, within_s=30)
         world.pause("n4")
         world.retire("n3")
@@ -153,7 +153,7 @@ async def restarts(world):
 
 
 async def leave(world):
-    await changed(world, MembershipChanges(leave=["n4"]))
+    await change_membership(world, MembershipChanges(leave=["n4"]))
     await move_is_over(world)
 
 

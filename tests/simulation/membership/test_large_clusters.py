@@ -10,7 +10,7 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from tests.search import sized
 from tests.simulation.support.asking import get, key_of, put, seen_in
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -20,7 +20,7 @@ NODES = sized(27, thorough=100)
 KEYS = [key_of(f"k{number}") for number in range(50)]
 
 
-async def born(world):
+async def start_cluster(world):
     await asyncio.gather(*map(world.start, world.names))
     await settled(world)
 
@@ -51,16 +51,16 @@ async def requests_per_s(world, for_s=10):
 @pytest.mark.slow
 def test_large_cluster_changes_membership_at_constant_cost_per_node():
     async def few(world):
-        await born(world)
+        await start_cluster(world)
         return await requests_per_s(world)
 
     async def many(world):
-        await born(world)
+        await start_cluster(world)
         assert len(world.node("n1").ring.nodes) == NODES
         cost = await requests_per_s(world)
         await asyncio.gather(*(put(world, "n9", key, "v", WriteQuorum(n=3, w=2)) for key in KEYS))
         world.retire("n20")
-        await changed(world, MembershipChanges(dead=["n20"], leave=["n23"]))
+        await change_membership(world, MembershipChanges(dead=["n20"], leave=["n23"]))
         await asyncio.gather(*(world.start(world.add_machine()) for _ in range(3)))
         await until(lambda: world.node("n1").view.is_removed("n23"), within_s=60)
         world.retire("n23")
@@ -78,7 +78,7 @@ def test_large_cluster_changes_membership_at_constant_cost_per_node():
 @pytest.mark.slow
 def test_paused_node_is_suspected_by_all_with_rotating_heartbeats():
     async def scenario(world):
-        await born(world)
+        await start_cluster(world)
         others = [name for name in world.names if name != "n7"]
         changes = sum(node.links.heartbeats.changes for node in world.running_nodes())
         await asyncio.sleep(4)
@@ -102,7 +102,7 @@ def test_sentinels_detect_restart_quickly_despite_infrequent_polls():
 
         for machine in world.machines.values():
             machine.settings = {"redis_port": 6379}
-        await born(world)
+        await start_cluster(world)
         await until(lambda: all_name(18), within_s=3, every_s=0.5)
         await asyncio.sleep(3)
         assert await requests_per_s(world, for_s=6) < 32  # 17 of them are heartbeats
@@ -118,7 +118,7 @@ def test_sentinels_detect_restart_quickly_despite_infrequent_polls():
 @pytest.mark.slow
 def test_new_node_stops_querying_seeds_once_it_knows_cluster():
     async def scenario(world):
-        await born(world)
+        await start_cluster(world)
         await world.start(name := world.add_machine())
         await until(lambda: world.machines[name].is_serving, within_s=10)
         assert len(world.node(name).links.seeds) == 18
@@ -130,7 +130,7 @@ def test_new_node_stops_querying_seeds_once_it_knows_cluster():
 @pytest.mark.slow
 def test_large_cluster_redials_silent_node_at_about_heartbeat_rate():
     async def scenario(world):
-        await born(world)
+        await start_cluster(world)
         peers = world.node("n1").links.peers
         world.pause("n7")
         await asyncio.sleep(40)

@@ -9,7 +9,7 @@ from chaos.simulation.world import WorldOptions, until
 from dynamo.core.cluster.lineage import ID_BYTES
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.storage.disk.lineage import detached_lineage
-from tests.simulation.support.accidents import shut_out
+from tests.simulation.support.accidents import startup_refusal
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import RESOLVED_S_MAX, remove, split
@@ -69,7 +69,7 @@ def test_removed_nodes_cannot_shut_down_the_nodes_that_removed_them():
             await world.start(name)
         await asyncio.sleep(5)
         assert serving(world) == stays
-        assert "Mutual removal" in shut_out(world.machines["n1"])
+        assert "Mutual removal" in startup_refusal(world.machines["n1"])
         for key in KEYS:
             assert seen_in(await get(world, "n3", key, R1)).values == {"old"}
 

@@ -14,11 +14,11 @@ from dynamo.errors import DynamoError, QuorumError, StorageError
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.disk.lineage import detached_lineage
 from tests.planted import move_bugs
-from tests.simulation.support.accidents import restore, shut_out, snapshot_of
+from tests.simulation.support.accidents import restore, snapshot_of, startup_refusal
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders
-from tests.simulation.support.reshaping import changed
-from tests.simulation.support.restoring import backed_up, put_back
+from tests.simulation.support.reshaping import change_membership
+from tests.simulation.support.restoring import restore_backups, take_backups
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import remove, split
 
@@ -132,13 +132,13 @@ def test_disk_snapshot_missing_a_vote_does_not_cause_conflicting_placements():
         await world.start_all()
         snapshot = snapshot_of(world.machines["n2"])
         world.crash("n3")
-        await changed(world, MembershipChanges(zone={"n1": "a"}), at="n1")
+        await change_membership(world, MembershipChanges(zone={"n1": "a"}), at="n1")
         world.crash("n1")
         go_back(world, "n2", snapshot)
         await asyncio.gather(world.start("n2"), world.start("n3"))
         await asyncio.sleep(3)
         with contextlib.suppress(DynamoError):
-            await changed(world, MembershipChanges(zone={"n1": "b"}), at="n3")
+            await change_membership(world, MembershipChanges(zone={"n1": "b"}), at="n3")
         return any(len(known) > 1 for known in world.placements.values())
 
     assert not in_world(1, THREE, forks)
@@ -154,7 +154,7 @@ def test_restarted_nodes_can_replace_dead_node():
             world.crash(name)
         await asyncio.gather(*map(world.start, ["n1", "n2", world.add_machine(join="ask")]))
         await asyncio.sleep(4)
-        await changed(world, MembershipChanges(replace={"n3": "n4"}))
+        await change_membership(world, MembershipChanges(replace={"n3": "n4"}))
         await world.wait_until_healthy()
         assert await values(world, "n4") == {"secret"}
 
@@ -210,13 +210,13 @@ def test_snapshots_from_different_times_serve_after_detach():
 def test_restored_cluster_rejects_backup_taken_before_restore():
     async def scenario(world):
         await filled(world)
-        sunday = backed_up(world, world.names)
+        sunday = take_backups(world, world.names)
         await asyncio.sleep(4)
-        monday = backed_up(world, ["n3"])
-        put_back(world, sunday)
+        monday = take_backups(world, ["n3"])
+        restore_backups(world, sunday)
         await world.start_all()
         await delete_for_good(world)
-        put_back(world, monday)
+        restore_backups(world, monday)
         assert await is_refused(world, "n3")
         assert world.machines["n1"].is_serving
         assert not await values(world, "n1")
@@ -227,13 +227,13 @@ def test_restored_cluster_rejects_backup_taken_before_restore():
 def test_outdated_backup_can_be_replaced_with_current_one():
     async def scenario(world):
         await filled(world)
-        sunday = backed_up(world, ["n3"])
+        sunday = take_backups(world, ["n3"])
         await asyncio.sleep(4)
-        monday = backed_up(world, world.names)
-        put_back(world, monday | sunday)
+        monday = take_backups(world, world.names)
+        restore_backups(world, monday | sunday)
         await asyncio.gather(*map(world.start, world.names))
         await asyncio.sleep(4)
-        put_back(world, {"n3": monday["n3"]})
+        restore_backups(world, {"n3": monday["n3"]})
         await world.start_all()
 
     in_world(1, THREE, scenario)
@@ -258,6 +258,6 @@ def test_current_disk_is_not_mistaken_for_stale_disk(trouble):
             await asyncio.sleep(2)  # n1 must detect that its connection is to the old process
             await put(world, "n1", KEYS[0], "more", W3)
             await asyncio.sleep(2)
-        assert not any(map(shut_out, world.machines.values()))
+        assert not any(map(startup_refusal, world.machines.values()))
 
     in_world(1, THREE, scenario)

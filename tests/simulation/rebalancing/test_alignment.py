@@ -11,7 +11,7 @@ from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.rebalancing.lanes import mean_peer_count
 from dynamo.errors import BadRequest, LevelTooLow
 from tests.simulation.support.asking import get, key_of, put, seen_in
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.upgrades import install, upgrade
 
@@ -50,21 +50,21 @@ def test_upgraded_cluster_moves_data_only_when_aligned_by_plan():
         for name in world.names:
             await install(world, name, LEVEL_MAX)
         with pytest.raises(LevelTooLow):
-            await changed(world, ALIGN)
+            await change_membership(world, ALIGN)
         stale = await world.call("n1", lambda node: node.plans.plan(MembershipChanges()))
 
         await upgrade(world)
         await asyncio.sleep(12)
         with pytest.raises(BadRequest, match="has changed"):
             await world.call("n1", lambda node: node.plans.commit(stale.plan))
-        await changed(world, MembershipChanges())
+        await change_membership(world, MembershipChanges())
         assert placement_of(world).target_replicas == before
 
-        await changed(world, ALIGN)
+        await change_membership(world, ALIGN)
         await world.call("n1", lambda node: node.plans.abort())
         assert placement_of(world).target_replicas == before
 
-        await changed(world, ALIGN)
+        await change_membership(world, ALIGN)
         await until(lambda: not placement_of(world).targets, within_s=60)
         assert mean_peer_count(placement_of(world).replicas) == 2
         for key in KEYS:

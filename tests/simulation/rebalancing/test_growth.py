@@ -26,8 +26,8 @@ from dynamo.errors import BadRequest
 from dynamo.node.placement import move_driver
 from dynamo.settings.schema import NodeConfig
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
-from tests.simulation.support.copies import held, primaries
-from tests.simulation.support.reshaping import STAGES, changed, left_behind
+from tests.simulation.support.copies import copies_by_node, primaries
+from tests.simulation.support.reshaping import STAGES, change_membership, leftover_data
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.history import History
 from tests.simulation.swarm.cluster.workload import Client, Mix
@@ -75,7 +75,7 @@ async def has_left(world: World, name: str) -> None:
     await until(lambda: node.view.is_removed(name), within_s=90)
     assert world.machines[NodeId(name)].gave_up is None
     world.retire(name)
-    assert not left_behind(world)
+    assert not leftover_data(world)
 
 
 def is_held_by(world: World, *names: str) -> bool:
@@ -124,7 +124,7 @@ def test_leave_does_not_hide_writes_or_strand_data(seed):
         await world.start_all()
 
         async def shrink():
-            await changed(world, MembershipChanges(leave=["n4", "n5"]))
+            await change_membership(world, MembershipChanges(leave=["n4", "n5"]))
             await has_left(world, "n4")
             await has_left(world, "n5")
 
@@ -147,7 +147,7 @@ def test_replacement_takes_over_dead_nodes_replica_slots(seed):
             await until(lambda: world.peer_status("n1", "n3") != "up", within_s=20)
             await world.start("n5")
             await until(lambda: world.node("n5").is_serving, within_s=20)
-            await changed(world, MembershipChanges(replace={"n3": "n5"}))
+            await change_membership(world, MembershipChanges(replace={"n3": "n5"}))
             await until(lambda: is_held_by(world, "n1", "n2", "n4", "n5"), within_s=60)
 
         await under_load(world, exchange)
@@ -288,7 +288,7 @@ def test_stuck_rebalance_reports_cause_and_can_be_aborted_and_retried():
         world.machines["n4"].disk.full = False
         await asyncio.sleep(15)
         assert world.node("n1").ring.placement.target_replicas == before
-        await changed(world, MembershipChanges(join=["n4"]))
+        await change_membership(world, MembershipChanges(join=["n4"]))
         await world.wait_until_healthy()
         await check_all_there(world)
 
@@ -392,7 +392,7 @@ def test_zone_changes_take_effect_through_a_plan_and_not_through_settings():
             await world.start_all()
             await check_all_there(world, at=name)
         assert world.node("n1").ring.epoch == before
-        await changed(world, MembershipChanges(zone=zones))
+        await change_membership(world, MembershipChanges(zone=zones))
         assert (await status(world)).zones_shared
         await world.wait_until_healthy()
         for nodes in world.node("n1").ring.placement.replicas:
@@ -432,7 +432,7 @@ def test_cluster_without_majority_recovers_after_dead_nodes_are_removed():
         await asyncio.sleep(5)
         assert (await status(world)).waiting == ["n4", "n5"]
         with pytest.raises(BadRequest, match="2 of 3"):
-            await changed(world, MembershipChanges(dead=["n2", "n3"]))
+            await change_membership(world, MembershipChanges(dead=["n2", "n3"]))
         for name in ("n2", "n3"):
             await world.call("n1", lambda node, n=name: node.removal.remove(n, even_if_up=False))
         await world.wait_until_healthy()
@@ -495,7 +495,7 @@ def test_foreign_node_with_wrong_seed_does_not_change_placement():
 def test_members_report_shows_zone_and_weight_from_plan():
     async def scenario(world):
         await world.start_all()
-        await changed(world, MembershipChanges(zone={"n2": "b"}, weight={"n2": 2}))
+        await change_membership(world, MembershipChanges(zone={"n2": "b"}, weight={"n2": 2}))
         members = Api(world.node("n1")).admin.members().members
         assert [(one.zone, one.weight) for one in members] == [("", 1), ("b", 2), ("", 1)]
 
@@ -506,7 +506,7 @@ def test_members_report_shows_zone_and_weight_from_plan():
 def test_restart_warns_only_if_configured_zone_is_ignored(settings, warns, caplog):
     async def scenario(world):
         await world.start_all()
-        await changed(world, MembershipChanges(zone={"n2": "b"}, weight={"n2": 2}))
+        await change_membership(world, MembershipChanges(zone={"n2": "b"}, weight={"n2": 2}))
         await world.wait_until_healthy()
         await world.stop("n2")
         world.machines["n2"].settings = settings
@@ -529,11 +529,11 @@ def test_write_on_promoted_stand_in_supersedes_its_hint():
         await world.start(away[0])
         await world.start(away[1])
         await until(lambda: world.peer_status(away[0], stand_in) == "up", within_s=10)
-        await changed(world, MembershipChanges(dead=[away[2]]), at=away[0])
+        await change_membership(world, MembershipChanges(dead=[away[2]]), at=away[0])
         await until(lambda: away[2] not in world.node(stand_in).ring.nodes, within_s=30)
         await put(world, stand_in, key, "new", one, conflicts=Conflicts.LATEST)
         await asyncio.sleep(0.02)  # with W=1, a peer can acknowledge before the local commit ends
-        copy, hints = held(world, key)[stand_in]
+        copy, hints = copies_by_node(world, key)[stand_in]
         together = reduce(Siblings.merge, map(decode_siblings, [copy, *hints.values()]))
         assert hints
         assert seen_in(together).values == {"new"}
@@ -555,7 +555,7 @@ def test_wiped_node_does_not_count_as_surviving_replica():
         await world.start(wiped)
         await asyncio.sleep(10)
         with pytest.raises(BadRequest, match=f"--accept-loss {lost}"):
-            await changed(world, MembershipChanges(dead=dead))
-        await changed(world, MembershipChanges(dead=dead, accept_loss=lost))
+            await change_membership(world, MembershipChanges(dead=dead))
+        await change_membership(world, MembershipChanges(dead=dead, accept_loss=lost))
 
     in_world(1, WorldOptions(nodes=7), scenario)

@@ -13,7 +13,7 @@ from dynamo.storage.tables import Table
 from tests.simulation.support.chunks import lasting_wrong_chunks, small_chunks
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import Error, redis
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -79,7 +79,7 @@ def test_queue_stays_available_while_two_replicas_leave(link):
             slow_down(world, new)
         for node in new if link == "thin" else ():
             world.network.link(first, node).bottleneck = BandwidthLimit(world.loop, 10_000)
-        await changed(world, MembershipChanges(leave=others))
+        await change_membership(world, MembershipChanges(leave=others))
         assert not await pop_until_moved(world, first)
 
 
@@ -97,7 +97,7 @@ def test_queue_created_during_rebalance_stays_available():
         )
         await push(world, first)
         slow_down(world, {*world.names} - {first, *others})
-        await changed(world, MembershipChanges(leave=others))
+        await change_membership(world, MembershipChanges(leave=others))
         await asyncio.sleep(2)
         await push(world, first, late)
         assert not await pop_until_moved(world, first, late)

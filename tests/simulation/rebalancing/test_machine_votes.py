@@ -13,7 +13,7 @@ from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest, OutcomeUnknown
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import holders, primaries
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import RESOLVED_S_MAX, remove, split
 
@@ -70,7 +70,7 @@ def test_one_command_recovers_from_loss_of_largest_machine(command):
             await remove(world, "n1", LARGE)
         else:
             expanded = expand_machine_names(NO_CHANGES | options, status)
-            await changed(world, MembershipChanges(**expanded))
+            await change_membership(world, MembershipChanges(**expanded))
         view = world.node("n1").view
         await until(lambda: view.placement.voters == set(world.names), within_s=60)
         for key in KEYS:
@@ -83,7 +83,7 @@ def test_largest_machine_cannot_decide_alone():
     async def scenario(world):
         await lose(world, OTHERS)
         with pytest.raises(BadRequest, match="5 of 7"):
-            await changed(world, MembershipChanges(dead=OTHERS), at="n4")
+            await change_membership(world, MembershipChanges(dead=OTHERS), at="n4")
         now = world.node("n4").view.placement
         wanted = transitions.with_members(now, now.members)
         with pytest.raises(OutcomeUnknown):  # as if the others had failed after the plan's check
@@ -99,7 +99,7 @@ def test_nodes_of_restarted_machine_do_not_confirm_each_other():
         await asyncio.gather(*map(world.start, LARGE))
         await asyncio.sleep(5)
         with pytest.raises(OutcomeUnknown, match="restarted"):
-            await changed(world, MembershipChanges(weight={"n4": 2}), at="n2")
+            await change_membership(world, MembershipChanges(weight={"n4": 2}), at="n2")
 
     in_uneven_cluster(scenario)
 
@@ -125,6 +125,6 @@ def test_each_node_has_one_vote_by_default():
     async def scenario(world):
         await lose(world, LARGE)
         with pytest.raises(BadRequest, match="4 of 7"):
-            await changed(world, MembershipChanges(dead=LARGE))
+            await change_membership(world, MembershipChanges(dead=LARGE))
 
     in_uneven_cluster(scenario, quorum_unit="node")

@@ -12,7 +12,7 @@ from dynamo.errors import BadRequest, LevelTooLow, Overloaded, QuorumError
 from dynamo.node.placement.plans import PLANNING_MAX
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.upgrades import at_level_1, upgrade
 
@@ -122,9 +122,9 @@ def test_node_needing_feature_level_2_waits_until_upgrade(settings):
         assert status.waiting == ["n4"]
         assert "dynamo cluster upgrade" in status.waits[0].reason
         with pytest.raises(BadRequest, match="level 2"):
-            await changed(world, MembershipChanges(join=["n4"]))
+            await change_membership(world, MembershipChanges(join=["n4"]))
         with pytest.raises(LevelTooLow):
-            await changed(world, MembershipChanges(weight={"n1": 0}))
+            await change_membership(world, MembershipChanges(weight={"n1": 0}))
         await upgrade(world)
         await world.wait_until_healthy()
         assert settings.items() <= world.node("n1").view.placement.members["n4"]._asdict().items()
@@ -170,7 +170,7 @@ def test_down_gateway_blocks_tombstone_collection_until_declared_dead():
         await delete(world, "n1", KEYS[0], READ, WRITE)
         await asyncio.sleep(40)
         assert holders(world, KEYS[0])
-        await changed(world, MembershipChanges(dead=["n4"]))
+        await change_membership(world, MembershipChanges(dead=["n4"]))
         await until(lambda: not holders(world, KEYS[0]), within_s=40, every_s=1)
 
     cluster = replace(THREE.cluster, stragglers_s_max=2)
@@ -183,10 +183,10 @@ def test_member_can_become_gateway_and_leave():
         await world.start_all()
         await put(world, "n1", KEYS[0], "v", WriteQuorum(n=3, w=3))
         gateway = max(holders(world, KEYS[0]))
-        await changed(world, MembershipChanges(weight={gateway: 0}))
+        await change_membership(world, MembershipChanges(weight={gateway: 0}))
         await until(lambda: gateway not in holders(world, KEYS[0]), within_s=120, every_s=1)
         assert seen_in(await get(world, gateway, KEYS[0], READ)).values == {"v"}
-        await changed(world, MembershipChanges(leave=[gateway]))
+        await change_membership(world, MembershipChanges(leave=[gateway]))
         await until(lambda: world.node("n1").view.is_removed(gateway), within_s=60)
 
     in_world(1, replace(THREE, nodes=4), scenario)

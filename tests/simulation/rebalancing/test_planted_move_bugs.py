@@ -26,7 +26,7 @@ from tests.planted import move_bugs
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, primaries
-from tests.simulation.support.reshaping import changed, left_behind
+from tests.simulation.support.reshaping import change_membership, leftover_data
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -209,14 +209,14 @@ def test_write_is_missed_if_stand_ins_replace_rejecting_primaries():
 def test_placements_diverge_if_voter_forgets_paxos_promise():
     async def story(world):
         cut(world, ["n1"], world.names[2:])
-        await changed(world, MembershipChanges(weight={"n1": 2}), at="n1")
+        await change_membership(world, MembershipChanges(weight={"n1": 2}), at="n1")
         world.crash("n1")
         world.crash("n2")
         await until(lambda: world.peer_status("n3", "n2") != "up", within_s=10)
         await world.start("n2")
         await until(lambda: world.peer_status("n3", "n2") == "up", within_s=10)
         with contextlib.suppress(DynamoError):
-            await changed(world, MembershipChanges(weight={"n3": 2}), at="n3")
+            await change_membership(world, MembershipChanges(weight={"n3": 2}), at="n3")
         return any(len(known) > 1 for known in world.placements.values())
 
     with move_bugs.a_vote_needs_no_rollback_check():  # that check would mask the bug
@@ -235,11 +235,11 @@ def test_write_is_lost_if_leaving_node_exits_with_hints():
         await put(world, "n5", key, "v", WriteQuorum(n=3, w=1))
         await world.heal_all()
         assert hints(world, key)
-        await changed(world, MembershipChanges(leave=["n5"]))
+        await change_membership(world, MembershipChanges(leave=["n5"]))
         await until(lambda: world.node("n1").view.is_removed("n5"), within_s=60)
         world.retire("n5")
         state = await get(world, "n1", key, ReadQuorum(n=3, r=3))
-        assert bool(left_behind(world)) == (not seen_in(state).values)
+        assert bool(leftover_data(world)) == (not seen_in(state).values)
         return not seen_in(state).values
 
     options = WorldOptions(nodes=5, settings=NO_REPAIR)

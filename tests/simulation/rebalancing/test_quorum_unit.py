@@ -14,8 +14,8 @@ from dynamo.errors import BadRequest, LevelTooLow, NotReady
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import delete, key_of, put
 from tests.simulation.support.copies import holders, primaries
-from tests.simulation.support.reshaping import changed
-from tests.simulation.support.restoring import dumped, states_in
+from tests.simulation.support.reshaping import change_membership
+from tests.simulation.support.restoring import states_in, take_dump
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
 from tests.simulation.support.upgrades import at_level_1
@@ -40,7 +40,7 @@ async def reach(world, unit):
 
 
 async def switch(world, unit):
-    return await changed(world, MembershipChanges(quorum_unit=unit))
+    return await change_membership(world, MembershipChanges(quorum_unit=unit))
 
 
 async def crash(world, names):
@@ -110,12 +110,12 @@ def test_dump_counts_machines_only_after_earlier_hints_are_delivered():
         await asyncio.sleep(SWITCH_S)
         await crash(world, THIRD_MACHINE)
         with pytest.raises(NotReady, match="earlier writes"):
-            await dumped(world)
+            await take_dump(world)
         await world.start_all()
         world.switch_repairs({"hinted_handoff": True})
         await reach(world, QuorumUnit.MACHINE)
         await crash(world, THIRD_MACHINE)
-        assert KEYS[0] in states_in(await dumped(world))
+        assert KEYS[0] in states_in(await take_dump(world))
 
     in_world(1, BY_NODE, scenario)
 
@@ -134,7 +134,7 @@ def test_switch_spreads_writes_whose_primaries_share_a_machine():
         await switch(world, "machine")
         await reach(world, QuorumUnit.MACHINE)
         await crash(world, ["n1", "n3"])
-        assert key in states_in(await dumped(world, "n2"))
+        assert key in states_in(await take_dump(world, "n2"))
 
     in_world(1, replace(BY_NODE, nodes=4, shared=2), scenario)
 
@@ -158,7 +158,7 @@ def test_absent_machine_counts_once():
         await delete(world, "n1", KEYS[0], READ, WRITE, conflicts=Conflicts.LATEST)
         assert holders(world, KEYS[0])
         with pytest.raises(NotReady, match="2 machines"):
-            await dumped(world)
+            await take_dump(world)
         with pytest.raises(NotReady):
             await flush(world)
 
@@ -171,7 +171,7 @@ def test_switch_works_both_ways_during_a_move_with_a_machine_cut_off():
         await world.start_all()
         split(world, THIRD_MACHINE, ["n1", "n2", "n4", "n5"])
         await asyncio.sleep(5)
-        await changed(world, MembershipChanges(weight={"n1": 3}))
+        await change_membership(world, MembershipChanges(weight={"n1": 3}))
         view = world.node("n1").view
         before = view.placement
         assert before.targets
@@ -203,7 +203,7 @@ def test_growth_from_one_machine_passes_through_pending():
         await world.start_all()
         await crash(world, ["n2", "n3"])
         with pytest.raises(NotReady, match="2 nodes"):
-            await dumped(world)
+            await take_dump(world)
         await world.start_all()
         await world.start(world.add_machine(machine="m2"))
         view = world.node("n1").view

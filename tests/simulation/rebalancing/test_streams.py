@@ -16,7 +16,12 @@ from dynamo.rpc.messages.anti_entropy import ReadDigests, ReadPartitionDigest, R
 from dynamo.storage.records import partition_prefix
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import key_of
-from tests.simulation.support.copies import holders, misplaced, unsettled, wrong_trees
+from tests.simulation.support.copies import (
+    convergence_problems,
+    holders,
+    misplaced_copies,
+    wrong_trees,
+)
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.streams import (
     KEYS,
@@ -42,8 +47,8 @@ def asked(monkeypatch):
 
 
 async def all_in_place(world, keys=KEYS):
-    await until(lambda: not misplaced(world, keys), within_s=60, every_s=12)
-    assert not unsettled(world, keys)
+    await until(lambda: not misplaced_copies(world, keys), within_s=60, every_s=12)
+    assert not convergence_problems(world, keys)
     assert not wrong_trees(world, keys)
     assert all(len(holders(world, key)) == 3 for key in keys)
 
@@ -95,7 +100,7 @@ def test_stream_completes_on_link_too_slow_for_large_pages(asked, monkeypatch):
         await hold(world, world.names, KEYS[:40], state(A, bytes(20_000)))
         await grown(world)
         assert asked[PeerLost]
-        assert not unsettled(world, KEYS[:40])
+        assert not convergence_problems(world, KEYS[:40])
 
     asked.change = too_slow
     monkeypatch.setattr(pacing, "RATE_START", pacing.RATE_MAX)

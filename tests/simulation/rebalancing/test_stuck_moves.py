@@ -17,7 +17,7 @@ from dynamo.node.streaming.partition_copier import PartitionCopier
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
-from tests.simulation.support.reshaping import changed, left_behind
+from tests.simulation.support.reshaping import change_membership, leftover_data
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -158,10 +158,10 @@ def test_leaving_node_hands_over_keys_of_unconfigured_bucket_type():
             await world.stop(name)
         world.cluster = replace(world.cluster, bucket_types={})
         await world.start_all()
-        await changed(world, MembershipChanges(leave=["n4"]))
+        await change_membership(world, MembershipChanges(leave=["n4"]))
         await until(lambda: world.node("n1").view.is_removed("n4"), within_s=30)
         world.retire("n4")
-        assert not left_behind(world)
+        assert not leftover_data(world)
         assert all(holders(world, key) == {"n1", "n2", "n3"} for key in keys)
 
     with_type = replace(FOUR.cluster, bucket_types={"old": {}})
@@ -172,7 +172,7 @@ def test_leaving_node_reports_primary_that_does_not_confirm_copies():
     async def scenario(world):
         await world.start_all()
         await write(world, KEYS)
-        await changed(world, MembershipChanges(leave=["n4"]))
+        await change_membership(world, MembershipChanges(leave=["n4"]))
         await until(lambda: world.node("n4").rebalancing.decommissioner.is_dismissed, within_s=10)
         split(world, ["n4"], ["n2"])
         await asyncio.sleep(10)
@@ -227,7 +227,7 @@ def test_majority_writes_survive_two_node_losses_while_n_val_rises(monkeypatch):
         assert world.node("n4").ring.placement.resizing
         monkeypatch.setattr(PartitionCopier, "copy", copy)
         await asyncio.sleep(2)
-        await changed(world, MembershipChanges(dead=["n1", "n2"]), at="n4")
+        await change_membership(world, MembershipChanges(dead=["n1", "n2"]), at="n4")
         await world.wait_until_healthy(within_s=60)
         assert min(len(holders(world, key)) for key in KEYS) >= 3
 

@@ -16,8 +16,8 @@ from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
 from tests.simulation.support.copies import primaries, stored_key
 from tests.simulation.support.redis_clients import redis
-from tests.simulation.support.redis_scenarios import KEY, THREE, say, story
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.redis_scenarios import KEY, THREE, run_command, story
+from tests.simulation.support.reshaping import change_membership
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -27,14 +27,17 @@ FOUR = replace(THREE, nodes=4)
 async def waiting(world, node, keys="k", wait_s=0):
     """The task of a pop whose tickets have arrived."""
     waiters = world.node(node).waiters
-    before, task = len(waiters), asyncio.create_task(say(world, node, f"BLPOP {keys} {wait_s}"))
+    before, task = (
+        len(waiters),
+        asyncio.create_task(run_command(world, node, f"BLPOP {keys} {wait_s}")),
+    )
     await until(lambda: len(waiters) > before, within_s=5)
     await asyncio.sleep(0.2)
     return task
 
 
 async def is_served(world, task, through, element="job", within_s=0.2):
-    assert await say(world, through, f"RPUSH k {element}") == 1
+    assert await run_command(world, through, f"RPUSH k {element}") == 1
     return (await asyncio.wait_for(task, within_s)) == ["k", element]
 
 
@@ -64,7 +67,7 @@ def test_client_waiting_on_two_keys_does_not_block_other_waiters():
             both = await waiting(world, first, f"a{number} b{number}")
             others = [await waiting(world, second, f"{key}{number}", 2) for key in "ab"]
             pushes = [f"RPUSH {key}{number} {key}" for key in "ab"]
-            await asyncio.gather(*[say(world, third, push) for push in pushes])
+            await asyncio.gather(*[run_command(world, third, push) for push in pushes])
             replies = await asyncio.gather(both, *others)
             assert sorted(reply[1] for reply in replies if reply) == ["a", "b"]
 
@@ -96,7 +99,7 @@ def test_waiter_is_served_after_its_key_moves():
     @story(replace(THREE, nodes=5))
     async def _(world, first, second, third):
         task = await waiting(world, third)
-        await changed(world, MembershipChanges(leave=(first, second)))
+        await change_membership(world, MembershipChanges(leave=(first, second)))
         await until(
             lambda: {first, second}.isdisjoint(primaries(world.node(third), KEY)), within_s=120
         )
@@ -143,7 +146,7 @@ def test_idle_waiters_send_no_per_waiter_messages():
             return messages(world) - before
 
         without = await in_ten_seconds()
-        pops = asyncio.gather(*[say(world, first, f"BLPOP k{at} 14") for at in range(300)])
+        pops = asyncio.gather(*[run_command(world, first, f"BLPOP k{at} 14") for at in range(300)])
         await asyncio.sleep(3)
         assert len(world.node(first).waiters) == 300
         assert await in_ten_seconds() < without + 100
@@ -154,7 +157,7 @@ def test_lists_and_blocking_pops_require_feature_level_4():
     @story(level=3)
     async def _(world, first, *_):
         for command in "BZPOPMIN k 1", "RPUSH k 1":
-            assert "requires feature level 4" in await say(world, first, command)
+            assert "requires feature level 4" in await run_command(world, first, command)
 
 
 def test_blocking_pop_is_not_retried_after_lost_reply():
@@ -173,9 +176,11 @@ def test_blocking_pop_is_not_retried_after_lost_reply():
 
         @story()
         async def _(world, first, second, _third):
-            await say(world, first, "RPUSH k one two")
-            assert str(await say(world, second, "BLPOP k 5")).startswith("ERR outcome unknown")
-            assert await say(world, first, "LRANGE k 0 -1") == ["two"]
+            await run_command(world, first, "RPUSH k one two")
+            assert str(await run_command(world, second, "BLPOP k 5")).startswith(
+                "ERR outcome unknown"
+            )
+            assert await run_command(world, first, "LRANGE k 0 -1") == ["two"]
 
 
 def test_waiter_gets_tryagain_when_majority_is_unreachable():
@@ -190,10 +195,10 @@ def test_waiter_gets_tryagain_when_majority_is_unreachable():
 
 async def waiting_on_a_slow_disk(world, node):
     """Pops of `k` and `other`, and the queues of a node whose pages are all on its disk."""
-    await say(world, node, "RPUSH other gone")
-    await say(world, node, "LPOP other")
-    await say(world, node, "RPUSH k gone")
-    await say(world, node, "LPOP k")
+    await run_command(world, node, "RPUSH other gone")
+    await run_command(world, node, "LPOP other")
+    await run_command(world, node, "RPUSH k gone")
+    await run_command(world, node, "LPOP k")
     tasks = [await waiting(world, node, key) for key in ("k", "other")]
     engine = world.machines[node].engine
     engine.is_cold, engine.read_s = True, lambda: 0.01

@@ -14,7 +14,7 @@ from dynamo.core.datatypes.operations import Pop
 from dynamo.errors import DynamoError
 from dynamo.node.extensions.paxos.rename_locks import HOLD_S_MAX
 from tests.simulation.support.redis_clients import Error, RedisConnection, send
-from tests.simulation.support.redis_scenarios import KEY, THREE, say, story
+from tests.simulation.support.redis_scenarios import KEY, THREE, run_command, story
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -45,13 +45,13 @@ async def repeating(world, *commands):
 def test_timed_out_pipeline_loses_no_elements():
     @story(apart(0.018))
     async def _(world, _first, second, _third):
-        await say(world, second, ("RPUSH", "k", *JOBS))
+        await run_command(world, second, ("RPUSH", "k", *JOBS))
         replies = []
         for _ in range(3):  # the reads keep the pops from sharing a write
             replies += (await RedisConnection(world, second).ask(*["LPOP k", "LLEN k"] * 32))[::2]
         assert {one.split()[0] for one in replies if isinstance(one, Error)} == {"TRYAGAIN"}
         popped = [one for one in replies if not isinstance(one, Error)]
-        assert popped + await say(world, second, "LRANGE k 0 -1") == JOBS
+        assert popped + await run_command(world, second, "LRANGE k 0 -1") == JOBS
 
 
 # Forwarding takes two round trips: the probe and the command.
@@ -65,11 +65,11 @@ def test_pop_is_applied_only_if_reply_can_meet_deadline(through, round_trips, sp
 
     @story(apart(0.1))
     async def _(world, *nodes):
-        await say(world, nodes[0], "RPUSH k a b")
+        await run_command(world, nodes[0], "RPUSH k a b")
         outcome = await world.call(
             nodes[through], lambda _: pop(world.machines[nodes[through]].api)
         )
-        left = await say(world, nodes[0], "LLEN k")
+        left = await run_command(world, nodes[0], "LLEN k")
         assert (outcome, left) == (("job", 1) if spare_s > 0 else ("refused", 2))
 
 
@@ -83,9 +83,9 @@ def test_rename_moves_each_member_once_during_concurrent_adds(add, take, padding
         async with repeating(world, f"{add} k {{}}{padding}") as added:
             for node in nodes * 2:
                 await asyncio.sleep(0.15)
-                assert await say(world, node, "RENAME k batch") == "OK"
-                found += await say(world, node, f"{take} batch 1000")
-        found += await say(world, node, f"{take} k 1000") or []
+                assert await run_command(world, node, "RENAME k batch") == "OK"
+                found += await run_command(world, node, f"{take} batch 1000")
+        found += await run_command(world, node, f"{take} k 1000") or []
         assert sorted(one.rstrip(".") for one in found) == sorted(added)
 
 
@@ -113,14 +113,14 @@ def test_stalled_rename_does_not_delete_other_writes(monkeypatch, before, after,
         async def stall(*given):
             monkeypatch.undo()
             for line in before:
-                await say(world, first, line)
+                await run_command(world, first, line)
             await RenameCommand._copy(*given)
             await asyncio.sleep(HOLD_S_MAX)
             for line in after:
-                await say(world, first, line)
+                await run_command(world, first, line)
 
         monkeypatch.setattr(RenameCommand, "_copy", stall)
-        await say(world, first, "RPUSH k a b")
+        await run_command(world, first, "RPUSH k a b")
         [actual] = await send(world, second, "RENAME k new")
         assert actual.startswith(reply)
         assert await send(world, first, "LRANGE k 0 -1", "LRANGE new 0 -1") == [[*old], [*new]]
@@ -133,7 +133,7 @@ def test_flush_does_not_duplicate_pushes_or_fail_commands(padding):
         async with repeating(world, "RPUSH k {}" + padding, "LPOP k") as replies:
             for node in nodes * 6:
                 await asyncio.sleep(0.03)
-                await say(world, node, "FLUSHDB")
+                await run_command(world, node, "FLUSHDB")
         popped = [one.rstrip(".") for one in replies.values() if isinstance(one, str)]
         assert len(popped) == len({*popped}) > 20
 

@@ -19,7 +19,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.stamps import latest_timestamp_us
 from dynamo.errors import NotReady
 from dynamo.settings.schema import ClusterConfig
-from tests.simulation.support.copies import held, holders, primaries
+from tests.simulation.support.copies import copies_by_node, holders, primaries
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.redis_scenarios import (
     KEY,
@@ -27,7 +27,7 @@ from tests.simulation.support.redis_scenarios import (
     THREE,
     cut_off,
     paused_in_its_read,
-    say,
+    run_command,
     story,
 )
 from tests.simulation.support.scenario import in_world
@@ -48,7 +48,7 @@ at_each_level = pytest.mark.parametrize("level", [2, MERGING, LEVEL_MAX])
 
 
 def size_bytes(world, key=KEY):
-    return max(len(copy or b"") for copy, _ in held(world, key).values())
+    return max(len(copy or b"") for copy, _ in copies_by_node(world, key).values())
 
 
 # -- time may hide; only a client may remove -----------------------------------------------------
@@ -121,14 +121,14 @@ def test_recreated_key_is_extended_only_if_partition_heals_in_time(split_s, coun
 def test_paused_incr_does_not_undo_persist(level):
     @story(level=level)
     async def _(world, first, second, third):
-        await say(world, first, "SET k 1000 PX 3000")
+        await run_command(world, first, "SET k 1000 PX 3000")
         until_s = world.loop.time() + 3.1
         paused = await paused_in_its_read(world, first, "INCR k")
-        assert await say(world, second, "PERSIST k") == 1
+        assert await run_command(world, second, "PERSIST k") == 1
         await asyncio.sleep(until_s - world.loop.time())
         world.resume(first)
         await paused
-        assert await say(world, third, "GET k") in ("1000", "1001")
+        assert await run_command(world, third, "GET k") in ("1000", "1001")
 
 
 @at_each_level
@@ -141,10 +141,10 @@ def test_one_fast_clock_does_not_expire_hash(level):
         world.set_clock(first, HOUR_MS)
         await world.start(first)
         await asyncio.sleep(3)
-        assert await say(world, second, "HSET k seen 1") == 1
-        assert (await say(world, first, "HGETALL k")).startswith("TRYAGAIN")
-        assert await say(world, first, "SET without-ttl v") == "OK"
-        assert await say(world, second, "HGETALL k") == ["seen", "1", "user", "alice"]
+        assert await run_command(world, second, "HSET k seen 1") == 1
+        assert (await run_command(world, first, "HGETALL k")).startswith("TRYAGAIN")
+        assert await run_command(world, first, "SET without-ttl v") == "OK"
+        assert await run_command(world, second, "HGETALL k") == ["seen", "1", "user", "alice"]
 
 
 def test_isolated_fast_clock_does_not_destroy_members():
@@ -173,8 +173,8 @@ def test_isolated_fast_clock_does_not_destroy_members():
 def test_late_ttl_extension_is_not_acknowledged(level):
     @story(level=level)
     async def _(world, first, second, _third):
-        await say(world, first, "SET k v PX 200")
-        extending = asyncio.create_task(say(world, first, "PERSIST k"))
+        await run_command(world, first, "SET k v PX 200")
+        extending = asyncio.create_task(run_command(world, first, "PERSIST k"))
         await asyncio.sleep(0.0001)
         world.pause(first)
         await asyncio.sleep(1.0)
@@ -190,19 +190,21 @@ def test_late_ttl_extension_is_not_acknowledged(level):
 def test_incr_concurrent_with_set_preserves_ttl(level):
     @story(HASTY, level)
     async def _(world, first, second, third):
-        await asyncio.gather(say(world, second, "SET k 10 EX 2"), say(world, first, "INCR k"))
-        assert await say(world, third, "TTL k") == 2
+        await asyncio.gather(
+            run_command(world, second, "SET k 10 EX 2"), run_command(world, first, "INCR k")
+        )
+        assert await run_command(world, third, "TTL k") == 2
         await until(lambda: not holders(world, KEY), within_s=40, every_s=0.5)
 
 
 def test_expired_hash_is_not_resurrected_by_restarted_node():
     @story(excused=["failed to store a write"])
     async def _(world, first, *others):
-        await say(world, first, "HSET k user alice role admin")
+        await run_command(world, first, "HSET k user alice role admin")
         await asyncio.sleep(0.1)
         for name in others:
             world.machines[name].disk.full = True
-        assert (await say(world, first, "HSET k seen 1")).startswith("ERR outcome unknown")
+        assert (await run_command(world, first, "HSET k seen 1")).startswith("ERR outcome unknown")
         await asyncio.sleep(0.1)
         world.crash(first)
         for name in others:
@@ -210,7 +212,7 @@ def test_expired_hash_is_not_resurrected_by_restarted_node():
         assert await redis(world, others[0], "HLEN k", "EXPIRE k 1") == [2, 1]
         await asyncio.sleep(1.1)
         await world.heal_all()
-        assert [await say(world, node, "EXISTS k") for node in world.names] == [0] * 3
+        assert [await run_command(world, node, "EXISTS k") for node in world.names] == [0] * 3
 
 
 # -- claims --------------------------------------------------------------------------------------
@@ -226,10 +228,10 @@ def test_losing_conditional_write_does_not_change_value_or_expiry(claim, read):
         while "ERR" not in answers:  # it depends on the heartbeats whether the loser stores
             assert len(answers) < 10
             await asyncio.sleep(1 + 0.08 * len(answers))
-            await say(world, first, "DEL k")
+            await run_command(world, first, "DEL k")
             loser = await paused_in_its_read(world, first, claim.format("A"))
-            assert await say(world, second, claim.format("B")) in ("OK", 1)
-            expiry = await say(world, second, "PEXPIRETIME k")
+            assert await run_command(world, second, claim.format("B")) in ("OK", 1)
+            expiry = await run_command(world, second, "PEXPIRETIME k")
             world.resume(first)
             answers.append(str(await loser).split()[0])
             await world.wait_until_healthy()
@@ -244,18 +246,20 @@ def test_only_one_set_nx_succeeds_when_delayed_beyond_its_ttl(level):
     @story(level=level)
     async def _(world, first, *others):
         world.pause(first)
-        replies = asyncio.gather(*(say(world, node, "SET k v NX EX 1") for node in others * 5))
+        replies = asyncio.gather(
+            *(run_command(world, node, "SET k v NX EX 1") for node in others * 5)
+        )
         await asyncio.sleep(1.1)
         world.resume(first)
         assert (await replies).count("OK") == 1
-        assert await say(world, first, "PTTL k") > 900
+        assert await run_command(world, first, "PTTL k") > 900
 
 
 @pytest.mark.parametrize(("level", "reply"), [(MERGING, None), (LEVEL_MAX, "OK")])
 def test_set_nx_with_past_expiry_succeeds_only_if_commands_are_ordered(level, reply):
     @story(level=level)
     async def _(world, first, *_):
-        assert await say(world, first, "SET k v NX PXAT 1") == reply
+        assert await run_command(world, first, "SET k v NX PXAT 1") == reply
 
 
 def test_time_is_frozen_during_exec():
@@ -275,11 +279,11 @@ def test_cluster_time_ignores_gateways_and_counts_each_machine_once():
         gateways = [world.add_machine(weight=0) for _ in range(2)]
         sharing = [world.add_machine(machine="large") for _ in range(3)]
         await world.start_all()
-        assert await say(world, "n1", "SET k alice EX 1800") == "OK"
+        assert await run_command(world, "n1", "SET k alice EX 1800") == "OK"
         for name in gateways + sharing:
             world.set_clock(name, HOUR_MS)
         await asyncio.sleep(7)
-        assert {await say(world, name, "GET k") for name in world.names} == {"alice"}
+        assert {await run_command(world, name, "GET k") for name in world.names} == {"alice"}
 
 
 @pytest.mark.parametrize("is_alone", [False, True], ids=["all machines", "one machine"])
@@ -287,7 +291,7 @@ def test_cluster_time_ignores_gateways_and_counts_each_machine_once():
 def test_ttls_do_not_use_stale_time_after_suspend(is_alone):
     @story()
     async def _(world, *_):
-        await say(world, "n1", "SET old v EX 1800")
+        await run_command(world, "n1", "SET old v EX 1800")
         world.suspend_all(8 * 3600)
         for name in world.names[1:] if is_alone else ():  # their monotonic clocks went on
             world.machines[name].slept_s -= 8 * 3600
@@ -299,7 +303,9 @@ def test_ttls_do_not_use_stale_time_after_suspend(is_alone):
         assert answers[-1] == [None, "OK"]
         for number, (old, new) in enumerate(answers):
             assert old != "v"
-            assert await say(world, "n2", f"TTL new{number}") == (1799 if new == "OK" else -2)
+            assert await run_command(world, "n2", f"TTL new{number}") == (
+                1799 if new == "OK" else -2
+            )
 
 
 def test_clocks_are_synchronized_before_upgrade_enables_expiry():
@@ -313,8 +319,8 @@ def test_clocks_are_synchronized_before_upgrade_enables_expiry():
             world.machines[name].level_max = 3
             await world.start_all()
         await world.call("n2", lambda node: node.upgrade.raise_cluster_level())
-        assert await say(world, "n1", "SET k v EX 1800") == "OK"
-        assert await say(world, "n2", "TTL k") == 1800
+        assert await run_command(world, "n1", "SET k v EX 1800") == "OK"
+        assert await run_command(world, "n2", "TTL k") == 1800
 
     in_world(1, THREE, scenario)
 
@@ -336,7 +342,7 @@ def test_clock_disagreement_between_two_nodes_rejects_only_ttl_writes():
 def test_dump_does_not_expire_keys_using_unsynchronized_clock():
     @story(replace(THREE, nodes=2))
     async def _(world, *_):
-        await say(world, "n1", "SET k v EX 1800")
+        await run_command(world, "n1", "SET k v EX 1800")
         world.set_clock("n1", HOUR_MS)
         await asyncio.sleep(2)
         begun = await world.ask("n1", lambda api: api.dumps.begin_dump(KeySelection()))
@@ -361,9 +367,9 @@ def test_rate_limit_key_does_not_grow_with_one_full_disk():
     async def _(world, first, second, _third):
         world.machines[first].disk.full = True
         for _ in range(40):
-            await say(world, second, "INCR k")
-            await say(world, second, "EXPIRE k 3600 NX")
-        assert (await say(world, second, "GET k"), size_bytes(world) < 400) == ("40", True)
+            await run_command(world, second, "INCR k")
+            await run_command(world, second, "EXPIRE k 3600 NX")
+        assert (await run_command(world, second, "GET k"), size_bytes(world) < 400) == ("40", True)
 
 
 @pytest.mark.parametrize(("ttl_ms", "bytes_max"), [(10, 700), (1000, 250)])
@@ -402,7 +408,7 @@ def test_counter_grows_only_after_a_crash(is_planned, growth_bytes):
     async def _(world, first, *_):
         sizes = []
         for _ in range(3):
-            await say(world, first, "INCR k")
+            await run_command(world, first, "INCR k")
             await asyncio.sleep(0.1)
             sizes.append(size_bytes(world))
             if is_planned:
@@ -418,13 +424,13 @@ def test_counter_grows_only_after_a_crash(is_planned, growth_bytes):
 def test_two_coordinators_do_not_pop_same_member(add, pop, level):
     @story(level=level)
     async def _(world, first, second, third):
-        await say(world, first, add)
+        await run_command(world, first, add)
         await asyncio.sleep(0.1)
         world.network.cut(first, second, Cut.REFUSE)
         world.network.cut(second, first, Cut.REFUSE)
         world.pause(third)  # both reads end at the same moment
         await asyncio.sleep(0.01)
-        pops = asyncio.gather(*(say(world, node, pop) for node in (first, second)))
+        pops = asyncio.gather(*(run_command(world, node, pop) for node in (first, second)))
         await asyncio.sleep(0.1)
         world.resume(third)
         replies = await pops
@@ -438,7 +444,7 @@ def test_two_coordinators_do_not_pop_same_member(add, pop, level):
 def test_concurrent_getsets_return_different_old_values():
     @story()
     async def _(world, *nodes):
-        commands = (say(world, node, f"GETSET k {n}") for n, node in enumerate(nodes * 3))
+        commands = (run_command(world, node, f"GETSET k {n}") for n, node in enumerate(nodes * 3))
         assert len(set(await asyncio.gather(*commands))) == 9
 
 
@@ -447,7 +453,7 @@ def test_set_is_forwarded_to_first_primary_unless_quorums_overlap(r, forwarded):
     @story()
     async def _(world, _first, second, _third):
         await world.ask(second, lambda api: api.buckets.change_properties(DATABASES[0], {"r": r}))
-        assert await say(world, second, "SET k v") == "OK"
+        assert await run_command(world, second, "SET k v") == "OK"
         assert world.sum_counters()["coord_redirs"] == forwarded
 
 
@@ -463,9 +469,9 @@ def test_exec_aborts_after_watched_key_expires():
 def test_plain_put_over_ordered_write_raises_paxos_promise_floor():
     @story()
     async def _(world, first, *_):
-        await say(world, first, "SET k stamped")
+        await run_command(world, first, "SET k stamped")
         await asyncio.sleep(0.1)
-        stamped_us = latest_timestamp_us(stamps_in(held(world, KEY)[first][0]))
+        stamped_us = latest_timestamp_us(stamps_in(copies_by_node(world, KEY)[first][0]))
         view = await world.ask(first, lambda api: api.objects.get(KEY, NO_OPTIONS, 5))
         put = KEY, Value(body=b"plain"), view.state.context(), NO_OPTIONS, 5
         await world.ask(first, lambda api: api.objects.put(*put))

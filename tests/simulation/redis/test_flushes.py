@@ -28,7 +28,7 @@ from tests.planted.replacing import replaced
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.copies import unswept
 from tests.simulation.support.redis_clients import redis
-from tests.simulation.support.restoring import dumped, restored, states_in
+from tests.simulation.support.restoring import restore_dump, states_in, take_dump
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster import trial
 from tests.simulation.swarm.cluster.nemesis import LINKS, Troubles
@@ -37,7 +37,7 @@ from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS
 from tests.simulation.swarm.keys.clients import KeyClients
 from tests.simulation.swarm.keys.plans import KeyPlan
 from tests.simulation.swarm.outages.fixed_plans import REGIONS
-from tests.simulation.swarm.outages.trial import follow
+from tests.simulation.swarm.outages.trial import run_plan
 
 pytestmark = pytest.mark.simulation
 
@@ -133,7 +133,7 @@ def test_node_that_missed_flush_hides_flushed_keys(line, reply, left):
 )
 def test_node_that_missed_flush_does_not_dump_flushed_keys(selection):
     async def ask(world):
-        assert [key.key for key in states_in(await dumped(world, "n3", selection))] == [b"new"]
+        assert [key.key for key in states_in(await take_dump(world, "n3", selection))] == [b"new"]
 
     through_a_node_that_was_away(ask)
 
@@ -314,9 +314,9 @@ def test_dump_can_be_restored_after_flush():
     async def scenario(world):
         await redis(world, "n1", "SET k v")
         for _ in range(2):
-            dump = await dumped(world)
+            dump = await take_dump(world)
             assert await redis(world, "n1", "FLUSHDB", "GET k") == ["OK", None]
-            assert await restored(world, dump) == {"restored": 1}
+            assert await restore_dump(world, dump) == {"restored": 1}
             assert await redis(world, "n2", "GET k") == ["v"]
 
     run(scenario)
@@ -340,11 +340,11 @@ def test_dump_does_not_mix_key_states_across_flush(monkeypatch, selection, flush
                 lines.clear()
 
         await redis(world, "n1", *[*add("oldest"), "FLUSHDB"] * flushes_before, *add("old"))
-        assert len(states_in(await dumped(world, "n1", selection))) == 12
+        assert len(states_in(await take_dump(world, "n1", selection))) == 12
         lines = ["FLUSHDB", *add("new")]
-        dump = await dumped(world, "n1", selection, between=between)
+        dump = await take_dump(world, "n1", selection, between=between)
         await redis(world, "n1", "FLUSHDB")
-        await restored(world, dump)
+        await restore_dump(world, dump)
         for members in await redis(world, "n1", *(f"SMEMBERS k{number}" for number in range(12))):
             assert members in ([], ["old"], ["new"])
         assert states_in(dump)
@@ -558,11 +558,11 @@ def amid_faults(seed):
     plan = draw_for(seed, KeyClients)
     keys = KeyPlan(mixes=["sadd smembers"] * 3, events=["flush", "listing"], event_pause_s=1.0)
     troubles = Troubles(kinds=[*LINKS, "kill", "power", "freeze"], loser=plan.troubles.loser)
-    return trial.follow(seed, replace(plan, keys=keys, troubles=troubles))
+    return trial.run_plan(seed, replace(plan, keys=keys, troubles=troubles))
 
 
 def across_regions(seed):
-    return follow(seed, replace(REGIONS, applications=["flushes"]))
+    return run_plan(seed, replace(REGIONS, applications=["flushes"]))
 
 
 @pytest.mark.slow

@@ -11,7 +11,7 @@ from tests.simulation.support.redis_scenarios import (
     MERGING,
     cut_off,
     paused_in_its_read,
-    say,
+    run_command,
     story,
 )
 from tests.simulation.swarm.cluster.script_clients import COUNT, EXTEND, RELEASE, SWAP, evaluate
@@ -27,7 +27,7 @@ async def race(world, nodes, before, loser, *winners):
         await redis(world, first, "DEL k", before)
         paused = await paused_in_its_read(world, first, loser)
         for winner in winners:
-            assert await say(world, second, winner) in (1, "OK")
+            assert await run_command(world, second, winner) in (1, "OK")
         world.resume(first)
         reply = await paused
         await world.wait_until_healthy()
@@ -62,7 +62,7 @@ def test_concurrent_increment_scripts_both_succeed_in_merging_mode():
     async def _(world, *nodes):
         count = evaluate(COUNT, "k", 1, 100_000)
         assert await race(world, nodes, "SET k 0", count, count) == 1
-        assert await say(world, nodes[2], "GET k") == "2"
+        assert await run_command(world, nodes[2], "GET k") == "2"
 
 
 def test_script_requires_majority_in_sloppy_database():
@@ -71,5 +71,5 @@ def test_script_requires_majority_in_sloppy_database():
         loose = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
         await world.call(first, lambda node: node.bucket_properties.change(DATABASES[0], loose))
         cut_off(world, [first])
-        assert await say(world, first, "INCR k") == 1
-        assert (await say(world, first, evaluate(SWAP, "k", 1, "x"))).startswith("TRYAGAIN")
+        assert await run_command(world, first, "INCR k") == 1
+        assert (await run_command(world, first, evaluate(SWAP, "k", 1, "x"))).startswith("TRYAGAIN")

@@ -25,7 +25,7 @@ from dynamo.storage.engine import PutRow
 from dynamo.storage.tables import Table
 from tests.search import sized
 from tests.simulation.support.asking import get, key_of, put, seen_in
-from tests.simulation.support.copies import held, primaries
+from tests.simulation.support.copies import copies_by_node, primaries
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -61,7 +61,9 @@ def differing(world: World, names: Iterable[Key], n: int = 3) -> list[str]:
     """The keys whose primaries hold different states, or that non-primaries hold."""
     found = []
     for key in names:
-        copies = {name: copy for name, (copy, _) in held(world, key).items() if copy is not None}
+        copies = {
+            name: copy for name, (copy, _) in copies_by_node(world, key).items() if copy is not None
+        }
         wanted = primaries(next(world.running_nodes()), key, n)
         if set(copies) != set(wanted) or len(set(copies.values())) > 1:
             found.append(f"{key.key.decode()} is held by {sorted(copies)}, wanted: {wanted}")
@@ -519,7 +521,7 @@ def test_orphans_are_kept_while_a_replica_is_down() -> None:
         world.crash("n4")
         await asyncio.sleep(30)
         for key in names:
-            copies = held(world, key)
+            copies = copies_by_node(world, key)
             assert all(copies[name][0] for name in world.names[:3])
         await world.start("n4")
         await healed(world, names)

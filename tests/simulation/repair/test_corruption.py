@@ -15,15 +15,15 @@ from dynamo.storage.records import storage_key_of
 from dynamo.storage.tables import Table
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import (
-    held,
+    convergence_problems,
+    copies_by_node,
+    hint_accounting_errors,
     hints,
     only_copy_is_damaged,
     primaries,
-    unsettled,
-    wrong_ledgers,
     wrong_trees,
 )
-from tests.simulation.support.restoring import dumped
+from tests.simulation.support.restoring import take_dump
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -47,16 +47,17 @@ def test_corruption_is_repaired_without_client_requests(
         await world.start_all()
         for key in KEYS:
             await put(world, "n1", key, "x", WriteQuorum(n=3, w=3))
-        whole = [held(world, key)[NodeId("n1")][0] for key in KEYS]
+        whole = [copies_by_node(world, key)[NodeId("n1")][0] for key in KEYS]
         if restarts:
             world.crash("n2")
         rot(world, "n2", tables)
         if restarts:
             await world.start_all()
-        found = [held(world, key)[NodeId("n2")][0] for key in KEYS]
+        found = [copies_by_node(world, key)[NodeId("n2")][0] for key in KEYS]
         assert all(state in (None, right) for state, right in zip(found, whole, strict=True))
         await until(
-            lambda: not unsettled(world, KEYS) and not wrong_trees(world, KEYS), within_s=60
+            lambda: not convergence_problems(world, KEYS) and not wrong_trees(world, KEYS),
+            within_s=60,
         )
 
     in_world(1, WorldOptions(), scenario)
@@ -83,7 +84,10 @@ def test_corrupt_hints_are_accounted_for_and_do_not_hide_others(tables: Iterable
         for key in KEYS[:2]:
             await put(world, holder, key, "y", WriteQuorum(n=3, w=2))
         await world.start_all()
-        await until(lambda: not unsettled(world, KEYS) and not wrong_ledgers(world), within_s=60)
+        await until(
+            lambda: not convergence_problems(world, KEYS) and not hint_accounting_errors(world),
+            within_s=60,
+        )
 
     in_world(1, WorldOptions(), scenario)
 
@@ -132,7 +136,7 @@ def test_record_repaired_from_older_copy_counts_toward_quorum_only_once_verified
         with pytest.raises(QuorumError):
             await get(world, "n2", key, strict)
         with pytest.raises(DynamoError, match="n2"):
-            await dumped(world, "n3")
+            await take_dump(world, "n3")
         await world.start_all()
         await verified(world, "n2")
         world.crash("n1")
@@ -174,7 +178,7 @@ def test_overwrite_of_damaged_copy_supersedes_value_in_hint():
         rot(world, "n1", [Table.OBJECTS])
         await put(world, "n1", key, "new", ALONE, conflicts=Conflicts.LATEST)
         await world.start_all()
-        await until(lambda: not unsettled(world, [key]), within_s=60)
+        await until(lambda: not convergence_problems(world, [key]), within_s=60)
         await verified(world, "n1")
         assert seen_in(await get(world, "n2", key, ReadQuorum(n=3, r=3))).values == {"new"}
 

@@ -22,12 +22,12 @@ from dynamo.rpc.server import Respond
 from dynamo.settings.schema import NodeConfig
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import (
-    held,
+    copies_by_node,
+    hint_accounting_errors,
     hints,
     holders,
     primaries,
     tombstones,
-    wrong_ledgers,
 )
 from tests.simulation.support.scenario import in_world
 
@@ -92,7 +92,7 @@ def lacking(world: World, keys: Sequence[Key] = KEYS) -> list[str]:
     """The primaries that are missing a written key."""
     found = []
     for key in keys:
-        copies = held(world, key)
+        copies = copies_by_node(world, key)
         found += [
             f"{name} lacks {key.key.decode()}"
             for name in primaries(next(world.running_nodes()), key)
@@ -114,7 +114,7 @@ def total(world: World, name: str) -> float:
 async def all_arrived(world: World, keys: Sequence[Key] = KEYS) -> None:
     await until(lambda: not hints_for_anyone(world), within_s=60)
     await until(lambda: not lacking(world, keys), within_s=30, every_s=0.2)
-    assert wrong_ledgers(world) == []
+    assert hint_accounting_errors(world) == []
 
 
 def hints_for_anyone(world: World) -> int:
@@ -163,7 +163,7 @@ def test_delivery_resumes_after_target_crashes() -> None:
         world.crash("n5")
         await asyncio.sleep(5)
         assert 0 < hints_for(world, "n5") < before
-        assert wrong_ledgers(world) == []
+        assert hint_accounting_errors(world) == []
         await world.start("n5")
         await all_arrived(world, MANY)
 
@@ -378,9 +378,9 @@ def test_old_hints_expire_once_other_replicas_have_the_write() -> None:
         await asyncio.sleep(15)
         assert hints_for(world, "n5") == 0
         assert total(world, "hints_expired_total") == stored
-        assert wrong_ledgers(world) == []
+        assert hint_accounting_errors(world) == []
         here = [(name, key) for key in KEYS for name in primaries(world.node("n1"), key)]
-        assert all(held(world, key)[name][0] for name, key in here if name != "n5")
+        assert all(copies_by_node(world, key)[name][0] for name, key in here if name != "n5")
 
     in_world(1, replace(FIVE, settings=replace(ALONE, hint_age_s_max=10.0)), scenario)
 
@@ -426,12 +426,12 @@ def test_merged_hint_cannot_exceed_siblings_max() -> None:
         for text in ("1", "2", "3"):
             await put(world, one, key, text, W2)
         await asyncio.sleep(1)
-        before = held(world, key)
+        before = copies_by_node(world, key)
         with pytest.raises(BadRequest) as caught:
             await put(world, other, key, "too many", W2)
         assert caught.value.definite
         await asyncio.sleep(1)
-        assert held(world, key) == before
+        assert copies_by_node(world, key) == before
         shown = await get(world, one, key, ReadQuorum(n=3, r=2))
         assert seen_in(shown).values == {"1", "2", "3"}
         await put(world, one, key, "resolved", W2, context=shown.context())
@@ -439,7 +439,9 @@ def test_merged_hint_cannot_exceed_siblings_max() -> None:
             await world.start(name)
         await all_arrived(world, [key])
         for name in away:
-            assert "resolved" in seen_in(decode_siblings(held(world, key)[name][0])).values
+            assert (
+                "resolved" in seen_in(decode_siblings(copies_by_node(world, key)[name][0])).values
+            )
 
     in_world(1, WorldOptions(nodes=7, settings=replace(ALONE, siblings_max=3)), scenario)
 
@@ -516,7 +518,7 @@ def test_hints_for_removed_node_go_to_current_primaries() -> None:
         assert lacking(world, hinted) == []
         assert total(world, "hints_rehomed_total") == stored
         assert total(world, "hints_delivered_total") == stored
-        assert wrong_ledgers(world) == []
+        assert hint_accounting_errors(world) == []
 
     in_world(1, FIVE, scenario)
 
@@ -554,7 +556,7 @@ def test_clean_stop_does_not_lose_hints() -> None:
         await world.start("n1")
         await world.start("n2")
         assert hints_for(world, "n3") == stored
-        assert wrong_ledgers(world) == []
+        assert hint_accounting_errors(world) == []
 
     in_world(1, THREE, scenario)
 

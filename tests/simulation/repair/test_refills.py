@@ -15,7 +15,7 @@ from dynamo.node.streaming.state_puller import UNIT_BYTES
 from dynamo.rpc.messages.anti_entropy import ReadStates
 from dynamo.rpc.messages.replicas import ReplicaPut, ReplicaPuts
 from dynamo.storage.tables import Table
-from tests.simulation.support.copies import unsettled
+from tests.simulation.support.copies import convergence_problems
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.streams import KEYS, V, count_requests, filled, grown, held_by, hold
 from tests.unit.storage.samples import A, state
@@ -64,7 +64,7 @@ def test_rebuild_meets_minimum_rate_and_copies_each_key_about_once(rate):
         await hold(world, world.names, KEYS, LARGE)
         await refill_begun(world)
         assert 0.95 * rate < ALL_BYTES / await refill_s(world) < rate + RATE / 4
-        assert not unsettled(world, KEYS)
+        assert not convergence_problems(world, KEYS)
         counted = world.sum_counters()
         assert counted["exchange_keys_pulled"] + counted["exchange_keys_pushed"] < 1.1 * len(KEYS)
 
@@ -213,7 +213,7 @@ def test_hints_are_batched_and_not_repeated_by_anti_entropy(asked):
         await world.call("n1", keep_hints)
         await world.start("n3")
         await until(lambda: not world.node("n1").stores.hints.hint_count, within_s=30)
-        assert not unsettled(world, KEYS)
+        assert not convergence_problems(world, KEYS)
         assert asked[ReplicaPut] + asked[ReplicaPuts] < len(KEYS) / 10
 
     in_world(1, options(), scenario)

@@ -14,12 +14,12 @@ from dynamo.storage.records import prefix_range_end
 from dynamo.storage.tables import Table
 from tests.planted import tree_bugs
 from tests.simulation.support.asking import put
-from tests.simulation.support.copies import unsettled, wrong_trees
+from tests.simulation.support.copies import convergence_problems, wrong_trees
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.plan_overrides import with_quorums, with_troubles
 from tests.simulation.swarm.cluster.plans import draw_steady
 from tests.simulation.swarm.cluster.stored_trees import TreesJudge, small_journal
-from tests.simulation.swarm.cluster.trial import follow
+from tests.simulation.swarm.cluster.trial import run_plan
 
 pytestmark = [pytest.mark.simulation]
 
@@ -30,7 +30,7 @@ def judged(seed):
     plan = with_troubles(with_quorums(draw_steady(seed), 2, sloppy=True), "kill", "power")
     mix = replace(plan.mix, keys=[f"k{number}" for number in range(30)])
     with small_journal(2**10, 2), TreesJudge(random.Random(seed)).watching() as judge:
-        return judge.add_to(follow(seed, replace(plan, mix=mix, trouble_s=8.0)))
+        return judge.add_to(run_plan(seed, replace(plan, mix=mix, trouble_s=8.0)))
 
 
 @pytest.mark.slow
@@ -58,7 +58,9 @@ def rows_of_trees(world):
 async def write_all(world, value):
     for key in KEYS:
         await put(world, "n1", key, value, WriteQuorum(n=3, w=3, sloppy=False))
-    await until(lambda: not unsettled(world, KEYS) and not wrong_trees(world, KEYS), within_s=30)
+    await until(
+        lambda: not convergence_problems(world, KEYS) and not wrong_trees(world, KEYS), within_s=30
+    )
 
 
 def test_trees_are_stored_after_upgrade_and_loaded_at_startup():

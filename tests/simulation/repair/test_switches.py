@@ -12,7 +12,7 @@ from chaos.simulation.world import WorldOptions, with_slow_heartbeats
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
-from tests.simulation.support.copies import held
+from tests.simulation.support.copies import copies_by_node
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -29,7 +29,7 @@ ALL_DISABLED = dict.fromkeys(MECHANISMS, False)
 
 
 def count_versions(world, key):
-    return len({copy for copy, _ in held(world, key).values()})
+    return len({copy for copy, _ in copies_by_node(world, key).values()})
 
 
 @pytest.mark.parametrize("fault", ["kill n3", "pause n3"])

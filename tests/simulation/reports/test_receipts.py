@@ -21,7 +21,7 @@ from dynamo.rpc.failures import TEXT_CHARS_MAX, to_error
 from dynamo.rpc.messages.base import Failed, Reply, Request
 from dynamo.rpc.messages.replicas import ForwardPut, PutDone, ReplicaPut
 from tests.simulation.support.asking import key_of, put
-from tests.simulation.support.copies import held, primaries
+from tests.simulation.support.copies import copies_by_node, primaries
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -132,7 +132,7 @@ def agrees(account: QuorumTrace, world: World, key: Key) -> None:
         if answer.outcome is Outcome.STORED
     }
     found: dict[tuple[NodeId, NodeId | None], str] = {}
-    for name, (copy, hints) in held(world, key).items():
+    for name, (copy, hints) in copies_by_node(world, key).items():
         if copy:
             found[name, None] = version_tag(clock_of(copy))
         for target, state in hints.items():
@@ -254,7 +254,7 @@ def test_trace_of_read_lists_repaired_replicas() -> None:
         assert [(answer.node, answer.outcome) for answer in was_read.repairs] == [
             (stale, Outcome.STORED)
         ]
-        copy, _ = held(world, key)[stale]
+        copy, _ = copies_by_node(world, key)[stale]
         assert copy is not None
         assert version_tag(clock_of(copy)) == was_read.repairs[0].version == was_read.version
 
@@ -480,7 +480,7 @@ def test_stored_write_reports_unknown_outcome_on_malformed_reply(
             await put(world, node, key, "x", WriteQuorum(n=3, w=3), return_state=True)
         assert not caught.value.definite
         assert caught.value.acks == 3
-        assert sum(copy is not None for copy, _ in held(world, key).values()) == 3
+        assert sum(copy is not None for copy, _ in copies_by_node(world, key).values()) == 3
 
     in_world(1, FIVE, scenario)
 

@@ -14,7 +14,7 @@ from dynamo.errors import QuorumError
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders, primaries
-from tests.simulation.support.restoring import dumped, prepared, restored
+from tests.simulation.support.restoring import prepared, restore_dump, take_dump
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
 from tests.simulation.swarm.conditions.http_ports import HttpPorts, path_of
@@ -163,11 +163,11 @@ def test_bulk_result_keeps_the_warning_next_to_another_one():
 def test_restore_requires_the_built_in_dw():
     async def scenario(world, nodes):
         await ask(world, "n1", path_of(KEY))
-        dump = await dumped(world)
+        dump = await take_dump(world)
         isolate(world, nodes[1:3])
         await asyncio.sleep(5)
         with pytest.raises(QuorumError):
-            await restored(world, dump, nodes[0])
+            await restore_dump(world, dump, nodes[0])
 
     run(scenario, options=replace(OPTIONS, cluster=ClusterConfig(bucket_defaults={"w": 1})))
 
@@ -176,7 +176,7 @@ def test_restored_type_sets_only_the_quorums_that_its_source_had_set():
     dumps = []
 
     async def dump(world, _nodes):
-        dumps.append(await dumped(world))
+        dumps.append(await take_dump(world))
 
     async def restore(world, _nodes):
         assert len((await prepared(world, dumps[0])).notes) == len(TYPES)

@@ -19,7 +19,7 @@ from dynamo.rpc.messages.replicas import HintPuts
 from dynamo.storage.tables import Table
 from tests.simulation.support import lasting_faults
 from tests.simulation.support.asking import get, key_of, put, seen_in
-from tests.simulation.support.copies import hints, misplaced, unsettled
+from tests.simulation.support.copies import convergence_problems, hints, misplaced_copies
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
 from tests.simulation.support.stalls import Stalls
@@ -96,9 +96,9 @@ def test_hints_share_a_message_only_at_their_feature_level(hint_messages, level,
         assert await put_batch(world, keys, W3) == [None] * 4
         assert (len(hint_messages), slow_path_count(world)) == (messages, 0)
         assert [hints(world, key) for key in keys] == [[("n2", "n3")]] * 4
-        assert not misplaced(world, keys)
+        assert not misplaced_copies(world, keys)
         await world.start_all()
-        await until(lambda: not unsettled(world, keys), within_s=10, every_s=0.2)
+        await until(lambda: not convergence_problems(world, keys), within_s=10, every_s=0.2)
 
     with_n3_down(scenario, level=level)
 

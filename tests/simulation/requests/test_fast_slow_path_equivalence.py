@@ -33,7 +33,7 @@ from dynamo.node.requests.key_request import WriteRequest
 from tests.planted.replacing import replaced
 from tests.simulation.support import lasting_faults
 from tests.simulation.support.asking import key_of
-from tests.simulation.support.copies import held, primaries
+from tests.simulation.support.copies import copies_by_node, primaries
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -214,7 +214,7 @@ def degraded_history(seed, state, failure, *, falls_back):
 
         results.extend(await world.call(name, send))
         await asyncio.sleep(1.5)
-        results.extend(held(world, key) for key in keys)
+        results.extend(copies_by_node(world, key) for key in keys)
 
     async def scenario(world):
         await world.start_all()

@@ -9,7 +9,7 @@ from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DynamoError, QuorumError
 from tests.simulation.support.asking import get, key_of, put, seen_in
-from tests.simulation.support.copies import hints, holders, primaries, unsettled
+from tests.simulation.support.copies import convergence_problems, hints, holders, primaries
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -111,7 +111,7 @@ def test_sloppy_write_is_handed_off_without_read() -> None:
         assert await values(world, others[0], key, ReadQuorum(n=3, r=3)) == {"x"}
         for name in away:
             await world.start(name)
-        await until(lambda: not unsettled(world, [key]), within_s=10)
+        await until(lambda: not convergence_problems(world, [key]), within_s=10)
         assert set(holders(world, key)) == set(primaries)
 
     in_world(1, FIVE, scenario)
@@ -135,7 +135,7 @@ def test_restarted_stand_in_delivers_hint(holder_returns_first: bool) -> None:
             await asyncio.sleep(10)
             await world.start(name)
             await world.wait_until_healthy()
-        await until(lambda: not unsettled(world, [key]), within_s=10)
+        await until(lambda: not convergence_problems(world, [key]), within_s=10)
 
     in_world(1, FIVE, scenario)
 
@@ -158,7 +158,7 @@ def test_stand_ins_accept_and_hand_off_write_when_all_primaries_are_down() -> No
         # Two stand-ins kept two copies; a read makes the third.
         every = ReadQuorum(n=3, r=3)
         assert await values(world, primaries[0], key, every) == {"x0", "x1", "x2", "x3"}
-        await until(lambda: not unsettled(world, [key]), within_s=1)
+        await until(lambda: not convergence_problems(world, [key]), within_s=1)
 
     in_world(1, FIVE, scenario)
 

@@ -19,8 +19,8 @@ from dynamo.storage.tables import Table
 from tests.simulation.support.asking import get, put, seen_in, shown_in
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.redis_clients import Error, send
-from tests.simulation.support.reshaping import changed
-from tests.simulation.support.restoring import dumped
+from tests.simulation.support.reshaping import change_membership
+from tests.simulation.support.restoring import take_dump
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sickness import slow_network
 from tests.simulation.support.sockets import HttpSocket, RedisSocket
@@ -311,7 +311,7 @@ def test_sloppy_writes_succeed_with_degraded_node_during_rebalance(fault):
     async def scenario(world):
         await world.start_all()
         await asyncio.sleep(2)
-        leave = asyncio.create_task(changed(world, MembershipChanges(leave=["n5"])))
+        leave = asyncio.create_task(change_membership(world, MembershipChanges(leave=["n5"])))
         await until(
             lambda: all(node.ring.placement.targets for node in world.running_nodes()),
             within_s=60,
@@ -469,7 +469,7 @@ def test_new_replica_and_stand_in_accept_write_when_last_old_primary_hangs():
         await put(world, "n1", KEY, "x", WriteQuorum(n=3, w=3))
         await asyncio.sleep(2)
         old = primaries(world.node("n1"), KEY)
-        await changed(world, MembershipChanges(leave=[old[0]]))
+        await change_membership(world, MembershipChanges(leave=[old[0]]))
         await until(
             lambda: all(len(primaries(node, KEY)) == 4 for node in world.running_nodes()),
             within_s=60,
@@ -582,7 +582,7 @@ def test_restore_waits_for_lagging_primary_only_if_needed_for_quorum(is_needed):
         await world.start_all()
         await send(world, "n2", *[f"RPUSH k{at} {'x' * 5000}" for at in range(2)])
         await put(world, "n2", plain := Key(b"default", b"b", b"k"), "x", WriteQuorum(n=3, w=3))
-        dump = await dumped(world, "n2")
+        dump = await take_dump(world, "n2")
         await send(world, "n2", "FLUSHDB")
         await world.ask("n2", lambda api: api.buckets.flush(Bucket(*plain[:2])))
         slow_disk(world, "n1", 0.6)

@@ -20,7 +20,7 @@ from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.plans import draw
-from tests.simulation.swarm.cluster.trial import follow
+from tests.simulation.swarm.cluster.trial import run_plan
 from tests.unit.storage.samples import objects_read_on_loop
 
 pytestmark = pytest.mark.simulation
@@ -216,7 +216,7 @@ def test_write_expired_during_disk_read_is_not_stored():
 @pytest.mark.parametrize("seed", range(40))
 def test_invariants_hold_in_swarm_with_cold_stores(seed):
     plan = draw(seed)
-    result = follow(seed, replace(plan, options=replace(plan.options, read_s=(0.0001, 0.05))))
+    result = run_plan(seed, replace(plan, options=replace(plan.options, read_s=(0.0001, 0.05))))
     assert not [str(violation) for violation in result.violations], result.trace
 
 

@@ -22,7 +22,7 @@ from tests.simulation.support.sockets import RedisSocket
 from tests.simulation.support.upgrades import install, levels, upgrade
 from tests.simulation.swarm.cluster.plan_overrides import with_quorums, with_troubles
 from tests.simulation.swarm.cluster.plans import draw_steady
-from tests.simulation.swarm.cluster.trial import run_plan
+from tests.simulation.swarm.cluster.trial import run_plan_in_world
 
 pytestmark = pytest.mark.simulation
 
@@ -140,7 +140,7 @@ def test_invariants_hold_when_compression_is_enabled_during_partitions(seed, mon
 
     async def scenario(world):
         await at_level_4(world)
-        result, _ = await asyncio.gather(run_plan(world, seed, plan), upgrade_soon(world))
+        result, _ = await asyncio.gather(run_plan_in_world(world, seed, plan), upgrade_soon(world))
         assert not result.violations
         assert decompressed.called
 

@@ -21,7 +21,7 @@ from dynamo.http.failures import reply_for_error
 from dynamo.node.extensions.space.evictor import Evictor
 from dynamo.node.extensions.space.replica_survey import EvictionReplicaReader
 from dynamo.settings.schema import ClusterConfig
-from tests.simulation.support.copies import holders, primaries, wrong_ledgers
+from tests.simulation.support.copies import hint_accounting_errors, holders, primaries
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
 
@@ -59,7 +59,7 @@ def story(options=THREE, level=LEVEL_MAX):
                 machine.disk.bytes_max = DISK_BYTES
             await world.start_all()
             await steps(world)
-            assert not wrong_ledgers(world)
+            assert not hint_accounting_errors(world)
 
         in_world(1, options, scenario, excused=["failed to store a write"])
 

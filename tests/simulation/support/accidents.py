@@ -37,7 +37,7 @@ def restore(machine, snapshot):
     machine.disk, machine.lineage, machine.level_lock = snapshot
 
 
-def shut_out(machine):
+def startup_refusal(machine):
     """Why no node starts on a machine's disk; "" if one does."""
     lineage = machine.lineage.read()
     return lineage.shut_out if lineage else ""
@@ -94,7 +94,11 @@ class Accidents:
     def wrongs(self):
         """Honest nodes that were shut out, a snapshot that was not, and false alarms."""
         world, loser = self._world, self._loser
-        found = [shut_out(m) for m in world.machines.values() if m is not loser and shut_out(m)]
+        found = [
+            startup_refusal(m)
+            for m in world.machines.values()
+            if m is not loser and startup_refusal(m)
+        ]
         found += [
             f"{node.view.me} has rivals"
             for node in world.running_nodes()
@@ -120,7 +124,7 @@ class Accidents:
             loser.name in node.gate.nodes_of_other_clusters for node in world.running_nodes()
         )
         has_own = is_stranger and loser.node and loser.node.ring.placement
-        if loser.process and (shut_out(loser) or (has_own and not has_own.has_grown)):
+        if loser.process and (startup_refusal(loser) or (has_own and not has_own.has_grown)):
             self.counts["disks refused"] += 1
             await self._restart(lambda: world.wipe(loser.name))
 

@@ -10,7 +10,7 @@ TRIES_MAX = 10
 PAUSE_S = 1.0
 
 
-async def ask_patiently(world, what, request):
+async def request_with_retries(world, what, request):
     """The result of `request()`; None if it fails again and again."""
     for _ in range(TRIES_MAX):
         try:

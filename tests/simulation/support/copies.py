@@ -26,7 +26,7 @@ def stored_key(world: World, key: Key) -> bytes:
     return node.view.generations.encode_key(key) if node else encode_key(key)
 
 
-def held(world: World, key: Key) -> dict[NodeId, Held]:
+def copies_by_node(world: World, key: Key) -> dict[NodeId, Held]:
     """What each running node has of a key on its disk."""
     encoded = stored_key(world, key)
     return {node.view.me: node.stores.copy_and_hints_of(encoded) for node in world.running_nodes()}
@@ -34,7 +34,7 @@ def held(world: World, key: Key) -> dict[NodeId, Held]:
 
 def holders(world: World, key: Key) -> set[NodeId]:
     """Who has anything of a key, as a copy or as a hint."""
-    return {name for name, (copy, hints) in held(world, key).items() if copy or hints}
+    return {name for name, (copy, hints) in copies_by_node(world, key).items() if copy or hints}
 
 
 def only_copy_is_damaged(world: World, key: Key, n: int) -> bool:
@@ -46,14 +46,16 @@ def only_copy_is_damaged(world: World, key: Key, n: int) -> bool:
 
 def hints(world: World, key: Key) -> list[tuple[NodeId, NodeId]]:
     """Who holds a hint of a key, and for whom."""
-    return [(name, target) for name, (_, kept) in held(world, key).items() for target in kept]
+    return [
+        (name, target) for name, (_, kept) in copies_by_node(world, key).items() for target in kept
+    ]
 
 
-def unsettled(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
+def convergence_problems(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
     """What still differs between replicas, or waits to be handed over."""
     found = []
     for key in keys:
-        copies = held(world, key)
+        copies = copies_by_node(world, key)
         wanted = primaries(next(world.running_nodes()), key, n)
         if len({copies.get(name, (None, {}))[0] for name in wanted}) > 1:
             found.append(f"the primaries of {key.key.decode()} differ")
@@ -62,13 +64,13 @@ def unsettled(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
     return found
 
 
-def misplaced(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
+def misplaced_copies(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
     """Copies on nodes that are no primaries of their keys."""
     node = next(world.running_nodes())
     return [
         f"{name} holds {key.key.decode()}"
         for key in keys
-        for name, (copy, _) in held(world, key).items()
+        for name, (copy, _) in copies_by_node(world, key).items()
         if copy and name not in primaries(node, key, n)
     ]
 
@@ -78,7 +80,7 @@ def tombstones(world: World, keys: Iterable[Key]) -> list[str]:
     return [
         key.key.decode()
         for key in keys
-        if any(copy and is_dead(copy, 0) for copy, _ in held(world, key).values())
+        if any(copy and is_dead(copy, 0) for copy, _ in copies_by_node(world, key).values())
     ]
 
 
@@ -104,7 +106,7 @@ def wrong_trees(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
     for key in keys:
         encoded = stored_key(world, key)
         partition = ring.partition_of(encoded)
-        for name, (copy, _) in held(world, key).items():
+        for name, (copy, _) in copies_by_node(world, key).items():
             if copy:
                 digest = digest_of(encoded, bytes(clock_of(copy)))
                 wanted[name, partition] = wanted.get((name, partition), 0) ^ digest
@@ -121,7 +123,7 @@ def wrong_trees(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
     return found
 
 
-def wrong_ledgers(world: World) -> list[str]:
+def hint_accounting_errors(world: World) -> list[str]:
     """Nodes that cannot account for every hint they ever kept."""
     found = []
     for node in world.running_nodes():

@@ -23,7 +23,7 @@ from dynamo.errors import DynamoError
 from dynamo.resp.commands.command import RedisClient
 from dynamo.resp.session import RedisSession
 from dynamo.storage.memory_engine import SimulatedDisk
-from tests.simulation.support.calm import ask_patiently, count_primaries
+from tests.simulation.support.calm import count_primaries, request_with_retries
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.reference import (
@@ -588,7 +588,7 @@ class RedisClients:
         def read(api):
             return api.datatypes.read(key, RequestOptions(r=r, pr=r), WAIT_S)
 
-        found = await ask_patiently(world, key, partial(world.ask, world.names[0], read))
+        found = await request_with_retries(world, key, partial(world.ask, world.names[0], read))
         if found is None:
             self._broken("answers", key.key.decode(), "in the calm, it cannot be read")
             return

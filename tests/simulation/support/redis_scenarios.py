@@ -33,7 +33,7 @@ def story(options=THREE, level=LEVEL_MAX, **more):
     return run
 
 
-async def say(world, node, command):
+async def run_command(world, node, command):
     [reply] = await redis(world, node, command)
     return reply
 
@@ -47,7 +47,7 @@ def cut_off(world, side):
 
 async def paused_in_its_read(world, first, command):
     """Begin a command at `first`, and pause that node until the others take it for down."""
-    task = asyncio.create_task(say(world, first, command))
+    task = asyncio.create_task(run_command(world, first, command))
     await asyncio.sleep(0.0001)
     world.pause(first)
     others = [world.node(name) for name in world.names if name != first]

@@ -66,7 +66,7 @@ class Reshapes:
     aimed: float = 0.5
 
 
-async def changed(world, changes, *, at="n1"):
+async def change_membership(world, changes, *, at="n1"):
     """Plan changes at a node and begin them; returns the preview."""
     preview = await world.call(at, lambda node: node.plans.plan(changes))
     return await world.call(at, lambda node: node.plans.commit(preview.plan))
@@ -224,7 +224,7 @@ class Reshaper:
             return None
 
 
-def left_behind(world, loser=None):
+def leftover_data(world, loser=None):
     """Nodes that have left with something on their disks. Records of the loser may have rotted."""
     return [
         f"{machine.name} has left with {table.value}"

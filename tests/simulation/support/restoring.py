@@ -30,7 +30,7 @@ class Copy(NamedTuple):
     backup: BackupInterval
 
 
-def backed_up(world, names):
+def take_backups(world, names):
     """The backups of some machines now, by name."""
     now_ms = EPOCH_MS + int(world.loop.time() * 1000)
     copies = {}
@@ -42,7 +42,7 @@ def backed_up(world, names):
     return copies
 
 
-def put_back(world, copies):
+def restore_backups(world, copies):
     """Kill all nodes, and give the machines these backups."""
     for name, copy in copies.items():
         world.crash(name)
@@ -50,7 +50,7 @@ def put_back(world, copies):
         machine.disk, machine.lineage, machine.backup = copy
 
 
-async def dumped(
+async def take_dump(
     world, at="n1", selection=EVERYTHING, *, best_effort=False, strict=True, between=None
 ):
     """The header and the pages. With `between`, failures are retried, as the command does."""
@@ -86,7 +86,7 @@ async def prepared(world, dump, *, keep_properties=False):
     return await world.ask("n1", lambda api: api.dumps.prepare_restore(asked))
 
 
-async def restored(world, dump, at="n1", *, undelete=False):
+async def restore_dump(world, dump, at="n1", *, undelete=False):
     assert not (await prepared(world, dump)).conflicts
     outcomes = Counter()
     for page in dump[1]:

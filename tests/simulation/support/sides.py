@@ -7,9 +7,9 @@ from chaos.simulation.world import until
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.versioning.siblings import EMPTY
-from tests.simulation.support.accidents import shut_out
+from tests.simulation.support.accidents import startup_refusal
 from tests.simulation.support.asking import seen_in
-from tests.simulation.support.copies import held
+from tests.simulation.support.copies import copies_by_node
 
 BOTH_SIDES = "both_sides"
 
@@ -34,7 +34,7 @@ async def remove(world, at, names):
 def on_any_disk(world, key):
     """The values of a key on all running nodes together."""
     state = EMPTY
-    for copy, _ in held(world, key).values():
+    for copy, _ in copies_by_node(world, key).values():
         state = state.merge(decode_siblings(copy or b""))
     return seen_in(state).values
 
@@ -56,7 +56,7 @@ async def remove_on_both_sides(world, keys):
     larger, smaller = sorted(map(sorted, sides), key=lambda side: (-len(side), side))
     machines = world.machines
     await until(
-        lambda: all(shut_out(machines[name]) for name in smaller),
+        lambda: all(startup_refusal(machines[name]) for name in smaller),
         within_s=RESOLVED_S_MAX,
         every_s=1,
     )

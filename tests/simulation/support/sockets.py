@@ -9,7 +9,7 @@ from dynamo.http.server.server import HttpServer
 from dynamo.resp.commands.command import ConnectionTotals
 from dynamo.resp.connection import RedisConnection
 from tests.simulation.support.redis_clients import Error
-from tests.support.redis_client import encoded
+from tests.support.redis_client import encode_command
 
 LIFE_S = 3600.0
 
@@ -49,7 +49,7 @@ class RedisSocket(asyncio.Transport):
             asyncio.get_running_loop().call_later(LIFE_S, self.close)
         replies = [asyncio.get_running_loop().create_future() for _ in commands]
         self._awaited += replies
-        self._connection.data_received(b"".join(encoded(*words) for words in commands))
+        self._connection.data_received(b"".join(encode_command(*words) for words in commands))
         return await asyncio.gather(*replies)
 
     def write(self, data):

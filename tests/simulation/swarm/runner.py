@@ -144,34 +144,34 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
     how = {"keep_all": keep_all, "read_s": read_s}
     kind = only or kind_of(seed, regions=regions)
     if kind == ORDER:
-        return of_ordering.follow(seed, draw_ordering(seed), **how)
+        return of_ordering.run_plan(seed, draw_ordering(seed), **how)
     if kind == CONDITIONS:
-        return of_conditions.follow(seed, of_conditions.draw(seed), **how)
+        return of_conditions.run_plan(seed, of_conditions.draw(seed), **how)
     if kind == WINNERS:
-        return slow_races.follow(seed, slow_races.draw(seed), keep_all=keep_all)
+        return slow_races.run_plan(seed, slow_races.draw(seed), keep_all=keep_all)
     if kind == MACHINES:
-        return of_machines.follow(seed, draw_machines(seed), keep_all=keep_all)
+        return of_machines.run_plan(seed, draw_machines(seed), keep_all=keep_all)
     if kind == LATE:
-        return of_late.follow(seed, draw_late(seed), keep_all=keep_all)
+        return of_late.run_plan(seed, draw_late(seed), keep_all=keep_all)
     if kind == GUARDS:
-        return of_guards.follow(seed, draw_guards(seed), **how)
+        return of_guards.run_plan(seed, draw_guards(seed), **how)
     if kind == ONSET:
-        return of_onset.follow(seed, draw_onset(seed), keep_all=keep_all)
+        return of_onset.run_plan(seed, draw_onset(seed), keep_all=keep_all)
     if kind == GRACE:
-        return of_grace.follow(seed, draw_grace(seed), keep_all=keep_all)
+        return of_grace.run_plan(seed, draw_grace(seed), keep_all=keep_all)
     if kind == RETRIES:
-        return of_retries.follow(seed, draw_retries(seed), keep_all=keep_all)
+        return of_retries.run_plan(seed, draw_retries(seed), keep_all=keep_all)
     if kind == ACTORS:
-        return of_actors.follow(seed, of_actors.draw(seed), keep_all=keep_all)
+        return of_actors.run_plan(seed, of_actors.draw(seed), keep_all=keep_all)
     if only:
-        return of_cluster.follow(
+        return of_cluster.run_plan(
             seed, _on_its_disks(seed, draw_for(seed, FEATURES[only])), keep_all=keep_all
         )
     if kind == OUTAGES:
-        return of_outages.follow(seed, draw_outages(seed, regions=regions), **how)
+        return of_outages.run_plan(seed, draw_outages(seed, regions=regions), **how)
     if regions:
-        return of_regions.follow(seed, **how)
-    return of_cluster.follow(seed, _on_its_disks(seed, draw(seed)), keep_all=keep_all)
+        return of_regions.run_seed(seed, **how)
+    return of_cluster.run_plan(seed, _on_its_disks(seed, draw(seed)), keep_all=keep_all)
 
 
 @dataclass(slots=True, kw_only=True)

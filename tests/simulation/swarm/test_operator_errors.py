@@ -9,7 +9,7 @@ from dynamo.node.membership.gate import MembershipGate
 from tests.simulation.support.accidents import ROLLBACKS, STRANGER
 from tests.simulation.support.sides import BOTH_SIDES
 from tests.simulation.swarm.cluster.plans import draw
-from tests.simulation.swarm.cluster.trial import follow
+from tests.simulation.swarm.cluster.trial import run_plan
 
 pytestmark = pytest.mark.simulation
 
@@ -29,7 +29,7 @@ def test_seeds_cover_every_operator_error_and_strict_reads_after_wipes():
 
 def describe_failures(seed, plan):
     try:
-        return "\n".join(map(str, follow(seed, plan).violations))
+        return "\n".join(map(str, run_plan(seed, plan).violations))
     except AssertionError as error:
         return str(error)
     except TimeoutError as error:
@@ -50,7 +50,7 @@ def test_operator_error_is_harmful_only_without_membership_gate(kind, monkeypatc
             planted.setattr(MembershipGate, "must_disconnect", lambda *_: False)
             if FAILURES_WITHOUT_GATE[kind] not in describe_failures(seed, plan):
                 continue
-        result = follow(seed, plan)
+        result = run_plan(seed, plan)
         assert not result.violations
         assert result.seen[f"accident {kind}"]
         return

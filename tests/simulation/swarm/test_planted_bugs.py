@@ -23,7 +23,7 @@ from tests.planted.disk_bugs import (
     delivers_hints_without_fetching_them,
 )
 from tests.simulation.support.asking import get, key_of, put, seen_in
-from tests.simulation.support.copies import held, primaries
+from tests.simulation.support.copies import copies_by_node, primaries
 from tests.simulation.support.long_histories import left_after_a_write_where_much_was_missed
 from tests.simulation.support.redis_clients import Commands
 from tests.simulation.support.scenario import in_world
@@ -36,7 +36,7 @@ from tests.simulation.swarm.cluster.plans import (
     with_slow_disks,
     with_small_limits,
 )
-from tests.simulation.swarm.cluster.trial import follow
+from tests.simulation.swarm.cluster.trial import run_plan
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -61,7 +61,7 @@ def check_found(bug: Bug, rule: str, change: Change, first_seed: int = 0) -> Non
 
 def rules(seed: int, plan: Plan) -> set[str]:
     """The rules that a world breaks."""
-    return {violation.rule for violation in follow(seed, plan).violations}
+    return {violation.rule for violation in run_plan(seed, plan).violations}
 
 
 @pytest.mark.parametrize(
@@ -238,7 +238,7 @@ def test_detects_state_exceeding_message_size() -> None:
     for seed in range(SEEDS_MAX):
         try:
             with planted.sends_large_states_whole():
-                follow(seed, plan)
+                run_plan(seed, plan)
         except AssertionError:  # nodes complain of it
             assert rules(seed, plan) == set()
             return
@@ -270,7 +270,7 @@ def is_repaired_by_a_read(seed: int) -> bool:
 
 def copies(world: World, key: Key) -> set[bytes | None]:
     """The different states that nodes hold of a key."""
-    return {copy for copy, _ in held(world, key).values()}
+    return {copy for copy, _ in copies_by_node(world, key).values()}
 
 
 def test_detects_read_repair_with_older_state() -> None:

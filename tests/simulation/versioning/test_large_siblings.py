@@ -12,7 +12,7 @@ from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 from tests.simulation.support.asking import get, key_of
-from tests.simulation.support.copies import held, hints, primaries
+from tests.simulation.support.copies import copies_by_node, hints, primaries
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -78,7 +78,7 @@ def test_siblings_larger_than_a_message_reach_every_replica_and_every_reader(out
         await write_at_once(world, writers)
         await world.start_all()
         await asyncio.sleep(60)
-        copies = {held(world, KEY)[name][0] for name in homes}
+        copies = {copies_by_node(world, KEY)[name][0] for name in homes}
         assert len(copies) == 1
         assert len(copies.pop()) > FRAME_BYTES_MAX - 64 * 1024
         assert not hints(world, KEY)

@@ -11,7 +11,7 @@ from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from tests.simulation.support.asking import get, key_of
-from tests.simulation.support.copies import held, primaries
+from tests.simulation.support.copies import copies_by_node, primaries
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -58,7 +58,7 @@ def test_causally_later_write_wins_despite_clock_skew(ends):
         await put(world, fast, "old")
         state = await get(world, other, KEY, R2)
         assert names(state) == ["old"]
-        assert held(world, KEY)[behind][0] is None, "it coordinates what it has not seen"
+        assert copies_by_node(world, KEY)[behind][0] is None, "it coordinates what it has not seen"
         if ends == "put with context":
             await put(world, behind, "new", state.context())
         else:

@@ -12,7 +12,7 @@ import pytest
 from chaos.simulation.world import World, until
 from dynamo.core.quorums.quorum import ReadQuorum
 from tests.simulation.support.asking import delete, put
-from tests.simulation.support.copies import holders, unsettled
+from tests.simulation.support.copies import convergence_problems, holders
 from tests.simulation.support.long_histories import (
     ALL,
     FIVE,
@@ -73,7 +73,7 @@ def test_short_context_write_succeeds_while_up_to_date_replicas_are_down() -> No
         await put(world, behind, KEY, "new", ONE, context=context)
         assert "new" in await values(world, behind)
         await world.start_all()
-        await until(lambda: not unsettled(world, [KEY]), within_s=60)
+        await until(lambda: not convergence_problems(world, [KEY]), within_s=60)
         for name in world.names:
             assert await values(world, name, READ_ALL) == {"new"}
 

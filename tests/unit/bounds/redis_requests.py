@@ -4,7 +4,7 @@ All name the key 1. Each database of `contents` has another kind of large value 
 """
 
 from dynamo.resp.session import WORDS_MAX
-from tests.support.redis_client import encoded
+from tests.support.redis_client import encode_command
 
 END = b"$7\r\nthe end\r\n"
 
@@ -36,17 +36,17 @@ def requests(command, size_bytes):
         uses[" with a pattern"] = (*words, "MATCH", _HARD_PATTERN)
     elif command.name in ("keys", "config|get"):
         uses[" with a pattern"] = (*words[:-1], _HARD_PATTERN)
-    found = {"a large word": encoded(*words[:-1], b"1" * size_bytes)}
+    found = {"a large word": encode_command(*words[:-1], b"1" * size_bytes)}
     for how, used in uses.items():
-        one = encoded(*used)
+        one = encode_command(*used)
         many = one * min(size_bytes // len(one), WORDS_MAX // len(used))
-        found[f"a MULTI{how}"] = encoded("MULTI") + many + encoded("EXEC")
+        found[f"a MULTI{how}"] = encode_command("MULTI") + many + encode_command("EXEC")
         if count := min(size_bytes // 2**13, 128):
             found[f"a pipeline{how}"] = one * count
     if command.arity < 0:
         count = min(size_bytes // 22, WORDS_MAX // 2 - 4) * 2
-        found["different words"] = encoded(*words, *range(count))
-        found["equal words"] = encoded(*words, *[1] * count)
+        found["different words"] = encode_command(*words, *range(count))
+        found["equal words"] = encode_command(*words, *[1] * count)
         line = " ".join(map(str, words)).encode() + b" 1" * min(count, 32_000) + b"\n"
         found["inline commands"] = line * (size_bytes // len(line))
     return found
@@ -54,4 +54,9 @@ def requests(command, size_bytes):
 
 def in_database(number, request):
     """A request for a new connection, whose answer ends with `END`."""
-    return encoded("SELECT", number) + request + encoded("RESET") + encoded("ECHO", "the end")
+    return (
+        encode_command("SELECT", number)
+        + request
+        + encode_command("RESET")
+        + encode_command("ECHO", "the end")
+    )

@@ -16,10 +16,10 @@ from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.quorum_unit import with_quorum_unit
 from dynamo.core.rebalancing.report import move_status_of, preview_of
 from tests.unit.commands.responses import answers
-from tests.unit.core.rebalancing.clusters import SEAT, born, finished, surveyed
+from tests.unit.core.rebalancing.clusters import SEAT, finished, initial_placement, surveyed
 from tests.unit.http.nodes import until
 
-FOUR = born(4)
+FOUR = initial_placement(4)
 LEAVING = planned_placement(MembershipChanges(leave=["n4"]), surveyed(FOUR))
 PREVIEW = preview_of("8f3a02c1", LEAVING, surveyed(FOUR).progress_by_node)
 ASKS = {"seat": SEAT._replace(state=PlacementRole.WAITS)}
@@ -123,7 +123,7 @@ async def test_status_reports_required_operator_actions(node):
 
 
 async def test_status_escapes_zone_names(node):
-    answers(node, STATUS, move_status_of(surveyed(born(2, ["[/b]", "\x1b[2J"]))))
+    answers(node, STATUS, move_status_of(surveyed(initial_placement(2, ["[/b]", "\x1b[2J"]))))
     printed = (await run(node, "status")).output
     assert printed.count("[/b]") == 2
     assert "\x1b" not in printed

@@ -8,7 +8,7 @@ from click.testing import CliRunner
 
 from dynamo.cli import main
 from dynamo.core.rebalancing.report import move_status_of
-from tests.unit.core.rebalancing.clusters import born, surveyed
+from tests.unit.core.rebalancing.clusters import initial_placement, surveyed
 
 
 def says_status(node, survey):
@@ -26,7 +26,7 @@ async def removed(node, *options):
 @pytest.mark.parametrize("options", [(), ("--yes",)])
 @pytest.mark.parametrize(("n", "gone"), [(1, []), (3, ["n2", "n3"])])
 async def test_remove_warns_about_partitions_that_lose_keys(node, options, n, gone):
-    placement = born(4, n=n)
+    placement = initial_placement(4, n=n)
     says_status(node, surveyed(placement, silent=["n4"], removed=gone))
     done, is_removed = await removed(node, *options)
     assert " 8 partitions" in done.stderr
@@ -36,13 +36,13 @@ async def test_remove_warns_about_partitions_that_lose_keys(node, options, n, go
 @pytest.mark.parametrize("is_known", [True, False])
 async def test_removal_without_data_loss_warns_only_if_status_is_unknown(node, is_known):
     if is_known:
-        says_status(node, surveyed(born(5), silent=["n4"], removed=["n3"]))
+        says_status(node, surveyed(initial_placement(5), silent=["n4"], removed=["n3"]))
     done, is_removed = await removed(node, "--yes")
     assert (done.exit_code, is_removed, not done.stderr) == (0, True, is_known)
 
 
 async def test_remove_warns_if_fewer_than_n_val_members_remain(node):
-    says_status(node, surveyed(born(4), silent=["n4"], removed=["n3"]))
+    says_status(node, surveyed(initial_placement(4), silent=["n4"], removed=["n3"]))
     done, is_removed = await removed(node)
     assert "2 members will remain, fewer than n_val" in done.stderr
     assert not is_removed

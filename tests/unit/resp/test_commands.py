@@ -16,7 +16,7 @@ from dynamo.resp import plans
 from dynamo.resp.commands.table import COMMANDS
 from tests.conformance.redis.replay import EDGES, differences
 from tests.search import SEARCH, sized
-from tests.support.redis_client import HeldUpdates, encoded, front_end
+from tests.support.redis_client import HeldUpdates, encode_command, front_end
 from tests.unit.http.nodes import BUCKET_TYPES, HeldReads, until
 
 DEFINITE = QuorumError("W", needed=2, got=1, definite=True)
@@ -48,7 +48,9 @@ async def test_fuzzed_input_causes_no_internal_errors(caplog):
     async with front_end() as at:
         for _ in range(sized(40, thorough=2000)):
             names = [one.name.split("|") for one in rng.choices(COMMANDS, k=12)]
-            commands = [encoded(*name, *rng.choices(words, k=rng.randrange(4))) for name in names]
+            commands = [
+                encode_command(*name, *rng.choices(words, k=rng.randrange(4))) for name in names
+            ]
             data = bytearray(b"".join(commands))
             data[rng.randrange(len(data))] = rng.choice(b"*$\r\n-9\xff")
             async with at.another() as client:

@@ -7,7 +7,7 @@ import pytest
 from dynamo.http.server import clients
 from dynamo.resp import connection
 from dynamo.resp.session import WORDS_MAX
-from tests.support.redis_client import CLOSED, HeldUpdates, encoded, front_end
+from tests.support.redis_client import CLOSED, HeldUpdates, encode_command, front_end
 from tests.unit.http.nodes import until
 
 MIB = 2**20
@@ -88,7 +88,7 @@ async def test_client_that_does_not_read_uses_bounded_memory_and_is_disconnected
     monkeypatch.setattr(connection, "STALL_S_MAX", 0.3)
     async with front_end(**SMALL) as at:
         await at.client.ask("SET", "k", bytes(50_000))
-        at.client.writer.write(encoded("GET", "k") * 200_000)
+        at.client.writer.write(encode_command("GET", "k") * 200_000)
         most = [0, 0]
 
         def has_ended():
@@ -106,7 +106,7 @@ async def test_client_that_does_not_read_uses_bounded_memory_and_is_disconnected
 async def test_partial_command_times_out_but_idle_client_does_not(monkeypatch):
     monkeypatch.setattr(connection, "STALL_S_MAX", 0.05)
     async with front_end() as at, at.another() as slow:
-        slow.writer.write(encoded("SET", "k", VALUE)[:-9])
+        slow.writer.write(encode_command("SET", "k", VALUE)[:-9])
         assert await slow.read() == CLOSED
         assert await at.client.ask("EXISTS", "k") == 0
 

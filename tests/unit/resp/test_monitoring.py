@@ -7,7 +7,7 @@ from dynamo.core.ids import Bucket
 from dynamo.core.users.permissions import Permission
 from dynamo.node.reports import keyspace
 from dynamo.resp import activity
-from tests.support.redis_client import encoded, front_end
+from tests.support.redis_client import encode_command, front_end
 from tests.unit.http.nodes import until
 from tests.unit.resp.users import user
 
@@ -105,7 +105,9 @@ async def test_info_counts_calls_bytes_rejected_connections_and_removed_keys():
         counters = at.node.stats.counters
         counters.expired_keys_collected, counters.evicted_keys = 3, 5
         found = await info(at.client, "all")
-        sent = 2 * encoded("GET", "a") + encoded("GET") + encoded("INFO", "all")
+        sent = (
+            2 * encode_command("GET", "a") + encode_command("GET") + encode_command("INFO", "all")
+        )
         answered = 2 * b"$-1\r\n" + b"-ERR wrong number of arguments for 'get' command\r\n"
         assert found["total_net_input_bytes"] == len(sent)
         assert found["total_net_output_bytes"] == len(answered)

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from dynamo.resp.parser import WORD_BYTES, CommandLimits, MalformedCommand, Parser
 from dynamo.rpc.frames import encode_frame
-from tests.support.redis_client import encoded
+from tests.support.redis_client import encode_command
 
 LIMITS = CommandLimits(words_max=5, bytes_max=5 * WORD_BYTES + 100, line_bytes_max=40)
 
@@ -30,7 +30,9 @@ PARTS = [
 ]
 COMMANDS = st.lists(st.binary(max_size=20), min_size=1, max_size=5)
 ANYTHING = st.lists(
-    st.sampled_from(PARTS) | st.binary(max_size=5) | COMMANDS.map(lambda words: encoded(*words))
+    st.sampled_from(PARTS)
+    | st.binary(max_size=5)
+    | COMMANDS.map(lambda words: encode_command(*words))
 ).map(b"".join)
 
 
@@ -50,7 +52,7 @@ def parsed(*chunks):
 
 @given(st.lists(COMMANDS))
 def test_commands_round_trip(commands):
-    assert parsed(b"".join(encoded(*words) for words in commands)) == commands
+    assert parsed(b"".join(encode_command(*words) for words in commands)) == commands
 
 
 @given(ANYTHING, st.lists(st.integers(0, 200)))

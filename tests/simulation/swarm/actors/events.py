@@ -15,11 +15,11 @@ from dynamo.errors import DynamoError
 from dynamo.storage.disk.lineage import record_process_start
 from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import state_digest
-from tests.simulation.support.accidents import restore, shut_out, snapshot_of
+from tests.simulation.support.accidents import restore, snapshot_of, startup_refusal
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.checks import Violation
-from tests.simulation.support.reshaping import changed
-from tests.simulation.support.restoring import backed_up, put_back
+from tests.simulation.support.reshaping import change_membership
+from tests.simulation.support.restoring import restore_backups, take_backups
 
 KEYS = [key_of(f"k{number}") for number in range(4)]
 READ, WRITE = ReadQuorum(n=3, r=3), WriteQuorum(n=3, w=3)
@@ -81,7 +81,7 @@ class Operator:
         world, machine = self._world, self._world.machines[name]
         await world.start(name)
         await until(lambda: machine.is_serving or machine.gave_up, within_s=60)
-        if shut_out(machine):
+        if startup_refusal(machine):
             world.crash(name)
             world.wipe(name)
             await world.start(name)
@@ -156,16 +156,16 @@ class Operator:
     async def backup(self, name):
         """Restore backups that were made while one node was stopped."""
         await self._stop(name)
-        copies = backed_up(self._world, self._world.names)
+        copies = take_backups(self._world, self._world.names)
         await self._start(name)
         await self.write()
-        put_back(self._world, copies)
+        restore_backups(self._world, copies)
         await self._world.start_all()
 
     async def rebalance(self, name):
         """Move all partitions away from a node and back, with a restart during each move."""
         for weight in (0, 1):
-            await changed(self._world, MembershipChanges(weight={name: weight}))
+            await change_membership(self._world, MembershipChanges(weight={name: weight}))
             await asyncio.sleep(self._rng.choice((0.05, 1, 10)))
             await self.restart(name)
             await self.write()

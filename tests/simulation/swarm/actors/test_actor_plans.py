@@ -5,13 +5,13 @@ import pytest
 from tests.planted import actor_bugs
 from tests.search import SEARCH
 from tests.simulation.swarm.actors.events import EVENTS
-from tests.simulation.swarm.actors.trial import ActorPlan, follow
+from tests.simulation.swarm.actors.trial import ActorPlan, run_plan
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 
 def test_no_event_reuses_a_dot():
-    result = follow(SEARCH.seed, ActorPlan(events=EVENTS))
+    result = run_plan(SEARCH.seed, ActorPlan(events=EVENTS))
     assert not result.violations, str(result)
 
 
@@ -29,5 +29,5 @@ def test_no_event_reuses_a_dot():
 )
 def test_wrong_rule_is_detected(bug, event, rule):
     with bug():
-        results = (follow(seed, ActorPlan(events=(event,))) for seed in range(15))
+        results = (run_plan(seed, ActorPlan(events=(event,))) for seed in range(15))
         assert any(found.rule == rule for result in results for found in result.violations)

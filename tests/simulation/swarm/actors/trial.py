@@ -40,7 +40,7 @@ def draw(seed):
     )
 
 
-def follow(seed, plan, *, keep_all=False):
+def run_plan(seed, plan, *, keep_all=False):
     """Run and check a plan. The seed determines everything that the plan leaves open."""
     options = WorldOptions(
         nodes=plan.nodes,

@@ -12,7 +12,7 @@ from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.core.versioning.siblings import EMPTY
 from tests.simulation.support.asking import key_of, name_of, seen_in
 from tests.simulation.support.checks import Write
-from tests.simulation.support.copies import held, primaries
+from tests.simulation.support.copies import copies_by_node, primaries
 from tests.simulation.swarm.cluster.history import History
 
 
@@ -45,7 +45,7 @@ def check_copies(
     # The placement may have changed while the replicas were flushing the write.
     wanted = primaries_before | primaries_anywhere(world, key, quorum.n)
     at_primaries, elsewhere = 0, 0
-    states = held(world, key_of(key))
+    states = copies_by_node(world, key_of(key))
     for name, machine in world.machines.items():
         copy, hints = states.get(name, (None, {}))
         excused = (name not in states and not machine.is_retired) or machine.lost_s >= write.began_s
@@ -84,7 +84,7 @@ def replaced_by_next(world: World, name: str, quorum: WriteQuorum, node: NodeId)
     takers = [slot.node for slot in route.slots if route.can_coordinate(slot.node)]
     if takers and node not in takers:
         return frozenset()
-    copy, hints = held(world, key)[node]
+    copy, hints = copies_by_node(world, key)[node]
     states = [state for state in (copy, *hints.values()) if state]
     return frozenset[str]().union(*(seen_in(decode_siblings(state)).values for state in states))
 
@@ -92,7 +92,7 @@ def replaced_by_next(world: World, name: str, quorum: WriteQuorum, node: NodeId)
 def check_piles(world: World, write: Write, replaced: frozenset[str]) -> str:
     """What a write left beside it that it should have replaced, in a sentence; "" if nothing."""
     together = EMPTY
-    for copy, hints in held(world, key_of(write.key)).values():
+    for copy, hints in copies_by_node(world, key_of(write.key)).values():
         for state in (copy, *hints.values()):
             if state:
                 together = together.merge(decode_siblings(state))

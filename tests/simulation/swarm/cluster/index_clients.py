@@ -28,9 +28,9 @@ from dynamo.core.queries.rows import decode_row_term, key_name_in_row
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from tests.simulation.support.asking import key_of
-from tests.simulation.support.calm import ask_patiently
+from tests.simulation.support.calm import request_with_retries
 from tests.simulation.support.checks import Violation
-from tests.simulation.support.copies import held, only_copy_is_damaged
+from tests.simulation.support.copies import copies_by_node, only_copy_is_damaged
 
 TIMEOUT_S = 3.0
 PREFIX = "i:"
@@ -212,7 +212,7 @@ class Seekers:
                 damaged.add(key.key.decode())
                 continue
             entries = {one.value: one.entries for one in self._changes[name]}
-            for node, (copy, _) in held(world, key).items():
+            for node, (copy, _) in copies_by_node(world, key).items():
                 stores, encoded = world.node(node).stores, encode_key(key)
                 if copy and not stores.terms.is_up_to_date(
                     stores.objects.storage_key(encoded), encoded, copy
@@ -226,7 +226,7 @@ class Seekers:
                         (sure if value.expires_at_ms is None else possible).update(rows)
         for field, terms in ({**TERMS, "": ("", "~")} if self._keys else {}).items():
             query = partial(self._query, rng, field, terms[0], terms[-1])
-            if (listed := await ask_patiently(world, "a query", query)) is None:
+            if (listed := await request_with_retries(world, "a query", query)) is None:
                 if not damaged:  # or it may have to read a key whose node fails such reads
                     self._violated("unindexed", "*", "in the calm, queries fail")
                 continue

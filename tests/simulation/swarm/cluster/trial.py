@@ -22,22 +22,22 @@ from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from tests.simulation.support.accidents import Accidents
 from tests.simulation.support.asking import get, key_of, seen_in, shown_in
-from tests.simulation.support.calm import ask_patiently
+from tests.simulation.support.calm import request_with_retries
 from tests.simulation.support.checks import Outcome, Violation, check
 from tests.simulation.support.chunks import lasting_wrong_chunks
 from tests.simulation.support.copies import (
-    held,
-    misplaced,
+    convergence_problems,
+    copies_by_node,
+    hint_accounting_errors,
+    misplaced_copies,
     only_copy_is_damaged,
     primaries,
     tombstones,
-    unsettled,
-    wrong_ledgers,
     wrong_trees,
 )
 from tests.simulation.support.full_disks import FULL_IN_MOVE
 from tests.simulation.support.redis_clients import SLIDING, RedisClients
-from tests.simulation.support.reshaping import Reshaper, left_behind
+from tests.simulation.support.reshaping import Reshaper, leftover_data
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import BOTH_SIDES, remove_on_both_sides
 from tests.simulation.swarm.cluster.datatypes import DatatypeClients
@@ -103,7 +103,7 @@ class Result:
         return f"{broken}\nreplay: {self.replay}" if self.replay else broken
 
 
-def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
+def run_plan(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
     """Run the world of a plan, and judge it. The seed decides all that the plan leaves open.
 
     Raises:
@@ -118,11 +118,13 @@ def follow(seed: int, plan: Plan, *, keep_all: bool = False) -> Result:
     if plan.has_losses and plan.keys and "rot" in plan.keys.events:
         excused |= {"damaged chunk detected", "discarding damaged copy of a large collection"}
     excused = excused.union(*(feature.excused for feature in plan.features))
-    return in_world(seed, options, lambda world: run_plan(world, seed, plan), excused=excused)
+    return in_world(
+        seed, options, lambda world: run_plan_in_world(world, seed, plan), excused=excused
+    )
 
 
-async def run_plan(world: World, seed: int, plan: Plan) -> Result:
-    """`follow`, in a world that the caller has made."""
+async def run_plan_in_world(world: World, seed: int, plan: Plan) -> Result:
+    """`run_plan`, in a world that the caller has made."""
 
     def held_in_the_end(name: str) -> Siblings:
         return _held_by_replicas(world, name, _n_of(world, plan, key_of(name)))
@@ -258,11 +260,11 @@ def _unquiet(world: World, keys: Sequence[Key], plan: Plan) -> list[str]:
         world.describe_disagreements()
         + [
             text
-            for look in (unsettled, misplaced, wrong_trees)
+            for look in (convergence_problems, misplaced_copies, wrong_trees)
             for n, some in by_n.items()
             for text in look(world, some, n)
         ]
-        + wrong_ledgers(world)
+        + hint_accounting_errors(world)
         + [
             f"{node.view.me} has no vote yet"
             for node in world.running_nodes()
@@ -311,7 +313,7 @@ async def _nothing_left(
 
 def _of_moves(world: World, plan: Plan) -> list[Violation]:
     forks = [epoch for (_, epoch), known in world.placements.items() if len(known) > 1]
-    left = left_behind(world, plan.troubles.loser)
+    left = leftover_data(world, plan.troubles.loser)
     return [
         *(Violation(rule="fork", key="*", text=f"two placements of epoch {at}") for at in forks),
         *(Violation(rule="left", key="*", text=text) for text in left),
@@ -378,7 +380,7 @@ def _held_by_replicas(world: World, name: str, n: int) -> Siblings:
     """What a key's first primary holds; all hold the same by now."""
     key = key_of(name)
     [first, *_] = primaries(next(world.running_nodes()), key, n)
-    state = held(world, key)[first][0]
+    state = copies_by_node(world, key)[first][0]
     return decode_siblings(state) if state else EMPTY
 
 
@@ -388,4 +390,4 @@ async def _read(world: World, node: NodeId, key: Key, n: int) -> Siblings | None
     r -= only_copy_is_damaged(world, key, n)  # that primary fails reads until the key is written
     quorum = ReadQuorum(n=n, r=r, pr=r, sloppy=False)
     what = f"a read of {key.key.decode()} at {node}"
-    return await ask_patiently(world, what, lambda: get(world, node, key, quorum))
+    return await request_with_retries(world, what, lambda: get(world, node, key, quorum))

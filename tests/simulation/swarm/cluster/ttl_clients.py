@@ -30,7 +30,7 @@ from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
 from dynamo.errors import DynamoError
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.checks import Violation
-from tests.simulation.support.copies import held
+from tests.simulation.support.copies import copies_by_node
 
 LONG_S = 1e6
 TIMEOUT_S = 3.0
@@ -235,7 +235,7 @@ class Visitors:
         return [key for key in self._changes if any(is_dead(c, by_ms) for c in self._copies(key))]
 
     def _copies(self, key: str) -> list[bytes]:
-        return [copy for copy, _ in held(self._world, key_of(key)).values() if copy]
+        return [copy for copy, _ in copies_by_node(self._world, key_of(key)).values() if copy]
 
 
 def _keeps_siblings(key: str) -> bool:

@@ -22,7 +22,7 @@ from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import DynamoError
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.redis_clients import Error, answer_of
-from tests.simulation.support.restoring import dumped
+from tests.simulation.support.restoring import take_dump
 from tests.simulation.swarm.conditions.http_ports import Reply, bucket_path_of, path_of
 from tests.simulation.swarm.conditions.register import Call, broken_rules
 from tests.simulation.swarm.ordering.rules import SearchTooLong
@@ -141,7 +141,7 @@ class ConsistentKey:
     async def dump(self, node):
         with suppress(DynamoError, ProcessDied):
             if self._world.machines[node].is_serving:
-                header, pages = await dumped(self._world, node, KeySelection(*self.key))
+                header, pages = await take_dump(self._world, node, KeySelection(*self.key))
                 self._dumps += [(header.origin, page) for page in pages if page.keys]
 
     async def restore(self, node):

@@ -78,7 +78,7 @@ def _draw_race(rng):
     )
 
 
-def follow(seed, races, *, keep_all=False):
+def run_plan(seed, races, *, keep_all=False):
     """Run and check the races, one after the other."""
     weather = LatencyProfile(spike_s=0.02)
     options = WorldOptions(nodes=NODES, partitions=8, weather=weather, keep_all=keep_all)

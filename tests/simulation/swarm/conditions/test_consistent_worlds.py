@@ -6,7 +6,7 @@ import pytest
 
 from tests.planted import condition_bugs as bugs
 from tests.search import SEARCH
-from tests.simulation.swarm.conditions.trial import ConditionsPlan, follow
+from tests.simulation.swarm.conditions.trial import ConditionsPlan, run_plan
 from tests.simulation.swarm.ordering.messages import MessageFaults
 from tests.simulation.swarm.ordering.plans import EVENTS
 from tests.simulation.swarm.runner import CONDITIONS, Campaign, run
@@ -77,7 +77,7 @@ FURTHER_SEEDS_MAX = 30
 
 @pytest.mark.parametrize("name", WORLDS)
 def test_requests_are_linearizable_under_faults(name):
-    result = follow(0, WORLDS[name])
+    result = run_plan(0, WORLDS[name])
     assert not result.violations, "\n".join([result.trace, *map(str, result.violations)])
     assert result.seen[name]
     assert result.seen["consistent ok"] > result.seen["consistent info"]
@@ -90,11 +90,11 @@ def test_requests_are_linearizable_under_faults(name):
 def test_planted_bug_is_detected(bug, plan, first_seed, rule):
     for seed in range(first_seed, first_seed + FURTHER_SEEDS_MAX):
         with bug():
-            if any(one.rule == rule for one in follow(seed, plan).violations):
+            if any(one.rule == rule for one in run_plan(seed, plan).violations):
                 break
     else:
         pytest.fail(f"no world breaks the rule {rule!r}")
-    assert not follow(seed, plan).violations
+    assert not run_plan(seed, plan).violations
 
 
 @pytest.mark.parametrize("seed", range(8))

@@ -8,7 +8,7 @@ from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.rebalancing.changes import MembershipChanges
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
 from tests.simulation.swarm.conditions.clients import with_bucket_types
@@ -34,7 +34,7 @@ def coordinator_of(world, key):
 
 
 async def move_keys_off_n5(world):
-    await changed(world, MembershipChanges(weight={"n5": 0}))
+    await change_membership(world, MembershipChanges(weight={"n5": 0}))
     views = [node.view for node in world.running_nodes()]
     await until(lambda: all("n5" not in view.ring.owners() for view in views), within_s=60)
 

@@ -14,7 +14,7 @@ from dynamo.node.extensions.updates import handover
 from dynamo.node.extensions.updates.rivals import RivalCoordinators
 from dynamo.node.requests.reads.session_search import SessionSearch
 from tests.planted import condition_bugs as bugs
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
 from tests.simulation.swarm.conditions.clients import with_bucket_types
@@ -42,7 +42,7 @@ def race(seed, down=(), *, joins=False):
         clients = RaceClients(world, None)
         racing = asyncio.gather(*(keep_racing(clients) for _ in range(3)))
         if joins:
-            await changed(world, MembershipChanges(join=world.names[-1:]))
+            await change_membership(world, MembershipChanges(join=world.names[-1:]))
         await racing
         return clients
 
@@ -78,7 +78,7 @@ def race_through_moves(seed):
     async def move(world):
         for heavy in world.names[:3]:
             weights = dict.fromkeys(world.names, 1) | {heavy: 9}
-            await changed(world, MembershipChanges(weight=weights))
+            await change_membership(world, MembershipChanges(weight=weights))
             await until(lambda: is_settled(world), within_s=60)
 
     def is_settled(world):
@@ -115,7 +115,7 @@ def race_with_a_paused_former_coordinator(seed, unreached=()):
         await world.start_all()
         await asyncio.sleep(SETTLED_S + 1)
         ports, puts = HttpPorts(world), []
-        await changed(world, MembershipChanges(weight={"n5": 0}))
+        await change_membership(world, MembershipChanges(weight={"n5": 0}))
         while all("n5" in node.view.ring.owners() for node in world.running_nodes()):
             puts.append(create("n5", len(puts)))
             await asyncio.sleep(0.004)

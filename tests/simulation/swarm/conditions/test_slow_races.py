@@ -9,7 +9,7 @@ from dynamo.errors import BallotTooLow
 from dynamo.node.extensions.updates.rivals import RivalCoordinators
 from dynamo.node.extensions.updates.takeover import TakeoverGuard
 from tests.search import SEARCH
-from tests.simulation.swarm.conditions.slow_races import NON_PRIMARY, Race, draw, follow
+from tests.simulation.swarm.conditions.slow_races import NON_PRIMARY, Race, draw, run_plan
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -36,16 +36,16 @@ RACES_BY_RULE = {
 
 
 def test_races_have_one_winner_with_limited_bandwidth_and_slow_non_primaries():
-    result = follow(SEARCH.seed, draw(SEARCH.seed))
+    result = run_plan(SEARCH.seed, draw(SEARCH.seed))
     assert not result.violations, str(result)
 
 
 @pytest.mark.parametrize("rule", RACES_BY_RULE)
 def test_race_has_two_winners_only_without_a_takeover_rule(monkeypatch, rule):
     race, patch = RACES_BY_RULE[rule]
-    assert follow(1, [race]).seen["status 204"] == 1
+    assert run_plan(1, [race]).seen["status 204"] == 1
     monkeypatch.setattr(*patch)
-    assert [violation.rule for violation in follow(1, [race]).violations] == ["winners"]
+    assert [violation.rule for violation in run_plan(1, [race]).violations] == ["winners"]
 
 
 @pytest.mark.parametrize(
@@ -64,8 +64,8 @@ def test_slow_node_does_not_take_over_when_the_timeout_is_short(monkeypatch, fau
     race = Race(writers=writers, latency_s=0.3, timeout_ms=450, **fault)
     claim = Mock(side_effect=BallotTooLow)
     monkeypatch.setattr(RivalCoordinators, "claim_during_read", claim)
-    follow(1, [race])
+    run_plan(1, [race])
     assert not claim.called
     monkeypatch.setattr(*patch)
-    follow(1, [race])
+    run_plan(1, [race])
     assert claim.called

@@ -53,8 +53,8 @@ def draw(seed):
     return replace(plan, is_configured=not past or rng.random() < 0.5)
 
 
-def follow(seed, plan, *, keep_all=False, read_s=None):
-    """Run the world of a plan, as `support.trial.follow`."""
+def run_plan(seed, plan, *, keep_all=False, read_s=None):
+    """Run the world of a plan, as `cluster.trial.run_plan`."""
     messages, options = FaultyMessages(), replace(plan.options, keep_all=keep_all, read_s=read_s)
     with messages.installed():
         return in_world(seed, options, lambda world: ConditionsTrial(world, plan, messages).run())

@@ -14,7 +14,7 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.storage.ranges import DROP_KEYS_MAX
 from dynamo.storage.tables import Table
 from tests.simulation.support.calm import PAUSE_S, TRIES_MAX
-from tests.simulation.support.copies import held, unsettled
+from tests.simulation.support.copies import convergence_problems, copies_by_node
 from tests.simulation.support.redis_clients import Error
 from tests.simulation.swarm.features.clients import FeatureClients
 
@@ -46,7 +46,9 @@ class CopyClients(FeatureClients):
                 key for key, one in zip(some, replies, strict=True) if not isinstance(one, Error)
             ]
             self._allowed |= {key: {"first"} for key in stored}
-        await until(lambda: not unsettled(self.world, self.keys), within_s=120, every_s=1)
+        await until(
+            lambda: not convergence_problems(self.world, self.keys), within_s=120, every_s=1
+        )
         self._untouched = self.rng.sample([*self._allowed], len(self._allowed))
         self._first = {key: self._states(key) for key in self._untouched}
 
@@ -90,7 +92,7 @@ class CopyClients(FeatureClients):
 
     def _damage(self, key):
         """Flip a bit in one of at least three replicas, unnoticed."""
-        holders = [name for name, (copy, _) in held(self.world, key).items() if copy]
+        holders = [name for name, (copy, _) in copies_by_node(self.world, key).items() if copy]
         if len(holders) >= 3:
             name = self.rng.choice(holders)
             place = self.world.node(name).stores.objects.storage_key(encode_key(key))
@@ -98,7 +100,7 @@ class CopyClients(FeatureClients):
             self.counts["copied keys damaged"] += 1
 
     def _states(self, key):
-        return {copy for copy, _ in held(self.world, key).values() if copy}
+        return {copy for copy, _ in copies_by_node(self.world, key).values() if copy}
 
     async def _ask(self, *commands):
         return (await self.send(None, f"SELECT {DATABASE}", *commands))[1:]

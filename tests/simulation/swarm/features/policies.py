@@ -15,7 +15,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
-from tests.simulation.support.calm import ask_patiently, count_primaries
+from tests.simulation.support.calm import count_primaries, request_with_retries
 from tests.simulation.support.copies import holders
 from tests.simulation.swarm.features.clients import FeatureClients
 
@@ -77,7 +77,7 @@ class PolicyClients(FeatureClients):
         for policy in POLICIES:
             await self._set_everywhere(policy)
             for key in self.keys:
-                view = await ask_patiently(self.world, key, partial(self._read_all, key))
+                view = await request_with_retries(self.world, key, partial(self._read_all, key))
                 if view is None:
                     self.broken("answers", key.key.decode(), "in the calm, it cannot be read")
                 elif not view.exists:

@@ -6,7 +6,7 @@ from tests.search import SEARCH
 from tests.simulation.support.checks import Outcome
 from tests.simulation.swarm.grace.clients import find_wrong_result
 from tests.simulation.swarm.grace.plans import GracePlan
-from tests.simulation.swarm.grace.trial import follow
+from tests.simulation.swarm.grace.trial import run_plan
 from tests.simulation.swarm.onset.history import Request
 
 pytestmark = pytest.mark.simulation
@@ -21,13 +21,13 @@ PLANS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PLANS)
 def test_sequential_clients_get_correct_results_during_brief_stalls(name):
-    result = follow(SEARCH.seed, PLANS[name])
+    result = run_plan(SEARCH.seed, PLANS[name])
     assert not result.violations, str(result)
 
 
 @pytest.mark.slow
 def test_brief_stalls_lose_data_without_a_grace_period():
-    result = follow(1, GracePlan(stalls=("partition",) * 6, has_grace=False))
+    result = run_plan(1, GracePlan(stalls=("partition",) * 6, has_grace=False))
     rules = {violation.rule.partition(" in ")[0] for violation in result.violations}
     assert rules >= {"stale read", "lost delete"}, str(result)
 

@@ -29,7 +29,7 @@ LEAD_S = 0.05
 CLIENTS_PER_WORKLOAD = 3
 
 
-def follow(seed, plan, *, keep_all=False):
+def run_plan(seed, plan, *, keep_all=False):
     """Run and check a plan. The seed determines everything that the plan leaves open."""
     bucket_types = {name: given | _quorums(plan) for name, given in BUCKET_TYPES.items()}
     options = WorldOptions(

@@ -36,8 +36,8 @@ OPTIONS = WorldOptions(
 )
 
 
-def follow(seed, plan, *, keep_all=False, read_s=None):
-    """Run the world of a plan, as `support.trial.follow`."""
+def run_plan(seed, plan, *, keep_all=False, read_s=None):
+    """Run the world of a plan, as `cluster.trial.run_plan`."""
     options = replace(OPTIONS, nodes=plan.nodes, seeds=plan.nodes, keep_all=keep_all, read_s=read_s)
     return in_world(seed, options, lambda world: _run(world, plan), excused=BAD_DISK_ERRORS)
 

@@ -13,7 +13,7 @@ from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError
 from dynamo.rpc.messages.replicas import ReadLastWinner
 from dynamo.storage.memory_engine import SimulatedDisk
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.service import SETTLED_S
 
 LASTS_S = 40.0
@@ -160,7 +160,7 @@ class Triggers:
         handler, served[ReadLastWinner] = served[ReadLastWinner], lambda _request, _asked: None
         weights = dict.fromkeys(self.storing, 1) | {machine.name: 9}
         with suppress(DynamoError):  # another move is under way, or a node is missing
-            await changed(self._world, MembershipChanges(weight=weights), at=machine.name)
+            await change_membership(self._world, MembershipChanges(weight=weights), at=machine.name)
         await asyncio.sleep(lasts_s)
         served[ReadLastWinner] = handler
 

@@ -15,7 +15,7 @@ from dynamo.storage.tables import Table
 from tests.simulation.support.chunks import ALL
 from tests.simulation.support.copies import unswept
 from tests.simulation.support.redis_clients import Error, answer_of, redis, send
-from tests.simulation.support.restoring import dumped, restored
+from tests.simulation.support.restoring import restore_dump, take_dump
 from tests.simulation.swarm.ordering.operations import POPS, Dumped
 
 NO_SUCH_KEY = "ERR no such key"
@@ -88,10 +88,10 @@ class KeyEvents:
         self._restored.add(key)
         if world.machines[node].is_serving:
             with suppress(DynamoError, ProcessDied):
-                dump = await dumped(world, node, KeySelection(*key.key))
+                dump = await take_dump(world, node, KeySelection(*key.key))
         if dump:
             dumped_s = world.true_time_s()
-            await restored(self._other, dump)
+            await restore_dump(self._other, dump)
             await asyncio.sleep(self._rng.expovariate(1.0))
             is_flushed = any(one.is_acknowledged and one.began_s > dumped_s for one in key.flushes)
             await self._restore(key, dump, is_unrelated=is_flushed and key.has_members)
@@ -100,7 +100,7 @@ class KeyEvents:
         """Restore another cluster's collection of the same name."""
         self._restored.add(key)
         await redis(self._other, "n1", f"SELECT {key.database}", *key.new_value(key.name)[0])
-        dump = await dumped(self._other, "n1", KeySelection(*key.key))
+        dump = await take_dump(self._other, "n1", KeySelection(*key.key))
         await self._restore(key, dump, is_unrelated=True)
 
     async def _restore(self, key, dump, *, is_unrelated):

@@ -4,17 +4,17 @@ import pytest
 
 from tests.search import SEARCH
 from tests.simulation.swarm.late.plans import LatePlan
-from tests.simulation.swarm.late.trial import follow
+from tests.simulation.swarm.late.trial import run_plan
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 
 def broken_rules(plan):
-    return {violation.rule for violation in follow(1, plan).violations}
+    return {violation.rule for violation in run_plan(1, plan).violations}
 
 
 def test_late_and_resent_writes_do_not_destroy_newer_data():
-    result = follow(SEARCH.seed, LatePlan(resent_writes=100))
+    result = run_plan(SEARCH.seed, LatePlan(resent_writes=100))
     assert not result.violations, str(result)
     assert result.seen["tombstones_collected"]
 

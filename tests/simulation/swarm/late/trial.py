@@ -25,7 +25,7 @@ STRAGGLERS_S_MAX = 3.0
 """Short, so that tombstones are collected soon, but longer than the shortest freezes."""
 
 
-def follow(seed, plan, *, keep_all=False):
+def run_plan(seed, plan, *, keep_all=False):
     """Run and check a plan. The seed determines everything that the plan leaves open."""
     options = WorldOptions(
         nodes=plan.nodes,

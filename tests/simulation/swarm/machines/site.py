@@ -10,7 +10,7 @@ from chaos.simulation.process import ProcessDied
 from dynamo.core.cluster.placement import QuorumUnit, decode_placement
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 
 
 class Site:
@@ -97,7 +97,7 @@ class Site:
 
     async def _change(self, label, changes, at):
         self._world.trace.note_readable_event(f"{at} is asked for {changes}")
-        await changed(self._world, changes, at=at)
+        await change_membership(self._world, changes, at=at)
         self.changes[label] += 1
 
     async def _start_nodes(self, machine, count):

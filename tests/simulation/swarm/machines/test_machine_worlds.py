@@ -4,7 +4,7 @@ import pytest
 
 from tests.planted import machine_bugs
 from tests.simulation.swarm.machines.plans import FAULTS, MOVES, SCOPES, MachinePlan, Round, draw
-from tests.simulation.swarm.machines.trial import follow
+from tests.simulation.swarm.machines.trial import run_plan
 
 pytestmark = pytest.mark.simulation
 
@@ -19,7 +19,7 @@ PLANS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("name", PLANS)
 def test_writes_span_machines_and_are_dumped(name):
-    result = follow(0, PLANS[name])
+    result = run_plan(0, PLANS[name])
     assert not result.violations, str(result)
 
 
@@ -35,7 +35,7 @@ def test_writes_span_machines_and_are_dumped(name):
 )
 def test_wrong_rule_is_detected(bug, name, rule):
     with bug():
-        results = (follow(seed, PLANS[name]) for seed in range(10))
+        results = (run_plan(seed, PLANS[name]) for seed in range(10))
         assert any(found.rule == rule for result in results for found in result.violations)
 
 

@@ -12,7 +12,7 @@ from dynamo.errors import DynamoError
 from dynamo.node.extensions.coverage import dump_reader
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.checks import Violation
-from tests.simulation.support.restoring import dumped
+from tests.simulation.support.restoring import take_dump
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
@@ -28,7 +28,7 @@ HINTS_S_MAX = 3.0
 RECOVERY_S_MAX = 300
 
 
-def follow(seed, plan, *, keep_all=False):
+def run_plan(seed, plan, *, keep_all=False):
     """Run and check a plan. The seed determines everything that the plan leaves open."""
     nodes = sum(plan.layout) + (1 if plan.gateway else 0)
     bucket_types = {name: given | {"n_val": plan.n} for name, given in BUCKET_TYPES.items()}
@@ -139,7 +139,7 @@ class _Trial:
             if not (serving := self._serving(nodes)):
                 return
             try:
-                dump = await dumped(self._world, self._rng.choice(serving))
+                dump = await take_dump(self._world, self._rng.choice(serving))
             except DynamoError as error:
                 errors.append(repr(error))
             else:

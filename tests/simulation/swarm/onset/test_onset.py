@@ -6,7 +6,7 @@ from tests.search import SEARCH, sized
 from tests.simulation.support.checks import Outcome
 from tests.simulation.swarm.onset.history import History, Request
 from tests.simulation.swarm.onset.plans import FAULTS, OnsetPlan, draw
-from tests.simulation.swarm.onset.trial import follow
+from tests.simulation.swarm.onset.trial import run_plan
 from tests.simulation.swarm.onset.workloads import WORKLOADS
 from tests.simulation.swarm.runner import ONSET, kind_of
 
@@ -18,14 +18,14 @@ pytestmark = pytest.mark.simulation
 @pytest.mark.parametrize("fault", FAULTS)
 def test_requests_succeed_from_the_first_moment_of_a_fault(fault, skew_ms):
     victims = ("n1", "n2") if fault == "partition" else ("n3",)
-    result = follow(SEARCH.seed, OnsetPlan(fault=fault, victims=victims, skew_ms=skew_ms))
+    result = run_plan(SEARCH.seed, OnsetPlan(fault=fault, victims=victims, skew_ms=skew_ms))
     assert not result.violations, str(result)
     assert all(result.seen[f"guaranteed {kind.__name__}"] for kind in WORKLOADS)
 
 
 @pytest.mark.slow
 def test_disabling_hedging_violates_availability_but_not_safety():
-    result = follow(1, OnsetPlan(fault="pause", hedges=False))
+    result = run_plan(1, OnsetPlan(fault="pause", hedges=False))
     rules = {violation.rule for violation in result.violations}
     assert {rule.split()[-1] for rule in rules} & {"Siblings", "LastWriteWins", "Bulk"}
     assert all(rule.startswith(("late ", "unavailable ")) for rule in rules), str(result)
@@ -33,13 +33,13 @@ def test_disabling_hedging_violates_availability_but_not_safety():
 
 @pytest.mark.slow
 def test_strict_write_meets_deadline_with_slow_links_to_both_primaries():
-    result = follow(6, OnsetPlan(fault="delay_links", nodes=4))
+    result = run_plan(6, OnsetPlan(fault="delay_links", nodes=4))
     assert not result.violations, str(result)
 
 
 @pytest.mark.slow
 def test_consistent_read_is_retried_if_its_coordinator_becomes_unreachable():
-    result = follow(
+    result = run_plan(
         61000,
         OnsetPlan(
             fault="partition", nodes=4, victims=("n3",), duration_s=0.7, delay_s=0.2, skew_ms=0
@@ -50,14 +50,14 @@ def test_consistent_read_is_retried_if_its_coordinator_becomes_unreachable():
 
 @pytest.mark.slow
 def test_replacing_a_coordinator_with_slow_links_is_safe():
-    result = follow(1798775844000, OnsetPlan(fault="delay_links"))
+    result = run_plan(1798775844000, OnsetPlan(fault="delay_links"))
     assert not result.violations, str(result)
 
 
 @pytest.mark.thorough
 @pytest.mark.parametrize("delay_s", [0.2, 0.5])
 def test_session_read_waits_for_slow_primaries(delay_s):
-    result = follow(920104, OnsetPlan(fault="delay_nodes", victims=("n2", "n4"), delay_s=delay_s))
+    result = run_plan(920104, OnsetPlan(fault="delay_nodes", victims=("n2", "n4"), delay_s=delay_s))
     assert not result.violations, str(result)
     assert not result.seen["exempt: session's version is unreachable"]
 

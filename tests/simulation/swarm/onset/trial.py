@@ -30,7 +30,7 @@ OPTIONS = WorldOptions(
 )
 
 
-def follow(seed, plan, *, keep_all=False):
+def run_plan(seed, plan, *, keep_all=False):
     """Run and check a plan. The seed determines everything that the plan leaves open."""
     options = replace(
         OPTIONS, nodes=plan.nodes, seeds=plan.nodes, clocks_ms=plan.skew_ms, keep_all=keep_all

@@ -8,7 +8,7 @@ from chaos.simulation.links import Cut
 from chaos.simulation.world import until
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 
 
 class ClusterEvents:
@@ -88,7 +88,7 @@ class ClusterEvents:
             await world.start(world.add_machine())
         else:
             with suppress(DynamoError):  # these weights may change nothing
-                await changed(
+                await change_membership(
                     world, MembershipChanges(weight={n: rng.randint(1, 5) for n in world.names})
                 )
         await until(lambda: not world.describe_disagreements(), within_s=120, every_s=0.05)

@@ -12,7 +12,12 @@ import asyncio
 
 from dynamo.api.databases import DATABASES
 from dynamo.core.cluster.levels import LEVEL_MAX
-from tests.simulation.support.restoring import backed_up, dumped, put_back, restored
+from tests.simulation.support.restoring import (
+    restore_backups,
+    restore_dump,
+    take_backups,
+    take_dump,
+)
 from tests.simulation.swarm.ordering.rules import broken_in_merging
 
 LOOSE = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
@@ -70,17 +75,17 @@ class KeyPasts:
 
         async def back_up():
             for name in world.names:
-                copies.update(backed_up(world, [name]))
+                copies.update(take_backups(world, [name]))
                 await asyncio.sleep(self._rng.expovariate(1.0) * self._trial.plan.pause_s)
 
         await self._trial.round(back_up)
-        put_back(world, copies)
+        restore_backups(world, copies)
         await world.start_all()
 
     async def dump(self):
         await self._trial.round()
         await self._trial.settle()
-        dump = await dumped(self._world)
+        dump = await take_dump(self._world)
         await self._trial.round()
         await self._trial.settle()
-        await restored(self._world, dump, undelete=self._rng.random() < 0.5)
+        await restore_dump(self._world, dump, undelete=self._rng.random() < 0.5)

@@ -45,8 +45,8 @@ from dynamo.rpc.peers import Peers
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
-from tests.simulation.support.copies import held, primaries
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.copies import copies_by_node, primaries
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.ordering.keys import (
     LINEARIZABLE_READS,
@@ -197,7 +197,7 @@ class SchedulePlayer:
             self._key.broken([("expected", f"{last}, not {reply}")])
 
     async def _stored(self, letter):
-        if not held(self._world, self._key.key)[self._names[letter]][0]:
+        if not copies_by_node(self._world, self._key.key)[self._names[letter]][0]:
             self._key.broken([("expected", f"{letter} has no copy")])
 
     async def _withhold(self, letters):
@@ -207,7 +207,7 @@ class SchedulePlayer:
         await self._world.call(node, lambda it: await_commit(partial(change, it)))
 
     async def _repair(self, sources, targets):
-        copies, encoded = held(self._world, self._key.key), encode_key(self._key.key)
+        copies, encoded = copies_by_node(self._world, self._key.key), encode_key(self._key.key)
         for state in filter(None, (copies[one][0] for one in self._nodes(sources))):
             for node in self._nodes(targets):
                 await self._store(node, partial(_merge, encoded, state))
@@ -255,7 +255,7 @@ class SchedulePlayer:
 
     async def _leave(self, letter):
         world, name = self._world, self._names[letter]
-        await changed(world, MembershipChanges(leave=[name]))
+        await change_membership(world, MembershipChanges(leave=[name]))
         if self._withholding:
             await asyncio.sleep(STUCK_AFTER_S)
             return

@@ -10,7 +10,7 @@ from dynamo.api.databases import DATABASES
 from dynamo.core.rebalancing.changes import MembershipChanges
 from tests.simulation.support.checks import Outcome
 from tests.simulation.support.redis_clients import Error, send
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.ordering.pasts import LOOSE
 from tests.simulation.swarm.ordering.plans import OrderingPlan
@@ -33,7 +33,7 @@ async def a_node_joins(world):
 
 
 async def weights_change(world):
-    await changed(world, MembershipChanges(weight={"n1": 1, "n2": 5, "n3": 1, "n4": 5}))
+    await change_membership(world, MembershipChanges(weight={"n1": 1, "n2": 5, "n3": 1, "n4": 5}))
 
 
 async def n_val_changes(world):

@@ -9,7 +9,7 @@ from tests.search import SEARCH
 from tests.simulation.swarm.ordering.keys import PLAIN_READS
 from tests.simulation.swarm.ordering.messages import MessageFaults
 from tests.simulation.swarm.ordering.plans import EVENTS, PASTS, OrderingPlan, draw
-from tests.simulation.swarm.ordering.trial import follow
+from tests.simulation.swarm.ordering.trial import run_plan
 from tests.simulation.swarm.runner import ORDER, Campaign
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
@@ -38,7 +38,7 @@ SEEDS_MAX = 20
 
 @pytest.mark.parametrize("name", WORLDS)
 def test_commands_are_linearizable_under_faults(name):
-    result = follow(0, WORLDS[name])
+    result = run_plan(0, WORLDS[name])
     assert not result.violations, "\n".join([result.trace, *map(str, result.violations)])
     assert result.seen[name]
     assert not result.seen["ordering histories without a verdict"]
@@ -48,9 +48,9 @@ def test_commands_are_linearizable_under_faults(name):
 def test_ordering_invariant_is_violated_if_updates_merge(rule):
     plan = replace(BROKEN_BY_MERGING[rule], databases=[PLAIN_READS])
     for seed in range(SEEDS_MAX):
-        assert not follow(seed, plan).violations
+        assert not run_plan(seed, plan).violations
         with updates_merge():
-            if any(one.rule == rule for one in follow(seed, plan).violations):
+            if any(one.rule == rule for one in run_plan(seed, plan).violations):
                 return
     pytest.fail(f"no world of {SEEDS_MAX} breaks the rule {rule!r}")
 
@@ -60,17 +60,17 @@ def test_planted_group_bug_is_detected(bug):
     plan = replace(GROUPED, mixes=["incr"])
     for seed in range(SEEDS_MAX):
         with bug():
-            if any(one.rule == "linearizable" for one in follow(seed, plan).violations):
+            if any(one.rule == "linearizable" for one in run_plan(seed, plan).violations):
                 break
     else:
         pytest.fail(f"no world of {SEEDS_MAX} shows it")
-    assert not follow(seed, plan).violations
+    assert not run_plan(seed, plan).violations
 
 
 @pytest.mark.usefixtures("without_hedging")
 def test_set_reports_unknown_outcome_after_clock_jump():
     seed = 1798451619009
-    result = follow(seed, draw(seed), keep_all=True)
+    result = run_plan(seed, draw(seed), keep_all=True)
     assert "outcome unknown: the write was delayed by several seconds" in result.trace
     assert not result.violations
 

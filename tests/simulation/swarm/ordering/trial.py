@@ -21,7 +21,7 @@ from dynamo.api.databases import DATABASES
 from dynamo.core.ids import Key, encode_key
 from dynamo.node.membership.cluster_time import CHECK_S, INTERVAL_S
 from tests.simulation.support.checks import Outcome, Violation
-from tests.simulation.support.copies import tombstones, unsettled
+from tests.simulation.support.copies import convergence_problems, tombstones
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
 from tests.simulation.swarm.cluster.trial import Result
@@ -35,8 +35,8 @@ COLLECTED_S_MAX = 25.0
 LEAP_NOTICED_S_MAX = INTERVAL_S + 2 * CHECK_S
 
 
-def follow(seed, plan, *, keep_all=False, read_s=None):
-    """Run the world of a plan, as `support.trial.follow`."""
+def run_plan(seed, plan, *, keep_all=False, read_s=None):
+    """Run the world of a plan, as `cluster.trial.run_plan`."""
     messages, options = FaultyMessages(), replace(plan.options, keep_all=keep_all, read_s=read_s)
     with messages.installed():
         return in_world(seed, options, lambda world: OrderingTrial(world, plan, messages).run())
@@ -166,7 +166,7 @@ class OrderingTrial:
         world.network.heal_all()
         await asyncio.sleep(0.5)  # for slow messages
         await until(
-            lambda: not unsettled(world, keys) + world.describe_disagreements(),
+            lambda: not convergence_problems(world, keys) + world.describe_disagreements(),
             within_s=120,
             every_s=0.25,
         )

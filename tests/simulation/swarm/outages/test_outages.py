@@ -13,7 +13,7 @@ from tests.planted.replacing import replaced
 from tests.simulation.swarm import runner
 from tests.simulation.swarm.outages.fixed_plans import CLUSTER, REGIONS
 from tests.simulation.swarm.outages.plans import draw
-from tests.simulation.swarm.outages.trial import APPLICATIONS, follow
+from tests.simulation.swarm.outages.trial import APPLICATIONS, run_plan
 
 pytestmark = pytest.mark.simulation
 
@@ -87,8 +87,8 @@ def test_planted_bug_violates_expected_invariant(bug):
     first_seed = FIRST_SEEDS.get(bug, 0)
     for seed in range(first_seed, first_seed + SEEDS_MAX):
         with bug():
-            violations = follow(seed, plan).violations
+            violations = run_plan(seed, plan).violations
         if any(violation.rule == rule for violation in violations):
-            assert not follow(seed, plan).violations
+            assert not run_plan(seed, plan).violations
             return
     pytest.fail(f"no world of {SEEDS_MAX} breaks the rule {rule!r}")

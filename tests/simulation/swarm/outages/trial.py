@@ -16,7 +16,7 @@ from dynamo.api.databases import DATABASES
 from dynamo.errors import DynamoError
 from tests.simulation.regions.globe import Globe, options_of, redis
 from tests.simulation.support.chunks import lasting_wrong_chunks
-from tests.simulation.support.copies import unsettled
+from tests.simulation.support.copies import convergence_problems
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
 from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS, Result
@@ -46,8 +46,8 @@ LOOSE = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
 RECOVERED_S_MAX = 120.0
 
 
-def follow(seed, plan, *, keep_all=False, read_s=None):
-    """Run the world of a plan, as `support.trial.follow`."""
+def run_plan(seed, plan, *, keep_all=False, read_s=None):
+    """Run the world of a plan, as `cluster.trial.run_plan`."""
     options = options_of(plan.stragglers_s_max, nodes=plan.nodes["eu"])
     options = replace(options, keep_all=keep_all, read_s=read_s)
     excused = BAD_DISK_ERRORS if plan.disk_bytes else ()
@@ -119,7 +119,11 @@ async def _recover(history, keys):
     try:
         if not history.plan.has_regions:
             world = globe.worlds["eu"]
-            await until(lambda: not unsettled(world, keys, 3), within_s=RECOVERED_S_MAX, every_s=1)
+            await until(
+                lambda: not convergence_problems(world, keys, 3),
+                within_s=RECOVERED_S_MAX,
+                every_s=1,
+            )
         for one, other in permutations(globe.worlds, 2):
             await globe.wait(one, other, timeout_s=RECOVERED_S_MAX)
     except (TimeoutError, DynamoError) as error:

@@ -21,7 +21,7 @@ from dynamo.storage.tree_index import state_digest
 from tests.simulation.regions.globe import on_globe, options_of
 from tests.simulation.support.checks import Violation
 from tests.simulation.support.chunks import lasting_wrong_chunks
-from tests.simulation.support.reshaping import changed
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.regions.channels import ChannelClients
 from tests.simulation.swarm.regions.clients import MARKER, Clients
@@ -137,7 +137,7 @@ class Troubles:
         world = self._globe.worlds[one]
         if len(world.names) < 4 or not self._is_first("shrink", one):
             return False
-        await changed(world, MembershipChanges(leave=[world.names[1]]), at=world.names[0])
+        await change_membership(world, MembershipChanges(leave=[world.names[1]]), at=world.names[0])
 
     async def add_region(self, _one, _other):
         if len(self._globe.worlds) > 2 or len(self.members) < 2:
@@ -270,8 +270,8 @@ async def _calm(globe, troubles):
     return worlds
 
 
-def follow(seed, *, keep_all=False, read_s=None):
-    """As `support.trial.follow`, but the plan is drawn on the way."""
+def run_seed(seed, *, keep_all=False, read_s=None):
+    """As `cluster.trial.run_plan`, but the plan is drawn on the way."""
     rng = random.Random(f"{seed}/regions")
     options = options_of(rng.choice((1.0, 2.0)), link_queue_keys_max=rng.choice((4, 100_000)))
 

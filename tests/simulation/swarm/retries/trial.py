@@ -38,7 +38,7 @@ LEAD_S = 0.05
 """Clients start up to this long before a fault, so that it meets requests in flight."""
 
 
-def follow(seed, plan, *, keep_all=False):
+def run_plan(seed, plan, *, keep_all=False):
     """Run and check a plan. The seed determines everything that the plan leaves open."""
     options = WorldOptions(
         nodes=plan.nodes,

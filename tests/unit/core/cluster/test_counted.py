@@ -11,9 +11,9 @@ from dynamo.core.cluster.membership import decode_member
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.rebalancing.move_progress import decode_progress
 from dynamo.errors import CodecError
-from tests.unit.core.rebalancing.clusters import born
+from tests.unit.core.rebalancing.clusters import initial_placement
 
-PLACEMENT = born(3, "ab", partitions=8).to_fact()
+PLACEMENT = initial_placement(3, "ab", partitions=8).to_fact()
 MANY = 200_000
 
 

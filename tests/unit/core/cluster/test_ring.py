@@ -15,14 +15,14 @@ from dynamo.core.cluster.ring import PARTITIONS_MAX, Ring, Route
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ConfigError
 from tests.unit.core.cluster.rings import moving, ring_in_order
-from tests.unit.core.rebalancing.clusters import born, seats
+from tests.unit.core.rebalancing.clusters import initial_placement, seats
 
 FOUR = ring_in_order("abcd", 4)
 
 
 @cache
 def dealt_ring(size, zones):
-    return Ring(32, born(size, zones))
+    return Ring(32, initial_placement(size, zones))
 
 
 rings = st.builds(dealt_ring, st.integers(1, 8), st.sampled_from(["x", "xxy", "xyz", "wxyz"]))

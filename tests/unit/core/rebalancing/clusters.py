@@ -21,7 +21,7 @@ def seats(size, zones=("",)):
     return {f"n{i + 1}": SEAT._replace(zone=zones[i % len(zones)]) for i in range(size)}
 
 
-def born(size, zones=("",), partitions=32, n=3):
+def initial_placement(size, zones=("",), partitions=32, n=3):
     """The placement of equal nodes that started together."""
     return transitions.founding_placement(seats(size, zones), partitions, {TYPE: n}, born_ms=1)
 

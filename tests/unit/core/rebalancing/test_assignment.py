@@ -17,7 +17,7 @@ def equal(size, zones=("",)):
     return {f"n{i}": MemberWeightAndDomains(1, zones[i % len(zones)]) for i in range(size)}
 
 
-def born(members, partitions=256):
+def initial_assignment(members, partitions=256):
     return assign_partitions([()] * partitions, members, 3)
 
 
@@ -43,7 +43,7 @@ def assert_even(replicas, size):
     + [(1024, size) for size in (range(2, 301) if IS_THOROUGH else (300,))],
 )
 def test_initial_loads_are_within_10_percent_of_mean(partitions, size):
-    assert_even(born(equal(size), partitions), size)
+    assert_even(initial_assignment(equal(size), partitions), size)
 
 
 @pytest.mark.parametrize(
@@ -62,20 +62,20 @@ def test_growth_stays_balanced_and_moves_copies_only_to_new_nodes(partitions, si
 
 @pytest.mark.parametrize("partitions", [8, 32, 256, 1024, 4096])
 def test_adding_sixth_node_moves_minimum_number_of_copies(partitions):
-    five = born(equal(5), partitions)
+    five = initial_assignment(equal(5), partitions)
     assert gained(five, assign_partitions(five, equal(6), 3)) == {"n5": 3 * partitions / 6}
 
 
 @pytest.mark.parametrize("size", [4, 6, 12, 30])
 def test_node_loss_moves_only_that_nodes_copies(size):
-    before = born(equal(size))
+    before = initial_assignment(equal(size))
     after = assign_partitions(before, equal(size - 1), 3)
     assert_even(after, size - 1)
     assert gained(before, after).total() == loads(before)[f"n{size - 1}"]
 
 
 def test_failed_node_load_spreads_over_all_others():
-    replicas = born(equal(8))
+    replicas = initial_assignment(equal(8))
     for down in equal(8):
         partners = loads(nodes for nodes in replicas if down in nodes)
         del partners[down]
@@ -104,7 +104,10 @@ def test_load_is_proportional_to_weight_within_node_and_zone_constraints(weights
     members = {
         f"n{i}": share for i, share in enumerate(map(MemberWeightAndDomains, weights, zones))
     }
-    for replicas in born(members), assign_partitions(born(equal(4)), members, 3):
+    for replicas in (
+        initial_assignment(members),
+        assign_partitions(initial_assignment(equal(4)), members, 3),
+    ):
         assert [loads(replicas)[node] for node in members] == held
 
 
@@ -113,7 +116,7 @@ def test_maximum_partition_count_is_balanced_with_bounded_work(monkeypatch):
     monkeypatch.setattr(
         ReplicaSlotTable, "replace_holder", lambda *what: takeovers.append(take(*what))
     )
-    six = born(equal(6), PARTITIONS_MAX)
+    six = initial_assignment(equal(6), PARTITIONS_MAX)
     seven = assign_partitions(six, equal(7), 3)
     assert len(takeovers) < 5000
     assert gained(six, seven).keys() == {"n6"}
@@ -121,7 +124,7 @@ def test_maximum_partition_count_is_balanced_with_bounded_work(monkeypatch):
 
 
 def test_balanced_non_repeating_assignment_is_unchanged():
-    in_ranges = sorted(born(equal(4), 2048))
+    in_ranges = sorted(initial_assignment(equal(4), 2048))
     assert assign_partitions(in_ranges, equal(4), 3) == in_ranges
 
 
@@ -196,7 +199,7 @@ def test_assignment_separates_machines_and_is_fair_and_stable(seed):
 
 def test_load_is_even_across_equal_machines_in_two_racks():
     members = {f"n{i}": MemberWeightAndDomains(1, "ab"[i % 2], f"m{i % 4}") for i in range(16)}
-    assert_even(born(members), 16)
+    assert_even(initial_assignment(members), 16)
 
 
 @pytest.mark.parametrize(("seed", "checksum"), [(1, 1146926560), (3, 3602241688)])

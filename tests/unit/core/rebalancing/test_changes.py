@@ -13,15 +13,15 @@ from dynamo.errors import BadRequest
 from tests.unit.core.rebalancing.clusters import (
     COPY_BYTES,
     SEAT,
-    born,
     finished,
     held_by,
     incoming,
+    initial_placement,
     seats,
     surveyed,
 )
 
-SIX = born(6)
+SIX = initial_placement(6)
 GROWING = begin_rebalance(SIX, seats(7))
 
 
@@ -51,7 +51,7 @@ def test_joining_replacement_gets_only_partitions_of_dead_node():
 
 
 def test_replacing_with_existing_member_transfers_only_partitions_of_dead_node():
-    seven = born(7, partitions=256)
+    seven = initial_placement(7, partitions=256)
     after = planned_placement(
         MembershipChanges(replace={"n2": "n7"}), surveyed(seven, silent=["n2"])
     )
@@ -66,7 +66,7 @@ def test_replacement_of_dead_joining_node_inherits_its_target_partitions():
 
 
 def test_a_replacement_in_another_zone_keeps_the_zones_apart():
-    survey = surveyed(born(6, "abc"), n7={"seat": SEAT._replace(zone="a")})
+    survey = surveyed(initial_placement(6, "abc"), n7={"seat": SEAT._replace(zone="a")})
     after = planned_placement(MembershipChanges(replace={"n2": "n7"}), survey)
     assert all(
         {after.members[node].zone for node in nodes} == {*"abc"} for nodes in after.target_replicas
@@ -143,7 +143,7 @@ def test_changes_are_rejected_until_token_ring_is_converted():
 
 @pytest.mark.parametrize("accepted", [0, 7, 9])
 def test_accept_loss_must_equal_number_of_lost_partitions(accepted):
-    survey = surveyed(born(4, n=1), silent=["n4"])
+    survey = surveyed(initial_placement(4, n=1), silent=["n4"])
     assert refusal(survey, dead=["n4"], accept_loss=accepted) == ["8", "1", "8"]
     assert planned_placement(
         MembershipChanges(dead=["n4"], accept_loss=8), survey

@@ -25,10 +25,10 @@ from dynamo.core.rebalancing.paxos import (
 from dynamo.core.rebalancing.report import move_status_of
 from dynamo.core.rebalancing.transitions import begin_rebalance
 from dynamo.errors import CodecError
-from tests.unit.core.rebalancing.clusters import SEAT, TYPE, born, seats, surveyed
+from tests.unit.core.rebalancing.clusters import SEAT, TYPE, initial_placement, seats, surveyed
 from tests.unit.core.rebalancing.sizes import seeds
 
-PLACEMENT = begin_rebalance(born(3, "ab", partitions=8), seats(4, "ab"))
+PLACEMENT = begin_rebalance(initial_placement(3, "ab", partitions=8), seats(4, "ab"))
 FACT = PLACEMENT.to_fact()
 PROMISES = AcceptorState(7, Ballot(9, "n2"), Ballot(8, "n1"), b"value")
 PROGRESS = MoveProgress(epoch=2, seat=SEAT, copied=frozenset([1, 5]), copy_s=0.5, obstacle="é")

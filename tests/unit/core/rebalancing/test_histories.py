@@ -20,7 +20,14 @@ from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.next_placement import next_automatic_placement
 from dynamo.core.rebalancing.report import move_status_of, preview_of
 from dynamo.errors import BadRequest
-from tests.unit.core.rebalancing.clusters import BUCKET, N_IS_3, SEAT, TYPE, born, surveyed
+from tests.unit.core.rebalancing.clusters import (
+    BUCKET,
+    N_IS_3,
+    SEAT,
+    TYPE,
+    initial_placement,
+    surveyed,
+)
 from tests.unit.core.rebalancing.sizes import seeds
 
 PARTITIONS = range(8)
@@ -54,7 +61,7 @@ class History:
     def __init__(self, seed):
         self.rng = random.Random(seed)
         self.zones = self.rng.choice(["a", "ab", "abcd"])
-        self.now = born(self.rng.randint(1, 6), self.zones, len(PARTITIONS))
+        self.now = initial_placement(self.rng.randint(1, 6), self.zones, len(PARTITIONS))
         self.n_vals = [N_IS_3]
         self.removed = set()
         self.wave_bytes_max = self.rng.choice([1, waves.WAVE_BYTES_MAX])

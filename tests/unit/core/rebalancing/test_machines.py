@@ -16,9 +16,9 @@ from tests.unit.core.rebalancing.clusters import (
     N_IS_3,
     SEAT,
     TYPE,
-    born,
     finished,
     held_by,
+    initial_placement,
     surveyed,
 )
 
@@ -44,7 +44,7 @@ def machines_of(placement):
 
 
 def test_member_without_machine_is_encoded_as_in_release_0_1_0():
-    members, *_ = msgpack.unpackb(born(3).to_fact().body, strict_map_key=False)
+    members, *_ = msgpack.unpackb(initial_placement(3).to_fact().body, strict_map_key=False)
     progress = msgpack.unpackb(encode_progress(MoveProgress(epoch=1, seat=SEAT)))
     assert {len(seat) for _, seat in members} == {len(progress["seat"])} == {4}
 
@@ -59,7 +59,7 @@ def test_machines_and_gateways_survive_encoding():
 
 def test_replicas_are_separated_when_members_report_shared_machine():
     progress = {node: {"seat": SEAT._replace(machine="m")} for node in ("n1", "n2")}
-    after = next_of(surveyed(born(4), **progress))
+    after = next_of(surveyed(initial_placement(4), **progress))
     assert machines_of(after) == {3}
     assert next_of(surveyed(finished(after))) is None
 
@@ -72,7 +72,7 @@ def test_node_that_clears_machine_setting_becomes_its_own_machine():
 
 def test_gateway_does_not_set_zone_of_its_machine():
     gateways = {f"g{i}": {"seat": SEAT._replace(weight=0, machine=f"n{i}")} for i in (1, 2)}
-    status = move_status_of(surveyed(next_of(surveyed(born(6, "abc"), **gateways))))
+    status = move_status_of(surveyed(next_of(surveyed(initial_placement(6, "abc"), **gateways))))
     zones = {share.node: share.zone for share in status.nodes}
     assert (zones["n1"], zones["g1"], status.zones_shared) == ("a", "a", [])
 
@@ -90,7 +90,7 @@ def test_zone_change_applies_to_whole_machine():
 
 
 def test_gateway_joins_without_rebalance_or_free_space():
-    survey = surveyed(born(3), g={"seat": SEAT._replace(weight=0), "room_bytes": 0})
+    survey = surveyed(initial_placement(3), g={"seat": SEAT._replace(weight=0), "room_bytes": 0})
     after = next_of(survey)
     assert ("g" in after.members, after.targets, "g" in after.voters) == (True, {}, False)
     assert next_of(surveyed(after)) is None
@@ -98,11 +98,11 @@ def test_gateway_joins_without_rebalance_or_free_space():
 
 def test_gateway_does_not_count_towards_minimum_member_count():
     with pytest.raises(BadRequest, match="2 would remain"):
-        planned_placement(MembershipChanges(weight={"n1": 0}), surveyed(born(3)))
+        planned_placement(MembershipChanges(weight={"n1": 0}), surveyed(initial_placement(3)))
 
 
 def test_node_becoming_gateway_keeps_partitions_after_abort_or_node_loss():
-    moving = planned_placement(MembershipChanges(weight={"n1": 0}), surveyed(born(4)))
+    moving = planned_placement(MembershipChanges(weight={"n1": 0}), surveyed(initial_placement(4)))
     assert held_by(finished(moving), "n1") == 0
     assert next_of(surveyed(transitions.abort_moves(moving))) is None
     assert all("n1" in nodes for nodes in next_of(surveyed(moving, removed=["n2"])).target_replicas)
@@ -117,7 +117,7 @@ def notes_of(placement, **new):
 
 @pytest.mark.parametrize(("size", "zones"), [(3, "abc"), (6, "abc")])
 def test_preview_warns_if_new_node_relieves_only_its_zone(size, zones):
-    (note,) = notes_of(born(size, zones), n9=asking(zone="a"))
+    (note,) = notes_of(initial_placement(size, zones), n9=asking(zone="a"))
     assert all(words in note for words in ("only on zone 'a'", "'b' and 'c'"))
 
 
@@ -127,6 +127,6 @@ def test_preview_warns_if_new_node_relieves_only_its_machine():
 
 
 def test_preview_has_no_warning_if_all_domains_are_relieved():
-    assert not notes_of(born(4), n9=asking())
-    assert not notes_of(born(8, "abcd"), n9=asking(zone="a"))
-    assert not notes_of(born(3, "abc"), **{zone: asking(zone=zone) for zone in "abc"})
+    assert not notes_of(initial_placement(4), n9=asking())
+    assert not notes_of(initial_placement(8, "abcd"), n9=asking(zone="a"))
+    assert not notes_of(initial_placement(3, "abc"), **{zone: asking(zone=zone) for zone in "abc"})

@@ -14,15 +14,15 @@ from tests.unit.core.rebalancing.clusters import (
     N_IS_3,
     SEAT,
     TYPE,
-    born,
     finished,
     held_by,
     incoming,
+    initial_placement,
     seats,
     surveyed,
 )
 
-FOUR = born(4)
+FOUR = initial_placement(4)
 GROWING = begin_rebalance(FOUR, seats(5))
 ALL = range(32)
 
@@ -116,7 +116,7 @@ def test_abort_does_not_keep_replicas_beyond_lowered_n_val():
 
 
 def test_token_ring_is_converted_unchanged_once_gossip_has_converged():
-    old = replace(born(5, n=5), born_ms=0, counts={})
+    old = replace(initial_placement(5, n=5), born_ms=0, counts={})
     assert next_of(surveyed(old, n2={"facts": b"others"})) is None
     after = next_of(surveyed(old))
     assert after.target_replicas == after.replicas == [nodes[:3] for nodes in old.replicas]

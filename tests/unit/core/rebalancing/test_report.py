@@ -8,9 +8,16 @@ from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.report import ASSUMED_BYTES_PER_S, move_status_of, preview_of
 from dynamo.core.rebalancing.transitions import begin_rebalance, finish_moves
-from tests.unit.core.rebalancing.clusters import COPY_BYTES, SEAT, born, finished, seats, surveyed
+from tests.unit.core.rebalancing.clusters import (
+    COPY_BYTES,
+    SEAT,
+    finished,
+    initial_placement,
+    seats,
+    surveyed,
+)
 
-FOUR = born(4)
+FOUR = initial_placement(4)
 REPLACING = planned_placement(MembershipChanges(replace={"n4": "n5"}), surveyed(FOUR, n5={}))
 MOVING = [*REPLACING.targets]
 
@@ -33,7 +40,7 @@ def test_preview_estimates_transfer_size_and_duration():
 
 
 def test_preview_lists_risks():
-    survey = surveyed(born(6, "ab"), silent=["n5", "n6"])
+    survey = surveyed(initial_placement(6, "ab"), silent=["n5", "n6"])
     after = planned_placement(MembershipChanges(dead=["n6"]), survey)
     risks = preview_of("p", after, survey.progress_by_node).risks
     for risk, fact in zip(risks, ["16 partitions", "n6", "n5", "2 zones"], strict=True):

@@ -7,7 +7,7 @@ from dynamo.core.rebalancing.move_progress import decode_progress, encode_progre
 from dynamo.core.rebalancing.report import move_status_of
 from dynamo.core.rebalancing.shared_disks import DiskSpace
 from dynamo.errors import BadRequest
-from tests.unit.core.rebalancing.clusters import COPY_BYTES, SEAT, born, surveyed
+from tests.unit.core.rebalancing.clusters import COPY_BYTES, SEAT, initial_placement, surveyed
 
 SHARE_BYTES = 12 * COPY_BYTES  # 96 copies on eight nodes
 SMALL = DiskSpace(b"sda", 2 * SHARE_BYTES - 1)
@@ -19,7 +19,7 @@ def arriving(first, second, second_machine="m"):
     """Two new nodes, each with a size limit that just holds its share."""
     limit = {"room_bytes": SHARE_BYTES}
     return surveyed(
-        born(6),
+        initial_placement(6),
         a={"seat": SEAT._replace(machine="m"), "disk_space": first, **limit},
         b={"seat": SEAT._replace(machine=second_machine), "disk_space": second, **limit},
     )
@@ -51,7 +51,9 @@ def test_nodes_that_fit_are_accepted(disks):
 
 def test_admission_counts_node_that_is_still_copying_to_same_disk():
     report = {"seat": SEAT._replace(machine="m"), "disk_space": SMALL}
-    moving = planned_placement(MembershipChanges(join=["a"]), surveyed(born(6), a=report))
+    moving = planned_placement(
+        MembershipChanges(join=["a"]), surveyed(initial_placement(6), a=report)
+    )
     assert not surveyed(moving, a=report, b=report).admissible_nodes
 
 

@@ -13,7 +13,14 @@ from dynamo.core.rebalancing.move_progress import ChunkProgress
 from dynamo.core.rebalancing.next_placement import next_automatic_placement
 from dynamo.core.rebalancing.report import move_status_of
 from dynamo.core.rebalancing.waves import WAVE_COPIES_MIN, split_into_waves
-from tests.unit.core.rebalancing.clusters import COPY_BYTES, N_IS_3, TYPE, born, seats, surveyed
+from tests.unit.core.rebalancing.clusters import (
+    COPY_BYTES,
+    N_IS_3,
+    TYPE,
+    initial_placement,
+    seats,
+    surveyed,
+)
 
 WAVE_COPIES = 5
 
@@ -29,7 +36,7 @@ def following(placement, n_vals=N_IS_3, *, may_switch_some=True, **how):
 
 
 def growing(size=3, by=1, bytes_max=WAVE_COPIES * COPY_BYTES):
-    before = born(size, partitions=64)
+    before = initial_placement(size, partitions=64)
     return split_into_waves(
         transitions.begin_rebalance(before, seats(size + by)), surveyed(before), bytes_max
     )
@@ -54,7 +61,7 @@ def test_each_new_node_has_its_own_wave():
 
 
 def test_queued_partition_is_served_by_old_replicas_only():
-    before, placement = born(3, partitions=64), growing()
+    before, placement = initial_placement(3, partitions=64), growing()
     ring = Ring(64, placement)
     assert placement.queued
     for partition in placement.queued:
@@ -123,7 +130,7 @@ def with_chunks(placement, sent=(), **overrides):
 
 
 def test_a_partition_stays_queued_until_its_new_replicas_have_its_chunks():
-    before = born(3)
+    before = initial_placement(3)
     after = transitions.begin_rebalance(before, seats(4))
     begun = split_into_waves(
         after, surveyed(before, **with_chunks(before, sent=after.targets)), 10**12
@@ -140,7 +147,7 @@ def test_a_partition_stays_queued_until_its_new_replicas_have_its_chunks():
 
 
 def test_replacing_lost_replica_does_not_wait_for_chunks():
-    before = born(4)
+    before = initial_placement(4)
     after = following(before, removed=["n4"], **with_chunks(before))
     lost = {p for p, nodes in enumerate(before.replicas) if "n4" in nodes}
     assert lost <= after.joint_replicas.keys()
