@@ -149,14 +149,16 @@ class CommitQueue:
         self, group: Sequence[QueuedCommit], errors: Sequence[StorageError | None]
     ) -> None:
         """Call the callback of each commit in a group, in order, with its error or None."""
-        self._groups += None in errors
+        if None in errors:
+            self._groups += 1
         if group:
             now_s = self._clock_s()
             self._last_commit_duration_s, self._commit_started_at_s = (
                 now_s - self._commit_started_at_s,
                 now_s,
             )
-            self.slow_group_count += self._last_commit_duration_s > SLOW_COMMIT_S
+            if self._last_commit_duration_s > SLOW_COMMIT_S:
+                self.slow_group_count += 1
         for commit, error in zip(group, errors, strict=True):
             self.queued_bytes -= commit.size
             if error is None:

@@ -592,7 +592,8 @@ class ObjectStore(ObjectReader):
                 self._mark_suspect(storage_key)
             elif self._lost and self._is_lost(storage_key):
                 self._lost.remove(storage_key)
-                self.repaired += bool(change.after)
+                if change.after:
+                    self.repaired += 1
                 self.chunks.chunks_at(storage_key).sweep_later()
         for follower in followers:
             try:

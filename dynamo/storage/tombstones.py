@@ -101,7 +101,7 @@ class DeadKeyList:
         self._engine = engine
         self._table = table
         self._storage_key = storage_key
-        self._key_at = _TIME_BYTES + _SIZE_BYTES * (table is Table.EXPIRIES)
+        self._key_at = _TIME_BYTES + (_SIZE_BYTES if table is Table.EXPIRIES else 0)
 
     @property
     def entry_count(self) -> int:

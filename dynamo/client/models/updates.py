@@ -180,6 +180,5 @@ def _reject_changes_to_excluded_fields(found: list[Difference], merged: Value) -
             raise BadRequest(
                 f"update() cannot change the stored field {field_path(difference.path)!r:.200},"
                 " which the codec's class excludes from its JSON. Nothing was written."
-                " Stop excluding the"
-                " field, or replace the whole value with put()"
+                " Stop excluding the field, or replace the whole value with put()"
             )

@@ -392,8 +392,10 @@ def export(
                 large = LargeKeyTransfer(database or TransferClient(urls, named), retry_s)
                 its = split_into_part_records(its, large.read_pages(key, is_redis=bool(database)))
             file.writelines(map(render, split_long_values(its)))
-            keys += bool(found.siblings)
-            conflicts += len(found.siblings) > 1
+            if found.siblings:
+                keys += 1
+            if len(found.siblings) > 1:
+                conflicts += 1
             progress.update(keys, keys)
     ProgressLine.print_message(f"exported {pluralize(keys, 'key')}", err=path == STANDARD_OUTPUT)
     if conflicts:

@@ -272,7 +272,8 @@ class Handoff(Part):
             if len(outcomes) < len(receivers):
                 return
             if (outcome := max(outcomes)) is _Outcome.DELIVERED:
-                self._counters.hints_rehomed += receivers != (target,)
+                if receivers != (target,):
+                    self._counters.hints_rehomed += 1
                 self._hints.remove_delivered(target, key, state, on_dropped)
             else:
                 end(outcome)
@@ -317,7 +318,8 @@ class Handoff(Part):
         for node in receivers:
             await self._pacer.admit()
             await self._deliver_collection_hint(node, target, key)
-        self._counters.hints_rehomed += receivers != (target,)
+        if receivers != (target,):
+            self._counters.hints_rehomed += 1
         self._hints.remove_delivered(target, key, state, _log_failed_drop)
 
     async def _drop_if_known(self, row: HintRow) -> None:

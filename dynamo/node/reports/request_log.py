@@ -119,7 +119,8 @@ class RequestLog(Part):
         if (second := int(self._clock_s())) != self._second:
             self._second, self._lines = second, {}
         lines = self._lines[message] = self._lines.get(message, 0) + 1
-        self._skipped_count += lines > per_s_max
+        if lines > per_s_max:
+            self._skipped_count += 1
         return lines <= per_s_max
 
     def _tell_replicas(self, request_id: str, key: Key) -> None:

@@ -286,7 +286,8 @@ class KeyChunks:
         self._require_walk_cached(walk, trusted, RECEIVED_MAX)
         for chunk_id, data in walk.next_chunks_not_in(trusted, self):
             added[chunk_id] = data
-            foreign += chunk_id not in self._cache.receivers
+            if chunk_id not in self._cache.receivers:
+                foreign += 1
             if walk.lacking or foreign > RECEIVED_MAX:
                 break
         if not walk.has_visited_all:

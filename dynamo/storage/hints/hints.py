@@ -400,7 +400,8 @@ class HintStore(HintReader):
                 continue
             batch.sequence += 1
             batch.counted["stored"] += 1
-            batch.counted["superseded"] += row is not None
+            if row is not None:
+                batch.counted["superseded"] += 1
             since = batch.sequence if row is None else row.since
             size_bytes = len(key) + len(joined)
             row = HintRow(target, batch.sequence, since, merge.hinted_at_ms, size_bytes, key)

@@ -136,8 +136,10 @@ class Evictor:
             state = self._write(
                 key, merged, commits, has_copy=not own.is_empty, has_expired=not is_evicted
             )
-            counters.evicted_keys += is_evicted
-            counters.expired_keys_replaced += not is_evicted
+            if is_evicted:
+                counters.evicted_keys += 1
+            else:
+                counters.expired_keys_replaced += 1
             for node in self._survey.other_primaries(key):
                 self._send(node, ReplicaPut(key, state, ""), self._timeout_s, _ignore)
         elif has_non_tombstone_value(own):  # another node has written the tombstone

@@ -108,7 +108,8 @@ class Memtable:
                     size_bytes += len(key)
                 value = values[key] = operation.value
                 if value is None:
-                    self._deletes += operation.table is not Table.META
+                    if operation.table is not Table.META:
+                        self._deletes += 1
                 else:
                     size_bytes += len(value)
         self.size_bytes = size_bytes

@@ -171,7 +171,9 @@ class RegionAntiEntropy:
         that it holds. Returns whether each differing key was delivered or queued as a large key.
         """
         ctx, view, began_s = self._ctx, self._view, self._ctx.clock_s()
-        self.passes_begun, losses = self.passes_begun + is_pass, self._outbox.large_keys.losses
+        if is_pass:
+            self.passes_begun += 1
+        losses = self._outbox.large_keys.losses
         held = sorted(view.ring.partitions_of(view.me, N_MAX))
         owned = [
             partition for partition in held if first_reachable_replica(view, partition) == view.me
