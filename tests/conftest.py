@@ -1,4 +1,7 @@
-"""The three tiers of tests, and what makes a run repeat. CONTRIBUTING.md describes both."""
+"""Assigns tests to the three tiers, and applies the settings that make runs reproducible.
+
+CONTRIBUTING.md describes both.
+"""
 
 import gc
 import math
@@ -30,7 +33,7 @@ pytest_plugins = [
 IS_DEFAULT_RUN = pytest.StashKey[bool]()
 
 USUAL_FRACTION_OF_SEEDS = 1 / 4
-"""How much of `parametrize("seed", range(n))` a quick simulation runs without `--thorough`.
+"""The fraction of `parametrize("seed", range(n))` that quick simulations run without `--thorough`.
 
 A slow simulation runs only the first seed. A list of seeds always runs in full.
 """
@@ -38,7 +41,7 @@ A slow simulation runs only the first seed. A list of seeds always runs in full.
 THOROUGH_TIMEOUT_S = 1800
 """Replaces the default timeout with `--thorough`, where tests do ten or more times the work."""
 
-# How long an example takes says more about the machine than about the code.
+# Time limits are disabled, because an example's duration depends mostly on the machine.
 _COMMON = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
 settings.register_profile("usual", _COMMON, max_examples=50, derandomize=True)
 settings.register_profile("thorough", _COMMON, max_examples=500, derandomize=False)
@@ -64,27 +67,28 @@ def pytest_addoption(parser):
 
 def pytest_configure(config):
     gc.set_threshold(GARBAGE_OBJECTS_MIN)
-    asked = config.option
-    SEARCH.is_thorough = asked.thorough
-    if asked.seed is not None:
-        SEARCH.seed = asked.seed
-    elif asked.thorough:
+    options = config.option
+    SEARCH.is_thorough = options.thorough
+    if options.seed is not None:
+        SEARCH.seed = options.seed
+    elif options.thorough:
         SEARCH.seed = int(time.time()) * 1000
-    if asked.thorough and asked.timeout is None:
-        asked.timeout = THOROUGH_TIMEOUT_S
-    settings.load_profile("thorough" if asked.thorough else "usual")
-    if not asked.thorough:
+    if options.thorough and options.timeout is None:
+        options.timeout = THOROUGH_TIMEOUT_S
+    settings.load_profile("thorough" if options.thorough else "usual")
+    if not options.thorough:
         _draw_no_constants_from_modules(config)
-    if not (asked.thorough or asked.file_or_dir or asked.markexpr or asked.keyword):
+    if not (options.thorough or options.file_or_dir or options.markexpr or options.keyword):
         config.stash[IS_DEFAULT_RUN] = True
         config.args = [str(TESTS / folder) for folder in CORE_FOLDERS]
-        asked.markexpr = "quick"
+        options.markexpr = "quick"
 
 
 def _draw_no_constants_from_modules(config):
-    """Hypothesis mixes in the literals of all loaded modules, and has no setting against it.
+    """Stop Hypothesis from using the literals in loaded modules as examples.
 
-    The examples of a test would depend on which other tests are collected.
+    Otherwise, a test's examples would depend on which other tests are collected. Hypothesis has no
+    setting for this.
     """
     if hasattr(providers, "_get_local_constants"):  # private, so a release may drop it
         patch = pytest.MonkeyPatch()
@@ -94,7 +98,7 @@ def _draw_no_constants_from_modules(config):
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection():
-    """Keep the garbage collector away from the thousands of tests, which stay to the end."""
+    """Exclude the collected tests from garbage collection, because they live for the whole run."""
     gc.disable()
     try:
         return (yield)

@@ -1,4 +1,8 @@
-"""How far tests search: a little from fixed seeds, or far from fresh ones (`--thorough`)."""
+"""Sizes and seeds for randomized tests.
+
+By default, tests run short searches from fixed seeds. With `--thorough`, they run long searches
+from fresh seeds.
+"""
 
 from dataclasses import dataclass
 from typing import TypeVar
@@ -6,16 +10,17 @@ from typing import TypeVar
 T = TypeVar("T")
 
 GARBAGE_OBJECTS_MIN = 50_000
-"""New objects between two garbage collections. With Python's 700 they take a tenth of a run."""
+"""The garbage collection threshold. At Python's default of 700, collection takes 10% of a run."""
 
 
 @dataclass
 class Search:
-    """What the command line asks for.
+    """The search options from the pytest command line.
 
     Attributes:
-        is_thorough: `--thorough` was given.
-        seed: where the swarm and the fuzzers begin: `--seed`, else fresh if thorough, else 1.
+        is_thorough: whether `--thorough` was given.
+        seed: the first seed for the swarm and the fuzzers, from `--seed`. The default is 1, or a
+            time-based seed with `--thorough`.
     """
 
     is_thorough: bool = False
@@ -27,5 +32,5 @@ SEARCH = Search()
 
 
 def sized(usual: T, *, thorough: T) -> T:
-    """A number of keys, rounds or examples, for this run."""
+    """Choose a test size, such as a number of keys or rounds, according to `--thorough`."""
     return thorough if SEARCH.is_thorough else usual

@@ -1,22 +1,24 @@
-"""Every command that README.md and the pages in docs/ mark to be tried is run as it stands there.
+"""Runs the examples in README.md and docs/ exactly as written, and checks their output.
 
-    <!-- try -->                  a block of shell or Python; it has to succeed
-    <!-- try, exits with 3 -->    the same, where another exit status is right
-    <!-- shows -->                what it prints; `...` on a line of its own stands for any
-                                  lines, within a line for a part of it
-    <!-- shows, parts in any order -->    lines that it prints, among others
-    <!-- not run: REASON -->      a block of shell that no test can run
+An HTML comment above a code block determines how the block is tested:
 
-What a reader does by hand, or never needs, stands in comments directly above the `try`:
+    <!-- try -->                  run this shell or Python block, which must succeed
+    <!-- try, exits with 3 -->    run it, and expect this exit status
+    <!-- shows -->                the expected output; `...` matches any text within a line, or
+                                  any number of lines if it is on a line of its own
+    <!-- shows, parts in any order -->    lines that must appear somewhere in the output
+    <!-- not run: REASON -->      a shell block that cannot be tested
 
-    <!-- copy WORD from REGEX -->     WORD is replaced by the group of the last earlier match
-    <!-- goes on after status 1 -->   a command may exit so, and the next ones run
-    <!-- repeat until shown -->       the output comes a moment later, as that of a log does
-    <!-- first: SHELL -->             runs before the block, in its shell
+Directives directly above `try` cover a reader's manual steps, and setup that only the test needs:
 
-The pages of a folder share one cluster of five nodes, as a reader's do, and are run in the order of
-the index. They find the cluster's data in `dynamo-data`, as after `dynamo up`. Pages that type
-verbs share a `dynamo demo` instead, and show standard error too, as a terminal does.
+    <!-- copy WORD from REGEX -->     replace WORD with the group last matched in earlier output
+    <!-- goes on after status 1 -->   continue if a command exits with this status
+    <!-- repeat until shown -->       retry until the output matches, for example to await a log
+    <!-- first: SHELL -->             run this command before the block, in the same shell
+
+The pages in a folder share one five-node cluster, and run in index order. The cluster's data is in
+`dynamo-data`, as it is after `dynamo up`. Pages that use `dynamo demo` commands share a demo
+cluster instead, and their expected output includes standard error.
 """
 
 import asyncio
@@ -58,12 +60,12 @@ _SATURATION_WARNING = re.compile(
 
 
 class Trial(NamedTuple):
-    """A block to try.
+    """A runnable code block.
 
     Attributes:
-        shown: what the page says that it prints; None if it does not say.
-        in_any_order: `shown` is lines of it, and not all.
-        directions: the comments above it.
+        shown: the expected output, or None if the page gives none.
+        in_any_order: whether `shown` is an unordered subset of the output lines.
+        directions: the directive comments above the block.
     """
 
     commands: str
@@ -74,7 +76,7 @@ class Trial(NamedTuple):
     directions: str = ""
 
     def as_typed(self, earlier_output: str) -> str:
-        """The commands, with the directions carried out."""
+        """The commands after applying the directives."""
         commands = self.commands
         for word, pattern in re.findall(r"<!-- copy (\w+) from (.*) -->", self.directions):
             commands = commands.replace(word, re.findall(pattern, earlier_output)[-1])
@@ -84,7 +86,7 @@ class Trial(NamedTuple):
         return "\n".join([*first, commands])
 
     def is_shown_by(self, printed: str) -> bool:
-        """Whether `printed` is what the page says."""
+        """Whether `printed` matches the expected output."""
         printed = _SATURATION_WARNING.sub("", printed.replace("\r", "")).rstrip("\n")
         lines = (self.shown or "").splitlines()
         if self.in_any_order:
@@ -113,7 +115,7 @@ def _trials(page: Path) -> list[Trial]:
 
 
 def _moved(text: str, base_port: int) -> str:
-    """`text` for a cluster that listens elsewhere than on the default ports."""
+    """Replace the default ports in `text` with those of the test cluster."""
     return re.sub(
         r"127\.0\.0\.1:(8\d{3})",
         lambda found: f"127.0.0.1:{base_port + int(found[1]) - 8098}",
@@ -143,7 +145,7 @@ async def _run(trial: Trial, directory: Path, base_port: int) -> str:
         async with asyncio.timeout(60):
             printed, errors = await process.communicate()
     finally:
-        with suppress(ProcessLookupError):  # what a failed block has left in the background
+        with suppress(ProcessLookupError):  # a failed block may leave background processes
             os.killpg(process.pid, signal.SIGKILL)
         await process.communicate()
     transcript = f"{trial.commands}\n{printed.decode()}{errors.decode()}"
@@ -158,7 +160,7 @@ def _indexed() -> list[Path]:
 
 
 def _readings() -> dict[str, list[Trial]]:
-    """The blocks that run on one cluster, by the folder of their pages.
+    """The runnable blocks, grouped by folder. Each group shares one cluster.
 
     The tutorial continues on the demo cluster that the README started.
     """
@@ -289,7 +291,7 @@ def test_internal_links_resolve(page: Path) -> None:
 
 
 def _anchors(page: Path) -> set[str]:
-    """What a heading is called in a link, as GitHub makes it."""
+    """The link anchors that GitHub generates for the page's headings."""
     headings = re.findall(r"^#+ (.*)$", page.read_text(), re.M)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 

@@ -1,7 +1,8 @@
-"""Gives a test that is marked `exclusive` the machine: the other workers of xdist wait meanwhile.
+"""Pauses the other xdist workers while a test marked `exclusive` runs.
 
-The workers share a readers-writer lock. Exclusive tests come first and keep the lock from one to
-the next, so that nobody idles until a long test has ended. The holder's timeout bounds each wait.
+The workers share a readers-writer lock. Exclusive tests run first, and a worker keeps the lock
+between consecutive ones, so that workers do not sit idle waiting for a long ordinary test to end.
+Each wait is bounded by the timeout of the test that holds the lock.
 """
 
 import fcntl
@@ -11,15 +12,15 @@ import pytest
 
 
 class MachineLock:
-    """One worker's side of the lock, as a plugin."""
+    """A pytest plugin that holds the lock while its worker runs a test."""
 
     def __init__(self, directory):
         self._lock = (directory / "machine.lock").open("w")
-        # Whoever waits for the lock holds this one, so that later tests do not overtake.
+        # A worker holds the turnstile while it waits, so that later tests cannot overtake it.
         self._turnstile = (directory / "turnstile.lock").open("w")
         self._is_held = False
 
-    @pytest.hookimpl(wrapper=True, tryfirst=True)  # the wait is no part of the test's timeout
+    @pytest.hookimpl(wrapper=True, tryfirst=True)  # excludes the wait from the test's timeout
     def pytest_runtest_protocol(self, item, nextitem):
         if not self._is_held:
             fcntl.flock(self._turnstile, fcntl.LOCK_EX)

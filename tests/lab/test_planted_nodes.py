@@ -1,8 +1,9 @@
-"""Planted bugs are in effect in real node processes, and without them nothing shows.
+"""Checks that planted bugs take effect in real nodes, and that unmodified nodes show no symptoms.
 
-Missing is the one that needs states of 64 MB: the simulation finds it with small messages.
-That an experiment of the lab finds a bug says little unless the bug was there; and a bug that works
-on virtual time and a disk in memory need not work on real ones.
+A lab experiment's verdict on a planted bug is meaningful only if the bug was active. A bug that
+takes effect with virtual time and an in-memory disk might not do so with real ones.
+
+The bug that requires 64 MB states is omitted; the simulation detects it with small messages.
 """
 
 import asyncio
@@ -32,10 +33,10 @@ from tests.support.processes import eventually, free_base_port
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough]
 
 SHOWS_S_MAX = 20.0
-"""For whatever must come about sooner or later; a busy machine is slow."""
+"""The timeout for a condition that must eventually hold. It allows for a busy machine."""
 
 ABSENT_S = 3.0
-"""So long something is waited for that must not come about."""
+"""How long to wait before concluding that a condition will not become true."""
 
 QUICK: Final[dict[str, Any]] = {
     "heartbeat_interval_s": 0.1,
@@ -50,7 +51,7 @@ QUICK: Final[dict[str, Any]] = {
 
 
 class Nodes:
-    """A small cluster, one bucket of it, and what is asked of single nodes."""
+    """A small cluster with one bucket, and helpers that send requests to individual nodes."""
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
@@ -64,13 +65,13 @@ class Nodes:
     async def put(
         self, name: str, text: str, *, key: str = "k", w: int = 1, sloppy: bool = True
     ) -> None:
-        """Write, as if nothing had been read before."""
+        """Write without a causal context."""
         async with self.client(name) as client:
             bucket = client.bucket("b")
             await bucket.put(key, text.encode(), w=w, dw=w, sloppy_quorum=sloppy)
 
     async def replace(self, name: str, text: str) -> None:
-        """Write what supersedes all that a read of one replica shows."""
+        """Read with R=1, and overwrite the values returned."""
         async with self.client(name) as client:
             found = await client.bucket("b").get("k", r=1)
             await client.bucket("b").put("k", text.encode(), context=found.context, w=1, dw=1)
@@ -81,7 +82,7 @@ class Nodes:
         return {value.body.decode() for value in found.values}
 
     async def digest(self, name: str) -> object:
-        """What this node itself holds; None if nothing."""
+        """The digest of the node's local copy, or None if it has no copy."""
         async with self.client(name) as client:
             return (await client.bucket("b").local("k"))["digest"]
 
@@ -90,7 +91,7 @@ class Nodes:
             return cast("int", (await client.stats())[figure])
 
     async def member(self, at: str, name: str) -> tuple[str, str]:
-        """State and opinion of a node, as another tells them."""
+        """The membership state and peer status of node `name`, as reported by node `at`."""
         async with self.client(at) as client:
             report = await fetch_member_list(client)
         return next((m.state, m.opinion) for m in report.members if m.node == name)
@@ -122,7 +123,7 @@ async def shows(holds: Callable[[], Awaitable[bool]], what: str) -> None:
 
 
 async def becomes_true(holds: Callable[[], Awaitable[bool]]) -> bool:
-    """Whether it does within a short time."""
+    """Whether the condition becomes true within `ABSENT_S`."""
     try:
         await eventually(holds, within_s=ABSENT_S, what="")
     except AssertionError:
@@ -130,7 +131,7 @@ async def becomes_true(holds: Callable[[], Awaitable[bool]]) -> bool:
     return True
 
 
-# -- what shows that a bug is there ----------------------------------------------------------------
+# -- scenarios that detect each bug ----------------------------------------------------------------
 
 
 async def loses_what_it_acknowledged(nodes: Nodes) -> bool:
@@ -267,7 +268,7 @@ async def keeps_what_was_superseded(nodes: Nodes) -> bool:
 
 
 def context_of_many(actors: int) -> Context:
-    """What a client would be given of a key whose nodes restarted so often."""
+    """A context with many actors, like that of a key whose replicas have restarted many times."""
     made_up = {Actor(secrets.token_bytes(ACTOR_BYTES)): 1 for _ in range(actors)}
     return Context.parse(base64.b64encode(encode_context(made_up)).decode())
 
@@ -354,7 +355,7 @@ async def keeps_what_a_faster_clock_wrote(nodes: Nodes) -> bool:
 
 
 async def piles_up_overwrites(nodes: Nodes) -> bool:
-    """With one replica, that is away: what is written meanwhile is in one hint."""
+    """Overwrite a key while its only replica is down, so that all writes share one hint."""
     async with nodes.client("n1") as client:
         bucket = client.bucket("b")
         await bucket.set_properties({"n_val": 1, "allow_mult": False})
@@ -365,7 +366,7 @@ async def piles_up_overwrites(nodes: Nodes) -> bool:
         for number in range(3):
             with pytest.warns(StandInWarning):
                 await nodes.put("n1", f"{number}", key=key)
-            # Who minted a write remembers it; whoever starts has only its hints.
+            # A coordinator remembers its own writes, but after a restart it has only its hints.
             await nodes["n1"].restart()
         await nodes["n2"].restart()
         await nodes.until_up("n1", "n2")
