@@ -12,7 +12,8 @@ from dynamo import SyncClient
 def copy_bucket(source_url: str, target_url: str, bucket: str, since_s: float) -> None:
     """Write each key that has a value from `since_s` or later to the target, with all siblings."""
     with SyncClient([source_url]) as stopped, SyncClient([target_url]) as live:
-        source, target = stopped.bucket(bucket), live.bucket(bucket)
+        source = stopped.bucket(bucket)
+        target = live.bucket(bucket)
         source.set_properties({"r": 1})
         for key in source.list_keys():
             found = source.get(key)

@@ -14,7 +14,8 @@ def test_a_coupon_is_redeemed_once(dynamo_simulation, is_fixed):
     with dynamo_simulation.sync_client("n1") as east, dynamo_simulation.sync_client("n3") as west:
         east.create_bucket_type("claims", {"consistent": True})
         east.activate_bucket_type("claims")
-        ann, bob = (create_app(one, is_fixed=is_fixed).test_client() for one in (east, west))
+        ann = create_app(east, is_fixed=is_fixed).test_client()
+        bob = create_app(west, is_fixed=is_fixed).test_client()
 
         def redeem():
             return [ann.post("/coupons/spring/ann"), bob.post("/coupons/spring/bob")]
