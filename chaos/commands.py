@@ -87,9 +87,11 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
     """
     names = [f"n{number}" for number in range(1, nodes + 1)]
     try:
-        faults = [Fault.parse(one).resolve_nodes(names) for one in words]
+        faults = [Fault.parse(word).resolve_nodes(names) for word in words]
     except SettingError as error:
-        hint = "" if all(" " in one for one in words) else "; quote the whole fault as one argument"
+        hint = (
+            "" if all(" " in word for word in words) else "; quote the whole fault as one argument"
+        )
         raise click.BadParameter(f"{error}{hint}", param_hint="--fault") from None
     for reason in filter(
         None, (why_impossible_on_real_nodes(fault, tracks_syncs=False) for fault in faults)

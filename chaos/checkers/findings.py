@@ -324,10 +324,16 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     def checked_predictions(self) -> list[Measurement | Availability]:
         """The measured numbers that are checked against a prediction."""
         both: list[Measurement | Availability] = [*self.measurements, *self.availability]
-        return [one for one in both if one.predicted is not None and one.tolerance is not None]
+        return [
+            comparison
+            for comparison in both
+            if comparison.predicted is not None and comparison.tolerance is not None
+        ]
 
 
-_FIELDS = {get_args(one.type)[0]: one.name for one in reversed(msgspec.structs.fields(Findings))}
+_FIELDS = {
+    get_args(field.type)[0]: field.name for field in reversed(msgspec.structs.fields(Findings))
+}
 """The first field of `Findings` that holds each type of finding."""
 
 Finding = msgspec.Struct
@@ -341,16 +347,18 @@ def collect_findings(found: Iterable[Finding], trial: str = "") -> Findings:
     """
     fields: dict[str, Any] = dict.fromkeys(Findings.__struct_fields__, ())
     measured: dict[str, object] = {}
-    for one in found:
-        if isinstance(one, Findings):
-            fields = {name: (*items, *getattr(one, name)) for name, items in fields.items()}
+    for finding in found:
+        if isinstance(finding, Findings):
+            fields = {name: (*items, *getattr(finding, name)) for name, items in fields.items()}
             continue
-        if isinstance(one, Measurement):
-            measured |= {} if one.group else {one.name: one.measured}
-            one = msgspec.structs.replace(one, trial=one.trial or trial)
-        if isinstance(one, Observation):
-            one = Observation(one.template, {**measured, **one.values}, one.is_detail)
-        fields[_FIELDS[type(one)]] += (one,)
+        if isinstance(finding, Measurement):
+            measured |= {} if finding.group else {finding.name: finding.measured}
+            finding = msgspec.structs.replace(finding, trial=finding.trial or trial)
+        if isinstance(finding, Observation):
+            finding = Observation(
+                finding.template, {**measured, **finding.values}, finding.is_detail
+            )
+        fields[_FIELDS[type(finding)]] += (finding,)
     return Findings(**fields)
 
 

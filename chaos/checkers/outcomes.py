@@ -150,18 +150,20 @@ def outcomes_deciding_verdict(rules: Iterable[RuleOutcome]) -> list[RuleOutcome]
     A busy machine or a malfunctioning lab invalidates predictions and latencies. In a trial with an
     INVALID outcome, therefore, only a safety rule can FAIL.
     """
-    outcomes = sorted(rules, key=lambda one: not one.is_safety)
-    invalid = [one for one in outcomes if one.verdict is Verdict.INVALID]
-    spoiled = {one.trial for one in invalid}
+    outcomes = sorted(rules, key=lambda outcome: not outcome.is_safety)
+    invalid = [outcome for outcome in outcomes if outcome.verdict is Verdict.INVALID]
+    spoiled = {outcome.trial for outcome in invalid}
     fails = [
-        one
-        for one in outcomes
-        if one.verdict is Verdict.FAIL
-        and (one.is_safety or not (spoiled if one.trial == "" else one.trial in spoiled))
+        outcome
+        for outcome in outcomes
+        if outcome.verdict is Verdict.FAIL
+        and (
+            outcome.is_safety or not (spoiled if outcome.trial == "" else outcome.trial in spoiled)
+        )
     ]
     return fails or invalid
 
 
 def verdict_of_run(rules: Iterable[RuleOutcome]) -> Verdict:
     """The verdict of a run, from the outcomes of all its rules."""
-    return worst_verdict(one.verdict for one in outcomes_deciding_verdict(rules))
+    return worst_verdict(outcome.verdict for outcome in outcomes_deciding_verdict(rules))

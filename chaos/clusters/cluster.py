@@ -220,7 +220,7 @@ class Cluster(ABC):
                     return f"{node} is still starting"
             for node in state.serving_nodes:
                 up = await self._ask_peers_up(node)
-                for other in (one for one in state.nodes if region_of(one) == region_of(node)):
+                for other in (peer for peer in state.nodes if region_of(peer) == region_of(node)):
                     if state.expects_up(node, other) not in (None, other in up):
                         return f"{node} still reports {other} as {'up' if other in up else 'down'}"
             return ""
@@ -347,4 +347,6 @@ class Cluster(ABC):
 
 
 def _are_deadly(faults: NodeFaults) -> bool:
-    return any(one.scope is FaultScope.PROCESS and one.kind != "pause" for one in faults.values())
+    return any(
+        fault.scope is FaultScope.PROCESS and fault.kind != "pause" for fault in faults.values()
+    )

@@ -69,12 +69,22 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             for link, _ in direction.streams
         }
         of_links = (fault for fault, _ in faults if fault.scope is FaultScope.TRAFFIC)
-        of_nodes = [(node, one) for node in nodes for one in faults.faults_of_node(node).values()]
-        others = [*of_links, *(replace(one, groups=((node,),)) for node, one in of_nodes)]
+        of_nodes = [
+            (node, fault) for node in nodes for fault in faults.faults_of_node(node).values()
+        ]
+        others = [*of_links, *(replace(fault, groups=((node,),)) for node, fault in of_nodes)]
         return cls(
             nodes={name: NodeSummary(*node) for name, node in nodes.items()},
-            cuts=sorted({(one.source, one.target) for of_kind in cuts.values() for one in of_kind}),
-            delays=sorted((one.source, one.target, f.delay_ms) for one, f in delays.items()),
+            cuts=sorted(
+                {
+                    (direction.source, direction.target)
+                    for of_kind in cuts.values()
+                    for direction in of_kind
+                }
+            ),
+            delays=sorted(
+                (direction.source, direction.target, f.delay_ms) for direction, f in delays.items()
+            ),
             others=[
                 fault.sentence
                 for fault in others
@@ -155,7 +165,9 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         if self.unsteady or self.bad_disks:
             worst = structs.replace(
                 self,
-                nodes={name: one for name, one in self.nodes.items() if name not in self.bad_disks},
+                nodes={
+                    name: node for name, node in self.nodes.items() if name not in self.bad_disks
+                },
                 unanswered_pairs=[*self.unanswered_pairs, *self.unsteady],
                 unsteady=(),
                 bad_disks=(),

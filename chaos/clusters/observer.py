@@ -207,7 +207,10 @@ class Observer:
     ) -> dict[str, tuple[bool, bool]]:
         """For each node that responds, the pair (has a copy of the object, holds a hint for it)."""
         found = await self._of_each(nodes, lambda node: self._local(node, place))
-        return {node: (bool(one["digest"]), bool(one["hints"])) for node, one in found.items()}
+        return {
+            node: (bool(replica["digest"]), bool(replica["hints"]))
+            for node, replica in found.items()
+        }
 
     async def find_refilling_nodes(self, nodes: Sequence[str]) -> list[str]:
         """The nodes that are rebuilding a lost disk, and do not count in reads until done."""

@@ -102,7 +102,9 @@ class SimulatedCluster(Cluster):
     def _draw_delay_s(self, delays: Sequence[Toxic]) -> float:
         draw = self._jitter.uniform
         each = (toxic.attributes for toxic in delays)
-        return sum(one["latency"] + draw(-one["jitter"], one["jitter"]) for one in each) / 1000
+        return (
+            sum(toxic["latency"] + draw(-toxic["jitter"], toxic["jitter"]) for toxic in each) / 1000
+        )
 
     async def _start(self, node: str, *, waits: bool) -> None:
         if self.state_of(node) not in (ProcessState.STOPPED, ProcessState.DIED):
@@ -153,7 +155,9 @@ class SimulatedCluster(Cluster):
 
     async def _ask_peers_up(self, node: str) -> Collection[str]:
         return [
-            one for one in self.nodes if one == node or self._world.peer_status(node, one) == "up"
+            peer
+            for peer in self.nodes
+            if peer == node or self._world.peer_status(node, peer) == "up"
         ]
 
     async def _ask_hint_targets(self, node: str) -> Collection[str]:

@@ -264,13 +264,14 @@ def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
             f"[members]: at least {N} members must remain, including the `through` node"
         )
     for (first, a), (second, b) in combinations(enumerate(file.faults, start=1), 2):
-        one, other = file.make_fault(a), file.make_fault(b)
+        fault_a = file.make_fault(a)
+        fault_b = file.make_fault(b)
         is_at_once = a.at_s < b.at_s + b.lasts_s and b.at_s < a.at_s + a.lasts_s
-        shared = sorted({*one.nodes} & {*other.nodes})
+        shared = sorted(set(fault_a.nodes) & set(fault_b.nodes))
         if (
             is_at_once
             and shared
-            and {one.scope, other.scope} <= {FaultScope.PROCESS, FaultScope.CLOCK}
+            and {fault_a.scope, fault_b.scope} <= {FaultScope.PROCESS, FaultScope.CLOCK}
         ):
             raise SettingError(
                 f"[[faults]] number {first} and {second}: both stop {shared[0]} at the same time;"
@@ -365,7 +366,7 @@ def _value(kind: Any, value: object, where: str, key: str) -> object:  # noqa: A
             raise SettingError(f"{where}expected between 1 and {_TABLES_MAX} [[{key}]] tables")
         numbered = enumerate(tables, start=1)
         return tuple(
-            _converted(inner, one, f"{where}[[{key}]] number {at}: ") for at, one in numbered
+            _converted(inner, entry, f"{where}[[{key}]] number {at}: ") for at, entry in numbered
         )
     try:
         converted = msgspec.convert(value, kind)

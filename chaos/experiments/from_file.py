@@ -99,7 +99,7 @@ class FileExperiment(Experiment):
         trials = [trial for trial in recording.trials if trial.name != BASELINE]
         baseline = next((trial for trial in recording.trials if trial.name == BASELINE), None)
         quorums, found = self.file.quorums, []
-        if "costs" in self.file.report or any(one.expect.ranges() for one in quorums):
+        if "costs" in self.file.report or any(quorum.expect.ranges() for quorum in quorums):
             found = [collect_findings(measure_costs(t, quorums, baseline), t.name) for t in trials]
         return collect_findings([*found, *(expectation(trials) for expectation in self.expect)])
 
@@ -133,13 +133,13 @@ class FileExperiment(Experiment):
             switches=_schedule_switches(file),
             load=[
                 LoadSpec(
-                    workload=_WORKLOADS[one.workload],
+                    workload=_WORKLOADS[load.workload],
                     mode=quorum.mode,
-                    rate_hz=one.rate_hz,
-                    options=one.options,
+                    rate_hz=load.rate_hz,
+                    options=load.options,
                 )
                 for quorum in file.quorums
-                for one in quorum.load or [file.load]
+                for load in quorum.load or [file.load]
             ],
             faults=[
                 ScheduledFault(
@@ -179,7 +179,9 @@ def build_experiment(
     """Build the experiment that a validated file describes."""
     faults = [file.make_fault(timed) for timed in file.faults]
     expected = [
-        describe_expectation(one, cost) for one in file.quorums for cost in one.expect.ranges()
+        describe_expectation(quorum, cost)
+        for quorum in file.quorums
+        for cost in quorum.expect.ranges()
     ]
     is_predictable = _is_noticeable(file) and not _changes_members(file)
     expectations: dict[Expectation, object] = {
@@ -192,11 +194,11 @@ def build_experiment(
         "id": number or name,
         "name": name,
         "title": "; ".join(dict.fromkeys(fault.sentence for fault in faults)),
-        "hypothesis": " ".join(f"W{one[1:]}." for one in expected)
+        "hypothesis": " ".join(f"W{expectation[1:]}." for expectation in expected)
         or "The file has no expectations.",
         "faults": " ".join(
             [
-                *(_caption(file, one) for one in file.faults),
+                *(_caption(file, fault) for fault in file.faults),
                 *_describe_change(file),
                 *_describe_switches(file),
             ]
@@ -245,11 +247,14 @@ def _schedule_switches(file: ExperimentFile) -> list[ScheduledSwitches]:
     switches = [table.scheduled for table in file.switches]
     if not file.settings.hinted_handoff:
         switches.insert(0, ScheduledSwitches(0, {"hinted_handoff": False}))
-    return sorted(switches, key=lambda one: one.at_s)
+    return sorted(switches, key=lambda switch: switch.at_s)
 
 
 def _describe_switches(file: ExperimentFile) -> list[str]:
-    lines = [f"At {at_s:g} s, {describe_switches(one)}." for at_s, one in _schedule_switches(file)]
+    lines = [
+        f"At {at_s:g} s, {describe_switches(switches)}."
+        for at_s, switches in _schedule_switches(file)
+    ]
     return [*lines, "All repair mechanisms are enabled when the load ends."] if lines else []
 
 
@@ -264,4 +269,6 @@ def _is_noticeable(file: ExperimentFile) -> bool:
     times = {(timed.at_s, timed.lasts_s) for timed in file.faults}
     faults = [file.make_fault(timed) for timed in file.faults]
     hows = {fault.how for fault in faults if fault.scope is FaultScope.CUT}
-    return len(times) == 1 >= len(hows) and all(one.kind in _PREDICTABLE_KINDS for one in faults)
+    return len(times) == 1 >= len(hows) and all(
+        fault.kind in _PREDICTABLE_KINDS for fault in faults
+    )

@@ -69,7 +69,9 @@ class ActiveFaults:
             sides = parse_groups([source, target] if target else [source], nodes)
             between = links.split(sides if target else [*sides, [*nodes, *clients]])
             targets = {
-                one for traffic in TrafficKind for one in links.narrow_to_traffic(traffic, between)
+                direction
+                for traffic in TrafficKind
+                for direction in links.narrow_to_traffic(traffic, between)
             }
             targets.update(() if target else sides[0])
         self.end_kinds(KINDS.keys() - kinds_in(FaultScope.PROCESS), targets)
@@ -80,7 +82,9 @@ class ActiveFaults:
 
     def faults_by_direction(self, kinds: Sequence[str]) -> dict[Direction, Fault]:
         """For each affected direction, the newest fault of these kinds, unless it has no effect."""
-        newest = {one: fault for fault, targets in self if fault.kind in kinds for one in targets}
+        newest = {
+            target: fault for fault, targets in self if fault.kind in kinds for target in targets
+        }
         return {
             target: fault
             for target, fault in newest.items()
@@ -92,7 +96,7 @@ class ActiveFaults:
         found: dict[CutKind, set[Direction]] = {}
         for fault, targets in self:
             if fault.scope is FaultScope.CUT:
-                directions = (one for one in targets if isinstance(one, Direction))
+                directions = (target for target in targets if isinstance(target, Direction))
                 found.setdefault(fault.cut_kind, set()).update(directions)
         return found
 

@@ -215,7 +215,11 @@ class Fault:
         if len(sides) == 1:
             sides = (*sides, tuple(node for node in nodes if node not in self.nodes))
         found = links.one_way(*sides) if self.one_way else links.split(sides)
-        at_nodes = (one for one in found if one.source in nodes or one.target in nodes)
+        at_nodes = (
+            direction
+            for direction in found
+            if direction.source in nodes or direction.target in nodes
+        )
         return links.narrow_to_traffic(TrafficKind(self.only or TrafficKind.ALL), at_nodes)
 
 
@@ -278,7 +282,7 @@ def parse_groups(groups: Iterable[str], known: Collection[str]) -> list[list[str
 def _names_in(group: object) -> Group:
     if isinstance(group, str):
         return tuple(name.strip() for name in group.split(","))
-    if isinstance(group, list | tuple) and group and all(isinstance(one, str) for one in group):
+    if isinstance(group, list | tuple) and group and all(isinstance(name, str) for name in group):
         return tuple(group)
     raise SettingError(
         f'a group of nodes must be a single string such as "n1,n2", got {group!r:.40}'

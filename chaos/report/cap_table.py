@@ -145,7 +145,8 @@ def make_cap_tables(dots: Sequence[CapMapPoint]) -> list[TextTable]:
     shown = results_under_faults(dots)
     faults = dict.fromkeys(dot.fault for dot in shown)
     return [
-        _table([dot for dot in shown if dot.fault == one], rank_quorums(shown)) for one in faults
+        _table([dot for dot in shown if dot.fault == fault], rank_quorums(shown))
+        for fault in faults
     ]
 
 

@@ -70,7 +70,11 @@ def find_counterexamples(recording: Recording, judgement: RunJudgement) -> list[
     trials = {trial.name: trial for trial in recording.trials}
     found: dict[str, Counterexample] = {}
     for outcome in outcomes_deciding_verdict(judgement.findings.rules):
-        breaches = [one for one in outcome.breaches if one.place or one.operations or one.read]
+        breaches = [
+            breach
+            for breach in outcome.breaches
+            if breach.place or breach.operations or breach.read
+        ]
         if breaches and outcome.trial in trials and outcome.rule not in found:
             found[outcome.rule] = _Case(trials[outcome.trial], breaches).told(outcome)
     return list(found.values())
@@ -88,17 +92,23 @@ class _Case:
 
     def __init__(self, trial: Trial, breaches: Sequence[Breach]) -> None:
         self.trial, self.breaches, self.breach = trial, breaches, breaches[0]
-        self._by_index = {one.index: one for one in trial.operations}
+        self._by_index = {operation.index: operation for operation in trial.operations}
         self.named = self._requests(self.breach)
         self.place = self.breach.place or self.named[-1].bucket_and_key
-        self.history = [one for one in trial.operations if one.bucket_and_key == self.place]
-        self.acked = [one for one in self.history if one.is_write and one.outcome is Outcome.OK]
+        self.history = [
+            operation for operation in trial.operations if operation.bucket_and_key == self.place
+        ]
+        self.acked = [
+            operation
+            for operation in self.history
+            if operation.is_write and operation.outcome is Outcome.OK
+        ]
         self.last = self.named[-1] if self.named and self.breach.at_s is None else None
 
     def _requests(self, breach: Breach) -> list[Operation]:
         named = [self._by_index[index] for index in breach.operations]
         named += [breach.read] if breach.read else []
-        return sorted(named, key=lambda one: one.invoked_s)
+        return sorted(named, key=lambda operation: operation.invoked_s)
 
     def told(self, outcome: RuleOutcome) -> Counterexample:
         facts = {
@@ -119,12 +129,15 @@ class _Case:
 
     def _key(self) -> str:
         head = self.trial.head
-        text = [key_path(self.place), *dict.fromkeys(f"mode {one.mode}" for one in self.history)]
+        text = [
+            key_path(self.place),
+            *dict.fromkeys(f"mode {operation.mode}" for operation in self.history),
+        ]
         when = "" if head.event_time_s("ordered") is None else " after rebalancing"
         text += [
-            f"primaries{when} {' '.join(one.primaries)}"
-            for one in head.placements
-            if (one.bucket, one.key) == self.place
+            f"primaries{when} {' '.join(placement.primaries)}"
+            for placement in head.placements
+            if (placement.bucket, placement.key) == self.place
         ]
         return ", ".join(text)
 
@@ -132,8 +145,8 @@ class _Case:
         last, found_s, end_s = self.last, self.breach.at_s, self.trial.head.duration_s
         then = Window(found_s or end_s, found_s or end_s) if last is None else _span(last)
         facts = {"request": last.label, "response": self._answer(last)} if last else {}
-        before = [one for one in self.acked if one.returned_s < then.from_s]
-        write = next(reversed([one for one in before if one in self.named] or before), None)
+        before = [acked for acked in self.acked if acked.returned_s < then.from_s]
+        write = next(reversed([acked for acked in before if acked in self.named] or before), None)
         facts["earlier write"] = "no write of this key had been acknowledged yet"
         if write:
             earlier = _duration(then.from_s - write.returned_s)
@@ -145,7 +158,7 @@ class _Case:
             facts[f"faults at {'this request' if last else 'the violation'}"] = self._cluster(then)
         # A write's effects show only at the end of the trial, so count the work up to there.
         until_s = end_s if last and last.is_write else then.until_s
-        from_s = next((one.invoked_s for one in (*self.named, write) if one), 0.0)
+        from_s = next((request.invoked_s for request in (*self.named, write) if request), 0.0)
         work = {
             name: counters.counter_increase(self.trial, names, from_s, until_s)
             for name, names in _WORK.items()
@@ -154,17 +167,22 @@ class _Case:
         facts["background work"] = done and f"{done} (all keys, {from_s:.1f} to {until_s:.1f} s)"
         return facts
 
-    def _answer(self, one: Operation) -> str:
-        status = f"{one.status or 'no response'} after {_duration(one.returned_s - one.invoked_s)}"
-        if one.outcome is not Outcome.OK:
-            effect = "rejected" if one.outcome is Outcome.FAIL else "outcome unknown"
-            return f"{status}, {effect}: {one.error}"
-        if one.is_write:
+    def _answer(self, operation: Operation) -> str:
+        duration = _duration(operation.returned_s - operation.invoked_s)
+        status = f"{operation.status or 'no response'} after {duration}"
+        if operation.outcome is not Outcome.OK:
+            effect = "rejected" if operation.outcome is Outcome.FAIL else "outcome unknown"
+            return f"{status}, {effect}: {operation.error}"
+        if operation.is_write:
             return f"{status}, acknowledged"
-        return f"{status}, {self._values(one.shown or ())}"
+        return f"{status}, {self._values(operation.shown or ())}"
 
     def _values(self, texts: Sequence[str]) -> str:
-        writes = {one.written: one for one in self.history if one.action is Action.PUT}
+        writes = {
+            operation.written: operation
+            for operation in self.history
+            if operation.action is Action.PUT
+        }
         names = [
             f"the value of write #{writes[text].index}"
             if text in writes
@@ -178,22 +196,24 @@ class _Case:
     def _cluster(self, then: Window) -> str:
         """Describe the faults active at the start of `then`, and the fault events around it."""
         active = [
-            one.description
-            for one in self.trial.head.faults
-            if possible_fault_span(one).contains(then.from_s)
+            fault.description
+            for fault in self.trial.head.faults
+            if possible_fault_span(fault).contains(then.from_s)
         ]
         text = [f"Active: {'; '.join(active)}." if active else "No fault was active."]
         changes = self._changes()
-        if earlier := [one for one in changes if one.at_s < then.from_s]:
+        if earlier := [change for change in changes if change.at_s < then.from_s]:
             ago, what = _duration(then.from_s - earlier[-1].at_s), earlier[-1].description
             is_told = set(what.split("; ")) == set(active)
             text.append(f"Started {ago} earlier." if is_told else f"{ago} earlier: {what}.")
         if self._is_moving(then.until_s):
             text.append("Rebalancing was in progress.")
         text += [
-            f"During the request: {one.description}." for one in changes if then.contains(one.at_s)
+            f"During the request: {change.description}."
+            for change in changes
+            if then.contains(change.at_s)
         ]
-        if later := [one for one in changes if one.at_s >= then.until_s]:
+        if later := [change for change in changes if change.at_s >= then.until_s]:
             text.append(f"{_duration(later[0].at_s - then.until_s)} later: {later[0].description}.")
         return " ".join(text)
 
@@ -240,23 +260,25 @@ class _Case:
     def _all_cases(self) -> str:
         """Describe what all violations have in common, as a clue to the cause; "" if only one."""
         last = [
-            named[-1] for one in self.breaches if not one.at_s and (named := self._requests(one))
+            named[-1]
+            for breach in self.breaches
+            if not breach.at_s and (named := self._requests(breach))
         ]
-        places = {one.bucket_and_key for one in last} | {
-            one.place for one in self.breaches if one.place
+        places = {request.bucket_and_key for request in last} | {
+            breach.place for breach in self.breaches if breach.place
         }
         text = [f"{len(self.breaches)} in this trial, on {pluralize(len(places), 'key')}"]
         if last:
-            sent_s = [one.invoked_s for one in last]
+            sent_s = [request.invoked_s for request in last]
             text += [
                 f"sent from {min(sent_s):.2f} to {max(sent_s):.2f} s",
-                f"in mode {join_words(sorted({one.mode for one in last}))}",
-                f"through {' '.join(sorted({one.node for one in last}))}",
+                f"in mode {join_words(sorted({request.mode for request in last}))}",
+                f"through {' '.join(sorted({request.node for request in last}))}",
             ]
-            if moving := sum(self._is_moving(one.returned_s) for one in last):
+            if moving := sum(self._is_moving(request.returned_s) for request in last):
                 text.append(f"{moving} of them during rebalancing")
             text += self._until_fault(last)
-        if nodes := sorted({one.node for one in self.breaches if one.node}):
+        if nodes := sorted({breach.node for breach in self.breaches if breach.node}):
             text.append(f"found on {' '.join(nodes)}")
         return ", ".join(text) if len(self.breaches) > 1 else ""
 
@@ -264,9 +286,9 @@ class _Case:
         """How long before the next fault these writes returned, if all are writes."""
         begun_s = sorted(fault.began.from_s for fault in self.trial.head.faults)
         gaps_s = [
-            max(0.0, later_s[0] - one.returned_s)
-            for one in writes
-            if one.is_write and (later_s := [at_s for at_s in begun_s if at_s > one.invoked_s])
+            max(0.0, later_s[0] - write.returned_s)
+            for write in writes
+            if write.is_write and (later_s := [at_s for at_s in begun_s if at_s > write.invoked_s])
         ]
         if len(gaps_s) < len(writes):
             return []
@@ -276,14 +298,18 @@ class _Case:
     def _events(self) -> Iterator[TimelineEntry]:
         anchors = self.named or self.acked[-1:]
         shown = list(anchors)
-        for position, one in enumerate(self.history):
-            if one in anchors:
+        for position, operation in enumerate(self.history):
+            if operation in anchors:
                 shown += self.history[max(0, position - _NEIGHBOURS) : position + _NEIGHBOURS + 1]
-        for one in dict.fromkeys(shown):
-            replacing = "" if one.based_on is None else f" with the context of #{one.based_on}"
-            text = f"{one.short_label}{replacing}: {self._answer(one)}"
-            yield TimelineEntry(one.invoked_s, "breach" if one in self.named else "request", text)
-        moments_s = [one.invoked_s for one in anchors]
+        for operation in dict.fromkeys(shown):
+            replacing = (
+                "" if operation.based_on is None else f" with the context of #{operation.based_on}"
+            )
+            text = f"{operation.short_label}{replacing}: {self._answer(operation)}"
+            yield TimelineEntry(
+                operation.invoked_s, "breach" if operation in self.named else "request", text
+            )
+        moments_s = [anchor.invoked_s for anchor in anchors]
         if self.breach.at_s is not None:
             moments_s.append(self.breach.at_s)
             yield TimelineEntry(self.breach.at_s, "breach", self.breach.description)

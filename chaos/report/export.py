@@ -68,10 +68,10 @@ def _cases(judgement: RunJudgement) -> Iterator[RuleOutcome]:
     text = f"{explain_verdict(judgement.verdict, found.rules)} {describe_findings(found)}"
     yield RuleOutcome(rule="verdict", verdict=judgement.verdict, remark=text)
     yield from (*found.rules, *found.skipped_rules)
-    for one in found.checked_predictions:
-        name, text = describe_comparison(one)
-        verdict = Verdict.PASS if one.is_as_predicted else Verdict.FAIL
-        yield RuleOutcome(rule=name, trial=one.trial, verdict=verdict, remark=text)
+    for comparison in found.checked_predictions:
+        name, text = describe_comparison(comparison)
+        verdict = Verdict.PASS if comparison.is_as_predicted else Verdict.FAIL
+        yield RuleOutcome(rule=name, trial=comparison.trial, verdict=verdict, remark=text)
 
 
 def _is_skipped(case: RuleOutcome, judgement: RunJudgement) -> bool:

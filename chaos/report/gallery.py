@@ -49,9 +49,12 @@ def draw_gallery(
 
 
 def _charts_of(trial: Trial, judgement: RunJudgement, notes: Anomalies) -> Iterator[Chart]:
-    shown = [one for one in judgement.findings.lanes if one.trial == trial.name]
+    shown = [diagram for diagram in judgement.findings.lanes if diagram.trial == trial.name]
     charts = (
-        *(draw_request_diagram(trial, one, number) for number, one in enumerate(shown, start=1)),
+        *(
+            draw_request_diagram(trial, diagram, number)
+            for number, diagram in enumerate(shown, start=1)
+        ),
         draw_timeline(trial, notes),
     )
     return (chart for chart in charts if chart is not None)

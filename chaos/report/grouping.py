@@ -28,7 +28,9 @@ class RuleSummary:
 def summarize_rules(outcomes: Sequence[RuleOutcome]) -> tuple[RuleSummary, ...]:
     """One summary for each rule, ordered by verdict: FAIL, INVALID, PASS."""
     names = dict.fromkeys(outcome.rule for outcome in outcomes)
-    grouped = [_rule(name, [one for one in outcomes if one.rule == name]) for name in names]
+    grouped = [
+        _rule(name, [outcome for outcome in outcomes if outcome.rule == name]) for name in names
+    ]
     return tuple(sorted(grouped, key=lambda rule: _ORDER.index(rule.verdict)))
 
 
@@ -36,7 +38,7 @@ def _rule(name: str, outcomes: Sequence[RuleOutcome]) -> RuleSummary:
     worst_first = sorted(outcomes, key=lambda outcome: _ORDER.index(outcome.verdict))
     text = describe_outcome(worst_first[0])
     if len(outcomes) > 1:
-        like_it = [one for one in outcomes if one.verdict is worst_first[0].verdict]
+        like_it = [outcome for outcome in outcomes if outcome.verdict is worst_first[0].verdict]
         first = worst_first[0]
         count = "all" if len(like_it) == len(outcomes) else f"{len(like_it)} of"
         where = f"In trial “{first.trial}”: " if first.trial else ""

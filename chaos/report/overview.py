@@ -25,9 +25,11 @@ def build_overview(
         RecordingError: the directory cannot be written to.
     """
     verdict = worst_verdict(judgement.verdict for judgement in judgements)
-    entries = [(one, outcomes_deciding_verdict(one.findings.rules)) for one in judgements]
+    entries = [
+        (judgement, outcomes_deciding_verdict(judgement.findings.rules)) for judgement in judgements
+    ]
     meaning = explain_verdict(
-        verdict, [one for _, all_ in entries for one in all_ if one.verdict is verdict]
+        verdict, [outcome for _, all_ in entries for outcome in all_ if outcome.verdict is verdict]
     )
     template = make_jinja_environment().get_template("overview.html.j2")
     page = template.render(

@@ -90,7 +90,11 @@ def render_page(recording: Recording, judgement: RunJudgement, gallery: Gallery 
             meaning=explain_verdict(judgement.verdict, found.rules),
             counterexamples=find_counterexamples(recording, judgement),
             rules=summarize_rules(found.rules),
-            figures=[one for one in found.measurements if _is_of_run(one, recording)],
+            figures=[
+                measurement
+                for measurement in found.measurements
+                if _is_of_run(measurement, recording)
+            ],
             facts=_facts(recording, judgement),
             n=max((m.n for trial in recording.trials for m in trial.head.modes), default=3),
             simulated=SIMULATED_RUN_NOTE if judgement.simulated else "",
@@ -169,16 +173,16 @@ def _sections(
     recording: Recording, judgement: RunJudgement, gallery: Gallery | None
 ) -> Iterator[_Section]:
     for trial in recording.trials:
-        outcomes = [one for one in judgement.findings.rules if one.trial == trial.name]
+        outcomes = [outcome for outcome in judgement.findings.rules if outcome.trial == trial.name]
         yield _Section(
             trial=trial,
             verdict=verdict_of_run(outcomes),
             facts=_facts_of(trial),
-            rules=tuple(one for rule in summarize_rules(outcomes) for one in rule.outcomes),
+            rules=tuple(outcome for rule in summarize_rules(outcomes) for outcome in rule.outcomes),
             figures=tuple(
-                one
-                for one in judgement.findings.measurements
-                if one.trial == trial.name and not _is_of_run(one, recording)
+                measurement
+                for measurement in judgement.findings.measurements
+                if measurement.trial == trial.name and not _is_of_run(measurement, recording)
             ),
             pictures=_pictures(gallery.by_trial.get(trial.name, ())) if gallery else (),
             problems=trial.head.problems[:_PROBLEMS_MAX],

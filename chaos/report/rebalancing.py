@@ -80,7 +80,10 @@ def draw_rebalancing() -> tuple[Chart, list[TextTable]]:
     found = [compute_moved_percentages(size) for size in SIZES]
     figure, tables = style.make_figure(3.7), []
     for place, change in enumerate((ADDED, LOST)):
-        title, shares = f"Replicas that move when {change}", [one[change] for one in found]
+        title, shares = (
+            f"Replicas that move when {change}",
+            [by_change[change] for by_change in found],
+        )
         axes = style.add_panel(
             figure, top_in=0.4, height_in=2.75, left_in=0.7 + 4.4 * place, width_in=3.8
         )
@@ -91,8 +94,9 @@ def draw_rebalancing() -> tuple[Chart, list[TextTable]]:
         axes.yaxis.set_major_formatter(PercentFormatter())
         axes.grid(axis="y")
         rows = (
-            {"nodes": size} | {curve[0]: f"{n:.1f}%" for curve, n in zip(_CURVES, one, strict=True)}
-            for size, one in zip(SIZES, shares, strict=True)
+            {"nodes": size}
+            | {curve[0]: f"{n:.1f}%" for curve, n in zip(_CURVES, percents, strict=True)}
+            for size, percents in zip(SIZES, shares, strict=True)
         )
         tables.append(format_table(title, "", rows))
     style.add_legend(axes, [LegendLine(*curve) for curve in _CURVES])

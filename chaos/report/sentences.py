@@ -55,17 +55,18 @@ def _join_few(clauses: Sequence[str]) -> str:
     return "; ".join(clauses[:CASES_MAX]) + (f"; and {more:,} more" if more > 0 else "")
 
 
-def describe_comparison(one: Measurement | Availability) -> tuple[str, str]:
+def describe_comparison(comparison: Measurement | Availability) -> tuple[str, str]:
     """The name of a measurement that has a prediction, and a text that compares the two."""
-    if isinstance(one, Measurement):
-        name, unit, sample = label_of(one), unit_of(one), ""
+    if isinstance(comparison, Measurement):
+        name, unit, sample = label_of(comparison), unit_of(comparison), ""
     else:
-        name = f"availability of {one.mode}, side {one.side}, {one.action}s"
+        name = f"availability of {comparison.mode}, side {comparison.side}, {comparison.action}s"
         unit = "%"
-        sample = "" if format_sample(one.measured) else f" of {one.requests:,}"
+        sample = "" if format_sample(comparison.measured) else f" of {comparison.requests:,}"
     return name, (
-        f"measured {format_number(one.measured, unit)}{sample}, predicted"
-        f" {format_number(one.predicted, unit)}, tolerance {format_number(one.tolerance)}"
+        f"measured {format_number(comparison.measured, unit)}{sample}, predicted"
+        f" {format_number(comparison.predicted, unit)},"
+        f" tolerance {format_number(comparison.tolerance)}"
     )
 
 
@@ -86,7 +87,10 @@ def describe_findings(found: Findings) -> str:
         "costs": _describe_costs(found.costs),
         "staleness": _describe_staleness(found.staleness),
     }
-    return " ".join(_fill(one.template, {**sums, **one.values}) for one in found.observations)
+    return " ".join(
+        _fill(observation.template, {**sums, **observation.values})
+        for observation in found.observations
+    )
 
 
 def _fill(template: str, values: Mapping[str, object]) -> str:

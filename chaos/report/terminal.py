@@ -111,7 +111,9 @@ def _body(
         yield _rules(judgement, details=False)
         return
     found = judgement.findings
-    observations = tuple(one for one in found.observations if details or not one.is_detail)
+    observations = tuple(
+        observation for observation in found.observations if details or not observation.is_detail
+    )
     story = {
         "": explain_verdict(judgement.verdict, found.rules),
         "hypothesis": judgement.hypothesis,
@@ -121,9 +123,9 @@ def _body(
         or summary.conclusion,
     }
     yield _facts({name: text for name, text in story.items() if text})
-    for one in find_counterexamples(recording, judgement)[:1]:
-        yield _heading(f"Counterexample from trial {make_printable(one.trial)}")
-        yield _facts({"invariant": one.rule, "violation": one.description, **one.facts})
+    for example in find_counterexamples(recording, judgement)[:1]:
+        yield _heading(f"Counterexample from trial {make_printable(example.trial)}")
+        yield _facts({"invariant": example.rule, "violation": example.description, **example.facts})
     yield Text()
     yield _rules(judgement, details=details)
     figures = [figure for figure in found.measurements if figure.measured is not None]
@@ -195,7 +197,9 @@ def _rules(judgement: RunJudgement, *, details: bool) -> RenderableType:
         )
         text.append(f"\n{make_printable(rule.description)}", style="not bold dim")
         table.add_row(Text(SIGNS[rule.verdict], style=_COLOURS[rule.verdict]), text)
-    skipped = {one.rule for one in judgement.findings.skipped_rules} - {one.name for one in rules}
+    skipped = {outcome.rule for outcome in judgement.findings.skipped_rules} - {
+        rule.name for rule in rules
+    }
     if details:
         for name in sorted(skipped):
             table.add_row(NOTHING, Text(f"{make_printable(name)}\nnothing to check", style="dim"))
@@ -244,9 +248,9 @@ def _held(figure: Measurement) -> Text:
 def _availability(
     found: Sequence[Availability], format_cell: _CellFormat
 ) -> Iterator[RenderableType]:
-    trials = tuple(dict.fromkeys(one.trial for one in found))
+    trials = tuple(dict.fromkeys(cell.trial for cell in found))
     for trial in trials[:_TRIALS_MAX]:
-        cells = [one for one in found if one.trial == trial]
+        cells = [cell for cell in found if cell.trial == trial]
         if len(trials) > 1:
             yield Text(make_printable(trial), style="dim")
         yield _cells(cells, format_cell)
@@ -255,27 +259,29 @@ def _availability(
 
 
 def _cells(cells: Sequence[Availability], format_cell: _CellFormat) -> Table:
-    columns = tuple(dict.fromkeys((one.side, one.action) for one in cells))
+    columns = tuple(dict.fromkeys((cell.side, cell.action) for cell in cells))
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
     table.add_column("")
     for side, action in columns:
         table.add_column(Text(make_printable(f"{side} {action}s")), justify="right")
-    for mode in dict.fromkeys(one.mode for one in cells):
-        of_mode = {(one.side, one.action): one for one in cells if one.mode == mode}
-        shares = [format_cell(of_mode[one]) if one in of_mode else NOTHING for one in columns]
+    for mode in dict.fromkeys(cell.mode for cell in cells):
+        of_mode = {(cell.side, cell.action): cell for cell in cells if cell.mode == mode}
+        shares = [
+            format_cell(of_mode[column]) if column in of_mode else NOTHING for column in columns
+        ]
         table.add_row(Text(make_printable(mode)), *shares)
     return table
 
 
-def _whole_fault_cell(one: Availability) -> Text:
-    return Text(format_count(one.headline_count))
+def _whole_fault_cell(cell: Availability) -> Text:
+    return Text(format_count(cell.headline_count))
 
 
-def _prediction_cell(one: Availability) -> Text:
-    text = Text(format_count(one.count))
-    if one.predicted is not None:
-        text.append(f" ({one.predicted * one.requests / 100:.0f})", style="dim")
-    if not one.is_as_predicted:
+def _prediction_cell(cell: Availability) -> Text:
+    text = Text(format_count(cell.count))
+    if cell.predicted is not None:
+        text.append(f" ({cell.predicted * cell.requests / 100:.0f})", style="dim")
+    if not cell.is_as_predicted:
         text.append(f" {SIGNS[Verdict.FAIL]}", style="red")
     return text
 
@@ -289,7 +295,9 @@ def _sparklines(trial: Trial) -> Table:
     table.add_column(no_wrap=True)
     table.add_column(no_wrap=True)
     for mode in times.modes_of(trial):
-        shares = times.percent_answered_by_bin([one for one in load if one.mode == mode], bins)
+        shares = times.percent_answered_by_bin(
+            [operation for operation in load if operation.mode == mode], bins
+        )
         table.add_row(Text(make_printable(mode)), Text("".join(_block(share) for share in shares)))
     spans = times.fault_spans(trial)
     if spans:

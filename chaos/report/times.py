@@ -49,7 +49,7 @@ def trial_end_s(trial: Trial) -> float:
 
 def chart_start_s(trial: Trial) -> float:
     """The time at which charts begin: shortly before the load or the first fault starts."""
-    begins = [one.invoked_s for one in requests_under_load(trial)]
+    begins = [operation.invoked_s for operation in requests_under_load(trial)]
     if not begins:
         return 0.0
     begins += [fault.began.from_s for fault in trial.head.faults]
@@ -58,7 +58,7 @@ def chart_start_s(trial: Trial) -> float:
 
 def requests_under_load(trial: Trial) -> tuple[Operation, ...]:
     """The requests of the load, without the preloading before it and the final reads after it."""
-    return tuple(one for one in trial.operations if one.note not in _PREPARATIONS)
+    return tuple(operation for operation in trial.operations if operation.note not in _PREPARATIONS)
 
 
 def fault_spans(trial: Trial) -> tuple[Window, ...]:
@@ -110,7 +110,7 @@ def side_name(trial: Trial, side: str) -> str:
 
 def requests_of_side(operations: Iterable[Operation], side: str) -> tuple[Operation, ...]:
     """The requests of the clients on one side of a split. If `side` is "", all requests."""
-    return tuple(one for one in operations if not side or one.side == side)
+    return tuple(operation for operation in operations if not side or operation.side == side)
 
 
 def count_answered(

@@ -29,8 +29,10 @@ MEANINGS: Final[dict[Verdict, str]] = {
 
 def explain_verdict(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
     """The sentence beside a verdict. It names the rules that decided it."""
-    decisive = (one for one in outcomes_deciding_verdict(rules) if one.verdict is verdict)
-    names = join_words(list(dict.fromkeys(f"“{one.rule}”" for one in decisive)))
+    decisive = (
+        outcome for outcome in outcomes_deciding_verdict(rules) if outcome.verdict is verdict
+    )
+    names = join_words(list(dict.fromkeys(f"“{outcome.rule}”" for outcome in decisive)))
     if not names:
         return MEANINGS[verdict]
     if verdict is Verdict.FAIL:

@@ -218,8 +218,8 @@ class Application:
         return {
             InterceptedFunction(socket.socket, "__init__", "socket.socket"): operator.call,
             **{
-                InterceptedFunction(socket.socket, name, f"socket.{name}"): one
-                for name, one in of_sockets.items()
+                InterceptedFunction(socket.socket, name, f"socket.{name}"): handler
+                for name, handler in of_sockets.items()
             },
             # `ThreadedDnsResolver` uses threads, and aiohttp's default prefers aiodns.
             InterceptedFunction(ThreadedDnsResolver, "resolve", "NameResolver.resolve"): (

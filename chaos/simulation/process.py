@@ -107,8 +107,10 @@ class Process:
 
     def postpone_timers(self, by_s: float) -> None:
         """Delay the timers that became due in this pause by `by_s`, as if time had stood still."""
-        timers = [one for one in self._parked if isinstance(one, asyncio.TimerHandle)]
-        self._parked = [one for one in self._parked if not isinstance(one, asyncio.TimerHandle)]
+        timers = [handle for handle in self._parked if isinstance(handle, asyncio.TimerHandle)]
+        self._parked = [
+            handle for handle in self._parked if not isinstance(handle, asyncio.TimerHandle)
+        ]
         for timer in timers:
             if not timer.cancelled():
                 self._loop.postpone_timer(timer, by_s)

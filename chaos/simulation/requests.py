@@ -227,7 +227,9 @@ class _HttpTap(RequestTap):
             bucket_type, bucket, last = (unquote_to_bytes(part) for part in found.groups(""))
             key = Key(bucket_type or DEFAULT_BUCKET_TYPE, bucket, last)
             name = _shown(bucket + b"/" + last) or path
-        options = [one for one in query.split("&") if one and not one.startswith("timeout=")]
+        options = [
+            option for option in query.split("&") if option and not option.startswith("timeout=")
+        ]
         target = f"{name}?{unquote('&'.join(options))}".removesuffix("?")
         request = self._seen(f"{method} {target} {_shown(body)}".rstrip(), self._log.now_s())
         request.is_write = method not in ("GET", "HEAD")

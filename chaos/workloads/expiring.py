@@ -49,11 +49,11 @@ class ConcurrentTtls(_KeyAfterKey):
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         if (key := self._next(intended_s)) is None:
             return
-        one, other = (self.target(key, node) for node in rng.sample(client.nodes, 2))
+        first, second = (self.target(key, node) for node in rng.sample(client.nodes, 2))
         await client.add(
-            one, intended_s=intended_s, by=ttls.LONG_ADDS, ttl_s=_LONG_S, note=ttls.LONG
+            first, intended_s=intended_s, by=ttls.LONG_ADDS, ttl_s=_LONG_S, note=ttls.LONG
         )
-        await client.add(other, ttl_s=TTL_S, note=ttls.SHORT)
+        await client.add(second, ttl_s=TTL_S, note=ttls.SHORT)
 
 
 class ExpiringValues(_KeyAfterKey):

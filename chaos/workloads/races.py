@@ -42,7 +42,7 @@ class ReadWriteRaces(Workload):
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
         self._readers = tuple(clients[name] for name in self._reader_names)
-        writer = next(one for name, one in clients.items() if name not in self._reader_names)
+        writer = next(client for name, client in clients.items() if name not in self._reader_names)
         self._preloaded = await self._preload(dict.fromkeys(self.keys, writer))
 
     def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:

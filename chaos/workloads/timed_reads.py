@@ -31,7 +31,7 @@ class TimedReads(Registers):
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
         self._readers = [(clients[name], lag_s) for name, lag_s in self._lags_s]
-        writer = next(one for name, one in clients.items() if name not in dict(self._lags_s))
+        writer = next(client for name, client in clients.items() if name not in dict(self._lags_s))
         await super().prepare({writer.name: writer})
 
     def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:

@@ -89,7 +89,9 @@ def judge_history(history: History) -> HistoryRuleOutcomes:
 
 def verdict_for_level(judged: HistoryRuleOutcomes, level: str) -> Verdict:
     """The result for a store that guarantees the given one of `LEVELS`."""
-    return worst_verdict(one.verdict for one in judged.rules if one.rule in LEVELS[level])
+    return worst_verdict(
+        outcome.verdict for outcome in judged.rules if outcome.rule in LEVELS[level]
+    )
 
 
 def _left_out(reads: StaleAndLostResults) -> str:

@@ -172,7 +172,7 @@ class _Reader:
         values = _given(entry, name)
         if not isinstance(values, list) or None in values:
             raise _refused(entry, f'"{name}" to be a list of values', _json(values))
-        return tuple(dict.fromkeys(self.spellings.normalize("value", one) for one in values))
+        return tuple(dict.fromkeys(self.spellings.normalize("value", value) for value in values))
 
     def _written(self, entry: JsonEntry, action: Action, index: int) -> str | None:
         if action is Action.PUT:

@@ -46,8 +46,8 @@ class StaleAndLostResults:
     def _add(self, key: KeyHistory) -> None:
         self.ambiguous += len(key.ambiguous)
         checks = {
-            one.operation: one
-            for one in check_reads_for_staleness(key.operations, self._history.modes)
+            check.operation: check
+            for check in check_reads_for_staleness(key.operations, self._history.modes)
         }
         for read in key.reads:
             self._add_staleness(checks[read.index])

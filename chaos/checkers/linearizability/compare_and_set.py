@@ -77,13 +77,17 @@ def find_unexplained_response(
         return SearchGivenUp(steps=steps_max)
     if found.complete:
         return None
-    responses = sorted((one.ended_s, n) for n, one in enumerate(history) if one.is_answered)
+    responses = sorted(
+        (request.ended_s, n) for n, request in enumerate(history) if request.is_answered
+    )
 
     def is_refuted_by(response: tuple[float, int]) -> bool:
         known = [
-            one if (one.ended_s, n) <= response else one._replace(ended_s=math.inf, shown=MISSING)
-            for n, one in enumerate(history)
-            if one.began_s <= response[0]
+            request
+            if (request.ended_s, n) <= response
+            else request._replace(ended_s=math.inf, shown=MISSING)
+            for n, request in enumerate(history)
+            if request.began_s <= response[0]
         ]
         result = _Search(known, clock_error_s).run(steps_max)
         return result is not None and not result.complete
@@ -99,12 +103,12 @@ _GONE: Final[_State] = (MISSING, None)
 
 class _Search(OrderSearch[KeyRequest, _State]):
     def __init__(self, history: Sequence[KeyRequest], clock_error_s: float) -> None:
-        calls = [one for one in history if one.is_answered or one.verb != "get"]
+        calls = [request for request in history if request.is_answered or request.verb != "get"]
         calls.sort(key=attrgetter("began_s"))
         super().__init__(calls, _GONE, attrgetter("began_s", "ended_s"))
         self._error_s, self._shown_by = clock_error_s, defaultdict[str, int](int)
-        for number, one in enumerate(self.calls):
-            for token in one.shown.tokens:
+        for number, request in enumerate(self.calls):
+            for token in request.shown.tokens:
                 self._shown_by[token] |= 1 << number
 
     def possible_moves(self, state: _State, ready: list[int]) -> list[Move[_State]]:
@@ -115,11 +119,11 @@ class _Search(OrderSearch[KeyRequest, _State]):
         ready.sort(key=lambda number: self.calls[number].ended_s)
         moves: list[Move[_State]] = []
         for number in ready:
-            one = self.calls[number]
-            if one.began_s > expired_by_s:
+            request = self.calls[number]
+            if request.began_s > expired_by_s:
                 continue
-            for after in self._states_after(one, state):
-                if after == state and one.status != 204:
+            for after in self._states_after(request, state):
+                if after == state and request.status != 204:
                     # A read changes nothing in any state, so placing it now rules out no order.
                     return [([number], state)]
                 moves.append(([number], after))
@@ -127,12 +131,14 @@ class _Search(OrderSearch[KeyRequest, _State]):
             moves.append(([], _GONE))
         return moves
 
-    def _states_after(self, one: KeyRequest, state: _State) -> Iterator[_State]:
-        for status, after in _results(one, state):
-            if not one.is_answered:
+    def _states_after(self, request: KeyRequest, state: _State) -> Iterator[_State]:
+        for status, after in _results(request, state):
+            if not request.is_answered:
                 if after != state:
                     yield after
-            elif status == one.status and (version := self._learn_tokens(after[0], one.shown)):
+            elif status == request.status and (
+                version := self._learn_tokens(after[0], request.shown)
+            ):
                 yield version, after[1]
 
     def _learn_tokens(self, version: Version, shown: Version) -> Version | None:
@@ -147,12 +153,12 @@ class _Search(OrderSearch[KeyRequest, _State]):
         return Version(version.value, shown.etag or version.etag, shown.context or version.context)
 
 
-def _results(one: KeyRequest, state: _State) -> list[tuple[int, _State]]:
+def _results(request: KeyRequest, state: _State) -> list[tuple[int, _State]]:
     """Each status that a request may receive in a state, with the resulting state."""
-    version, expiring = state[0], one if one.ttl_s else None
-    exists, written = version.value is not None, (Version(one.value), expiring)
-    holds = one.expects in version.tokens or (exists and one.expects == ANY_VALUE)
-    match one.verb:
+    version, expiring = state[0], request if request.ttl_s else None
+    exists, written = version.value is not None, (Version(request.value), expiring)
+    holds = request.expects in version.tokens or (exists and request.expects == ANY_VALUE)
+    match request.verb:
         case "get":
             return [(200 if exists else 404, state)]
         case "touch":
@@ -160,10 +166,12 @@ def _results(one: KeyRequest, state: _State) -> list[tuple[int, _State]]:
         case "flush":
             return [(204, _GONE)]
         case "restore":
-            may_write = version.value is None or one.replaces or version.value < (one.value or 0)
+            may_write = (
+                version.value is None or request.replaces or version.value < (request.value or 0)
+            )
             return [(204, written)] if may_write else []
         case "put":
-            return [(204, written) if holds or not (exists or one.expects) else (412, state)]
+            return [(204, written) if holds or not (exists or request.expects) else (412, state)]
         case "delete" if exists:
-            return [(204, _GONE) if holds or not one.expects else (412, state)]
-    return [(404, state), (412, state)] if one.expects else [(404, state)]
+            return [(204, _GONE) if holds or not request.expects else (412, state)]
+    return [(404, state), (412, state)] if request.expects else [(404, state)]

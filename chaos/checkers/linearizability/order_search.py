@@ -58,7 +58,7 @@ class OrderSearch(ABC, Generic[_Call, _State]):
         self._returned_calls_mask = (1 << self._bounded) - 1
         # Event n is the invocation of call n, and event n + len(calls) is its return. The last two
         # indexes are the head and tail sentinels of the list.
-        times_s = [one[side] for side in (0, 1) for one in spans]
+        times_s = [span[side] for side in (0, 1) for span in spans]
         self._head = len(times_s)
         line = [self._head, *sorted(range(self._head), key=times_s.__getitem__), self._head + 1]
         self._next, self._previous = [0] * len(line), [0] * len(line)

@@ -57,18 +57,20 @@ def drop_unread_unknown_writes(calls: Sequence[RegisterCall]) -> list[RegisterCa
     return [call for call in calls if not call.is_indeterminate or call.state in read]
 
 
-def _call(one: Operation) -> RegisterCall | None:
-    is_ok = one.outcome is Outcome.OK
-    if not one.is_write:
-        state = one.shown if is_ok else None
-    elif one.outcome is Outcome.FAIL:
+def _call(operation: Operation) -> RegisterCall | None:
+    is_ok = operation.outcome is Outcome.OK
+    if not operation.is_write:
+        state = operation.shown if is_ok else None
+    elif operation.outcome is Outcome.FAIL:
         state = None
     else:
-        state = (one.written or "",) if one.action is Action.PUT else NOTHING
+        state = (operation.written or "",) if operation.action is Action.PUT else NOTHING
     if state is None:
         return None
-    until_s = one.returned_s if is_ok else math.inf
-    return RegisterCall(one.index, one.client, one.is_write, state, one.invoked_s, until_s)
+    until_s = operation.returned_s if is_ok else math.inf
+    return RegisterCall(
+        operation.index, operation.client, operation.is_write, state, operation.invoked_s, until_s
+    )
 
 
 def operation_indexes(calls: Iterable[RegisterCall]) -> tuple[int, ...]:

@@ -57,14 +57,14 @@ def predicted_answered_percent(
     out. `action` is `READ` or `WRITE`.
     """
     primaries = {(placement.bucket, placement.key): placement for placement in placements}
-    known = {one: count for one, count in asked.items() if one.place in primaries}
+    known = {request: count for request, count in asked.items() if request.place in primaries}
     total = sum(known.values())
     if not total:
         return None
     answered = sum(
         count
-        for one, count in known.items()
-        if can_be_answered(primaries[one.place], mode, action, one.node, reaches)
+        for request, count in known.items()
+        if can_be_answered(primaries[request.place], mode, action, request.node, reaches)
     )
     return 100 * answered / total
 
@@ -84,8 +84,10 @@ def can_be_answered(
         return has_quorum(node, mode.r, mode.pr)
     coordinators = [node]
     if node not in placement.primaries:
-        coordinators = [one for one in placement.primaries if reaches(node, one)] or [node]
-    return any(has_quorum(one, mode.w, mode.pw) for one in coordinators)
+        coordinators = [primary for primary in placement.primaries if reaches(node, primary)] or [
+            node
+        ]
+    return any(has_quorum(coordinator, mode.w, mode.pw) for coordinator in coordinators)
 
 
 def _slots(

@@ -43,11 +43,11 @@ class UnexplainedReply(NamedTuple):
 
     @property
     def description(self) -> str:
-        one = self.operation
+        operation = self.operation
         return (
-            f"{one.note} of {key_path(one.bucket_and_key)} through {one.node} at"
-            f" {one.invoked_s:.3f} s returned {' '.join(one.shown or ('nothing',))}, but the"
-            f" preceding commands left {self.value_before or 'nothing'}"
+            f"{operation.note} of {key_path(operation.bucket_and_key)} through {operation.node} at"
+            f" {operation.invoked_s:.3f} s returned {' '.join(operation.shown or ('nothing',))},"
+            f" but the preceding commands left {self.value_before or 'nothing'}"
         )
 
 
@@ -60,26 +60,28 @@ def check(trial: Trial, modes: Sequence[str] = ()) -> RuleOutcome:
         trial, modes or [mode.name for mode in trial.head.modes if mode.linearizable]
     )
     results = {place: find_unexplained_reply(own) for place, own in keys.items()}
-    sent = [one for own in keys.values() for one in own]
+    sent = [command for own in keys.values() for command in own]
     numbers = {
-        "answers": sum(one.is_answered for one in sent),
-        "unknown_outcomes": sum(one.outcome is Outcome.INFO for one in sent),
+        "answers": sum(command.is_answered for command in sent),
+        "unknown_outcomes": sum(command.outcome is Outcome.INFO for command in sent),
     }
     breaches = [
-        Breach(one.description, place=place, at_s=one.operation.invoked_s)
-        for place, one in results.items()
-        if isinstance(one, UnexplainedReply)
+        Breach(result.description, place=place, at_s=result.operation.invoked_s)
+        for place, result in results.items()
+        if isinstance(result, UnexplainedReply)
     ]
-    given_up = [place for place, one in results.items() if isinstance(one, SearchGivenUp)]
+    given_up = [place for place, result in results.items() if isinstance(result, SearchGivenUp)]
     unknown = [f"the search for {key_path(place)} was abandoned" for place in given_up]
-    checked = sum(any(one.is_answered for one in own) for own in keys.values())
+    checked = sum(any(command.is_answered for command in own) for own in keys.values())
     return RULE.judge(trial, checked, numbers, breaches=breaches, unknown=unknown)
 
 
 def commands_by_key(trial: Trial, modes: Sequence[str]) -> dict[Place, list[Operation]]:
     """The commands on each key of these modes, followed by its last reads."""
     keys = group_by_key(
-        one for one in trial.operations if one.mode in modes and one.note in COMMANDS
+        operation
+        for operation in trial.operations
+        if operation.mode in modes and operation.note in COMMANDS
     )
     for read in trial.last_reads:
         if read.bucket_and_key in keys:
@@ -116,10 +118,12 @@ class _CommandSearch(OrderSearch[Operation, int]):
 
     def __init__(self, history: Sequence[Operation], *, looks_ahead: bool) -> None:
         history = sorted(history, key=attrgetter("invoked_s"))
-        answered = [one for one in history if one.is_answered]
-        unknown = [one for one in history if one.outcome is Outcome.INFO and one.is_write]
+        answered = [command for command in history if command.is_answered]
+        unknown = [
+            command for command in history if command.outcome is Outcome.INFO and command.is_write
+        ]
         super().__init__(answered + unknown, _NOTHING, _span)
-        is_deleted = any(one.note == RedisCommand.GETDEL for one in history)
+        is_deleted = any(command.note == RedisCommand.GETDEL for command in history)
         self._finders = _finders(answered, is_deleted=is_deleted) if looks_ahead else {}
         self._answered_count = len(answered)
         self.furthest: UnexplainedReply | None = None
@@ -133,9 +137,9 @@ class _CommandSearch(OrderSearch[Operation, int]):
         self.steps += len(options) - 1
         # The two lowest values since the last assignment that unplaced commands have seen.
         finders = self._finders.get(state // STRIDE, ())
-        waiting = [*islice((it for it in finders if not it[1] & self.placed), 2)]
-        for call, one in _reads_first(options, state).items():
-            found, leaves = _effect(one, state)
+        waiting = [*islice((finder for finder in finders if not finder[1] & self.placed), 2)]
+        for call, command in _reads_first(options, state).items():
+            found, leaves = _effect(command, state)
             wanted = next((number for number, bit in waiting if bit != 1 << call), None)
             if wanted is not None and not state <= found <= leaves <= wanted:
                 continue
@@ -143,8 +147,8 @@ class _CommandSearch(OrderSearch[Operation, int]):
                 yield [*needed, call], leaves
 
 
-def _span(one: Operation) -> tuple[float, float]:
-    return one.invoked_s, one.returned_s if one.is_answered else math.inf
+def _span(command: Operation) -> tuple[float, float]:
+    return command.invoked_s, command.returned_s if command.is_answered else math.inf
 
 
 def _finders(
@@ -155,8 +159,8 @@ def _finders(
     Values counted up from a missing key are left out if there is a delete, since they can recur.
     """
     finders = defaultdict[int, list[tuple[int, int]]](list)
-    for number, one in enumerate(answered):
-        if (found := _effect(one, _NO_NUMBER)[0]) >= (STRIDE if is_deleted else _NOTHING):
+    for number, command in enumerate(answered):
+        if (found := _effect(command, _NO_NUMBER)[0]) >= (STRIDE if is_deleted else _NOTHING):
             insort(finders[found // STRIDE], (found, 1 << number))
     return finders
 
@@ -166,23 +170,23 @@ def _reads_first(options: dict[int, Operation], held: int) -> dict[int, Operatio
 
     Such a read changes nothing, so placing it first rules out no order.
     """
-    reads = (call for call, one in options.items() if _effect(one, held) == (held, held))
+    reads = (call for call, command in options.items() if _effect(command, held) == (held, held))
     return {call: options[call] for call in islice(reads, 1)} or options
 
 
-def _effect(one: Operation, held: int) -> tuple[int, int]:
+def _effect(command: Operation, held: int) -> tuple[int, int]:
     """The key's value before and after a command that received a reply."""
-    text = " ".join(one.shown or ())
+    text = " ".join(command.shown or ())
     shown = int(text) if text.isdecimal() else _NO_NUMBER if text else _NOTHING
-    if one.note in INCREMENTS:
+    if command.note in INCREMENTS:
         return shown - 1, shown
-    if one.note == RedisCommand.GET or (one.note == RedisCommand.SET_NX and shown):
+    if command.note == RedisCommand.GET or (command.note == RedisCommand.SET_NX and shown):
         return shown, shown
-    return held if one.note == RedisCommand.SET else shown, _assigned(one)
+    return held if command.note == RedisCommand.SET else shown, _assigned(command)
 
 
-def _assigned(one: Operation) -> int:
-    return _NOTHING if one.note == RedisCommand.GETDEL else int(one.written or "")
+def _assigned(command: Operation) -> int:
+    return _NOTHING if command.note == RedisCommand.GETDEL else int(command.written or "")
 
 
 def _bridge(held: int, wanted: int, unknown: dict[int, Operation]) -> list[int] | None:
@@ -192,8 +196,12 @@ def _bridge(held: int, wanted: int, unknown: dict[int, Operation]) -> list[int] 
     """
     if held == wanted:
         return []
-    increments = [call for call, one in unknown.items() if one.note in INCREMENTS]
-    writers = {_assigned(one): call for call, one in unknown.items() if one.note not in INCREMENTS}
+    increments = [call for call, command in unknown.items() if command.note in INCREMENTS]
+    writers = {
+        _assigned(command): call
+        for call, command in unknown.items()
+        if command.note not in INCREMENTS
+    }
     base, calls = wanted - wanted % STRIDE, []
     if not base <= held < wanted:
         if base not in writers:

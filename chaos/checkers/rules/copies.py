@@ -28,12 +28,12 @@ def check_w_copies(trial: Trial) -> RuleOutcome:
     """Check that each key was on W nodes when its copies were first counted. Hints count."""
     modes = {mode.name: mode for mode in trial.head.modes}
     writes = {write.bucket_and_key: write for write in acknowledged_writes(trial.operations)}
-    first = {one.bucket_and_key: one for one in reversed(trial.copies)}
+    first = {copies.bucket_and_key: copies for copies in reversed(trial.copies)}
     breaches = [
-        Breach(f"{write.label} was acknowledged with W={w}, but {_found(one)}", (write.index,))
-        for one in sorted(first.values(), key=lambda one: one.from_s)
-        for write in [writes[one.bucket_and_key]]
-        if _most(one, trial) < (w := modes[write.mode].w)
+        Breach(f"{write.label} was acknowledged with W={w}, but {_found(copies)}", (write.index,))
+        for copies in sorted(first.values(), key=lambda copies: copies.from_s)
+        for write in [writes[copies.bucket_and_key]]
+        if _most(copies, trial) < (w := modes[write.mode].w)
     ]
     return ON_W_NODES.judge(trial, len(first), breaches=breaches)
 
@@ -41,19 +41,26 @@ def check_w_copies(trial: Trial) -> RuleOutcome:
 def check_copies_in_move(trial: Trial) -> RuleOutcome:
     """Check that no key has fewer copies after a membership change began than just before."""
     ordered_s = trial.head.event_time_s("ordered") or 0.0
-    before = {one.bucket_and_key: one for one in trial.copies if one.until_s < ordered_s}
-    later = [one for one in trial.copies if one.from_s > ordered_s and one.bucket_and_key in before]
+    before = {
+        copies.bucket_and_key: copies for copies in trial.copies if copies.until_s < ordered_s
+    }
+    later = [
+        copies
+        for copies in trial.copies
+        if copies.from_s > ordered_s and copies.bucket_and_key in before
+    ]
     breaches: dict[tuple[str, str], Breach] = {}
-    for one in later:
-        if _most(one, trial) < len(holders := before[one.bucket_and_key].holders):
-            text = (
-                f"{key_path(one.bucket_and_key)} was on {join_words(holders)} before the rebalance"
-            )
+    for copies in later:
+        if _most(copies, trial) < len(holders := before[copies.bucket_and_key].holders):
+            path = key_path(copies.bucket_and_key)
+            text = f"{path} was on {join_words(holders)} before the rebalance"
             breaches.setdefault(
-                one.bucket_and_key,
-                Breach(f"{text}, but {_found(one)}", place=one.bucket_and_key, at_s=one.from_s),
+                copies.bucket_and_key,
+                Breach(
+                    f"{text}, but {_found(copies)}", place=copies.bucket_and_key, at_s=copies.from_s
+                ),
             )
-    keys = len({one.bucket_and_key for one in later})
+    keys = len({copies.bucket_and_key for copies in later})
     return KEPT_IN_MOVE.judge(trial, keys, {"counts": len(later)}, breaches=breaches.values())
 
 

@@ -20,10 +20,10 @@ UNMET: Final = "unmet-quorum"
 
 
 _MET: Final[Mapping[str, Callable[[Trial], bool]]] = {
-    SIBLINGS: lambda trial: any(len(one.shown or ()) > 1 for one in trial.operations),
+    SIBLINGS: lambda trial: any(len(operation.shown or ()) > 1 for operation in trial.operations),
     HINT: lambda trial: trial.head.hints.get("stored", 0) > 0,
     REPAIR: lambda trial: counter_increase(trial, (*KEYS_REPAIRED, *READ_REPAIRS)) > 0,
-    UNMET: lambda trial: any(one.status in (503, 507) for one in trial.operations),
+    UNMET: lambda trial: any(operation.status in (503, 507) for operation in trial.operations),
 }
 
 

@@ -30,7 +30,7 @@ def check(trial: Trial) -> RuleOutcome:
             read, updates.get(read.bucket_and_key, ())
         )
     ]
-    acknowledged = sum(one.outcome is Outcome.OK for some in updates.values() for one in some)
+    acknowledged = sum(update.outcome is Outcome.OK for some in updates.values() for update in some)
     numbers, unknown = {"acknowledged_updates": acknowledged}, describe_unread_keys(trial, updates)
     return RULE.judge(trial, len(reads), numbers, breaches=breaches, unknown=unknown)
 

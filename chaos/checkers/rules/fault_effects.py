@@ -281,7 +281,10 @@ def _stalled(window: _Window) -> Numbers:
     """
     limit_s = _STALLED_S + window.scene.trial.head.figures.get(LATE, 0.0)
     calm, stalled = (
-        sum(one.is_answered and one.returned_s - one.invoked_s > over_s for one in requests)
+        sum(
+            request.is_answered and request.returned_s - request.invoked_s > over_s
+            for request in requests
+        )
         for requests, over_s in ((window.scene.calm, _STALLED_S), (window.asked, limit_s))
     )
     return {"stalled_requests": stalled} if stalled and window.scene.calm and not calm else {}
@@ -343,7 +346,7 @@ def _kept_waiting(window: _Window) -> Numbers:
     """All requests sent to the node in the first half of its pause waited until the pause ended."""
     from_s, until_s = certain_fault_span(window.fault, window.span.until_s)
     early = window.scene.asked(Window(from_s, (from_s + until_s) / 2))
-    waits = [one.returned_s >= until_s for one in early if one.node in window.nodes]
+    waits = [request.returned_s >= until_s for request in early if request.node in window.nodes]
     return {"requests_that_waited": len(waits)} if waits and all(waits) else {}
 
 
@@ -358,7 +361,10 @@ def _flushed_slower(window: _Window) -> Numbers:
     slow = [sample for sample in window.samples if sample.at_s <= window.span.until_s]
     for node in sorted(window.nodes):
         usual_s, now_s = (
-            median([one.nodes.get(node, {}).get("commit_delay_seconds", 0) for one in each] or [0])
+            median(
+                [sample.nodes.get(node, {}).get("commit_delay_seconds", 0) for sample in each]
+                or [0]
+            )
             for each in (calm, slow)
         )
         if now_s > usual_s * _SLOWER and now_s > usual_s + _SLOWER_S:

@@ -21,16 +21,20 @@ RULE: Final = Rule(
 
 def count_jobs(trial: Trial) -> JobCounts | None:
     """Count the pushed, lost and repeated jobs; None if the trial has no queue."""
-    if not (own := [one for one in trial.operations if one.workload == QUEUE]):
+    if not (own := [operation for operation in trial.operations if operation.workload == QUEUE]):
         return None
-    pushed = [one.written for one in own if (one.action, one.outcome) == (Action.PUT, Outcome.OK)]
-    pops = [one for one in own if one.action is Action.DELETE]
-    runs = Counter(job for one in pops for job in one.shown or ())
+    pushed = [
+        operation.written
+        for operation in own
+        if (operation.action, operation.outcome) == (Action.PUT, Outcome.OK)
+    ]
+    pops = [operation for operation in own if operation.action is Action.DELETE]
+    runs = Counter(job for pop in pops for job in pop.shown or ())
     return JobCounts(
         pushed=len(pushed),
         lost=sum(job not in runs for job in pushed),
         run_twice=sum(times > 1 for times in runs.values()),
-        unknown_pops=sum(one.outcome is Outcome.INFO for one in pops),
+        unknown_pops=sum(pop.outcome is Outcome.INFO for pop in pops),
         is_drained=own[-1].shown == (),
     )
 

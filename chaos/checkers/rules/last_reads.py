@@ -25,24 +25,24 @@ def check(trial: Trial) -> RuleOutcome:
         place: final_state_of(place, states.get(place, ()), placement, len(placement.primaries))
         for place, placement in placements_by_key(trial).items()
     }
-    settled = [one for one in trial.last_reads if endings[one.bucket_and_key].has_converged]
-    judged = [one for one in settled if one.outcome is Outcome.OK]
-    answered = {(one.bucket_and_key, one.node) for one in judged}
-    silent = [one for one in settled if (one.bucket_and_key, one.node) not in answered]
+    settled = [read for read in trial.last_reads if endings[read.bucket_and_key].has_converged]
+    judged = [read for read in settled if read.outcome is Outcome.OK]
+    answered = {(read.bucket_and_key, read.node) for read in judged}
+    silent = [read for read in settled if (read.bucket_and_key, read.node) not in answered]
     breaches = [
         Breach(
-            f"reading {key_path(one.bucket_and_key)} through {one.node} returned"
-            f" {pluralize(len(one.shown or ()), 'value')}, but the replicas hold"
-            f" {len(endings[one.bucket_and_key].texts)}",
-            read=one,
+            f"reading {key_path(read.bucket_and_key)} through {read.node} returned"
+            f" {pluralize(len(read.shown or ()), 'value')}, but the replicas hold"
+            f" {len(endings[read.bucket_and_key].texts)}",
+            read=read,
         )
-        for one in judged
-        if not _is_right(one, endings[one.bucket_and_key], modes[one.mode].conflicts)
+        for read in judged
+        if not _is_right(read, endings[read.bucket_and_key], modes[read.mode].conflicts)
     ]
-    numbers = {"keys": len(group_by_key(judged)), "nodes": len({one.node for one in judged})}
+    numbers = {"keys": len(group_by_key(judged)), "nodes": len({read.node for read in judged})}
     unknown = [
-        f"final read of {key_path(one.bucket_and_key)} through {one.node} failed: {one.error}"
-        for one in silent
+        f"final read of {key_path(read.bucket_and_key)} through {read.node} failed: {read.error}"
+        for read in silent
     ]
     return RULE.judge(trial, len(judged), numbers, breaches=breaches, unknown=unknown)
 

@@ -51,15 +51,15 @@ def find_lost_updates(trial: Trial) -> LostUpdates:
     """Count the lost updates of the keys whose final state was read from every primary."""
     by_mode: dict[str, tuple[int, int]] = {}
     lost_by_key: dict[Place, tuple[int, ...]] = {}
-    for one in key_histories(trial, Conflicts.LWW):
-        if one.final.why_incomplete:
+    for record in key_histories(trial, Conflicts.LWW):
+        if record.final.why_incomplete:
             continue
-        lost = frozenset(_lost(one))
-        for write in one.acknowledged_writes:
+        lost = frozenset(_lost(record))
+        for write in record.acknowledged_writes:
             acked_so_far, lost_so_far = by_mode.get(write.mode, (0, 0))
             by_mode[write.mode] = (acked_so_far + 1, lost_so_far + (write.index in lost))
         if lost:
-            lost_by_key[one.place] = tuple(sorted(lost))
+            lost_by_key[record.place] = tuple(sorted(lost))
     return LostUpdates(
         acked=sum(acked for acked, _ in by_mode.values()),
         lost=sum(lost for _, lost in by_mode.values()),
@@ -98,46 +98,46 @@ def check(trial: Trial) -> RuleOutcome:
     updates = find_lost_updates(trial)
     stamps = _stamps(trial)
     numbers = {"acknowledged_writes": updates.acked, "overwritten_unseen_as_allowed": updates.lost}
-    breaches = [b for one in objects for b in _breaches(one, stamps.get(one.place, {}))]
+    breaches = [b for record in objects for b in _breaches(record, stamps.get(record.place, {}))]
     return RULE.judge(
         trial, len(objects), numbers, breaches=breaches, unknown=describe_unread_replicas(objects)
     )
 
 
-def _lost(one: KeyRecord) -> Iterator[int]:
-    latest = one.final.latest_values
-    left = {i for value in latest if not value.deleted for i in one.writers_of(value.text)}
+def _lost(record: KeyRecord) -> Iterator[int]:
+    latest = record.final.latest_values
+    left = {i for value in latest if not value.deleted for i in record.writers_of(value.text)}
     if not latest or any(value.deleted for value in latest):
         # No value is left, so any delete may have won.
-        left |= set(one.deletes)
-    known = one.causality.possibly_before(left)
-    return (write.index for write in one.acknowledged_writes if write.index not in left | known)
+        left |= set(record.deletes)
+    known = record.causality.possibly_before(left)
+    return (write.index for write in record.acknowledged_writes if write.index not in left | known)
 
 
-def _breaches(one: KeyRecord, stamps: Mapping[int, int]) -> Iterator[Breach]:
-    for operation in one.operations:
+def _breaches(record: KeyRecord, stamps: Mapping[int, int]) -> Iterator[Breach]:
+    for operation in record.operations:
         if operation.outcome is Outcome.OK and len(operation.shown or ()) > 1:
             text = f"{operation.label} returned {len(operation.shown or ())} values"
             yield Breach(text, (operation.index,))
-    latest = one.final.latest_values
-    puts = [write for write in one.acknowledged_writes if write.action is Action.PUT]
-    if not latest and puts and not one.deletes and not one.final.why_incomplete:
+    latest = record.final.latest_values
+    puts = [write for write in record.acknowledged_writes if write.action is Action.PUT]
+    if not latest and puts and not record.deletes and not record.final.why_incomplete:
         yield Breach(
-            f"{key_path(one.place)} is missing, although it was never deleted", (puts[-1].index,)
+            f"{key_path(record.place)} is missing, although it was never deleted", (puts[-1].index,)
         )
     for value in latest:
-        if not value.deleted and not one.writers_of(value.text):
+        if not value.deleted and not record.writers_of(value.text):
             text = (
-                f"{key_path(one.place)} ended as {value.text[:60]!r}, which no client is known to"
-                " have"
+                f"{key_path(record.place)} ended as {value.text[:60]!r}, which no client is"
+                " known to have"
             )
-            writers = one.causality.writers_of(value.text)
-            yield Breach(f"{text} written", writers, one.place, kind="unwritten")
+            writers = record.causality.writers_of(value.text)
+            yield Breach(f"{text} written", writers, record.place, kind="unwritten")
     latest_ms = latest[0].modified_at_ms if latest else 0
-    for write in one.acknowledged_writes:
+    for write in record.acknowledged_writes:
         if (
             later_ms := stamps.get(write.index, 0) - latest_ms
-        ) > 0 and not one.final.why_incomplete:
+        ) > 0 and not record.final.why_incomplete:
             text = f"{write.label} was stored and is {later_ms} ms newer than the surviving value"
             yield Breach(text, (write.index,), kind="outdated")
 
@@ -146,11 +146,11 @@ def _stamps(trial: Trial) -> Mapping[Place, Mapping[int, int]]:
     """The timestamps of writes that any node still holds, by key and index."""
     states = states_by_key(trial)
     stamps: dict[Place, dict[int, int]] = {}
-    for one in key_histories(trial, Conflicts.LWW):
-        of_object = stamps.setdefault(one.place, {})
-        for state in states.get(one.place, ()):
+    for record in key_histories(trial, Conflicts.LWW):
+        of_object = stamps.setdefault(record.place, {})
+        for state in states.get(record.place, ()):
             for value in state.values:
-                writers = () if value.deleted else one.writers_of(value.text)
+                writers = () if value.deleted else record.writers_of(value.text)
                 if len(writers) == 1:
                     of_object[writers[0]] = value.modified_at_ms
     return stamps

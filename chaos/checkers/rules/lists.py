@@ -24,9 +24,12 @@ def check(trial: Trial) -> RuleOutcome:
     """Check each key listing against the writes and deletes before and during it."""
     judged = requests_before_disk_loss(trial, trial.lists)
     objects = key_histories(trial, Conflicts.SIBLINGS)
-    longest = max((len(one.keys) for one in judged), default=0)
-    numbers = {"queries": sum(one.is_query for one in judged), "keys_in_the_longest": longest}
-    breaches = [breach for one in judged for breach in _breaches(one, objects)]
+    longest = max((len(listing.keys) for listing in judged), default=0)
+    numbers = {
+        "queries": sum(listing.is_query for listing in judged),
+        "keys_in_the_longest": longest,
+    }
+    breaches = [breach for listing in judged for breach in _breaches(listing, objects)]
     return RULE.judge(trial, len(judged), numbers, breaches=breaches)
 
 
@@ -41,10 +44,10 @@ def _breaches(keys: KeyList, objects: Sequence[KeyRecord]) -> Iterator[Breach]:
         )
 
     times = Counter(keys.keys)
-    for one in (one for one in objects if one.place[0] == keys.bucket):
-        key, order = one.place[1], one.causality
-        acked = [write for write in one.acknowledged_writes if write.returned_s < keys.invoked_s]
-        begun = [write for write in one.writes if write.invoked_s <= keys.returned_s]
+    for record in (record for record in objects if record.place[0] == keys.bucket):
+        key, order = record.place[1], record.causality
+        acked = [write for write in record.acknowledged_writes if write.returned_s < keys.invoked_s]
+        begun = [write for write in record.writes if write.invoked_s <= keys.returned_s]
         if not (count := times.pop(key, 0)):
             deleted = order.possibly_before(w.index for w in begun if w.action is Action.DELETE)
             if alive := [w for w in acked if w.action is Action.PUT and w.index not in deleted]:

@@ -31,11 +31,17 @@ def check(trial: Trial) -> RuleOutcome:
     Keys with undelivered hints are left to the convergence rule.
     """
     objects = key_histories(trial, Conflicts.SIBLINGS)
-    judged = [one for one in objects if not one.final.is_hinted and not one.final.why_incomplete]
-    acked = sum(len(one.acknowledged_writes) for one in judged)
+    judged = [
+        record
+        for record in objects
+        if not record.final.is_hinted and not record.final.why_incomplete
+    ]
+    acked = sum(len(record.acknowledged_writes) for record in judged)
     numbers = {"keys": len(judged), "keys_left_out": len(objects) - len(judged)}
-    writes = (write for one in judged for write in _lost(one))
-    breaches = [Breach(f"{one.label} {_HOW_LOST[one.action]}", (one.index,)) for one in writes]
+    writes = (write for record in judged for write in _lost(record))
+    breaches = [
+        Breach(f"{write.label} {_HOW_LOST[write.action]}", (write.index,)) for write in writes
+    ]
     return RULE.judge(
         trial, acked, numbers, breaches=breaches, unknown=describe_unread_replicas(objects)
     )
@@ -46,16 +52,16 @@ def find_lost_writes(trial: Trial) -> frozenset[int]:
     return frozenset(breach.operations[0] for breach in check(trial).breaches)
 
 
-def _lost(one: KeyRecord) -> Iterator[Operation]:
-    stored, order = one.surviving_writes, one.causality
-    replaced = order.possibly_before(stored | set(one.deletes))
+def _lost(record: KeyRecord) -> Iterator[Operation]:
+    stored, order = record.surviving_writes, record.causality
+    replaced = order.possibly_before(stored | set(record.deletes))
     replaced_by_values = order.possibly_before(stored)
-    for write in one.acknowledged_writes:
+    for write in record.acknowledged_writes:
         if write.action is Action.PUT:
             is_lost = write.index not in stored and write.index not in replaced
         else:
             is_lost = (
-                not one.final.tombstones
+                not record.final.tombstones
                 and write.index not in replaced_by_values
                 and not stored.isdisjoint(order.certain_ancestors(write.index))
             )

@@ -23,7 +23,10 @@ def is_pr_pw_rule_applicable(trial: Trial) -> bool:
 def check(trial: Trial) -> RuleOutcome:
     """Check that no request succeeded that could reach fewer primaries than its PR or PW."""
     modes = {mode.name: mode for mode in trial.head.modes}
-    primaries = {(one.bucket, one.key): one.primaries for one in trial.head.placements}
+    primaries = {
+        (placement.bucket, placement.key): placement.primaries
+        for placement in trial.head.placements
+    }
     checked, beyond_reach, breaches = 0, 0, []
     for request in trial.operations:
         mode = modes[request.mode]

@@ -42,18 +42,23 @@ def check(trial: Trial) -> RuleOutcome:
     wipes = [fault for fault in trial.head.faults if fault.kind == "wipe"]
     lost_s = [fault.began.from_s for fault in wipes if not gone.issuperset(fault.targets)]
     until_s = min(lost_s, default=float("inf"))
-    seen = [one for one in check_reads_for_staleness(own, trial.head.modes) if one.at_s < until_s]
+    seen = [
+        staleness
+        for staleness in check_reads_for_staleness(own, trial.head.modes)
+        if staleness.at_s < until_s
+    ]
     operations = {operation.index: operation for operation in own}
     numbers = {f"with {mode}": found.reads for mode, found in staleness_by_mode(seen).items()}
     breaches = [
         Breach(
-            f"{read.label} ({one.mode}) returned {read.status} without write #{one.missed[0]},"
-            f" which was acknowledged {1000 * one.behind_s:.0f} ms earlier",
-            (one.missed[0], one.operation),
+            f"{read.label} ({staleness.mode}) returned {read.status}"
+            f" without write #{staleness.missed[0]},"
+            f" which was acknowledged {1000 * staleness.behind_s:.0f} ms earlier",
+            (staleness.missed[0], staleness.operation),
         )
-        for one in seen
-        if one.is_stale
-        for read in [operations[one.operation]]
+        for staleness in seen
+        if staleness.is_stale
+        for read in [operations[staleness.operation]]
     ]
     remark = f"checked only until a disk was lost at {until_s:.1f} s" if lost_s else ""
     return RULE.judge(trial, len(seen), numbers, breaches=breaches, remark=remark)

@@ -33,21 +33,26 @@ def check(trial: Trial) -> RuleOutcome:
     """Compare each read with the writes to its key that may have had an effect."""
     writes = objects.possibly_applied_writes(trial)
     judged = (*requests_before_disk_loss(trial, trial.operations), *trial.last_reads)
-    reads = [one for one in judged if one.outcome is Outcome.OK and one.shown is not None]
+    reads = [
+        operation
+        for operation in judged
+        if operation.outcome is Outcome.OK and operation.shown is not None
+    ]
     breaches = [
         breach for read in reads for breach in check_read(read, writes.get(read.bucket_and_key, ()))
     ]
     won = 0
     for place, some in writes.items():
-        tried = requests_before_disk_loss(trial, (one for one in some if one.workload == "locks"))
-        winners = [one for one in tried if one.outcome is Outcome.OK]
+        tried = requests_before_disk_loss(
+            trial, (operation for operation in some if operation.workload == "locks")
+        )
+        winners = [attempt for attempt in tried if attempt.outcome is Outcome.OK]
         won += len(winners)
         if len(winners) > 1:
-            text = (
-                f"{key_path(place)} was acquired by {' and '.join(one.client for one in winners)}"
-            )
-            breaches.append(Breach(text, tuple(one.index for one in winners)))
-    acknowledged = sum(one.outcome is Outcome.OK for some in writes.values() for one in some)
+            clients = " and ".join(winner.client for winner in winners)
+            text = f"{key_path(place)} was acquired by {clients}"
+            breaches.append(Breach(text, tuple(winner.index for winner in winners)))
+    acknowledged = sum(write.outcome is Outcome.OK for some in writes.values() for write in some)
     numbers = {"acknowledged_writes": acknowledged, "locks_won": won}
     unknown = objects.describe_unread_keys(trial, writes)
     return RULE.judge(trial, len(reads), numbers, breaches=breaches, unknown=unknown)
@@ -55,8 +60,12 @@ def check(trial: Trial) -> RuleOutcome:
 
 def check_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]:
     """Yield a read's violations, given the writes to its key that may have taken effect."""
-    begun = [one for one in writes if one.invoked_s <= read.returned_s]
-    done = [one for one in begun if one.outcome is Outcome.OK and one.returned_s < read.invoked_s]
+    begun = [write for write in writes if write.invoked_s <= read.returned_s]
+    done = [
+        write
+        for write in begun
+        if write.outcome is Outcome.OK and write.returned_s < read.invoked_s
+    ]
     shown, where = read.shown or (), f"{key_path(read.bucket_and_key)} at {read.node}"
     if writes and writes[0].workload == "counters":
         least = len(done) + read.is_write
@@ -65,7 +74,7 @@ def check_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]
                 f"{where} is {shown}, expected between {least} and {len(begun)}", read=read
             )
         return
-    source = next((one for one in begun if (one.written,) == shown), None)
+    source = next((write for write in begun if (write.written,) == shown), None)
     if shown and source is None:
         yield Breach(f"{where} is {shown}, which was never written", read=read)
         return

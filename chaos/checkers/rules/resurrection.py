@@ -27,40 +27,40 @@ def check(trial: Trial) -> RuleOutcome:
     Keys whose replicas had not converged are left out.
     """
     objects = key_histories(trial, Conflicts.SIBLINGS)
-    judged = [one for one in objects if one.final.has_converged]
+    judged = [record for record in objects if record.final.has_converged]
     # After a wipe, a read does not prove that an older value is gone: the newer value that it
     # showed may have been only on the wiped disk.
     is_shown_kept = not any(fault.kind == "wipe" for fault in trial.head.faults)
-    gone = {one.place: _gone(one, is_shown_kept=is_shown_kept) for one in judged}
+    gone = {record.place: _gone(record, is_shown_kept=is_shown_kept) for record in judged}
     numbers = {"keys": len(judged), "keys_left_out": len(objects) - len(judged)}
-    breaches = [breach for one in judged for breach in _back(one, gone[one.place])]
+    breaches = [breach for record in judged for breach in _back(record, gone[record.place])]
     count = sum(map(len, gone.values()))
     return RULE.judge(
         trial, count, numbers, breaches=breaches, unknown=describe_unread_replicas(objects)
     )
 
 
-def _gone(one: KeyRecord, *, is_shown_kept: bool) -> frozenset[int]:
-    gone = one.causality.certainly_before(write.index for write in one.acknowledged_writes)
-    return gone | one.causality.writes_seen_replaced() if is_shown_kept else gone
+def _gone(record: KeyRecord, *, is_shown_kept: bool) -> frozenset[int]:
+    gone = record.causality.certainly_before(write.index for write in record.acknowledged_writes)
+    return gone | record.causality.writes_seen_replaced() if is_shown_kept else gone
 
 
-def _back(one: KeyRecord, gone: frozenset[int]) -> Iterator[Breach]:
-    for text in one.final.texts:
-        writers = one.writers_of(text)
+def _back(record: KeyRecord, gone: frozenset[int]) -> Iterator[Breach]:
+    for text in record.final.texts:
+        writers = record.writers_of(text)
         if not writers or not gone.issuperset(writers):
             continue
-        write = one.operation(writers[0])
-        after = _seen_gone(one, write)
+        write = record.operation(writers[0])
+        after = _seen_gone(record, write)
         because = "" if after is None else f", although it was gone after {after.label}"
         evidence = (write.index,) if after is None else (write.index, after.index)
         yield Breach(f"the value of {write.label} reappeared in the final state{because}", evidence)
 
 
-def _seen_gone(one: KeyRecord, write: Operation) -> Operation | None:
+def _seen_gone(record: KeyRecord, write: Operation) -> Operation | None:
     """The first operation after which the write was known to be gone."""
-    order = one.causality
-    for operation in sorted(one.operations, key=lambda operation: operation.returned_s):
+    order = record.causality
+    for operation in sorted(record.operations, key=lambda operation: operation.returned_s):
         if operation.outcome is not Outcome.OK:
             continue
         if operation.is_write and write.index in order.certain_ancestors(operation.index):

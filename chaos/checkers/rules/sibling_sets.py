@@ -26,28 +26,30 @@ RULE: Final = Rule(
 def check(trial: Trial) -> RuleOutcome:
     """Check each key's final siblings against its history, if its replicas had converged."""
     objects = key_histories(trial, Conflicts.SIBLINGS)
-    judged = [one for one in objects if one.final.has_converged]
-    most = max((len(one.final.texts) for one in judged), default=0)
+    judged = [record for record in objects if record.final.has_converged]
+    most = max((len(record.final.texts) for record in judged), default=0)
     numbers = {"most_siblings": most, "keys_left_out": len(objects) - len(judged)}
-    breaches = [breach for one in judged for breach in _wrong(one)]
+    breaches = [breach for record in judged for breach in _wrong(record)]
     return RULE.judge(
         trial, len(judged), numbers, breaches=breaches, unknown=describe_unread_replicas(objects)
     )
 
 
-def _wrong(one: KeyRecord) -> Iterator[Breach]:
-    yield from _missing(one)
-    yield from _surplus(one)
-    if (tombstones := one.final.tombstones) > len(one.deletes):
-        text = f"{pluralize(tombstones, 'tombstone')} for {pluralize(len(one.deletes), 'delete')}"
-        yield Breach(f"{key_path(one.place)} has {text}", place=one.place, kind="tombstones")
+def _wrong(record: KeyRecord) -> Iterator[Breach]:
+    yield from _missing(record)
+    yield from _surplus(record)
+    if (tombstones := record.final.tombstones) > len(record.deletes):
+        text = (
+            f"{pluralize(tombstones, 'tombstone')} for {pluralize(len(record.deletes), 'delete')}"
+        )
+        yield Breach(f"{key_path(record.place)} has {text}", place=record.place, kind="tombstones")
 
 
-def _missing(one: KeyRecord) -> Iterator[Breach]:
-    stored, acked = one.surviving_writes, {write.index for write in one.acknowledged_writes}
+def _missing(record: KeyRecord) -> Iterator[Breach]:
+    stored, acked = record.surviving_writes, {write.index for write in record.acknowledged_writes}
     # A delete whose outcome is unknown may have been applied, and its tombstone collected.
-    replaced = one.causality.possibly_before(stored | acked | set(one.deletes))
-    for write in one.acknowledged_writes:
+    replaced = record.causality.possibly_before(stored | acked | set(record.deletes))
+    for write in record.acknowledged_writes:
         if write.action is Action.PUT and write.index not in stored | replaced:
             text = (
                 f"{write.label} is missing from the final state, although it was never overwritten"
@@ -55,22 +57,25 @@ def _missing(one: KeyRecord) -> Iterator[Breach]:
             yield Breach(text, (write.index,), kind="missing")
 
 
-def _surplus(one: KeyRecord) -> Iterator[Breach]:
-    order = one.causality
-    writers = {text: one.writers_of(text) for text in one.final.texts}
-    replaced = order.certainly_before(write.index for write in one.acknowledged_writes)
+def _surplus(record: KeyRecord) -> Iterator[Breach]:
+    order = record.causality
+    writers = {text: record.writers_of(text) for text in record.final.texts}
+    replaced = order.certainly_before(write.index for write in record.acknowledged_writes)
     for of_text in writers.values():
         replaced |= order.certainly_before_all(of_text)
-    if one.final.tombstones:
-        replaced |= order.certainly_before_all(one.deletes)
+    if record.final.tombstones:
+        replaced |= order.certainly_before_all(record.deletes)
     for text, of_text in writers.items():
         if of_text and replaced.issuperset(of_text):
-            words = f"{one.operation(of_text[0]).label} is still a sibling in the final state"
+            words = f"{record.operation(of_text[0]).label} is still a sibling in the final state"
             yield Breach(f"{words}, although it was overwritten", of_text, kind="replaced")
         elif not of_text:
-            failed = one.causality.writers_of(text)
-            who = one.operation(failed[0]).label if failed else repr(text[:60])
+            failed = record.causality.writers_of(text)
+            who = record.operation(failed[0]).label if failed else repr(text[:60])
             kind = "refused" if failed else "unwritten"
             yield Breach(
-                f"{who} is in {key_path(one.place)}, but was {kind}", failed, one.place, kind=kind
+                f"{who} is in {key_path(record.place)}, but was {kind}",
+                failed,
+                record.place,
+                kind=kind,
             )

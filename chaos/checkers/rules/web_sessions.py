@@ -12,21 +12,22 @@ RULE: Final = Rule("no session is lost, and no logout is undone", "login", is_sa
 def acknowledged_session_changes(trial: Trial, action: Action) -> list[Operation]:
     """The logins (PUT) or logouts (DELETE) that succeeded."""
     return [
-        one
-        for one in trial.operations
-        if (one.workload, one.action, one.outcome) == ("logins", action, Outcome.OK)
+        operation
+        for operation in trial.operations
+        if (operation.workload, operation.action, operation.outcome)
+        == ("logins", action, Outcome.OK)
     ]
 
 
 def find_lost_logins(trial: Trial) -> list[Operation]:
     """The acknowledged logins that a final read did not find, and that no logout explains."""
-    logouts = (one for one in trial.operations if one.action is Action.DELETE)
-    ended = {one.bucket_and_key for one in logouts if one.outcome is not Outcome.FAIL}
+    logouts = (operation for operation in trial.operations if operation.action is Action.DELETE)
+    ended = {logout.bucket_and_key for logout in logouts if logout.outcome is not Outcome.FAIL}
     missing = {read.bucket_and_key for read in trial.last_reads if read.shown == ()} - ended
     return [
-        one
-        for one in acknowledged_session_changes(trial, Action.PUT)
-        if one.bucket_and_key in missing
+        login
+        for login in acknowledged_session_changes(trial, Action.PUT)
+        if login.bucket_and_key in missing
     ]
 
 
@@ -36,11 +37,13 @@ def check(trial: Trial) -> RuleOutcome:
         acknowledged_session_changes(trial, action) for action in (Action.PUT, Action.DELETE)
     )
     shown = {read.bucket_and_key for read in trial.last_reads if read.shown}
-    breaches = [Breach(f"{one.label} was lost", (one.index,)) for one in find_lost_logins(trial)]
+    breaches = [
+        Breach(f"{login.label} was lost", (login.index,)) for login in find_lost_logins(trial)
+    ]
     breaches += [
-        Breach(f"the session reappeared after {one.label}", (one.index,))
-        for one in logouts
-        if one.bucket_and_key in shown
+        Breach(f"the session reappeared after {logout.label}", (logout.index,))
+        for logout in logouts
+        if logout.bucket_and_key in shown
     ]
     numbers = {"logouts": len(logouts)}
     return RULE.judge(
@@ -51,5 +54,5 @@ def check(trial: Trial) -> RuleOutcome:
 def describe_unread_logins(trial: Trial) -> list[str]:
     """Describe the sessions that cannot be checked, because none of their final reads succeeded."""
     return describe_unread_keys(
-        trial, (one.bucket_and_key for one in acknowledged_session_changes(trial, Action.PUT))
+        trial, (login.bucket_and_key for login in acknowledged_session_changes(trial, Action.PUT))
     )

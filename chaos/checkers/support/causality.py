@@ -139,8 +139,10 @@ class Causality:
         covered = _NOTHING
         for alternatives in self._alternatives(operation):
             known = [self._with_past(write) for write in alternatives]
-            one = reduce(and_, (each.certain for each in known))
-            covered = covered.both(_Known(one, reduce(or_, (each.possible for each in known))))
+            certain_in_all = reduce(and_, (each.certain for each in known))
+            covered = covered.both(
+                _Known(certain_in_all, reduce(or_, (each.possible for each in known)))
+            )
         return covered
 
     def _alternatives(self, operation: Operation) -> Iterator[list[Operation]]:

@@ -17,14 +17,14 @@ _KEPT = 8
 class _Same(Generic[_Of]):
     """Wraps an object so that it compares and hashes by identity."""
 
-    def __init__(self, it: _Of) -> None:
-        self.it = it
+    def __init__(self, argument: _Of) -> None:
+        self.argument = argument
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, _Same) and self.it is other.it
+        return isinstance(other, _Same) and self.argument is other.argument
 
     def __hash__(self) -> int:
-        return id(self.it)
+        return id(self.argument)
 
 
 def cache_by_identity(
@@ -34,11 +34,11 @@ def cache_by_identity(
 
     @lru_cache(maxsize=_KEPT)
     def computed(same: _Same[_Of], *args: Hashable, **options: Hashable) -> _Result:
-        return cast("Callable[..., _Result]", function)(same.it, *args, **options)
+        return cast("Callable[..., _Result]", function)(same.argument, *args, **options)
 
-    def looked_up(it: _Of, /, *args: _Options.args, **options: _Options.kwargs) -> _Result:
-        if isinstance(it, list | Iterator):  # mutable, or can be read only once
-            return function(it, *args, **options)
-        return computed(_Same(it), *args, **cast("dict[str, Hashable]", options))
+    def looked_up(argument: _Of, /, *args: _Options.args, **options: _Options.kwargs) -> _Result:
+        if isinstance(argument, list | Iterator):  # mutable, or can be read only once
+            return function(argument, *args, **options)
+        return computed(_Same(argument), *args, **cast("dict[str, Hashable]", options))
 
     return update_wrapper(looked_up, function)

@@ -171,12 +171,12 @@ def describe_unread_keys(trial: Trial, places: Iterable[Place]) -> list[str]:
 @cache_by_identity
 def placements_by_key(trial: Trial) -> Mapping[Place, Placement]:
     """The primaries and stand-ins of each key."""
-    return {(one.bucket, one.key): one for one in trial.head.placements}
+    return {(placement.bucket, placement.key): placement for placement in trial.head.placements}
 
 
 def describe_unread_replicas(objects: Iterable[KeyRecord]) -> list[str]:
     """Describe the keys that cannot be checked, because a primary could not be read in the end."""
-    return [one.final.why_incomplete for one in objects if one.final.why_incomplete]
+    return [record.final.why_incomplete for record in objects if record.final.why_incomplete]
 
 
 def states_by_key(trial: Trial) -> Mapping[Place, Sequence[ReplicaState]]:
@@ -205,7 +205,8 @@ def final_state_of(
         if absent
         else "",
         # Equal digests are enough, since a value may expire between the reads of two replicas.
-        is_equal=min(len({*map(_tag, primaries)}), len({one.digest for one in primaries})) <= 1,
+        is_equal=min(len({*map(_tag, primaries)}), len({primary.digest for primary in primaries}))
+        <= 1,
         is_hinted=any(state.hinted_for for state in states),
     )
 

@@ -22,7 +22,7 @@ def certain_fault_span(fault: RecordedFault, end_s: float = float("inf")) -> Win
 def requests_before_disk_loss(trial: Trial, requests: Iterable[_Request]) -> list[_Request]:
     """Requests that returned before a disk was lost; later ones may legitimately miss a write."""
     lost_s = [fault.began.from_s for fault in trial.head.faults if fault.kind == "wipe"]
-    return [one for one in requests if all(one.returned_s < at_s for at_s in lost_s)]
+    return [request for request in requests if all(request.returned_s < at_s for at_s in lost_s)]
 
 
 def merge_windows(windows: Iterable[Window]) -> list[Window]:

@@ -91,7 +91,10 @@ class ProxyMesh:
         self.bypassed = frozenset(bypassed)
         self._require_links(self.bypassed)
         self._api = api
-        self._taken = {*avoid, *(port for one in nodes for port in (one.rpc_port, one.http_port))}
+        self._taken = {
+            *avoid,
+            *(port for node in nodes for port in (node.rpc_port, node.http_port)),
+        }
         self._routes = routes or {}
         self._clock_s = clock_s
         self._prefix = f"lab-{secrets.token_hex(4)}"

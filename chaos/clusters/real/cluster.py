@@ -74,12 +74,14 @@ class RealCluster(Cluster):
         return cast("NodeProcess", self._processes()[node])
 
     def _is_configured(self, mechanism: str) -> bool:
-        nodes = (one for one in self._processes().values() if isinstance(one, NodeProcess))
+        nodes = (
+            process for process in self._processes().values() if isinstance(process, NodeProcess)
+        )
         return all(getattr(node.config, mechanism) for node in nodes)
 
     def _apply_switches(self, switches: Switches) -> None:
         for path in {
-            switch_file.path_for_node(self._node(one).settings_path) for one in self.nodes
+            switch_file.path_for_node(self._node(name).settings_path) for name in self.nodes
         }:
             switch_file.write_switches(path, switches)
 

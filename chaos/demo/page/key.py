@@ -148,8 +148,8 @@ async def _send(bucket: BucketClient, asked: KeyRequest) -> CommandResult:
         return CommandResult(asked.command, "Deleted." if existed else "Not found.")
     found = await bucket.get(key, r=r, **how)
     texts = sorted(
-        "(deleted)" if one.deleted else shorten_value(one.body)
-        for one in found.siblings[:DISPLAYED_SIBLINGS_MAX]
+        "(deleted)" if sibling.deleted else shorten_value(sibling.body)
+        for sibling in found.siblings[:DISPLAYED_SIBLINGS_MAX]
     )
     message = " | ".join(texts) if found else "Not found."
     if len(found.siblings) > 1:

@@ -88,7 +88,7 @@ class _Page:
             node = self._cluster.nodes[min(reports)]
             self._load.why_no_consistent = await activate_consistent_type(node)
         all_serving = {
-            name: replace(one, state="serving") for name, one in cluster_state.nodes.items()
+            name: replace(node, state="serving") for name, node in cluster_state.nodes.items()
         }
         return _json(
             {

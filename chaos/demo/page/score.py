@@ -29,7 +29,9 @@ class KeyHistory:
         self._operations[operation.index] = operation
         if operation.outcome is Outcome.FAIL:
             del self._operations[operation.index]
-        oldest = min(self._operations.values(), key=lambda one: one.returned_s, default=operation)
+        oldest = min(
+            self._operations.values(), key=lambda recorded: recorded.returned_s, default=operation
+        )
         if len(self._operations) > OPERATIONS_KEPT and oldest.returned_s < math.inf:
             self._dropped_until_s = max(self._dropped_until_s, oldest.returned_s)
             del self._operations[oldest.index]

@@ -68,8 +68,8 @@ def build_diagram(
     if receipt is None:
         note = Step("note", [], f"No trace was returned. {result}", f"No trace. {result}")
         return Diagram([first, note], {}, [])
-    reads = [one for one in (*receipt.earlier_reads, receipt.read) if one]
-    writes = [one for one in (*receipt.earlier_writes, receipt.write) if one]
+    reads = [read for read in (*receipt.earlier_reads, receipt.read) if read]
+    writes = [write for write in (*receipt.earlier_writes, receipt.write) if write]
     versions = _name_versions(reads)
     timed = [step for forward in receipt.forwards for step in _forward_steps(forward)]
     for phases, is_write in ((reads, False), (writes, True)):
@@ -84,7 +84,9 @@ def build_diagram(
     last = Step("error" if failed else "reply", [node, CLIENT], result.removesuffix("."), text)
 
     phases = [*reads, *writes]
-    roles: dict[str, str] = {one.node: "stand-in" for phase in phases for one in phase.replicas}
+    roles: dict[str, str] = {
+        replica.node: "stand-in" for phase in phases for replica in phase.replicas
+    }
     roles |= {primary: "primary" for phase in phases for primary in phase.primaries}
     coordinators = sorted({phase.coordinator for phase in phases if phase.needed})
     return Diagram([first, *(step for _, step in timed), last], roles, coordinators)
@@ -92,7 +94,9 @@ def build_diagram(
 
 def _name_versions(reads: Sequence[QuorumTrace]) -> dict[str, str]:
     """A letter for each version that was read, which is easier to compare than its hash."""
-    tags = dict.fromkeys(one.version for read in reads for one in read.replicas if one.version)
+    tags = dict.fromkeys(
+        replica.version for read in reads for replica in read.replicas if replica.version
+    )
     return dict(zip(tags, ascii_uppercase, strict=False))
 
 
@@ -141,29 +145,29 @@ class _Phase:
         trace, me = self._trace, self._me
         if trace.skipped:
             action, why = "does not contact", "unreachable"
-            if not self._is_write and any(one.is_hedge for one in trace.replicas):
+            if not self._is_write and any(replica.is_hedge for replica in trace.replicas):
                 action, why = "repeats the read without", "unresponsive"
             text = f"{me} {action} {' and '.join(trace.skipped)}, which it considers {why}."
             yield 0.0, Step("skipped", trace.skipped, why, text)
         requests = [
-            *((one, self._replica_request(one)) for one in trace.replicas),
-            *((one, self._relay_request(one)) for one in trace.relays),
-            *((one, self._fetch_request(one)) for one in trace.fetches),
+            *((replica, self._replica_request(replica)) for replica in trace.replicas),
+            *((relay, self._relay_request(relay)) for relay in trace.relays),
+            *((fetch, self._fetch_request(fetch)) for fetch in trace.fetches),
         ]
-        yield from ((one.asked_ms or 0.0, step) for one, step in requests)
+        yield from ((request.asked_ms or 0.0, step) for request, step in requests)
         yield from map(self._replica_reply, trace.replicas)
         yield from map(self._relay_reply, trace.relays)
-        yield from (self._reply(one, "value") for one in trace.fetches)
+        yield from (self._reply(fetch, "value") for fetch in trace.fetches)
         yield from self._verdict()
-        for one in trace.hints:
-            text = f"{me} keeps a hint for {one.stands_in_for}, to deliver the write later."
-            label = f"keep hint for {one.stands_in_for}"
-            yield one.asked_ms or 0.0, Step("hint", [me, me], label, text)
-            yield self._reply(one, "hint kept", kind="hint")
-        for one in trace.repairs:
-            text = f"{me} sends the merged value to {one.node}, whose replica is out of date."
-            yield one.asked_ms or 0.0, Step("repair", [me, one.node], "read repair", text)
-            yield self._reply(one, "repaired")
+        for hint in trace.hints:
+            text = f"{me} keeps a hint for {hint.stands_in_for}, to deliver the write later."
+            label = f"keep hint for {hint.stands_in_for}"
+            yield hint.asked_ms or 0.0, Step("hint", [me, me], label, text)
+            yield self._reply(hint, "hint kept", kind="hint")
+        for hint in trace.repairs:
+            text = f"{me} sends the merged value to {hint.node}, whose replica is out of date."
+            yield hint.asked_ms or 0.0, Step("repair", [me, hint.node], "read repair", text)
+            yield self._reply(hint, "repaired")
 
     def _replica_request(self, call: ReplicaAnswer) -> Step:
         me, node, primary = self._me, call.node, call.stands_in_for

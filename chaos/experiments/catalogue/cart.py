@@ -74,11 +74,17 @@ def check_cart_items(trial: Trial) -> Iterator[Finding]:
     kept = [carts for mode, carts in found.items() if mode.conflicts is Conflicts.SIBLINGS]
     lost = [breach for carts in kept for breach in carts.lost]
     yield KEPT.judge(trial, sum(carts.added for carts in kept), breaches=lost)
-    back, removed = [one for of in kept for one in of.returned], sum(of.removed for of in kept)
+    back, removed = (
+        [returned for of in kept for returned in of.returned],
+        sum(of.removed for of in kept),
+    )
     breaches = [
-        Breach(f"item {one.item} reappeared after {one.removal.label}", (one.removal.index,))
-        for one in back
-        if one.concurrent_write is None
+        Breach(
+            f"item {returned.item} reappeared after {returned.removal.label}",
+            (returned.removal.index,),
+        )
+        for returned in back
+        if returned.concurrent_write is None
     ]
     yield EXPLAINED.judge(trial, removed, {"came_back": len(back)}, breaches=breaches)
     for mode, of in found.items():
@@ -127,33 +133,36 @@ def _carts(trial: Trial, mode: ConsistencyMode) -> CartTotals:
     values = {place: final_values(trial, place, mode.conflicts) for place in objects}
     outcomes = {place: cart_outcome(objects[place], values[place]) for place in objects}
     return CartTotals(
-        added=sum(len(one.added) for one in outcomes.values()),
+        added=sum(len(outcome.added) for outcome in outcomes.values()),
         lost=[
             Breach(
                 f"item {item} is missing from {key_path(place)}, although it was never removed",
                 (),
                 place,
             )
-            for place, one in outcomes.items()
-            for item in sorted(one.lost, key=int)
+            for place, outcome in outcomes.items()
+            for item in sorted(outcome.lost, key=int)
         ],
-        removed=sum(len(one.removed) for one in outcomes.values()),
-        back=sum(len(one.returned) for one in outcomes.values()),
+        removed=sum(len(outcome.removed) for outcome in outcomes.values()),
+        back=sum(len(outcome.returned) for outcome in outcomes.values()),
         returned=[
-            one
+            returned
             for place in objects
             if mode.conflicts is Conflicts.SIBLINGS
-            for one in explain_returned_items(
+            for returned in explain_returned_items(
                 objects[place], values[place], outcomes[place].returned
             )
         ],
     )
 
 
-def _is_across(trial: Trial, one: ReturnedItem) -> bool:
+def _is_across(trial: Trial, returned: ReturnedItem) -> bool:
     """Whether the item was removed on one side of the split and kept on the other."""
-    is_apart = one.concurrent_write is not None and one.concurrent_write.side != one.removal.side
-    return is_apart and _is_in_split(trial, one.removal)
+    is_apart = (
+        returned.concurrent_write is not None
+        and returned.concurrent_write.side != returned.removal.side
+    )
+    return is_apart and _is_in_split(trial, returned.removal)
 
 
 def _is_in_split(trial: Trial, write: Operation | None) -> bool:
@@ -164,18 +173,19 @@ def _is_in_split(trial: Trial, write: Operation | None) -> bool:
 def _lanes(trial: Trial, found: Found) -> Iterator[RequestDiagram]:
     """Draw how one removed item came back across the split, preferably from writes during it."""
     by_index = {operation.index: operation for operation in trial.operations}
-    for one in sorted(
-        found[SLOPPY].returned, key=lambda one: not _is_in_split(trial, one.concurrent_write)
+    for returned in sorted(
+        found[SLOPPY].returned,
+        key=lambda returned: not _is_in_split(trial, returned.concurrent_write),
     ):
-        removal, keeper, joined = one.removal, one.concurrent_write, one.merging_read
-        if keeper is None or joined is None or not _is_across(trial, one):
+        removal, keeper, joined = returned.removal, returned.concurrent_write, returned.merging_read
+        if keeper is None or joined is None or not _is_across(trial, returned):
             continue
         read = [by_index[op.based_on] for op in (removal, keeper) if op.based_on is not None]
         yield RequestDiagram(
             trial=trial.name,
-            title=f"How item {one.item} reappeared in cart {removal.key}",
+            title=f"How item {returned.item} reappeared in cart {removal.key}",
             description=(
-                f"{removal.client} removed item {one.item} (#{removal.index}) on side"
+                f"{removal.client} removed item {returned.item} (#{removal.index}) on side"
                 f" {removal.side} of the partition. {keeper.client} on side {keeper.side} wrote a"
                 f" cart that still contained it (#{keeper.index}). The writes were concurrent, so"
                 f" both carts were kept. Read #{joined.index} by {joined.client} returned both,"

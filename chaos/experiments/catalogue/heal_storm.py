@@ -93,20 +93,23 @@ def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
 def check_hints_drain(trial: Trial) -> Iterator[Finding]:
     """Check that hints are delivered under load after the partition heals, and measure how fast."""
     healed_s, end_s = trial.head.event_time_s("healed") or 0.0, load_end_s(trial)
-    whole = [one for one in trial.samples if len(one.nodes) == len(trial.head.nodes)]
+    whole = [sample for sample in trial.samples if len(sample.nodes) == len(trial.head.nodes)]
 
     def held_at(at_s: float) -> float:
-        return next((hints_held(one) for one in reversed(whole) if one.at_s <= at_s), 0.0)
+        return next((hints_held(sample) for sample in reversed(whole) if sample.at_s <= at_s), 0.0)
 
     held = held_at(healed_s)
-    drained = [one.at_s for one in whole if hints_held(one) <= LEFT_SHARE_MAX * held]
+    drained = [sample.at_s for sample in whole if hints_held(sample) <= LEFT_SHARE_MAX * held]
     after_s = next((at_s - healed_s for at_s in drained if healed_s <= at_s <= end_s), None)
     took_s = end_s - healed_s if after_s is None else after_s
     numbers = {"left": held_at(healed_s + took_s + 1e-6), "after_s": took_s}
     yield DRAINED.judge(trial, int(held), numbers, holds=after_s is not None)
     seconds = [Window(healed_s + n, healed_s + n + 1) for n in range(int(end_s - healed_s))]
     most = max(
-        (counter_increase(trial, (*HINTS_DELIVERED, *KEYS_REPAIRED), *one) for one in seconds),
+        (
+            counter_increase(trial, (*HINTS_DELIVERED, *KEYS_REPAIRED), *second)
+            for second in seconds
+        ),
         default=0.0,
     )
     yield from make_measurements(

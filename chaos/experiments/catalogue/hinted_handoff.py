@@ -173,7 +173,9 @@ def _kept_by(trial: Trial, crash: RecordedFault) -> tuple[float, float]:
 def _to_be_hinted(trial: Trial, hang: RecordedFault) -> set[Place]:
     """The keys that have a primary on the hanging node and were written from then on."""
     there = {
-        key for key, one in placements_by_key(trial).items() if hang.targets[0] in one.primaries
+        key
+        for key, placement in placements_by_key(trial).items()
+        if hang.targets[0] in placement.primaries
     }
     writes = acknowledged_writes(trial.operations)
     return there & {

@@ -143,7 +143,7 @@ def find_experiments(name: str) -> Sequence[Experiment]:
     if name.upper() in NUMPY_EXPERIMENTS or name.lower() in NUMPY_EXPERIMENTS.values():
         require_packages(name, "numpy")
     wanted = SETS[name].ids if name in SETS else (name,)
-    found = [e for one in wanted for e in EXPERIMENTS if one.lower() in (e.name, e.id.lower())]
+    found = [e for name in wanted for e in EXPERIMENTS if name.lower() in (e.name, e.id.lower())]
     if len(found) < len(wanted):
         known = " ".join([*SETS, *(experiment.name for experiment in EXPERIMENTS)])
         raise SettingError(f"unknown experiment {name!r}; available experiments: {known}")

@@ -154,28 +154,28 @@ class LeaderComparison(Experiment):
         return tuple(
             TrialPlan(
                 name=f"{fault}-{name}",
-                title=f"{one.title}: the node in use is {text}",
-                store=one.store,
-                nodes=one.nodes,
-                node=one.settings,
-                parameters={**one.parameters, "fault": fault},
+                title=f"{system.title}: the node in use is {text}",
+                store=system.store,
+                nodes=system.nodes,
+                node=system.settings,
+                parameters={**system.parameters, "fault": fault},
                 cut=preferred_cut(cuts) if fault == "cut" else "",
                 redis_only=True,
-                clients=_clients(one.nodes),
+                clients=_clients(system.nodes),
                 load=(
-                    *load_per_mode([one.mode], Logins, 24, keys=400),
+                    *load_per_mode([system.mode], Logins, 24, keys=400),
                     *load_per_mode(
-                        [one.mode], RedisUseCases, 60, name="sessions", keys=6, by_sentinel=True
+                        [system.mode], RedisUseCases, 60, name="sessions", keys=6, by_sentinel=True
                     ),
                     *load_per_mode(
-                        [one.mode], RedisUseCases, 24, name="locks", keys=80, by_sentinel=True
+                        [system.mode], RedisUseCases, 24, name="locks", keys=80, by_sentinel=True
                     ),
-                    *load_per_mode([one.mode] if one.has_lists else [], JobQueue, 24),
+                    *load_per_mode([system.mode] if system.has_lists else [], JobQueue, 24),
                 ),
                 expected_s=CALM_S + FAULT_S + AFTER_S + 10,
             )
             for fault, text in FAULTS.items()
-            for name, one in SETUPS.items()
+            for name, system in SETUPS.items()
         )
 
     async def run_trial(self, stage: TrialContext) -> None:
@@ -249,19 +249,21 @@ def _fault(plan: TrialPlan, primary: str) -> Fault:
 def measure_fault_cost(trial: Trial) -> FaultCost:
     """Measure the outages, lost writes, stale reads and shared locks of one trial."""
     fault, _, contender = trial.name.partition("-")
-    sent = [one for one in trial.operations if one.workload != jobs.QUEUE]
-    loaded = Window(sent[0].intended_s, max(one.intended_s for one in sent))
-    done = [one for one in sent if one.outcome is Outcome.OK]
-    reads = [one for one in done if not one.is_write]
-    sets = [one for one in done if one.is_write and one.workload != "locks"]
-    holders = Counter(one.bucket_and_key for one in done if one.workload == "locks")
+    sent = [operation for operation in trial.operations if operation.workload != jobs.QUEUE]
+    loaded = Window(sent[0].intended_s, max(operation.intended_s for operation in sent))
+    done = [operation for operation in sent if operation.outcome is Outcome.OK]
+    reads = [operation for operation in done if not operation.is_write]
+    sets = [operation for operation in done if operation.is_write and operation.workload != "locks"]
+    holders = Counter(
+        operation.bucket_and_key for operation in done if operation.workload == "locks"
+    )
     broken_s = min(each.began.from_s for each in trial.head.faults)
-    calm_s = [one.latency_s for one in sets if one.returned_s < broken_s]
+    calm_s = [write.latency_s for write in sets if write.returned_s < broken_s]
     return FaultCost(
         store=SETUPS[contender].title,
         fault=FAULTS[fault],
-        near_outage_s=longest_outage_s([one for one in sets if one.side == NEAR], loaded),
-        far_outage_s=longest_outage_s([one for one in sets if one.side == FAR], loaded),
+        near_outage_s=longest_outage_s([write for write in sets if write.side == NEAR], loaded),
+        far_outage_s=longest_outage_s([write for write in sets if write.side == FAR], loaded),
         lost=len(web_sessions.find_lost_logins(trial)),
         writes=len(web_sessions.acknowledged_session_changes(trial, Action.PUT)),
         stale=sum(read.is_stale for read in check_reads_for_staleness(sent, trial.head.modes)),

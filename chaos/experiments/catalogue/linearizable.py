@@ -56,7 +56,9 @@ def compare_databases(trial: Trial) -> Iterator[Finding]:
         commands.find_unexplained_reply(own)
         for own in commands.commands_by_key(trial, [LOOSE.name]).values()
     ]
-    wrong = [one.description for one in results if isinstance(one, commands.UnexplainedReply)]
+    wrong = [
+        result.description for result in results if isinstance(result, commands.UnexplainedReply)
+    ]
     numbers, unknown = {"without_an_order": len(wrong)}, "" if wrong else "no violation was found"
     yield NO_ORDER.judge(trial, len(results), numbers, unknown=unknown, remark="".join(wrong[:1]))
     by_database = {"linearizable": strict, "merging": loose}

@@ -156,7 +156,7 @@ class LostDisk(Experiment):
         nodes = stage.plan.nodes
         # Take a replica of the last partition, which a repair loop that ends too early would miss.
         last = (await stage.observer.read_replica_nodes(asked))[-1]
-        node = stage.rng.choice([one for one in last if one != asked])
+        node = stage.rng.choice([candidate for candidate in last if candidate != asked])
         if not await wait_until(
             lambda: stage.observer.are_replicas_equal(nodes), within_s=EQUAL_S_MAX
         ):

@@ -186,10 +186,12 @@ def _interval(share: Proportion, *, is_promised: bool) -> Interval | None:
 def _additions(trial: Trial, mode: ConsistencyMode) -> Iterator[_Case]:
     """Yield (set or counter, whether lost) for each acknowledged set addition or increment."""
     if not mode.linearizable:
-        for number, one in enumerate(
+        for number, outcome in enumerate(
             additions.outcomes_of_sets(select_workloads(trial, SETS), mode)
         ):
-            yield from ((number, element in one.lost) for element in sorted(one.acknowledged))
+            yield from (
+                (number, element in outcome.lost) for element in sorted(outcome.acknowledged)
+            )
         return
     # An increment is lost if another one returned the same total, or if its total is above the
     # counter's final value.

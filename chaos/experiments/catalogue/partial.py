@@ -58,7 +58,11 @@ def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
     )
     equal = {mode.name: trial.head.figures.get(f"{EQUAL}{mode.name}") for mode in MODES}
     took = [s for s in equal.values() if s is not None]
-    shared = {key for key, one in placements_by_key(trial).items() if PAIR.issubset(one.primaries)}
+    shared = {
+        key
+        for key, placement in placements_by_key(trial).items()
+        if PAIR.issubset(placement.primaries)
+    }
     writes = acknowledged_writes(requests_in(trial, steady_fault_window(trial)))
     count = sum(write.node in PAIR and write.bucket_and_key in shared for write in writes)
     numbers = {f"{mode}, equal_after_s": after_s for mode, after_s in equal.items()}

@@ -72,7 +72,7 @@ class RacedKeys(NamedTuple):
     def counterexamples(self) -> list[tuple[tuple[str, str], NotLinearizable]]:
         """The keys that are not linearizable, with their proofs, the clearest proof first."""
         found = [(k, r) for k, r in self.results.items() if isinstance(r, NotLinearizable)]
-        return sorted(found, key=lambda one: self._unclear(one[1]))
+        return sorted(found, key=lambda example: self._unclear(example[1]))
 
     def _unclear(self, proof: NotLinearizable) -> tuple[int, bool, float]:
         """A sort key that prefers proofs with few operations, two readers, and reads far apart."""

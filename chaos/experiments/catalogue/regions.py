@@ -153,9 +153,13 @@ def _only(trial: Trial, workload: str) -> Trial:
 
     Other replies are left out, because they may legitimately be stale across regions.
     """
-    own = (one for one in trial.operations if one.workload == workload and one.is_write)
-    writes = tuple(replace(one, shown=None) for one in own)
-    places = {one.bucket_and_key for one in writes}
+    own = (
+        operation
+        for operation in trial.operations
+        if operation.workload == workload and operation.is_write
+    )
+    writes = tuple(replace(write, shown=None) for write in own)
+    places = {write.bucket_and_key for write in writes}
     reads = tuple(read for read in trial.last_reads if read.bucket_and_key in places)
     return replace(trial, operations=writes, last_reads=reads)
 
@@ -163,7 +167,11 @@ def _only(trial: Trial, workload: str) -> Trial:
 def check_no_request_fails(trial: Trial) -> RuleOutcome:
     """Check that every request was answered, except those to a region after it was lost."""
     lost_s = trial.head.event_time_s("asked") or trial.head.duration_s
-    asked = [one for one in trial.operations if one.side == "eu" or one.returned_s < lost_s]
+    asked = [
+        operation
+        for operation in trial.operations
+        if operation.side == "eu" or operation.returned_s < lost_s
+    ]
     return ANSWERED.judge(trial, len(asked), breaches=unanswered_breaches(asked))
 
 
@@ -173,18 +181,18 @@ def check_loss_within_lag(trial: Trial) -> RuleOutcome:
     asked_s = trial.head.event_time_s("asked") or 0.0
     breaches = [
         Breach(
-            f"{one.label} was lost, although acknowledged {asked_s - one.returned_s:.2f} s before"
-            " the lag was read",
-            (one.index,),
+            f"{write.label} was lost, although acknowledged {asked_s - write.returned_s:.2f} s"
+            " before the lag was read",
+            (write.index,),
         )
-        for one in lost
-        if one.side == "eu" or (lag_s is not None and one.returned_s < asked_s - lag_s)
+        for write in lost
+        if write.side == "eu" or (lag_s is not None and write.returned_s < asked_s - lag_s)
     ]
     unknown = web_sessions.describe_unread_logins(trial)
     if lag_s is None or lag_s > BEFORE_LOSS_S + _LAG_SLACK_S:
         unknown.append(
             f"the reported lag ({lag_s} s) is not meaningful for an outage of {BEFORE_LOSS_S:g} s"
         )
-    oldest_s = max((asked_s - one.returned_s for one in lost), default=0.0)
+    oldest_s = max((asked_s - write.returned_s for write in lost), default=0.0)
     numbers = {"oldest_s": oldest_s, "reported_lag_s": lag_s}
     return WITHIN_LAG.judge(trial, len(lost), numbers, breaches=breaches, unknown=unknown)

@@ -229,7 +229,7 @@ def _lanes(trial: Trial, found: Found) -> Iterator[RequestDiagram]:
 def _forks(own: Sequence[Operation], of: SetOutcome) -> Iterator[tuple[Operation, Operation]]:
     """Pairs of a lost addition and a surviving one whose clients had read the same set."""
     read: dict[int | None, object] = {op.index: op.shown for op in own}
-    writes = {one.write.index: one for one in find_element_changes(own)}
+    writes = {change.write.index: change for change in find_element_changes(own)}
     kept = {read.get(w.write.based_on): w.write for w in writes.values() if w.added & of.survivors}
     for loss in of.losses:
         lost = writes[loss.write].write

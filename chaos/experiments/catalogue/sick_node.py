@@ -55,7 +55,7 @@ def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
         (sick, dead), asked = trials, _requests(trials[0], mode)
         answered = percent_answered(asked) or 0.0
         sick_ms, dead_ms = (
-            latency_quantile_ms(_requests(one, mode), 0.99) or 0.0 for one in trials
+            latency_quantile_ms(_requests(trial, mode), 0.99) or 0.0 for trial in trials
         )
         share, speed = {"answered_percent": answered}, {"p99_ms": sick_ms, "dead_p99_ms": dead_ms}
         rule, holds = _for_protocol(ANSWERED, protocol), answered >= ANSWERED_PERCENT_MIN

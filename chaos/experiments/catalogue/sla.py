@@ -37,7 +37,7 @@ from dynamo.settings.schema import ClusterConfig, NodeConfig
 ON_TIME_PERCENT_MIN: Final = 99.9
 
 _DEFAULTS: Final[Mapping[str, Any]] = {
-    one.name: one.default for one in (*fields(NodeConfig), *fields(ClusterConfig))
+    setting.name: setting.default for setting in (*fields(NodeConfig), *fields(ClusterConfig))
 }
 
 GRACE_S: Final[float] = _DEFAULTS["primary_grace_s"]

@@ -130,9 +130,9 @@ class SmallDisks(Experiment):
             async with stage.inject(stage.plan.faults[0].fault):
                 await stage.wait_until_noticed()
                 stage.say("writing ten times the disk capacity")
-                await asyncio.gather(*(one.write_large(evicts=evicts) for one in writers))
-                stage.figures[REFUSED] = sum(one.refused for one in writers)
-                stage.figures[FAILED] = sum(one.failed - one.refused for one in writers)
+                await asyncio.gather(*(writer.write_large(evicts=evicts) for writer in writers))
+                stage.figures[REFUSED] = sum(writer.refused for writer in writers)
+                stage.figures[FAILED] = sum(writer.failed - writer.refused for writer in writers)
                 if evicts:
                     figures = await stage.observer.read_stats(stage.serving_nodes)
                     stage.figures[EVICTED] = sum(
@@ -140,8 +140,8 @@ class SmallDisks(Experiment):
                     )
                 else:
                     stage.say("writing small keys until a write is rejected")
-                    await asyncio.gather(*(one.fill() for one in writers))
-                    stage.figures[FITTED] = min(one.stored for one in writers)
+                    await asyncio.gather(*(writer.fill() for writer in writers))
+                    stage.figures[FITTED] = min(writer.stored for writer in writers)
         await (_repair(stage) if evicts else _recover(stage, writers))
 
     def rules(self, trial: Trial) -> Sequence[RuleOutcome]:
@@ -162,7 +162,9 @@ class _Writer:
     def __init__(self, stage: TrialContext, nodes: Sequence[str]) -> None:
         self.stored = self.failed = self.refused = 0
         self._nodes = nodes
-        self._redis = next(one.redis for one in stage.clients.values() if nodes[0] in one.nodes)
+        self._redis = next(
+            client.redis for client in stage.clients.values() if nodes[0] in client.nodes
+        )
         self._numbers = count()
         self._clock_s = stage.clock_s
 
@@ -229,7 +231,7 @@ async def _recover(stage: TrialContext, writers: Sequence[_Writer]) -> None:
         free = [of["store_free_bytes"] > DISK_BYTES * 3 / 4 for of in figures.values()]
         if len(free) < len(stage.members) or not all(free):
             return False
-        return all([await one.write(LARGE_BYTES, 3_600_000) for one in writers])
+        return all([await writer.write(LARGE_BYTES, 3_600_000) for writer in writers])
 
     stage.say("waiting for disk space to be reclaimed")
     healed_s = stage.clock_s()

@@ -109,7 +109,7 @@ class TokenBucketCalls(Experiment):
         plan = stage.plan
         async with stage.run_load(*make_planned_traffic(plan)):
             await stage.run_for(plan.calm_s, "running without faults")
-            [(first, second, _)] = [one.primaries for one in stage.placements.values()]
+            [(first, second, _)] = [placement.primaries for placement in stage.placements.values()]
             fault = (
                 Fault.of("cut", first, second, how=plan.cut)
                 if plan.cut

@@ -155,7 +155,9 @@ def draw_link_faults(
             option = {name: rng.choice(values)}
             chosen = rng.sample(sorted(links), len(links) // 2)
             faults += [
-                Fault.on_stream(kind, link, one, **option) for link in chosen for one in streams
+                Fault.on_stream(kind, link, stream, **option)
+                for link in chosen
+                for stream in streams
             ]
         yield faults
 

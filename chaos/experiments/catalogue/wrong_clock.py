@@ -76,7 +76,7 @@ def measure_surviving_writes(trial: Trial) -> Iterator[Finding]:
     yield from (kept, _ordered(trial, seen), _trusted(trial, cut), *_lanes(trial, torn))
     yield make_observation("With last write wins, the later write survived for:")
     for group, (own, predicted) in groups.items():
-        stayed = sum(one.stays for one in own)
+        stayed = sum(later_write.stays for later_write in own)
         share = percent(stayed, len(own))
         yield Measurement("later_writes_that_stay_percent", share, predicted, 0.0, group=group)
         yield make_observation(
@@ -218,7 +218,7 @@ def _later(trial: Trial, mode: ConsistencyMode, window: Window) -> tuple[LaterWr
 
 
 def _by(client: str, later: Sequence[LaterWrite]) -> list[LaterWrite]:
-    return [one for one in later if one.write.client == client]
+    return [later_write for later_write in later if later_write.write.client == client]
 
 
 def _ordered(trial: Trial, seen: Sequence[LaterWrite]) -> RuleOutcome:
@@ -240,7 +240,7 @@ def _trusted(trial: Trial, cut: RecordedFault) -> RuleOutcome:
 
 
 def _lanes(trial: Trial, torn: Sequence[LaterWrite]) -> Iterator[RequestDiagram]:
-    lost = next((one for one in _by(SLOW, torn) if not one.stays), None)
+    lost = next((later_write for later_write in _by(SLOW, torn) if not later_write.stays), None)
     if lost is None:
         return
     write, before = lost.write, lost.before

@@ -29,7 +29,9 @@ def final_values(trial: Trial, place: Place, conflicts: Conflicts) -> frozenset[
         return values_on_primaries(trial.final, *place)
     states = [state for state in trial.final if (state.bucket, state.key) == place]
     return frozenset(
-        one.text for one in final_state_of(place, states, None, 0).latest_values if not one.deleted
+        value.text
+        for value in final_state_of(place, states, None, 0).latest_values
+        if not value.deleted
     )
 
 
@@ -50,15 +52,15 @@ def check_no_addition_lost(trial: Trial, unknown: Sequence[str] = ()) -> RuleOut
     operations = {op.index: op for op in trial.operations}
     promised = Conflicts.SIBLINGS, Conflicts.CONSISTENT
     modes = [mode for mode in trial.head.modes if mode.conflicts in promised]
-    found = [one for mode in modes for one in outcomes_of_sets(trial, mode)]
-    added = sum(len(one.acknowledged) for one in found)
+    found = [outcome for mode in modes for outcome in outcomes_of_sets(trial, mode)]
+    added = sum(len(outcome.acknowledged) for outcome in found)
     breaches = [
         Breach(
             f"element {loss.element}, added by {operations[loss.write].label}, was lost",
             (loss.write,) if loss.missed_by is None else (loss.write, loss.missed_by),
         )
-        for one in found
-        for loss in one.losses
+        for outcome in found
+        for loss in outcome.losses
     ]
     return NOTHING_LOST.judge(trial, added, breaches=breaches, unknown=unknown)
 

@@ -31,7 +31,7 @@ ACTIONS: Final[Mapping[str, Sequence[Action]]] = {
 
 def longest_outage_s(answered: Iterable[Operation], window: Window) -> float:
     """The longest gap between two responses, or between a response and the window's edge."""
-    instants_s = sorted([*window, *(one.returned_s for one in answered)])
+    instants_s = sorted([*window, *(request.returned_s for request in answered)])
     return max(later - earlier for earlier, later in pairwise(instants_s))
 
 
@@ -58,11 +58,11 @@ def load_end_s(trial: Trial) -> float:
 def find_suspected_nodes(trial: Trial, window: Window) -> tuple[int, list[Breach]]:
     """The number of samples in a window, and each case of a node that saw another as down."""
     members = len(trial.head.nodes)
-    samples = [one for one in trial.samples if window.from_s <= one.at_s <= window.until_s]
+    samples = [sample for sample in trial.samples if window.from_s <= sample.at_s <= window.until_s]
     return len(samples), [
-        Breach(f"{node} saw only {seen['up']:.0f} nodes as up at {one.at_s:.1f} s", node=node)
-        for one in samples
-        for node, seen in sorted(one.nodes.items())
+        Breach(f"{node} saw only {seen['up']:.0f} nodes as up at {sample.at_s:.1f} s", node=node)
+        for sample in samples
+        for node, seen in sorted(sample.nodes.items())
         if seen.get("up", members) < members
     ]
 
@@ -70,7 +70,7 @@ def find_suspected_nodes(trial: Trial, window: Window) -> tuple[int, list[Breach
 def all_nodes_up_since_s(trial: Trial, from_s: float) -> float | None:
     """The earliest sample time since `from_s` after which all nodes always saw each other as up."""
     members, since_s = len(trial.head.nodes), None
-    for sample in reversed([one for one in trial.samples if one.at_s >= from_s]):
+    for sample in reversed([sample for sample in trial.samples if sample.at_s >= from_s]):
         if sum(seen.get("up", 0) >= members for seen in sample.nodes.values()) < members:
             break
         since_s = sample.at_s
@@ -84,13 +84,13 @@ def check_predicted_availability(
     # Leave out consistent buckets: the prediction assumes that the receiving node coordinates a
     # read.
     trials = [
-        select_by_conflict_mode(one, *{*Conflicts} - {Conflicts.CONSISTENT}) for one in trials
+        select_by_conflict_mode(trial, *{*Conflicts} - {Conflicts.CONSISTENT}) for trial in trials
     ]
     rows = measure_availability(trials, tail_s=tail_s)
     rules = [
-        check_all_sides_had_requests(one, rows)
-        for one in trials
-        if one.head.faults and one.operations
+        check_all_sides_had_requests(trial, rows)
+        for trial in trials
+        if trial.head.faults and trial.operations
     ]
     return collect_findings([Observation("{availability}", is_detail=True), *rules, *rows])
 

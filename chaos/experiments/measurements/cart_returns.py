@@ -41,7 +41,10 @@ def explain_returned_items(
             for write, removed in removals
             if item in removed and write.outcome is Outcome.OK
         ]
-        yield next((one for one in found if one.concurrent_write is None), found[-1])
+        yield next(
+            (explanation for explanation in found if explanation.concurrent_write is None),
+            found[-1],
+        )
 
 
 def _return(

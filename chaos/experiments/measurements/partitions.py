@@ -87,9 +87,9 @@ def _stale_percent_by_mode(reads: _ReadsByTrial) -> dict[str, float | None]:
 
 def _tabulate_reads(title: str, trials: Sequence[Trial], reads: _ReadsByTrial) -> Table:
     shares = {
-        (trial.name, *group): (one.percent, one.reads)
+        (trial.name, *group): (share.percent, share.reads)
         for trial in trials
-        for group, one in staleness.staleness_by_side(reads[trial.name]).items()
+        for group, share in staleness.staleness_by_side(reads[trial.name]).items()
     }
     sides = [(trial.name, side) for trial in trials for side in trial.head.sides]
     return Table(

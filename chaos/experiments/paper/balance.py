@@ -74,16 +74,24 @@ def _calculate(testbed: Testbed, results: Results) -> None:
     for _ in range(testbed.rounds):
         for keys in _KEY_COUNTS:
             weights = ring.zipf_weights(keys)
-            loads = [ring.sum_loads((rng.choice(placement), one) for one in weights) for _ in draws]
+            loads = [
+                ring.sum_loads((rng.choice(placement), weight) for weight in weights) for _ in draws
+            ]
             imbalance = fmean(map(ring.imbalance_percent, loads))
             results.imbalance_percent.setdefault(keys, []).append(imbalance)
     for entries in _ENTRY_COUNTS:
-        ours = {ring.THIS_STORE: ring.sum_loads((one, 1) for one in ring.place_like_store(entries))}
+        ours = {
+            ring.THIS_STORE: ring.sum_loads(
+                (owners, 1) for owners in ring.place_like_store(entries)
+            )
+        }
         for _ in range(testbed.rounds):
             rings = [ring.draw_strategy_loads(entries, rng) | ours for _ in draws]
             for name in rings[0]:
                 rounds = results.efficiency_percent.setdefault(name, {}).setdefault(entries, [])
-                rounds.append(fmean(ring.efficiency_percent(one[name]) for one in rings))
+                rounds.append(
+                    fmean(ring.efficiency_percent(ring_loads[name]) for ring_loads in rings)
+                )
 
 
 def _mean(percentages: Sequence[float]) -> float | None:
@@ -161,7 +169,8 @@ def conclude(results: Results) -> SectionReport:
         x_label="ring entries (tokens or partitions)",
         groups=[f"{entries:,}" for entries in results.efficiency_percent[ring.THIS_STORE]],
         series={
-            name: [*map(_mean, one.values())] for name, one in results.efficiency_percent.items()
+            name: [*map(_mean, by_size.values())]
+            for name, by_size in results.efficiency_percent.items()
         },
         source=CALCULATED,
     )

@@ -118,7 +118,10 @@ def conclude(results: Results) -> SectionReport:
         " in the process and still has one replica write durably. Where the paper states a"
         " factor, the criterion is half of that factor.",
         comparisons=comparisons,
-        checks=[buffering, check_load([one for rounds in variants.values() for one in rounds])],
+        checks=[
+            buffering,
+            check_load([sample for rounds in variants.values() for sample in rounds]),
+        ],
         panels=panels,
         tables=[tabulate_latencies(variants)],
     )
@@ -134,6 +137,8 @@ def _make_panel(results: Results, kind: str, statistic: str) -> Panel:
         title=f"{kind.capitalize()} latency, {statistic} (ms)",
         x_label="requests per second (share of peak throughput)",
         groups=[f"{results.peak_hz * load / 100:,.0f} ({load}%)" for load in loads],
-        series={name: [one.overall for one in row] for name, row in estimates.items()},
-        ranges={name: [one.range_of_rounds for one in row] for name, row in estimates.items()},
+        series={name: [estimate.overall for estimate in row] for name, row in estimates.items()},
+        ranges={
+            name: [estimate.range_of_rounds for estimate in row] for name, row in estimates.items()
+        },
     )

@@ -59,7 +59,9 @@ def walk_ring(owners: Sequence[int]) -> list[set[int]]:
 def place_like_store(partitions: int) -> list[set[int]]:
     """Assign the partitions with the store's own code."""
     members = {NodeId(str(node)): MemberWeightAndDomains() for node in range(NODES)}
-    return [set(map(int, one)) for one in assign_partitions([()] * partitions, members, REPLICAS)]
+    return [
+        set(map(int, owners)) for owners in assign_partitions([()] * partitions, members, REPLICAS)
+    ]
 
 
 def sum_loads(shares: Iterable[tuple[set[int], float]]) -> list[float]:

@@ -119,7 +119,7 @@ class _RebuildRunner:
         nodes = self.cluster.nodes
         await nodes[_WIPED].kill()
         outdated = [
-            one for one in nodes.values() if one.config.refill_bytes_per_s_min != bytes_per_s
+            node for node in nodes.values() if node.config.refill_bytes_per_s_min != bytes_per_s
         ]
         for node in outdated:
             node.reconfigure(lambda config: replace(config, refill_bytes_per_s_min=bytes_per_s))
@@ -161,20 +161,23 @@ class _RebuildRunner:
 
 
 def _copy_rate_hz(rounds: list[list[Slice]]) -> float | None:
-    slices = [one for some in rounds for one in some]
+    slices = [time_slice for some in rounds for time_slice in some]
     if not slices:
         return None
-    return sum(one.copied_keys for one in slices) / sum(one.elapsed_s for one in slices)
+    return sum(time_slice.copied_keys for time_slice in slices) / sum(
+        time_slice.elapsed_s for time_slice in slices
+    )
 
 
 def _check_rebuilds(results: Results) -> list[Check]:
     rounds = results.slices
     active = {
-        name: sum(any(one.copied_keys for one in slices) for slices in rounds[name])
+        name: sum(any(time_slice.copied_keys for time_slice in slices) for slices in rounds[name])
         for name in rounds
     }
     units = {
-        name: sum(one.admitted_units for some in rounds[name] for one in some) for name in rounds
+        name: sum(time_slice.admitted_units for some in rounds[name] for time_slice in some)
+        for name in rounds
     }
     slow_hz, fast_hz = (_copy_rate_hz(rounds[name]) or 0 for name in (THROTTLED, UNTHROTTLED))
     idle_hz = _copy_rate_hz(rounds[NO_REPAIR]) or 0
@@ -203,7 +206,7 @@ def _check_rebuilds(results: Results) -> list[Check]:
 def conclude(results: Results) -> SectionReport:
     """Compare the results with the paper's account, which gives no measurements."""
     samples = {
-        name: [pool_samples([one.sample for one in slices]) for slices in rounds]
+        name: [pool_samples([time_slice.sample for time_slice in slices]) for slices in rounds]
         for name, rounds in results.slices.items()
     }
     ran, throttled = _check_rebuilds(results)
@@ -246,7 +249,11 @@ def conclude(results: Results) -> SectionReport:
         " copied. The controller starts slowly, so a longer throttled rebuild may reach a higher"
         " rate and latency than the first seconds that are measured here.",
         comparisons=comparisons,
-        checks=[ran, throttled, check_load([one for rounds in samples.values() for one in rounds])],
+        checks=[
+            ran,
+            throttled,
+            check_load([sample for rounds in samples.values() for sample in rounds]),
+        ],
         panels=[[latency, speed]],
         tables=[tabulate_latencies(samples)],
     )

@@ -126,7 +126,9 @@ def _measure_sections(run: SavedRun, directory: Path, console: Console) -> None:
                 del run.errors[number]
                 bar.print_line(f"finished in {time.monotonic() - started_s:.0f} s")
             except* (LabError, DynamoError, OSError) as group:
-                run.errors[number] = "; ".join(str(one) or repr(one) for one in group.exceptions)
+                run.errors[number] = "; ".join(
+                    str(error) or repr(error) for error in group.exceptions
+                )
                 bar.print_line("failed")
             _save(run, directory)
 
@@ -191,12 +193,13 @@ def _print_conclusions(
         console.print(f"\n{number} {SECTIONS[number].title}", style="bold", highlight=False)
         rows: list[tuple[str, str]] = []
         if report := reports.get(number):
-            for one in report.comparisons:
-                rows += [(one.conclusion, f"Paper: {one.finding}")]
-                rows += [("", f"{one.source.capitalize()}: {one.result}")]
-                rows += [("", f"Criterion: {one.criterion}.")]
+            for comparison in report.comparisons:
+                rows += [(comparison.conclusion, f"Paper: {comparison.finding}")]
+                rows += [("", f"{comparison.source.capitalize()}: {comparison.result}")]
+                rows += [("", f"Criterion: {comparison.criterion}.")]
             rows += [
-                ("checked" if one.passed else "CHECK FAILED", one.evidence) for one in report.checks
+                ("checked" if check.passed else "CHECK FAILED", check.evidence)
+                for check in report.checks
             ]
         else:
             rows = [("NO RESULT", run.errors[number])]

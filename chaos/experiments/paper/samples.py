@@ -47,7 +47,9 @@ def pool_samples(samples: Sequence[Sample]) -> Sample:
     for sample in samples:
         for kind in KINDS:
             pooled[kind].update(sample.latencies_us[kind])
-    return Sample({kind: dict(pooled[kind]) for kind in KINDS}, sum(one.missed for one in samples))
+    return Sample(
+        {kind: dict(pooled[kind]) for kind in KINDS}, sum(sample.missed for sample in samples)
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +77,7 @@ def estimate_latency(rounds: Sequence[Sample], statistic: str, kind: str = "") -
     def compute_ms(sample: Sample, count_min: int) -> float | None:
         if sample.count(kinds) < count_min:
             return None
-        counts = sum((Counter(sample.latencies_us[one]) for one in kinds), Counter[int]())
+        counts = sum((Counter(sample.latencies_us[kind]) for kind in kinds), Counter[int]())
         summary = summarize_latencies(counts)
         return {"mean": summary.mean_ms, "p99": summary.p99_ms, "p99.9": summary.p999_ms}[statistic]
 
@@ -125,7 +127,9 @@ def compare_ratio(
         if high is not None and low is not None
     ]
     holds = meets_criterion(higher.overall, lower.overall)
-    result = template.format(*(format_number(one.overall, one.unit) for one in (higher, lower)))
+    result = template.format(
+        *(format_number(estimate.overall, estimate.unit) for estimate in (higher, lower))
+    )
     if lower.overall:
         result += f" (ratio {higher.overall / lower.overall:.2f})"
     conclusion = Conclusion.INCONCLUSIVE

@@ -124,7 +124,11 @@ def measure(testbed: Testbed) -> Results:
     recording = simulated_run.run(request, testbed.progress)
     rules = outcomes_deciding_verdict(judge_run(experiment, recording).findings.rules)
     violated, unverified = (
-        [f"{one.rule} ({one.trial or 'all trials'})" for one in rules if one.verdict is verdict]
+        [
+            f"{outcome.rule} ({outcome.trial or 'all trials'})"
+            for outcome in rules
+            if outcome.verdict is verdict
+        ]
         for verdict in (Verdict.FAIL, Verdict.INVALID)
     )
     reads = {
@@ -231,7 +235,7 @@ def conclude(results: Results) -> SectionReport:
         " partitioned from the other three. All reads that return a value are counted. The shares"
         " depend on these choices, and the paper does not describe its own workload or faults."
         " The confidence intervals treat reads as independent, so they are somewhat too narrow.",
-        comparisons=[one.require(check) for one in (rare, *causes)],
+        comparisons=[comparison.require(check) for comparison in (rare, *causes)],
         checks=[check],
         panels=[panels[:1], panels[1:]],
         tables=[format_table("Reads by number of versions (simulated)", "", rows)],

@@ -148,7 +148,9 @@ def _require_possible(order: RunRequest) -> None:
     order.require_client_packages()
     for plan in order.plans():
         DEPLOYMENTS[plan.store].require_runnable(order.wiring)
-        unknown = order.wiring.bypassed - all_links(plan.nodes, [one.name for one in plan.clients])
+        unknown = order.wiring.bypassed - all_links(
+            plan.nodes, [client.name for client in plan.clients]
+        )
         if unknown:
             listed = ", ".join(map(str, sorted(unknown)))
             raise SettingError(f"unknown links in {order.experiment.name}: {listed}")

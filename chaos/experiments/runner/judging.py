@@ -76,8 +76,8 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
         verdict=verdict_of_run(rules),
         findings=replace(
             findings,
-            rules=tuple(one for one in rules if one.verdict is not Verdict.SKIPPED),
-            skipped_rules=tuple(one for one in rules if one.verdict is Verdict.SKIPPED),
+            rules=tuple(outcome for outcome in rules if outcome.verdict is not Verdict.SKIPPED),
+            skipped_rules=tuple(outcome for outcome in rules if outcome.verdict is Verdict.SKIPPED),
             tables=(*findings.tables, *tables),
             impact=impact,
         ),
@@ -135,7 +135,7 @@ def reason_to_repeat_trial(experiment: Experiment, trial: Trial) -> str:
         reason = trial.head.lab_error or reason
     if reason:
         rules = experiment.rules(trial)
-        if any(one.is_safety and one.verdict is Verdict.FAIL for one in rules):
+        if any(outcome.is_safety and outcome.verdict is Verdict.FAIL for outcome in rules):
             return ""
     return reason
 
@@ -166,15 +166,19 @@ def find_anomalies(recording: Recording) -> dict[str, Anomalies]:
 
 
 def _notes(trial: Trial) -> Anomalies:
-    overwritten = (one for ones in find_lost_updates(trial).lost_by_key.values() for one in ones)
+    overwritten = (
+        index for lost in find_lost_updates(trial).lost_by_key.values() for index in lost
+    )
     values = select_by_conflict_mode(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
     stale = {
-        one.operation for one in check_reads_for_staleness(values, trial.head.modes) if one.missed
+        read.operation
+        for read in check_reads_for_staleness(values, trial.head.modes)
+        if read.missed
     }
     of_redis = replace(redis_clients.select_redis_keys(trial), last_reads=())
-    stale |= {one.read.index for one in redis_clients.check(of_redis).breaches if one.read}
+    stale |= {breach.read.index for breach in redis_clients.check(of_redis).breaches if breach.read}
     lost = lost_writes.find_lost_writes(trial).union(
-        overwritten, (one.index for one in web_sessions.find_lost_logins(trial))
+        overwritten, (login.index for login in web_sessions.find_lost_logins(trial))
     )
     return Anomalies(stale=frozenset(stale), lost=lost)
 
@@ -182,9 +186,11 @@ def _notes(trial: Trial) -> Anomalies:
 def _predictions(findings: Findings) -> Iterator[RuleOutcome]:
     """One outcome for each trial: whether all its measurements match their predictions."""
     compared = findings.checked_predictions
-    for trial in dict.fromkeys(one.trial for one in compared):
-        own = [one for one in compared if one.trial == trial]
+    for trial in dict.fromkeys(comparison.trial for comparison in compared):
+        own = [comparison for comparison in compared if comparison.trial == trial]
         missed = [
-            Breach(": ".join(describe_comparison(one))) for one in own if not one.is_as_predicted
+            Breach(": ".join(describe_comparison(comparison)))
+            for comparison in own
+            if not comparison.is_as_predicted
         ]
         yield replace(AS_PREDICTED.judge(None, len(own), breaches=missed), trial=trial)

@@ -218,21 +218,21 @@ async def perform_trial(
         history = RequestLog(clock_s)
         scheme = "https" if order.wiring.secure else "http"
         clients = {
-            one.name: await stack.enter_async_context(
+            client.name: await stack.enter_async_context(
                 LabClient(
-                    one.name,
-                    one.side,
+                    client.name,
+                    client.side,
                     {
-                        node: f"{scheme}://{deployment.address_of(Link(one.name, node))}"
-                        for node in one.nodes
+                        node: f"{scheme}://{deployment.address_of(Link(client.name, node))}"
+                        for node in client.nodes
                     },
                     history,
                     timeout_s=plan.client_timeout_s,
                     login=deployment.login,
-                    redis=deployment.redis_servers(one),
+                    redis=deployment.redis_servers(client),
                 )
             )
-            for one in plan.clients
+            for client in plan.clients
         }
         sampler = Sampler(deployment, clock_s)
         stage = TrialContext(

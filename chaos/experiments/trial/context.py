@@ -117,7 +117,9 @@ class TrialContext(Nemesis):
         modes = {place: each.mode for each in workloads for place in each.object_keys()}
         await self._locate(list(modes))
         self._modes |= modes
-        placements = {(one.bucket, one.key): one for one in self.placements.values()}
+        placements = {
+            (placement.bucket, placement.key): placement for placement in self.placements.values()
+        }
         for workload in workloads:
             workload.set_placements(placements)
         known = list(self.placements)

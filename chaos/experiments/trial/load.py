@@ -89,7 +89,9 @@ class LoadGenerator:
         self.never_sent = 0
         self.overdue = 0
         self.late_s_max = 0.0
-        self._streams = [(one, Random(one.seed) if one.seed else _own(rng)) for one in streams]
+        self._streams = [
+            (stream, Random(stream.seed) if stream.seed else _own(rng)) for stream in streams
+        ]
         self._history = history
         self._clock_s: Callable[[], float] = history.clock_s
         self._lanes = {stream.client.name: _Lanes(stream.client) for stream in streams}

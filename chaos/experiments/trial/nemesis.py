@@ -137,10 +137,10 @@ class Nemesis:
     async def _begin(self, faults: Sequence[Fault], trigger: KillTrigger) -> list[_Injection]:
         """Inject faults. Link faults are recorded once for each kind, others once for each node."""
         of_links: dict[str, list[Fault]] = {}
-        for fault in (one for one in faults if one.is_link_fault):
+        for fault in (fault for fault in faults if fault.is_link_fault):
             of_links.setdefault(KINDS[fault.kind].recorded_as, []).append(fault)
         of_nodes = [
-            [each] for one in faults if not one.is_link_fault for each in one.split_by_node()
+            [each] for fault in faults if not fault.is_link_fault for each in fault.split_by_node()
         ]
         if any(map(_restarts_nodes, faults)):
             await self._sampler.take_sample()  # the counters of a process die with it
@@ -190,11 +190,18 @@ class Nemesis:
     def _targets_of(self, faults: Sequence[Fault]) -> list[str]:
         """The targets to record: directions for a cut, links for other network faults, or nodes."""
         nodes, clients = self.cluster.nodes, self.cluster.clients
-        directions = {one for fault in faults for one in fault.directions(nodes, clients)}
+        directions = {
+            direction for fault in faults for direction in fault.directions(nodes, clients)
+        }
         if faults[0].scope is FaultScope.TRAFFIC:
-            links = {link for one in directions for link, _ in one.streams if link.target in nodes}
+            links = {
+                link
+                for direction in directions
+                for link, _ in direction.streams
+                if link.target in nodes
+            }
             return [str(link) for link in sorted(links)]
-        return [str(one) for one in sorted(directions)] or list(faults[0].nodes)
+        return [str(direction) for direction in sorted(directions)] or list(faults[0].nodes)
 
     async def _wait_for(self, trigger: KillTrigger, node: str) -> bool:
         if trigger is KillTrigger.ACKNOWLEDGEMENT:

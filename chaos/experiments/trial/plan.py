@@ -157,7 +157,9 @@ class TrialPlan:
 
     def __post_init__(self) -> None:
         kinds = {
-            str(one.fault.cut_kind) for one in self.faults if one.fault.scope is FaultScope.CUT
+            str(planned.fault.cut_kind)
+            for planned in self.faults
+            if planned.fault.scope is FaultScope.CUT
         }
         ends_s = [each.until_s + NOTICED_S * each.after_detection for each in self.faults]
         ends_s += [each.at_s for each in self.switches]

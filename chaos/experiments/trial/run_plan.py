@@ -105,7 +105,7 @@ async def _run_schedule(stage: TrialContext, then: Then) -> None:
         for (at_s, lasts_s), together in groupby(sorted(stage.plan.faults, key=times), times):
             step = list(together)
             is_of_links = all(each.fault.is_link_fault for each in step)
-            earlier = [] if is_of_links else [one for one in of_nodes if of_nodes[one] <= at_s]
+            earlier = [] if is_of_links else [task for task in of_nodes if of_nodes[task] <= at_s]
             task = group.create_task(_run_step(stage, step, earlier, then))
             if not is_of_links:
                 of_nodes[task] = at_s + lasts_s

@@ -26,8 +26,8 @@ def draw_availability(found: Sequence[Availability]) -> Chart | None:
     """Draw a grid of answered percentages for each trial. None if nothing was measured."""
     if not found:
         return None
-    trials = tuple(dict.fromkeys(one.trial for one in found))
-    modes = tuple(dict.fromkeys(one.mode for one in found))
+    trials = tuple(dict.fromkeys(cell.trial for cell in found))
+    modes = tuple(dict.fromkeys(cell.mode for cell in found))
     shelves = _shelves(found, trials)
     height_in = _HEAD_IN + _CELL_IN * len(modes) + _GAP_IN
     widest_in = max(sum(_width_in(found, trial) for trial in shelf) for shelf in shelves)
@@ -35,7 +35,7 @@ def draw_availability(found: Sequence[Availability]) -> Chart | None:
     for number_, shelf in enumerate(shelves):
         left_in = _NAMES_IN
         for place, trial in enumerate(shelf):
-            cells = [one for one in found if one.trial == trial]
+            cells = [cell for cell in found if cell.trial == trial]
             columns = _columns(cells)
             width_in = _width_in(found, trial)
             top_in = height_in * number_ + _HEAD_IN
@@ -57,11 +57,11 @@ def draw_availability(found: Sequence[Availability]) -> Chart | None:
 
 
 def _in_words(found: Sequence[Availability]) -> str:
-    predicted = [one for one in found if one.predicted is not None]
+    predicted = [cell for cell in found if cell.predicted is not None]
     if not predicted:
         return "This experiment makes no prediction."
-    off = [one for one in predicted if not one.is_as_predicted]
-    widest = max(abs(one.measured - (one.predicted or 0)) for one in predicted)
+    off = [cell for cell in predicted if not cell.is_as_predicted]
+    widest = max(abs(cell.measured - (cell.predicted or 0)) for cell in predicted)
     if off:
         return (
             f"{len(off)} of {len(predicted)} cells miss their prediction (outlined and marked ✘)."
@@ -71,15 +71,15 @@ def _in_words(found: Sequence[Availability]) -> str:
 
 
 def _columns(cells: Sequence[Availability]) -> tuple[tuple[str, str], ...]:
-    sides = tuple(dict.fromkeys(one.side for one in cells))
-    actions = tuple(dict.fromkeys(one.action for one in cells))
-    seen = {(one.side, one.action) for one in cells}
+    sides = tuple(dict.fromkeys(cell.side for cell in cells))
+    actions = tuple(dict.fromkeys(cell.action for cell in cells))
+    seen = {(cell.side, cell.action) for cell in cells}
     return tuple((side, act) for side in sides for act in actions if (side, act) in seen)
 
 
 def _width_in(found: Sequence[Availability], trial: str) -> float:
     """The width of a trial's cells and the gap beside them, in inches."""
-    return _COLUMN_IN * len(_columns([one for one in found if one.trial == trial])) + _GAP_IN
+    return _COLUMN_IN * len(_columns([cell for cell in found if cell.trial == trial])) + _GAP_IN
 
 
 def _shelves(found: Sequence[Availability], trials: Sequence[str]) -> list[list[str]]:
@@ -148,18 +148,18 @@ def _format_result(value: float) -> str:
     return format_number(value, "%")
 
 
-def _row(one: Availability) -> dict[str, str]:
+def _row(cell: Availability) -> dict[str, str]:
     return {
-        "trial": one.trial,
-        "mode": one.mode,
-        "side": one.side,
-        "action": f"{one.action}s",
-        "whole fault %": f"{one.headline_percent:.1f}{format_sample(one.headline_percent)}",
-        "after detection %": f"{one.measured:.1f}{format_sample(one.measured)}"
-        f"{'' if one.is_as_predicted else ' ✘'}",
-        "predicted %": format_number(one.predicted),
-        "tolerance": NOTHING if one.predicted is None else format_number(one.tolerance),
-        "requests": f"{one.requests:,}",
-        "before detection %": format_number(one.measured_before)
-        + format_sample(one.measured_before),
+        "trial": cell.trial,
+        "mode": cell.mode,
+        "side": cell.side,
+        "action": f"{cell.action}s",
+        "whole fault %": f"{cell.headline_percent:.1f}{format_sample(cell.headline_percent)}",
+        "after detection %": f"{cell.measured:.1f}{format_sample(cell.measured)}"
+        f"{'' if cell.is_as_predicted else ' ✘'}",
+        "predicted %": format_number(cell.predicted),
+        "tolerance": NOTHING if cell.predicted is None else format_number(cell.tolerance),
+        "requests": f"{cell.requests:,}",
+        "before detection %": format_number(cell.measured_before)
+        + format_sample(cell.measured_before),
     }

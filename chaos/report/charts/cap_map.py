@@ -80,7 +80,7 @@ def draw_cap_map(dots: Sequence[CapMapPoint]) -> Chart | None:
         _explain_marks(columns[-1], len(rows), set(map(_mark, shown)), has_calm=bool(quiet))
         for dot in (dot for dot in shown if dot.fault == fault):
             for axes, column in zip(columns, COLUMNS, strict=True):
-                has_two = any(column.percent_of(one) is not None for one in lww)
+                has_two = any(column.percent_of(dot) is not None for dot in lww)
                 y = rows.index(quorum_name_of(dot)) + 0.5 + _mark(dot).shift * has_two
                 _draw(axes, y, column, dot, quiet.get(dot.mode), tips)
     note = _note(shown, has_calm=bool(quiet))
@@ -144,9 +144,9 @@ def _name(axes: Axes, fault: str) -> None:
 def _explain_marks(axes: Axes, rows: int, used: set[_Mark], *, has_calm: bool) -> None:
     """Draw the legend of the marks right above the axes, beside the name of the fault."""
     marks = [
-        (one.description, one.shape, one.colour, one.colour)
-        for one in (_SIBLINGS, _LAST_WRITE, _ORDERED)
-        if one in used
+        (mark.description, mark.shape, mark.colour, mark.colour)
+        for mark in (_SIBLINGS, _LAST_WRITE, _ORDERED)
+        if mark in used
     ]
     marks += [("without faults", "D", style.MUTED, style.PAPER)] if has_calm else []
     axes.legend(

@@ -56,7 +56,8 @@ def draw_request_diagram(trial: Trial, shown: RequestDiagram, number: int) -> Ch
     """Draw the operations that `shown` selects; None if they are not in the trial."""
     wanted = set(shown.operations) | set(shown.highlight)
     operations = sorted(
-        (one for one in trial.operations if one.index in wanted), key=lambda one: one.invoked_s
+        (operation for operation in trial.operations if operation.index in wanted),
+        key=lambda operation: operation.invoked_s,
     )[:_OPERATIONS_MAX]
     if not operations:
         return None
@@ -81,7 +82,9 @@ def draw_request_diagram(trial: Trial, shown: RequestDiagram, number: int) -> Ch
 
 
 def _clock_of(operations: Sequence[Operation]) -> _Clock:
-    instants_s = sorted({at for one in operations for at in (one.invoked_s, one.returned_s)})
+    instants_s = sorted(
+        {at for operation in operations for at in (operation.invoked_s, operation.returned_s)}
+    )
     gaps_s = [after - before for before, after in pairwise(instants_s)]
     if not gaps_s:
         return _Clock(tuple(instants_s), (0.0,) * len(instants_s))
@@ -96,7 +99,7 @@ def _placed(
     operations: Sequence[Operation], clock: _Clock, width_in: float
 ) -> tuple[list[_Bar], dict[int, int]]:
     """Lay out the bars. Also returns how many rows each lane needs for its bars and labels."""
-    clients = sorted({(one.side, one.client) for one in operations})
+    clients = sorted({(operation.side, operation.client) for operation in operations})
     lane_of = {client: lane for lane, (_, client) in enumerate(clients)}
     used_in: dict[int, list[float]] = {lane: [] for lane in range(len(clients))}
     bars: list[_Bar] = []

@@ -41,7 +41,9 @@ def draw_staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
         " A strict mode with R + W > N starts at 100%.",
         figure=figure,
         tips=tips,
-        data=format_table("Staleness", "", (_row(one, at) for one in curves for at in one.points)),
+        data=format_table(
+            "Staleness", "", (_row(curve, at) for curve in curves for at in curve.points)
+        ),
     )
 
 

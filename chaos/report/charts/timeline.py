@@ -111,8 +111,12 @@ def _latency_row(trial: Trial, side: str) -> TimeAxisPanel:
         shade_faults(axes, trial)
         axes.grid(axis="y")
         for outcome in Outcome:
-            _scatter(axes, [one for one in operations if one.outcome is outcome], outcome)
-        _latency_axis(axes, [one.latency_s for one in operations])
+            _scatter(
+                axes,
+                [operation for operation in operations if operation.outcome is outcome],
+                outcome,
+            )
+        _latency_axis(axes, [operation.latency_s for operation in operations])
         style.add_legend(axes, _key_of_outcomes(operations))
 
     return TimeAxisPanel(f"Latency, {times.side_name(trial, side)}", _LATENCY_IN, draw)
@@ -147,7 +151,9 @@ def _duration(value_s: float) -> str:
 def _key_of_outcomes(operations: Sequence[Operation]) -> list[LegendLine]:
     key: list[LegendLine] = []
     for outcome in Outcome:
-        latencies_s = [one.latency_s for one in operations if one.outcome is outcome]
+        latencies_s = [
+            operation.latency_s for operation in operations if operation.outcome is outcome
+        ]
         if latencies_s:
             text = f"{_MEANINGS[outcome]}: {len(latencies_s):,}"
             key.append(LegendLine(text, _SIGNS[outcome], style.OUTCOME_COLOURS[outcome]))
@@ -177,7 +183,10 @@ def _answered_row(trial: Trial, side: str) -> TimeAxisPanel:
     )
 
     def draw(axes: Axes) -> None:
-        by_mode = {mode: [one for one in operations if one.mode == mode] for mode in modes}
+        by_mode = {
+            mode: [operation for operation in operations if operation.mode == mode]
+            for mode in modes
+        }
         shares = {
             mode: times.percent_answered_by_bin(asked, bins) for mode, asked in by_mode.items()
         }
@@ -198,7 +207,9 @@ def _answered_row(trial: Trial, side: str) -> TimeAxisPanel:
 def _silence_row(trial: Trial) -> TimeAxisPanel | None:
     """A panel of the links that carried no reply between two samples; None if there are none."""
     samples = [
-        one for one in trial.samples if one.link_bytes and one.at_s >= times.chart_start_s(trial)
+        sample
+        for sample in trial.samples
+        if sample.link_bytes and sample.at_s >= times.chart_start_s(trial)
     ]
     carried = {
         link: [
@@ -260,7 +271,11 @@ def _divergent_title(trial: Trial) -> str:
 
 
 def _hints(sample: ClusterSample) -> float | None:
-    return hints_held(sample) if any("hints_held" in one for one in sample.nodes.values()) else None
+    return (
+        hints_held(sample)
+        if any("hints_held" in metrics for metrics in sample.nodes.values())
+        else None
+    )
 
 
 def _sampled_row(

@@ -136,7 +136,9 @@ def _register_hooks(config: pytest.Config) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> None:
     """Fail a test whose marker would have no effect."""
-    if any(one.name == "dynamo_faults" for one in item.own_markers) and not _is_simulated(item):
+    if any(marker.name == "dynamo_faults" for marker in item.own_markers) and not _is_simulated(
+        item
+    ):
         _fail(f"the dynamo_faults marker requires the {_SIMULATION_FIXTURE} fixture")
 
 

@@ -90,12 +90,14 @@ def parse_replay(text: str, nodes: Sequence[str]) -> tuple[FaultCase, str]:
     """Parse a replay string into its case and its trace digest. Raises `SettingError`."""
     whole = _REPLAY_PATTERN.fullmatch(text.strip())
     parts = whole[2].split(";") if whole and whole[2].strip() else []
-    found = [one for part in parts if (one := _PLACED_FAULT_PATTERN.fullmatch(part.strip()))]
+    found = [match for part in parts if (match := _PLACED_FAULT_PATTERN.fullmatch(part.strip()))]
     if whole is None or len(found) < len(parts):
         raise SettingError(
             f"invalid replay string {text!r:.80}; expected a form such as '3: kill n1 at 2 for 5s'"
         )
-    faults = (_parse_placed_fault(one[1], int(one[2]), float(one[3] or 0), nodes) for one in found)
+    faults = (
+        _parse_placed_fault(match[1], int(match[2]), float(match[3] or 0), nodes) for match in found
+    )
     return FaultCase(int(whole[1]), tuple(faults)), whole[3] or ""
 
 

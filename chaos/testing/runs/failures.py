@@ -43,13 +43,13 @@ def is_application_file(file: str) -> bool:
 def find_application_line(frames: Iterable[FrameType]) -> str:
     """The first application frame among these, formatted as `shop.py:12`; "" if there is none."""
     own = (frame for frame in frames if is_application_file(frame.f_code.co_filename))
-    return next((f"{Path(one.f_code.co_filename).name}:{one.f_lineno}" for one in own), "")
+    return next((f"{Path(caller.f_code.co_filename).name}:{caller.f_lineno}" for caller in own), "")
 
 
 def walk_stack(frame: FrameType) -> Iterator[FrameType]:
     """A frame and its callers, up to the event loop if one runs it."""
-    frames = (one for one, _ in traceback.walk_stack(frame))
-    return takewhile(lambda one: one.f_code is not _LOOP_CODE, frames)
+    frames = (caller for caller, _ in traceback.walk_stack(frame))
+    return takewhile(lambda caller: caller.f_code is not _LOOP_CODE, frames)
 
 
 def walk_coroutine(coroutine: object) -> list[FrameType]:
@@ -65,7 +65,9 @@ def failure_signature(error: BaseException) -> tuple[str, ...]:
     """The error's type and the application's lines in its traceback; see `RunOutcome.signature`."""
     while isinstance(error, BaseExceptionGroup):
         error = error.exceptions[0]
-    places = ((one.f_code.co_filename, at) for one, at in traceback.walk_tb(error.__traceback__))
+    places = (
+        (frame.f_code.co_filename, at) for frame, at in traceback.walk_tb(error.__traceback__)
+    )
     lines = (f"{Path(file).name}:{at}" for file, at in places if is_application_file(file))
     return type(error).__name__, *lines
 

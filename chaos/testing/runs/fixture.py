@@ -109,7 +109,11 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
             result of a killed caller is None.
         """
         __tracebackhide__ = True
-        functions = [one for one in work if callable(one) and not inspect.iscoroutinefunction(one)]
+        functions = [
+            caller
+            for caller in work
+            if callable(caller) and not inspect.iscoroutinefunction(caller)
+        ]
         if not work or len(functions) < len(work):
             self._calls.append(self._await_under_faults(work))
             return self._calls[-1]

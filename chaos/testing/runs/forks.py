@@ -51,9 +51,9 @@ def _wait_for_first(forks: Sequence["Fork[Any]"], within_s: float) -> bool:
     until_s = read_real_clock_s() + within_s
     while True:
         left_s = max(until_s - read_real_clock_s(), 0.0)
-        if _poll([one.results for one in forks], min(left_s, _EXIT_POLL_S)):
+        if _poll([fork.results for fork in forks], min(left_s, _EXIT_POLL_S)):
             return True
-        if any(one.poll_exit() is not None for one in forks):
+        if any(fork.poll_exit() is not None for fork in forks):
             return True
         if not left_s:
             return False
@@ -74,7 +74,7 @@ class Fork(Generic[T]):
         lifeline, self._lifeline = os.pipe()
         self._is_busy = True
         self._exit_code: int | None = None
-        pool_workers = [one for one in threading.enumerate() if _is_pool_worker(one)]
+        pool_workers = [thread for thread in threading.enumerate() if _is_pool_worker(thread)]
         _flush_output()
         with warnings.catch_warnings(action="ignore", category=DeprecationWarning):
             self.pid = os.fork()  # warns if other threads run, such as those of xdist
@@ -173,8 +173,10 @@ class Fork(Generic[T]):
             lead_mortal_session(lifeline)
             signal.signal(_HANG_SIGNAL, _raise_hang)
             signal.signal(signal.SIGINT, signal.default_int_handler)
-            for one in pool_workers:
-                threading.Thread(None, one._target, one.name, one._args, daemon=True).start()
+            for worker in pool_workers:
+                threading.Thread(
+                    None, worker._target, worker.name, worker._args, daemon=True
+                ).start()
             me, result, error = os.getpid(), None, None
             try:
                 result = work()

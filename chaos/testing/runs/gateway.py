@@ -172,8 +172,10 @@ class RealPortServer:
         """
         since_s, machines = self._world.loop.time() - _RACE_S_MAX, self._world.machines
         return bool(self._tasks or self._paused_count) or any(
-            one.awaits_node and one.active_s > since_s and not machines[NodeId(one.node)].is_paused
-            for one in self._relays
+            relay.awaits_node
+            and relay.active_s > since_s
+            and not machines[NodeId(relay.node)].is_paused
+            for relay in self._relays
         )
 
     async def _run_nodes(self, within_s: float) -> float:

@@ -46,6 +46,6 @@ def _restore_variable(name: str, value: str | None) -> None:
 
 def _raise_hang(_: int, frame: FrameType | None) -> None:
     __tracebackhide__ = True
-    modules = {one.f_globals.get("__name__") for one, _ in traceback.walk_stack(frame)}
+    modules = {caller.f_globals.get("__name__") for caller, _ in traceback.walk_stack(frame)}
     if "bdb" not in modules:  # do not interrupt a debugger's prompt
         raise Hang("the test was still waiting here when its real-time limit expired")

@@ -150,7 +150,8 @@ class FaultInjector:
         self._stop_work()
         with suppress(TimeoutError):
             await until(
-                lambda: all(one.ended_s for one in self._orphaned), within_s=_LAST_REQUEST_S_MAX
+                lambda: all(request.ended_s for request in self._orphaned),
+                within_s=_LAST_REQUEST_S_MAX,
             )
         await self.recover()
 

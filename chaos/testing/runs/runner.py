@@ -118,7 +118,9 @@ class Runner:
         __tracebackhide__ = True
         (orders, orders_there), (questions, questions_there) = Pipe(), Pipe()
         lead = WallClockOffset()
-        is_mortal = self._is_mortal or any(one.fault is CallerFault.KILL for one in case.faults)
+        is_mortal = self._is_mortal or any(
+            placed.fault is CallerFault.KILL for placed in case.faults
+        )
 
         def run_test() -> RunOutcome:
             __tracebackhide__ = True

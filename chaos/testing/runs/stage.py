@@ -118,7 +118,9 @@ async def gather_callers(
     """
     __tracebackhide__ = True
     try:
-        while waiting := [one for one in callers if not (one[0].done() or one[1].done())]:
+        while waiting := [
+            caller for caller in callers if not (caller[0].done() or caller[1].done())
+        ]:
             ends = [end for caller in waiting for end in caller]
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             for task, _ in waiting:

@@ -45,7 +45,9 @@ def draw_case(
         ):
             last = work[min(at + rng.randint(0, 2), len(work) - 1)]
             needed_s = (last.ended_s or last.sent_s) - work[at].sent_s
-            lasts_s = next((one for one in DURATIONS_S if one > needed_s), DURATIONS_S[-1])
+            lasts_s = next(
+                (duration_s for duration_s in DURATIONS_S if duration_s > needed_s), DURATIONS_S[-1]
+            )
         else:
             lasts_s = rng.choice(_LONG_SPLIT_DURATIONS_S if shape.kind == "split" else _LONG_S)
         is_before = not is_of_reply and rng.random() < _EARLY_FAULT_FRACTION

@@ -123,10 +123,10 @@ class FaultPlanner:
             if request.node not in seen:
                 seen.add(request.node)
                 early = _choose_early_faults(target)
-                for rank, fault in enumerate(one for one in early if one.kind in self._kinds):
+                for rank, fault in enumerate(fault for fault in early if fault.kind in self._kinds):
                     ranked.append(((False, rank + 2, 0), (PlacedFault(fault, 0, _LONG_S),)))
         return [
-            *dict.fromkeys(placement for _, placement in sorted(ranked, key=lambda one: one[0]))
+            *dict.fromkeys(placement for _, placement in sorted(ranked, key=lambda entry: entry[0]))
         ]
 
     def list_second_faults(self, run: RunResult) -> Iterator[tuple[int, list[Placement]]]:
@@ -159,13 +159,14 @@ class FaultPlanner:
                     seen.add(shapes)
                     second = PlacedFault(CallerFault.PAUSE, at, first.lasts_s + _LONG_S)
                     ranked.append((rank, (first, second)))
-        return [placement for _, placement in sorted(ranked, key=lambda one: one[0])]
+        return [placement for _, placement in sorted(ranked, key=lambda entry: entry[0])]
 
     def _aim(self, run: RunResult) -> list[_Target]:
         targets: list[_Target] = []
         later_nodes: dict[str, list[str]] = {}
         lease_s = max(
-            (one.lease_s for one in run.requests if one.lease_s < _PAUSE_S_MAX), default=0
+            (request.lease_s for request in run.requests if request.lease_s < _PAUSE_S_MAX),
+            default=0,
         )
         for request in reversed(run.work):
             others = [node for node in later_nodes.get(request.key, ()) if node != request.node]
@@ -194,7 +195,7 @@ def _choose_faults(target: _Target, kinds: frozenset[str]) -> list[tuple[_Choice
     """The faults to try at one request, starting with those most likely to expose a bug."""
     node, writes = target.node, target.is_write
     lost, killed = _Choice(CallerFault.LOSE_REQUEST), _Choice(CallerFault.KILL)
-    others = [one for one in target.primaries if one != node]
+    others = [primary for primary in target.primaries if primary != node]
     splits = target.list_two_node_splits(node, target.next_node)
     if writes and target.next_node:  # the write succeeds, and the next reader's side lacks it
         opposite = target.list_two_node_splits(target.next_node, node)
@@ -230,7 +231,7 @@ def _choose_early_faults(target: _Target) -> list[Fault]:
 
     They aim at `target`, which is the first request to one of the nodes.
     """
-    others = [one for one in target.primaries if one != target.node]
+    others = [primary for primary in target.primaries if primary != target.node]
     return [
         *target.list_two_node_splits(target.node, target.next_node),
         target.split_off([target.node]),

@@ -73,7 +73,9 @@ def format_progress(coverage: SearchCoverage) -> str:
         "faults at new requests": coverage.follow_ups,
         "single faults": coverage.singles,
     }
-    begun = (f"{one.done} of {one.planned} {name}" for name, one in steps.items() if one.planned)
+    begun = (
+        f"{step.done} of {step.planned} {name}" for name, step in steps.items() if step.planned
+    )
     return f"{next(begun, 'the fault-free run')} passed"
 
 
@@ -226,8 +228,8 @@ def _choose_sender_label(run: RunResult) -> Callable[[SeenRequest], str]:
     if len({request.caller for request in run.work} - {0}) > 1:
         return lambda request: f"caller {request.caller}  " if request.caller else ""
     is_concurrent = any(
-        one.connection != later.connection and later.sent_s < (one.ended_s or math.inf)
-        for one, later in pairwise(run.work)
+        earlier.connection != later.connection and later.sent_s < (earlier.ended_s or math.inf)
+        for earlier, later in pairwise(run.work)
     )
     if is_concurrent and not run.is_deterministic:
         return lambda request: f"conn {request.connection}  "
@@ -266,7 +268,7 @@ def _request_rows(run: RunResult) -> Iterator[_Row]:
         if len(numbers) < len(run.work) and request == run.work[len(numbers)]:
             numbers[id(request)] = len(numbers) + 1
     requests = sorted(run.requests, key=run.find_arrival_s)
-    met = [at for at, one in enumerate(requests) if run.is_affected(one)]
+    met = [at for at, request in enumerate(requests) if run.is_affected(request)]
     shown = {*met[:_AFFECTED_ROWS_PER_END], *met[-_AFFECTED_ROWS_PER_END:], len(requests) - 1}
     if met and len(requests) > _UNABRIDGED_REQUESTS_MAX:
         shown |= {met[0] - 1, met[-1] + 1, met[-1] + 2}
@@ -334,7 +336,7 @@ def format_real_cluster_recipe(finding: ShrunkFailure, *, is_async: bool) -> str
     if not faults or len(faults) < len(run.case.faults):
         return ""
     calls = ", ".join(f"dynamo_cluster.{fault.python_call}" for fault in faults)
-    numbers = [at for at, one in enumerate(run.work, 1) if run.is_affected(one)] or [1]
+    numbers = [at for at, request in enumerate(run.work, 1) if run.is_affected(request)] or [1]
     which = f"requests {numbers[0]} to {numbers[-1]}" if numbers[1:] else f"request {numbers[0]}"
     what = (
         "the code that you passed to under_faults"

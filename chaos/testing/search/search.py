@@ -208,7 +208,9 @@ class Search:
                 (follow_ups if is_new else pairs).extend(first + each for each in placements)
         Random(self.settings.first_seed).shuffle(pairs)
         # Reserve half of the tried pairs for a lost reply after a first fault that has a duration.
-        likely = [one for one in pairs if one[0].lasts_s and one[-1].fault.kind == "lose-replies"]
+        likely = [
+            pair for pair in pairs if pair[0].lasts_s and pair[-1].fault.kind == "lose-replies"
+        ]
         return follow_ups, [*dict.fromkeys(likely[: self.settings.pairs // 2] + pairs)]
 
     def _try_seeds(self) -> Iterator[RunResult]:
@@ -253,7 +255,9 @@ class Search:
         if shrinks:
             # Do not shrink durations on real time, because the minimal case would be flaky.
             faults = shrink(
-                faults, lambda one: fails_alike(FaultCase(seed, one)), times=failed.is_deterministic
+                faults,
+                lambda candidate: fails_alike(FaultCase(seed, candidate)),
+                times=failed.is_deterministic,
             )
         run, throughout = runs[FaultCase(seed, faults)], False
         if (
@@ -264,7 +268,7 @@ class Search:
             baseline = self.run_baseline(seed)
             lasts_s = 2 * (baseline.ended_s - baseline.began_s + DURATIONS_S[-1])
             whole = FaultCase(
-                seed, tuple(replace(one, at_request=0, lasts_s=lasts_s) for one in faults)
+                seed, tuple(replace(placed, at_request=0, lasts_s=lasts_s) for placed in faults)
             )
             if fails_alike(whole):
                 ended_s = runs[whole].work_intervals_s[-1][1]
@@ -279,7 +283,7 @@ class Search:
             original=failed.case,
             replays=len(replays),
             equal_replays=sum(
-                _is_same_failure(one, run) and one.digest == run.digest for one in replays
+                _is_same_failure(replay, run) and replay.digest == run.digest for replay in replays
             ),
             fails_throughout=throughout,
         )
@@ -301,7 +305,9 @@ def _require_requests_under_faults(baseline: RunResult) -> None:
             " simulated node; move the requests into that code, and either configure the"
             " application with the nodes' addresses or set a base port"
         )
-    are_refused = (not one.is_answered or one.answer[:4] == "400 " for one in baseline.work)
+    are_refused = (
+        not request.is_answered or request.answer[:4] == "400 " for request in baseline.work
+    )
     if not baseline.spans and all(are_refused):
         first = baseline.work[0]
         raise SettingError(

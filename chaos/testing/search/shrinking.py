@@ -39,8 +39,8 @@ def _with_fewer_faults(faults: Schedule) -> Iterator[Schedule]:
     # Without the other faults, a fault may hit different requests, or too few. So also try each
     # fault alone with the longest duration, beginning where any of the faults began, or before the
     # first request.
-    for fault in (one for one in faults if isinstance(one.fault, Fault)):
-        for at in dict.fromkeys((*(one.at_request for one in faults), 0)):
+    for fault in (placed for placed in faults if isinstance(placed.fault, Fault)):
+        for at in dict.fromkeys((*(placed.at_request for placed in faults), 0)):
             yield (replace(fault, at_request=at, lasts_s=DURATIONS_S[-1]),)
     yield from combinations(faults, len(faults) - 1)
 

@@ -115,8 +115,10 @@ class RequestLog:
         """
         now_s = self.clock_s()
         return tuple(
-            replace(one, returned_s=now_s) if one.index in self._under_way else one
-            for one in self._operations
+            replace(operation, returned_s=now_s)
+            if operation.index in self._under_way
+            else operation
+            for operation in self._operations
         )
 
     def add_note(self, index: int, note: str) -> None:
@@ -459,7 +461,9 @@ def _write_options(mode: ConsistencyMode) -> PutOptions:
 
 
 def _answer_of_values(found: Found) -> _Answer:
-    shown = tuple(verified_value_name(one.body, one.content_type, one.meta) for one in found.values)
+    shown = tuple(
+        verified_value_name(value.body, value.content_type, value.meta) for value in found.values
+    )
     # A context without a value, or with a tombstone, covers a delete.
     is_deleted = found.context is not None and (not shown or len(found.siblings) > len(shown))
     return _Answer({0: 404, 1: 200}.get(len(found.siblings), 300), shown, found.context, is_deleted)

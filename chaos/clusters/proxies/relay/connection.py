@@ -34,7 +34,9 @@ class Toxics:
     def select(self, kind: ToxicKind, *streams: Stream) -> list[Mapping[str, int]]:
         """The attributes of each toxic of this kind on these streams."""
         toxics = self.by_name.values()
-        return [one.attributes for one in toxics if one.kind is kind and one.stream in streams]
+        return [
+            toxic.attributes for toxic in toxics if toxic.kind is kind and toxic.stream in streams
+        ]
 
     def announce_change(self) -> None:
         """Wake all tasks that wait in `wait_for_change`."""

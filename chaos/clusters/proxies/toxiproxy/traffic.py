@@ -58,7 +58,9 @@ class ByteCounter:
 
         `ended` contains Toxiproxy's byte count for each port's closed connections.
         """
-        now = {(one.port, one.peer_port): one.sent_bytes for one in opened}
+        now = {
+            (connection.port, connection.peer_port): connection.sent_bytes for connection in opened
+        }
         for (port, peer_port), sent_bytes in self._open.items():
             if now.get((port, peer_port), -1) < sent_bytes:  # closed, or its ports were reused
                 self._seen_ended[port] += sent_bytes

@@ -78,7 +78,7 @@ class DynamoNodes(ProxiedDeployment):
                 )
             self._clusters[region], self.login = local, local.credentials
             self._processes |= {
-                qualified_node_name(region, name): one for name, one in local.nodes.items()
+                qualified_node_name(region, name): process for name, process in local.nodes.items()
             }
         urls = {name: node.url for name, node in self._processes.items()}
         self.observer = await cleanup.enter_async_context(Observer(urls, self.login))
