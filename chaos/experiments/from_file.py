@@ -59,7 +59,7 @@ _WORKLOADS: Final[Mapping[str, Callable[..., Workload]]] = {
 BASELINE: Final = "no-faults"
 """The name of the trial that runs the same load without faults."""
 
-OLD_DISK: Final = Rule("a node refuses to run on a rolled-back disk", "trial")
+ROLLED_BACK_DISK_IS_REJECTED: Final = Rule("a node refuses to run on a rolled-back disk", "trial")
 
 
 class FileExperiment(Experiment):
@@ -223,7 +223,7 @@ def check_old_disk_refused(trial: Trial) -> RuleOutcome:
     refusals = trial.head.figures.get(OLD_DISKS_REFUSED)
     is_untested = refusals is None and trial.name != BASELINE
     remark = "no peer was reachable to detect the old disk" if is_untested else ""
-    return OLD_DISK.judge(
+    return ROLLED_BACK_DISK_IS_REJECTED.judge(
         trial, int(refusals is not None), {"refusals": refusals}, holds=refusals != 0, remark=remark
     )
 

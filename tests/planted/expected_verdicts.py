@@ -25,8 +25,8 @@ REFUSED = "a rejected write is never visible"
 FOUND_BY = {
     "acknowledges_before_commit": ("kill-storm", LOST),
     "answers_reads_from_one_replica": ("quorum-is-not-atomic", OVERLAP),
-    "batch_hides_failed_writes": ("bad-disks", copies.ON_W_NODES.name),
-    "bulk_writes_hide_failures": ("contention", copies.ON_W_NODES.name),
+    "batch_hides_failed_writes": ("bad-disks", copies.WRITES_ARE_ON_W_NODES.name),
+    "bulk_writes_hide_failures": ("contention", copies.WRITES_ARE_ON_W_NODES.name),
     "calls_timeouts_definite": ("half-split", REFUSED),
     "checkpoint_moves_the_position_first": ("timed-kills", LOST),
     "checks_conditions_after_writing": ("baseline", REFUSED),
@@ -47,13 +47,16 @@ FOUND_BY = {
     "drops_by_time": ("expiry", resurrection.RULE.name),
     "drops_every_500th_write": ("baseline", LOST),
     "drops_hints_before_they_are_confirmed": ("hinted-handoff", EQUAL),
-    "drops_old_copies_when_the_move_begins": ("stalled-move", copies.KEPT_IN_MOVE.name),
+    "drops_old_copies_when_the_move_begins": (
+        "stalled-move",
+        copies.REBALANCING_KEEPS_REPLICAS.name,
+    ),
     "failed_updates_claim_no_effect": ("contention", REFUSED),
     "forgets_the_context_of_a_delete": (
         "deletes",
         resurrection.RULE.name,
     ),
-    "collects_tombstones_early": ("deletes", tombstones.WAITS.name),
+    "collects_tombstones_early": ("deletes", tombstones.COLLECTION_WAITS_FOR_PRIMARIES.name),
     "gossip_revives_the_removed": ("removed-node", "a removed node stays removed"),
     "hedge_answers_with_what_it_has": ("quorum-is-not-atomic", OVERLAP),
     "hints_lose_metadata": ("lost-zone", integrity.RULE.name),
@@ -68,7 +71,7 @@ FOUND_BY = {
     "merges_by_wall_clock": ("siblings-or-clocks", LOST),
     "never_compares_the_last_partition": ("lost-disk", EQUAL),
     "never_flushes": ("power-cut", LOST),
-    "own_copy_ignored": ("contention", expiry.ONE_HOLDER.name),
+    "own_copy_ignored": ("contention", expiry.LEASE_HAS_ONE_HOLDER.name),
     "batches_ignore_clock_replicas": ("contention", redis_clients.RULE.name),
     "prunes_long_clocks": ("kill-storm", resurrection.RULE.name),
     "repairs_with_the_older_state": (
@@ -78,14 +81,14 @@ FOUND_BY = {
     "replay_drops_the_last_frame": ("timed-kills", LOST),
     "reuses_dots_after_a_restart": ("lost-memory", LOST),
     "tokens_are_ignored": ("contention", sessions.RULE.name),
-    "trusts_its_own_clock": ("expiry", expiry.ON_TIME.name),
+    "trusts_its_own_clock": ("expiry", expiry.VALUES_EXPIRE_ON_TIME.name),
 }
 """Bug, the experiment that finds it, and a rule that then does not hold."""
 
 FOUND_BY_SOAK = {
     "loose_locks_need_no_majority": redis_clients.RULE.name,
     "queries_find_expired_values": lists.RULE.name,
-    "shortest_ttl_counts": expiry.LONGEST.name,
+    "shortest_ttl_counts": expiry.LONGEST_TTL_WINS.name,
 }
 SOAK_SEED, SOAK_S = 27490, 20
 """This soak begins with a long split, and has the loads that these rules need."""

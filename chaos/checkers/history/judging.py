@@ -22,12 +22,12 @@ from dynamo.core.reports.wording import pluralize
 class HistoryRule(enum.StrEnum):
     """The rules, in the order of the output."""
 
-    WRITTEN = "reads show only what was written"
-    KEPT = "no acknowledged write is lost"
-    OWN = Guarantee.READ_YOUR_WRITES.value
-    ONWARD = Guarantee.MONOTONIC_READS.value
-    FRESH = "reads miss no write that was acknowledged before"
-    ORDERED = "every key is linearizable"
+    NO_PHANTOM_VALUES = "reads show only what was written"
+    NO_LOST_WRITES = "no acknowledged write is lost"
+    READ_YOUR_WRITES = Guarantee.READ_YOUR_WRITES.value
+    MONOTONIC_READS = Guarantee.MONOTONIC_READS.value
+    NO_STALE_READS = "reads miss no write that was acknowledged before"
+    LINEARIZABLE = "every key is linearizable"
 
     def to_safety_rule(self, subject: str = "") -> Rule:
         """This rule as a safety `Rule`; `subject` names what it checks, such as `read`."""
@@ -35,12 +35,17 @@ class HistoryRule(enum.StrEnum):
 
 
 LEVELS: Final[Mapping[str, frozenset[HistoryRule]]] = {
-    "eventual": frozenset({HistoryRule.WRITTEN, HistoryRule.KEPT}),
+    "eventual": frozenset({HistoryRule.NO_PHANTOM_VALUES, HistoryRule.NO_LOST_WRITES}),
     "sessions": frozenset(
-        {HistoryRule.WRITTEN, HistoryRule.KEPT, HistoryRule.OWN, HistoryRule.ONWARD}
+        {
+            HistoryRule.NO_PHANTOM_VALUES,
+            HistoryRule.NO_LOST_WRITES,
+            HistoryRule.READ_YOUR_WRITES,
+            HistoryRule.MONOTONIC_READS,
+        }
     ),
-    "regular": frozenset({HistoryRule.WRITTEN, HistoryRule.FRESH}),
-    "linearizable": frozenset({HistoryRule.ORDERED}),
+    "regular": frozenset({HistoryRule.NO_PHANTOM_VALUES, HistoryRule.NO_STALE_READS}),
+    "linearizable": frozenset({HistoryRule.LINEARIZABLE}),
 }
 """The rules that decide the result for each consistency level. A rule that is implied by others is
 omitted: if no read misses an acknowledged write, no such write is lost.
@@ -68,9 +73,16 @@ def judge_history(history: History) -> HistoryRuleOutcomes:
     if not count:
         return HistoryRuleOutcomes(_undecided(HistoryRule, "no read succeeded"))
     invented = [*find_phantom_values(history)]
-    written = HistoryRule.WRITTEN.to_safety_rule("read").judge(None, count, breaches=invented)
+    written = HistoryRule.NO_PHANTOM_VALUES.to_safety_rule("read").judge(
+        None, count, breaches=invented
+    )
     if history.keeps_siblings and not history.contexts:
-        blind = (HistoryRule.KEPT, HistoryRule.OWN, HistoryRule.ONWARD, HistoryRule.FRESH)
+        blind = (
+            HistoryRule.NO_LOST_WRITES,
+            HistoryRule.READ_YOUR_WRITES,
+            HistoryRule.MONOTONIC_READS,
+            HistoryRule.NO_STALE_READS,
+        )
         return HistoryRuleOutcomes(
             (
                 written,
@@ -115,7 +127,7 @@ def _losses(reads: StaleAndLostResults) -> RuleOutcome:
             f" still have been replicating: read every key again at least {SETTLED_S:g} s after"
             " the last write"
         )
-    rule = HistoryRule.KEPT.to_safety_rule("acknowledged write")
+    rule = HistoryRule.NO_LOST_WRITES.to_safety_rule("acknowledged write")
     return rule.judge(None, reads.looked_for, breaches=reads.lost, unknown=unknown)
 
 
@@ -127,13 +139,13 @@ def _sessions(pasts: SessionResults) -> Iterator[RuleOutcome]:
 
 
 def _staleness(reads: StaleAndLostResults) -> RuleOutcome:
-    rule, count = HistoryRule.FRESH.to_safety_rule("read"), reads.after_writes
+    rule, count = HistoryRule.NO_STALE_READS.to_safety_rule("read"), reads.after_writes
     depths = {"most_writes_missed": reads.versions_max, "oldest_s": reads.behind_s_max}
     numbers, unknown = depths if reads.stale else {}, "" if count else _NOT_READ
     return rule.judge(None, count, numbers, breaches=reads.stale, unknown=unknown)
 
 
 def _order(orders: LinearizabilityResults) -> RuleOutcome:
-    rule, given_up = HistoryRule.ORDERED.to_safety_rule("key"), len(orders.undecided)
+    rule, given_up = HistoryRule.LINEARIZABLE.to_safety_rule("key"), len(orders.undecided)
     unknown = f"the search was abandoned for {pluralize(given_up, 'key')}" if given_up else ""
     return rule.judge(None, orders.keys, breaches=orders.refuted, unknown=unknown)

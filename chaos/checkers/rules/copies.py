@@ -10,13 +10,13 @@ from chaos.checkers.recordings.recording import KeyHolders, Trial
 from chaos.checkers.support.messages import join_words, key_path
 from chaos.checkers.support.missed_writes import acknowledged_writes
 
-ON_W_NODES: Final = Rule(
+WRITES_ARE_ON_W_NODES: Final = Rule(
     "every sampled acknowledged write is stored on W nodes",
     "sampled write",
     is_safety=True,
     exported_as="every acknowledged write is stored on W nodes",
 )
-KEPT_IN_MOVE: Final = Rule(
+REBALANCING_KEEPS_REPLICAS: Final = Rule(
     "rebalancing never reduces a sampled key's replica count",
     "key",
     is_safety=True,
@@ -35,7 +35,7 @@ def check_w_copies(trial: Trial) -> RuleOutcome:
         for write in [writes[copies.bucket_and_key]]
         if _most(copies, trial) < (w := modes[write.mode].w)
     ]
-    return ON_W_NODES.judge(trial, len(first), breaches=breaches)
+    return WRITES_ARE_ON_W_NODES.judge(trial, len(first), breaches=breaches)
 
 
 def check_copies_in_move(trial: Trial) -> RuleOutcome:
@@ -61,7 +61,9 @@ def check_copies_in_move(trial: Trial) -> RuleOutcome:
                 ),
             )
     keys = len({copies.bucket_and_key for copies in later})
-    return KEPT_IN_MOVE.judge(trial, keys, {"counts": len(later)}, breaches=breaches.values())
+    return REBALANCING_KEEPS_REPLICAS.judge(
+        trial, keys, {"counts": len(later)}, breaches=breaches.values()
+    )
 
 
 def _most(copies: KeyHolders, trial: Trial) -> int:

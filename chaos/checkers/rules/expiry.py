@@ -14,11 +14,13 @@ from chaos.checkers.support.messages import key_path
 from chaos.checkers.support.objects import Place, describe_unread_keys, group_by_key
 from chaos.checkers.support.spans import requests_before_disk_loss
 
-ON_TIME: Final = Rule(
+VALUES_EXPIRE_ON_TIME: Final = Rule(
     "values expire according to their TTL on every node", "request", is_safety=True
 )
-ONE_HOLDER: Final = Rule("a lease has only one holder until it expires", "lease", is_safety=True)
-LONGEST: Final = Rule("the longest of concurrent TTLs wins", "counter", is_safety=True)
+LEASE_HAS_ONE_HOLDER: Final = Rule(
+    "a lease has only one holder until it expires", "lease", is_safety=True
+)
+LONGEST_TTL_WINS: Final = Rule("the longest of concurrent TTLs wins", "counter", is_safety=True)
 
 _LEASE_S_MIN: Final = expiry.LEASE_S - 0.02  # allows for rounding, but not for a wrong clock
 
@@ -44,7 +46,7 @@ def check_ttls(trial: Trial) -> RuleOutcome:
     touches = sum(op.note == expiry.TOUCH for op in early)
     numbers = {"before_the_expiry": len(early), "touches": touches, "afterwards": len(late)}
     breaches = [Breach(f"{op.label} ({op.note}) returned {op.status}", (op.index,)) for op in wrong]
-    return ON_TIME.judge(trial, len(early) + len(late), numbers, breaches=breaches)
+    return VALUES_EXPIRE_ON_TIME.judge(trial, len(early) + len(late), numbers, breaches=breaches)
 
 
 def check_longest_ttl_wins(trial: Trial) -> RuleOutcome:
@@ -72,7 +74,7 @@ def check_longest_ttl_wins(trial: Trial) -> RuleOutcome:
                 Breach(f"{text} made it {_sum(long)} {expiry.LONG}", (long.index,), read=read)
             )
     unknown = describe_unread_keys(trial, extended)
-    return LONGEST.judge(trial, len(extended), breaches=breaches, unknown=unknown)
+    return LONGEST_TTL_WINS.judge(trial, len(extended), breaches=breaches, unknown=unknown)
 
 
 def _sum(operation: Operation) -> int:
@@ -88,7 +90,7 @@ def check_leases(trial: Trial) -> RuleOutcome:
     ]
     crowds = [breach for winners in group_by_key(won).values() for breach in _crowds(winners)]
     crowds.sort(key=lambda breach: len(breach.operations))
-    return ONE_HOLDER.judge(trial, len(won), {"lease_s": expiry.LEASE_S}, breaches=crowds)
+    return LEASE_HAS_ONE_HOLDER.judge(trial, len(won), {"lease_s": expiry.LEASE_S}, breaches=crowds)
 
 
 def _crowds(winners: Sequence[Operation]) -> Iterator[Breach]:

@@ -34,8 +34,8 @@ from chaos.checkers.support import processes
 from chaos.checkers.support.processes import ProcessSamples
 from chaos.checkers.support.spans import certain_fault_span, merge_windows, possible_fault_span
 
-FELT: Final = Rule("every fault had an effect", "fault")
-PROVED: Final = Rule("fault injection passed its self-test", "probe")
+FAULTS_HAD_EFFECT: Final = Rule("every fault had an effect", "fault")
+SELF_TEST_PASSED: Final = Rule("fault injection passed its self-test", "probe")
 
 LAG_S: Final = 1.0
 """For this long after a fault, timeouts and samples may still show its effects."""
@@ -175,7 +175,7 @@ def check(trial: Trial) -> RuleOutcome:
             )
     if trial.head.store is StoreKind.CLUSTER:  # other stores do not use every link
         unfelt += _silent_links(trial)
-    return FELT.judge(trial, len(trial.head.faults), felt, unknown=unfelt)
+    return FAULTS_HAD_EFFECT.judge(trial, len(trial.head.faults), felt, unknown=unfelt)
 
 
 def check_probes(trial: Trial) -> RuleOutcome:
@@ -185,7 +185,7 @@ def check_probes(trial: Trial) -> RuleOutcome:
     if not probes and any(fault.kind in _OF_THE_NETWORK for fault in trial.head.faults):
         failed.append("network faults were injected without a self-test")
     names = ", ".join(probe.name for probe in probes)
-    return PROVED.judge(trial, len(probes), unknown=failed, remark=names)
+    return SELF_TEST_PASSED.judge(trial, len(probes), unknown=failed, remark=names)
 
 
 def _ends(target: str) -> tuple[str, ...]:

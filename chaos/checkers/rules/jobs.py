@@ -10,7 +10,7 @@ from chaos.checkers.recordings.recording import Action, Outcome, Trial
 QUEUE: Final = "queue"
 """The name of the workload."""
 
-MEASURED: Final = Rule("the queue's jobs were counted", "job", is_safety=True)
+JOBS_WERE_COUNTED: Final = Rule("the queue's jobs were counted", "job", is_safety=True)
 RULE: Final = Rule(
     "no job runs twice, and no more jobs are lost than pops got no reply",
     "job",
@@ -48,5 +48,5 @@ def check(trial: Trial, jobs: JobCounts, *, is_promised: bool) -> RuleOutcome:
     numbers = {"lost": jobs.lost, "run_twice": jobs.run_twice, "unknown_pops": jobs.unknown_pops}
     is_broken = jobs.run_twice or (jobs.is_drained and jobs.lost > jobs.unknown_pops)
     unknown = "" if jobs.pushed and jobs.is_drained else "the queue was not both filled and drained"
-    rule, holds = (RULE, not is_broken) if is_promised else (MEASURED, True)
+    rule, holds = (RULE, not is_broken) if is_promised else (JOBS_WERE_COUNTED, True)
     return rule.judge(trial, jobs.pushed, numbers, holds=holds, unknown=unknown)

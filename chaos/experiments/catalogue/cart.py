@@ -31,8 +31,10 @@ RATE_HZ: Final = 40.0
 """Cart updates (a read and a write) per second for each mode, across all clients."""
 
 
-KEPT: Final = Rule("with siblings, no added item is lost", "added item", needs_cases=True)
-EXPLAINED: Final = Rule(
+NO_ITEM_IS_LOST: Final = Rule(
+    "with siblings, no added item is lost", "added item", needs_cases=True
+)
+ONLY_CONFLICTS_RESTORE_ITEMS: Final = Rule(
     "a removed item reappears only through a concurrent cart",
     "removed item",
     needs_cases=True,
@@ -73,7 +75,7 @@ def check_cart_items(trial: Trial) -> Iterator[Finding]:
     found = {mode: _carts(trial, mode) for mode in trial.head.modes}
     kept = [carts for mode, carts in found.items() if mode.conflicts is Conflicts.SIBLINGS]
     lost = [breach for carts in kept for breach in carts.lost]
-    yield KEPT.judge(trial, sum(carts.added for carts in kept), breaches=lost)
+    yield NO_ITEM_IS_LOST.judge(trial, sum(carts.added for carts in kept), breaches=lost)
     back, removed = (
         [returned for of in kept for returned in of.returned],
         sum(of.removed for of in kept),
@@ -86,7 +88,9 @@ def check_cart_items(trial: Trial) -> Iterator[Finding]:
         for returned in back
         if returned.concurrent_write is None
     ]
-    yield EXPLAINED.judge(trial, removed, {"came_back": len(back)}, breaches=breaches)
+    yield ONLY_CONFLICTS_RESTORE_ITEMS.judge(
+        trial, removed, {"came_back": len(back)}, breaches=breaches
+    )
     for mode, of in found.items():
         name, lost_percent = describe_mode(mode), percent(len(of.lost), of.added)
         yield make_loss_measurement("items_lost_percent", name, mode, lost_percent)

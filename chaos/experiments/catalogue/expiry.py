@@ -17,7 +17,7 @@ from chaos.workloads.expiring import ExpiringValues
 WRONG, AWAY = NODES[0], NODES[-1]
 OFF_S: Final = 3600.0
 
-ASKED: Final = Rule(
+SKEWED_NODE_SERVED_READS: Final = Rule(
     "the node with the skewed clock served reads before and after an expiry", "read"
 )
 
@@ -27,7 +27,7 @@ def check_wrong_clock_was_read(trial: Trial) -> Iterator[Finding]:
     """Check that the node with the wrong clock served reads both before and after an expiry."""
     notes = [op.note for op in trial.operations if op.outcome is Outcome.OK and op.node == WRONG]
     counts = {"reads_before": notes.count(EARLY), "reads_afterwards": notes.count(LATE)}
-    yield ASKED.judge(
+    yield SKEWED_NODE_SERVED_READS.judge(
         trial, sum(counts.values()), counts, unknown="" if all(counts.values()) else "too few reads"
     )
     template = "{node} served {reads_before:read} before an expiry and {reads_afterwards} after it."

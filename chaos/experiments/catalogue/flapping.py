@@ -42,7 +42,7 @@ CHANGES_MAX: Final = 4.0
 HINTS_MAX: Final = 3.0
 """The maximum hints per write: one for each primary. Retries must not create more."""
 
-CALM: Final = Rule(
+FLAPPING_CAUSES_NO_STORM: Final = Rule(
     "a flapping link does not cause a storm of reconnects, suspicions or hints", "cut"
 )
 
@@ -68,7 +68,7 @@ def check_no_storm(trial: Trial) -> Iterator[Finding]:
     unknown = (
         "" if dials and changes else "the nodes recorded no connection attempts or no suspicions"
     )
-    yield CALM.judge(trial, cuts, counts | limits, holds=holds, unknown=unknown)
+    yield FLAPPING_CAUSES_NO_STORM.judge(trial, cuts, counts | limits, holds=holds, unknown=unknown)
     yield from make_measurements(
         cuts=cuts,
         dials_for_each_broken_link_hz=dials / links / lasted_s,

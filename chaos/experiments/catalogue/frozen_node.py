@@ -41,10 +41,10 @@ FORGIVEN_S: Final = 1.0
 PATIENCE_S: Final = 1.3
 """A request sent this close to the end of the pause may still succeed."""
 
-TAKEN_IN_S_MAX: Final = 10.0
+MARKED_UP_S_MAX: Final = 10.0
 
-TAKEN_IN: Final = Rule(
-    f"a resumed node is marked up again within {TAKEN_IN_S_MAX:g} s",
+RESUMED_NODE_IS_UP: Final = Rule(
+    f"a resumed node is marked up again within {MARKED_UP_S_MAX:g} s",
     "pause",
     exported_as="a resumed node is marked up again",
 )
@@ -97,10 +97,10 @@ def check_seen_up_again(trial: Trial) -> Iterator[Finding]:
     resumed_s = certain_fault_span(pause).until_s
     up_s = availability.all_nodes_up_since_s(trial, resumed_s)
     after_s = None if up_s is None else up_s - resumed_s
-    numbers = {"all_up_after_s": after_s, "limit_s": TAKEN_IN_S_MAX}
-    holds = after_s is not None and after_s <= TAKEN_IN_S_MAX
+    numbers = {"all_up_after_s": after_s, "limit_s": MARKED_UP_S_MAX}
+    holds = after_s is not None and after_s <= MARKED_UP_S_MAX
     unknown = "" if pause.ended else "the node never resumed"
-    yield TAKEN_IN.judge(trial, 1, numbers, holds=holds, unknown=unknown)
+    yield RESUMED_NODE_IS_UP.judge(trial, 1, numbers, holds=holds, unknown=unknown)
     yield Measurement("until_all_saw_all_as_up_s", after_s)
 
 
@@ -176,7 +176,7 @@ class FrozenNode(Experiment):
     )
     must_hold = (
         "Late writes do not lose or hide any acknowledged write, siblings are exact, replicas"
-        f" converge, and all nodes see each other as up within {TAKEN_IN_S_MAX:g} s."
+        f" converge, and all nodes see each other as up within {MARKED_UP_S_MAX:g} s."
     )
     predicted = (
         "With hedging, the cluster behaves like a four-node cluster from the first second of the"

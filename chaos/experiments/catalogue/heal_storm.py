@@ -49,13 +49,13 @@ TIMES_PROMISED: Final = 3.0
 ANSWERED_MIN: Final = 99.0
 LEFT_SHARE_MAX: Final = 0.02
 
-SERVED: Final = Rule(
+AVAILABLE_DURING_RECOVERY: Final = Rule(
     f"{ANSWERED_MIN:g}% of requests succeed while the cluster recovers",
     "request",
     needs_cases=True,
     exported_as="clients are served while the cluster recovers",
 )
-DRAINED: Final = Rule(
+HINTS_DRAIN_UNDER_LOAD: Final = Rule(
     f"the backlog of hints shrinks by {1 - LEFT_SHARE_MAX:.0%} under load",
     "hint",
     needs_cases=True,
@@ -75,7 +75,7 @@ def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
     before_ms, after_ms = latency_quantile_ms(calm, 0.99), latency_quantile_ms(storm, 0.99)
     times = after_ms / before_ms if before_ms and after_ms else None
     numbers = {"answered_percent": percent_answered(storm)}
-    yield SERVED.judge(
+    yield AVAILABLE_DURING_RECOVERY.judge(
         trial, len(storm), numbers, breaches=unanswered_breaches(storm, ANSWERED_MIN)
     )
     yield from make_measurements(p99_before_the_split_ms=before_ms, p99_after_the_split_ms=after_ms)
@@ -103,7 +103,7 @@ def check_hints_drain(trial: Trial) -> Iterator[Finding]:
     after_s = next((at_s - healed_s for at_s in drained if healed_s <= at_s <= end_s), None)
     took_s = end_s - healed_s if after_s is None else after_s
     numbers = {"left": held_at(healed_s + took_s + 1e-6), "after_s": took_s}
-    yield DRAINED.judge(trial, int(held), numbers, holds=after_s is not None)
+    yield HINTS_DRAIN_UNDER_LOAD.judge(trial, int(held), numbers, holds=after_s is not None)
     seconds = [Window(healed_s + n, healed_s + n + 1) for n in range(int(end_s - healed_s))]
     most = max(
         (

@@ -34,9 +34,13 @@ DELIVERED_S_MAX: Final = 15.0
 
 LEFT: Final = "hints left while their holder was not the one that was dead"
 
-SURVIVE: Final = Rule("hints survive a crash of the node that holds them", "hint", needs_cases=True)
-ALONE: Final = Rule("replicas were repaired only by hints", "sample")
-AT_ONCE: Final = Rule("a node delivers its hints while another hint holder is down", "hint")
+HINTS_SURVIVE_CRASH: Final = Rule(
+    "hints survive a crash of the node that holds them", "hint", needs_cases=True
+)
+REPAIRED_ONLY_BY_HINTS: Final = Rule("replicas were repaired only by hints", "sample")
+HOLDERS_DELIVER_INDEPENDENTLY: Final = Rule(
+    "a node delivers its hints while another hint holder is down", "hint"
+)
 
 
 @conclude_each_trial
@@ -55,17 +59,19 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
         "by_anti_entropy": counters.counter_increase(trial, counters.KEYS_REPAIRED),
         "by_read_repair": counters.counter_increase(trial, counters.READ_REPAIRS),
     }
-    yield ALONE.judge(
+    yield REPAIRED_ONLY_BY_HINTS.judge(
         trial,
         len(trial.samples),
         helped,
         unknown="other repair mechanisms contributed" if any(helped.values()) else "",
     )
     uncounted = "the remaining hints were not counted" if left is None else ""
-    yield AT_ONCE.judge(
+    yield HOLDERS_DELIVER_INDEPENDENTLY.judge(
         trial, int(max(hinted - kept, 0)), {"undelivered": left}, holds=not left, unknown=uncounted
     )
-    yield SURVIVE.judge(trial, int(kept), {"delivered": delivered}, holds=delivered == kept)
+    yield HINTS_SURVIVE_CRASH.judge(
+        trial, int(kept), {"delivered": delivered}, holds=delivered == kept
+    )
     yield Measurement("hints_held_when_the_load_ended", hinted, expected, max(2.0, 0.02 * expected))
     yield from make_measurements(
         hints_stored=hints["stored"],

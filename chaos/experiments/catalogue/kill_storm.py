@@ -35,7 +35,7 @@ TURN_S: Final = 2.8
 RECOVERS_S_MAX: Final = 20.0
 """How long a restarted node may take until it serves; it is about a second on an idle machine."""
 
-RECOVERS: Final = Rule(
+KILLED_NODES_RECOVER: Final = Rule(
     f"every killed node resumes serving within {RECOVERS_S_MAX:g} s",
     "kill",
     exported_as="every killed node resumes serving",
@@ -57,7 +57,7 @@ def check_restarts(trial: Trial) -> Iterator[Finding]:
         if after_s > RECOVERS_S_MAX
     ]
     numbers = {"slowest_start_s": max(back_s), "limit_s": RECOVERS_S_MAX}
-    yield RECOVERS.judge(trial, len(kills), numbers, breaches=late)
+    yield KILLED_NODES_RECOVER.judge(trial, len(kills), numbers, breaches=late)
     yield Measurement("acknowledged_writes", acked)
     yield from make_measurements(median_start_s=median(back_s), slowest_start_s=max(back_s))
     yield make_observation(

@@ -50,7 +50,7 @@ FAULTS: Final = {
     "cut": "partitioned off with its local clients",
     "paused": "paused",
 }
-PROMISED: Final = Rule(
+RULED_OUT_COSTS_ARE_ZERO: Final = Rule(
     "the costs were measured, and any that the setup rules out are zero",
     "request",
     is_safety=True,
@@ -278,13 +278,13 @@ def measure_fault_cost(trial: Trial) -> FaultCost:
 
 def _promised(trial: Trial) -> RuleOutcome:
     if not (trial.head.faults and trial.operations):
-        return PROMISED.judge(trial, unknown="no fault was injected under load")
+        return RULED_OUT_COSTS_ARE_ZERO.judge(trial, unknown="no fault was injected under load")
     cost, never = measure_fault_cost(trial), SETUPS[trial.name.partition("-")[2]].zero_costs
     names = ("writes", "lost", "reads", "stale", "locks", "locks_shared")
     numbers = {name: getattr(cost, name) for name in names}
     unknown = [f"no {of} succeeded" for of in ("writes", "reads", "locks") if not numbers[of]]
     unknown += web_sessions.describe_unread_logins(trial)
     holds = not any(numbers[name] for name in never)
-    return PROMISED.judge(
+    return RULED_OUT_COSTS_ARE_ZERO.judge(
         trial, cost.writes + cost.reads + cost.locks, numbers, holds=holds, unknown=unknown
     )

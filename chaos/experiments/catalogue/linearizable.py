@@ -31,10 +31,12 @@ LOAD: Final = (
     *load_per_mode([LOOSE], RedisIntegerCommands, 30, at_random=True, keys=4, database=1),
 )
 
-SERVED: Final = Rule(
+EVERY_COMMAND_TYPE_RAN: Final = Rule(
     "the linearizable database executed every command type during the faults", "command"
 )
-NO_ORDER: Final = Rule("the same check finds the merging database not linearizable", "key")
+MERGING_IS_NOT_LINEARIZABLE: Final = Rule(
+    "the same check finds the merging database not linearizable", "key"
+)
 
 
 @conclude_each_trial
@@ -49,7 +51,7 @@ def compare_databases(trial: Trial) -> Iterator[Finding]:
     never = ", ".join(sorted(COMMANDS - {op.note for op in strict if op.outcome is Outcome.OK}))
     unknown = never and f"commands that never succeeded: {never}"
     during = whole_fault_window(trial)
-    yield SERVED.judge(
+    yield EVERY_COMMAND_TYPE_RAN.judge(
         trial, len(strict), {"answered_percent": percent_answered(strict, during)}, unknown=unknown
     )
     results = [
@@ -60,7 +62,9 @@ def compare_databases(trial: Trial) -> Iterator[Finding]:
         result.description for result in results if isinstance(result, commands.UnexplainedReply)
     ]
     numbers, unknown = {"without_an_order": len(wrong)}, "" if wrong else "no violation was found"
-    yield NO_ORDER.judge(trial, len(results), numbers, unknown=unknown, remark="".join(wrong[:1]))
+    yield MERGING_IS_NOT_LINEARIZABLE.judge(
+        trial, len(results), numbers, unknown=unknown, remark="".join(wrong[:1])
+    )
     by_database = {"linearizable": strict, "merging": loose}
     answered = {name: percent_answered(sent, during) for name, sent in by_database.items()}
     yield from (Measurement("answered_percent", n, group=name) for name, n in answered.items())

@@ -40,14 +40,14 @@ MOVED_MAX: Final = 3.0
 SHARE_MAX: Final = 0.1
 """The traffic allowed for comparing hash trees, as a fraction of the node's data."""
 
-ALONE: Final = Rule("replicas were repaired only by anti-entropy", "sample")
-PROPORTIONAL: Final = Rule(
+REPAIRED_ONLY_BY_ANTI_ENTROPY: Final = Rule("replicas were repaired only by anti-entropy", "sample")
+REPAIR_COPIES_ARE_BOUNDED: Final = Rule(
     f"repair makes at most {MOVED_MAX:g} copies per differing key",
     "differing key",
     needs_cases=True,
     exported_as="the number of keys copied is proportional to the divergence",
 )
-LITTLE: Final = Rule(
+REPAIR_BYTES_ARE_BOUNDED: Final = Rule(
     f"repair sends at most {MOVED_MAX:g}x the differing data plus {SHARE_MAX:.0%} of the node's",
     "differing key",
     exported_as="the number of bytes sent is proportional to the divergence",
@@ -74,11 +74,15 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     most_kb = (MOVED_MAX * differing + SHARE_MAX * len(held)) * VALUE_BYTES / 1000
     helped = counters.counter_increase(trial, (*counters.READ_REPAIRS, *counters.HINTS_DELIVERED))
     unknown = "other repair mechanisms contributed" if helped else ""
-    yield ALONE.judge(trial, len(trial.samples), {"by_hints_or_reads": helped}, unknown=unknown)
+    yield REPAIRED_ONLY_BY_ANTI_ENTROPY.judge(
+        trial, len(trial.samples), {"by_hints_or_reads": helped}, unknown=unknown
+    )
     holds, doubt = moved <= MOVED_MAX * differing, _doubt(trial, differing, moved)
-    yield PROPORTIONAL.judge(trial, differing, {"copies": moved}, holds=holds, unknown=doubt)
+    yield REPAIR_COPIES_ARE_BOUNDED.judge(
+        trial, differing, {"copies": moved}, holds=holds, unknown=doubt
+    )
     numbers = {"sent_kb": sent_kb, "limit_kb": most_kb}
-    yield LITTLE.judge(trial, differing, numbers, holds=sent_kb <= most_kb)
+    yield REPAIR_BYTES_ARE_BOUNDED.judge(trial, differing, numbers, holds=sent_kb <= most_kb)
     yield Measurement("keys_copied", moved, differing, differing * (MOVED_MAX - 1))
     yield Measurement("sent_above_the_idle_rate_kb", sent_kb, differing * VALUE_BYTES / 1000)
     yield Measurement("until_the_hash_trees_were_equal_s", after_s := trial.head.converged_after_s)

@@ -42,7 +42,7 @@ CHANGES_A_MINUTE_MAX: Final = 12.0
 """The limit on how often a node marks another up or down. A flapping failure detector does so at
 every heartbeat. A busy machine causes an occasional false suspicion, which is two changes."""
 
-STEADY: Final = Rule(
+PEER_STATUS_IS_STABLE: Final = Rule(
     f"a detected partition causes at most {CHANGES_A_MINUTE_MAX:g} status changes per node-minute",
     "node",
     exported_as="failure detection is stable throughout the partition",
@@ -56,7 +56,9 @@ def check_steady_detection(trial: Trial) -> Iterator[Finding]:
     numbers = {"changes_per_node_and_minute": changes, "limit": CHANGES_A_MINUTE_MAX}
     holds = (changes or 0.0) <= CHANGES_A_MINUTE_MAX
     unknown = "the nodes were not observed to detect the partition" if changes is None else ""
-    yield STEADY.judge(trial, len(trial.head.nodes), numbers, holds=holds, unknown=unknown)
+    yield PEER_STATUS_IS_STABLE.judge(
+        trial, len(trial.head.nodes), numbers, holds=holds, unknown=unknown
+    )
     yield Measurement("changes_between_up_and_down_per_node_and_minute", changes, predicted=0.0)
     yield partitions.tabulate_availability_by_node(trial, WRITE)
 

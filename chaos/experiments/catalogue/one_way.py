@@ -34,7 +34,7 @@ LOST: Final = {
     REQUESTS: ("requests", f"requests from {MUTE} are dropped, but its replies arrive"),
 }
 
-ONCE: Final = Rule(
+NO_WRITE_IS_STORED_TWICE: Final = Rule(
     "no replica stores the same write twice",
     "stored value",
     is_safety=True,
@@ -118,7 +118,7 @@ def check_applied_once(trial: Trial) -> RuleOutcome:
         if count > 1
     ]
     unknown = "" if trial.final else "no node reported its final state"
-    return ONCE.judge(trial, held, breaches=breaches, unknown=unknown)
+    return NO_WRITE_IS_STORED_TWICE.judge(trial, held, breaches=breaches, unknown=unknown)
 
 
 class OneWay(Experiment):

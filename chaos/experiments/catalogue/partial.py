@@ -42,7 +42,7 @@ CUT_S = 6.0
 RELAYED_S_MAX: Final = 20.0
 """How long replicas may take to converge. Anti-entropy runs once a second, and needs two hops."""
 
-RELAYED: Final = Rule(
+REPLICAS_CONVERGE_DURING_CUT: Final = Rule(
     "replicas converge through other nodes while the link is cut", "relayed write", needs_cases=True
 )
 
@@ -66,7 +66,7 @@ def check_relayed_repair(trial: Trial) -> Iterator[Finding]:
     writes = acknowledged_writes(requests_in(trial, steady_fault_window(trial)))
     count = sum(write.node in PAIR and write.bucket_and_key in shared for write in writes)
     numbers = {f"{mode}, equal_after_s": after_s for mode, after_s in equal.items()}
-    yield RELAYED.judge(trial, count, numbers, holds=len(took) == len(MODES))
+    yield REPLICAS_CONVERGE_DURING_CUT.judge(trial, count, numbers, holds=len(took) == len(MODES))
     yield from (Measurement("equal_after_the_last_request_s", s, group=m) for m, s in equal.items())
     yield from make_measurements(hints_delivered_meanwhile=hinted, keys_repaired_meanwhile=mended)
     when = (

@@ -62,7 +62,7 @@ on a busy machine, therefore makes the prediction too imprecise.
 TRIALS: Final = 2_000
 """Simulated runs for each pair of a write path and a read path."""
 
-PREDICTED: Final = Rule(
+STALENESS_MATCHES_PREDICTION: Final = Rule(
     f"staleness is within {APART_MAX:g} percentage points of the prediction from the link delays",
     "point",
     exported_as="staleness matches the prediction from the link delays",
@@ -246,7 +246,9 @@ def _as_predicted(
     ]
     numbers = {"largest_error": max((p.point.error for p in points), default=0), "limit": APART_MAX}
     unknown = _doubts(trial, points, delays)
-    return PREDICTED.judge(trial, len(points), numbers, breaches=breaches, unknown=unknown)
+    return STALENESS_MATCHES_PREDICTION.judge(
+        trial, len(points), numbers, breaches=breaches, unknown=unknown
+    )
 
 
 def _doubts(trial: Trial, points: Sequence[CurvePoint], delays: MeasuredDelays) -> list[str]:

@@ -49,8 +49,8 @@ FAR_MS: Final = (180, 20)
 """The latency and jitter of requests between nodes."""
 
 
-DECIDED: Final = Rule("the linearizability check completed for every key", "key")
-FOUND: Final = Rule("a non-linearizable history was found", "key")
+EVERY_KEY_WAS_CHECKED: Final = Rule("the linearizability check completed for every key", "key")
+NON_LINEARIZABLE_HISTORY_FOUND: Final = Rule("a non-linearizable history was found", "key")
 
 
 class RacedKeys(NamedTuple):
@@ -89,7 +89,7 @@ def check_raced_keys(trial: Trial) -> Iterator[Finding]:
     results = [result for each in tried.values() for result in each.results.values()]
     unknown = sum(isinstance(result, SearchGivenUp) for result in results)
     yield _found(trial, tried[QUORUM])
-    yield DECIDED.judge(
+    yield EVERY_KEY_WAS_CHECKED.judge(
         trial, len(results), unknown=f"{unknown} searches were abandoned" if unknown else ""
     )
     yield make_observation(
@@ -198,7 +198,9 @@ def _found(trial: Trial, tried: RacedKeys) -> RuleOutcome:
     """Require a non-linearizable key. Without one, reads and writes overlapped too little."""
     numbers = {"not_linearizable": len(tried.counterexamples)}
     unknown = "" if tried.counterexamples else "the racing requests did not overlap closely enough"
-    outcome = FOUND.judge(trial, len(tried.results), numbers, unknown=unknown)
+    outcome = NON_LINEARIZABLE_HISTORY_FOUND.judge(
+        trial, len(tried.results), numbers, unknown=unknown
+    )
     return replace(
         outcome, evidence=tried.counterexamples[0][1].operations if tried.counterexamples else ()
     )

@@ -24,7 +24,7 @@ REPAIR_S_MAX: Final = 10.0
 
 BEHIND: Final = "keys that replicas held unlike before they were read"
 LEFT: Final = "keys that they hold unlike afterwards"
-REPAIRED: Final = Rule(
+READ_REPAIRS_ALL_REPLICAS: Final = Rule(
     "a single read repairs all replicas of its key", "differing key", needs_cases=True
 )
 
@@ -34,7 +34,7 @@ def check_read_repair(trial: Trial) -> Iterator[Finding]:
     """Compare the keys that differed before the reads with those that differ after them."""
     before, after = (int(trial.head.figures.get(name, 0)) for name in (BEHIND, LEFT))
     unknown = "" if LEFT in trial.head.figures else "replicas were not compared after the reads"
-    yield REPAIRED.judge(
+    yield READ_REPAIRS_ALL_REPLICAS.judge(
         trial, before, {"after_the_reads": after}, holds=not after, unknown=unknown
     )
     yield from make_measurements(keys_that_differed=before, keys_left_after_the_reads=after)

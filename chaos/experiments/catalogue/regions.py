@@ -39,10 +39,10 @@ LAG: Final = "lag that us reported last, s"
 _LAG_SLACK_S: Final = 1.5
 """The most by which the reported lag may exceed the outage. A larger lag would excuse any loss."""
 
-ANSWERED: Final = Rule(
+RUNNING_REGIONS_ARE_AVAILABLE: Final = Rule(
     "no request to a running region fails", "request", exported_as="no request fails"
 )
-WITHIN_LAG: Final = Rule(
+LOSS_IS_WITHIN_LAG: Final = Rule(
     "writes lost with a region fall within its replication lag",
     "lost write",
     is_safety=True,
@@ -172,7 +172,9 @@ def check_no_request_fails(trial: Trial) -> RuleOutcome:
         for operation in trial.operations
         if operation.side == "eu" or operation.returned_s < lost_s
     ]
-    return ANSWERED.judge(trial, len(asked), breaches=unanswered_breaches(asked))
+    return RUNNING_REGIONS_ARE_AVAILABLE.judge(
+        trial, len(asked), breaches=unanswered_breaches(asked)
+    )
 
 
 def check_loss_within_lag(trial: Trial) -> RuleOutcome:
@@ -195,4 +197,4 @@ def check_loss_within_lag(trial: Trial) -> RuleOutcome:
         )
     oldest_s = max((asked_s - write.returned_s for write in lost), default=0.0)
     numbers = {"oldest_s": oldest_s, "reported_lag_s": lag_s}
-    return WITHIN_LAG.judge(trial, len(lost), numbers, breaches=breaches, unknown=unknown)
+    return LOSS_IS_WITHIN_LAG.judge(trial, len(lost), numbers, breaches=breaches, unknown=unknown)

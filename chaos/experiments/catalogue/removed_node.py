@@ -26,7 +26,7 @@ _LOOK_S: Final = 0.05
 
 BACK: Final = "nodes that take the removed node for a member"
 FORGOT: Final = "times that a node had known of the removal, and did no more"
-REMOVED: Final = Rule("a removed node stays removed", "removal", is_safety=True)
+NODE_STAYS_REMOVED: Final = Rule("a removed node stays removed", "removal", is_safety=True)
 
 
 def check_stays_removed(trial: Trial) -> RuleOutcome:
@@ -34,7 +34,7 @@ def check_stays_removed(trial: Trial) -> RuleOutcome:
     back, forgot = (int(trial.head.figures.get(name, 0)) for name in (BACK, FORGOT))
     numbers = {"nodes_that_list_it": back, "times_forgotten": forgot}
     unknown = "" if FORGOT in trial.head.figures else "membership was not checked"
-    return REMOVED.judge(trial, 1, numbers, holds=not (back or forgot), unknown=unknown)
+    return NODE_STAYS_REMOVED.judge(trial, 1, numbers, holds=not (back or forgot), unknown=unknown)
 
 
 class RemovedNode(Experiment):

@@ -22,7 +22,7 @@ CUT_S: Final = 4.0
 RATE_HZ: Final = 25.0
 """Additions per second to each set, across all five clients."""
 
-LOST: Final = Rule(
+LWW_LOSES_ADDITIONS: Final = Rule(
     "with sloppy quorums, last write wins loses acknowledged additions",
     "set",
     exported_as="last write wins loses acknowledged additions",
@@ -159,7 +159,7 @@ def _lost(trial: Trial, found: Found) -> RuleOutcome:
     sloppy = {v: of for v, of in _with(found, Conflicts.LWW).items() if v.mode.sloppy}
     numbers = {f"{variant.quorum}, lost_percent": of.lost_percent for variant, of in sloppy.items()}
     holds, unknown = all(of.lost for of in sloppy.values()), _untried(trial, sloppy)
-    return LOST.judge(trial, len(sloppy), numbers, holds=holds, unknown=unknown)
+    return LWW_LOSES_ADDITIONS.judge(trial, len(sloppy), numbers, holds=holds, unknown=unknown)
 
 
 def _untried(trial: Trial, found: Iterable[SetVariant]) -> Iterator[str]:

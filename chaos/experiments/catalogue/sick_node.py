@@ -34,12 +34,12 @@ LOAD: Final = (
     *load_per_mode([REDIS], RedisUseCases, 30, name="counters", keys=20),
 )
 
-ANSWERED: Final = Rule(
+AVAILABLE_WITH_SLOW_NODE: Final = Rule(
     f"{ANSWERED_PERCENT_MIN:g}% of requests succeed after a node has been slow for {NOTICED_S:g} s",
     "request",
     exported_as="requests succeed while a node is degraded",
 )
-FAST: Final = Rule(
+TAIL_LATENCY_IS_BOUNDED: Final = Rule(
     f"after {NOTICED_S:g} s, the p99 latency is at most {P99_FACTOR_MAX}x that with a dead node",
     "request",
     exported_as="requests are about as fast as with a dead node",
@@ -58,9 +58,15 @@ def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
             latency_quantile_ms(_requests(trial, mode), 0.99) or 0.0 for trial in trials
         )
         share, speed = {"answered_percent": answered}, {"p99_ms": sick_ms, "dead_p99_ms": dead_ms}
-        rule, holds = _for_protocol(ANSWERED, protocol), answered >= ANSWERED_PERCENT_MIN
+        rule, holds = (
+            _for_protocol(AVAILABLE_WITH_SLOW_NODE, protocol),
+            answered >= ANSWERED_PERCENT_MIN,
+        )
         yield rule.judge(sick, len(asked), share, holds=holds)
-        rule, holds = _for_protocol(FAST, protocol), sick_ms <= P99_FACTOR_MAX * dead_ms
+        rule, holds = (
+            _for_protocol(TAIL_LATENCY_IS_BOUNDED, protocol),
+            sick_ms <= P99_FACTOR_MAX * dead_ms,
+        )
         yield rule.judge(sick, len(asked) if sick_ms else 0, speed, holds=holds)
         yield Measurement("requests_answered_percent", answered, trial=sick.name, group=protocol)
         yield Measurement("p99_ms", sick_ms, trial=sick.name, group=protocol)

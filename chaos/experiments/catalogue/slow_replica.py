@@ -49,15 +49,15 @@ TOLERANCE_MS: Final = 80.0
 HINTED_SHARE_MAX: Final = 0.02
 """The share of writes that may leave a hint, since a replica misses a deadline occasionally."""
 
-WAITS: Final = Rule(
+FULL_QUORUM_WAITS: Final = Rule(
     "a request for all three primaries waits for the slow one", "answer", needs_cases=True
 )
-GOES_ON: Final = Rule(
+SMALLER_QUORUM_DOES_NOT_WAIT: Final = Rule(
     "the median request for fewer primaries does not wait for the slow one",
     "median",
     exported_as="a request for fewer primaries does not wait for the slow one",
 )
-ALIVE: Final = Rule(
+SLOW_NODE_IS_NOT_SUSPECTED: Final = Rule(
     f"a slow node is not suspected, and at most {HINTED_SHARE_MAX:.0%} of writes leave a hint",
     "sample",
     needs_cases=True,
@@ -167,7 +167,7 @@ def _waits(found: _Sorted) -> RuleOutcome:
         Breach(f"{op.label} took only {ms:.0f} ms", (op.index,)) for op, ms in early.items()
     ]
     numbers = {"quickest_ms": min(took_ms.values(), default=0), "shortest_delay_ms": LEAST_MS}
-    return WAITS.judge(found.trial, len(took_ms), numbers, breaches=breaches)
+    return FULL_QUORUM_WAITS.judge(found.trial, len(took_ms), numbers, breaches=breaches)
 
 
 def _goes_on(found: _Sorted) -> RuleOutcome:
@@ -188,7 +188,9 @@ def _goes_on(found: _Sorted) -> RuleOutcome:
         )
     numbers = {f"added to {name}_ms": ms for name, ms in added.items()} | {"limit_ms": ADDED_MS_MAX}
     holds = all((ms or 0.0) <= ADDED_MS_MAX for ms in added.values())
-    return GOES_ON.judge(found.trial, len(added), numbers, holds=holds, unknown=unknown)
+    return SMALLER_QUORUM_DOES_NOT_WAIT.judge(
+        found.trial, len(added), numbers, holds=holds, unknown=unknown
+    )
 
 
 def _alive(trial: Trial, window: Window) -> RuleOutcome:
@@ -198,7 +200,7 @@ def _alive(trial: Trial, window: Window) -> RuleOutcome:
         sum(op.is_write for op in window.select(trial)),
     )
     numbers, holds = {"hints_stored": stored, "writes": writes}, stored <= HINTED_SHARE_MAX * writes
-    return ALIVE.judge(trial, samples, numbers, breaches=breaches, holds=holds)
+    return SLOW_NODE_IS_NOT_SUSPECTED.judge(trial, samples, numbers, breaches=breaches, holds=holds)
 
 
 class SlowReplica(Experiment):

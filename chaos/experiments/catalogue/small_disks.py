@@ -46,12 +46,12 @@ FITTED: Final = "keys written before the first refusal"
 RECOVERED_S: Final = "from the heal until the space was free"
 EVICTED: Final = "keys evicted"
 
-TAKEN: Final = Rule(
+LARGE_WRITES_FIT: Final = Rule(
     "no large write is rejected for lack of space",
     "large write",
     exported_as="no write is rejected for lack of space",
 )
-RECOVERS: Final = Rule("disk space is reclaimed automatically", "trial")
+DISK_SPACE_IS_RECLAIMED: Final = Rule("disk space is reclaimed automatically", "trial")
 
 
 @conclude_each_trial
@@ -61,7 +61,9 @@ def check_free_space(trial: Trial) -> Iterator[Finding]:
     refused, recovered_s = figures.get(REFUSED), figures.get(RECOVERED_S)
     unknown = "nothing was written" if refused is None else ""
     answered = max(LARGE_KEYS - int(figures.get(FAILED, 0)), 0)
-    yield TAKEN.judge(trial, answered, {"refused": refused}, holds=not refused, unknown=unknown)
+    yield LARGE_WRITES_FIT.judge(
+        trial, answered, {"refused": refused}, holds=not refused, unknown=unknown
+    )
     names = {FAILED: "writes_that_failed_for_another_reason", FITTED: "keys_that_fitted"}
     names |= {EVICTED: "keys_evicted", RECOVERED_S: "from_the_heal_until_the_space_was_free_s"}
     yield from (Measurement(name, figures[key]) for key, name in names.items() if key in figures)
@@ -69,7 +71,7 @@ def check_free_space(trial: Trial) -> Iterator[Finding]:
     yield make_observation(template, title=trial.head.title, refused=refused, writes=LARGE_KEYS)
     if FITTED in figures:
         numbers = {"free_after_s": recovered_s}
-        yield RECOVERS.judge(trial, 1, numbers, holds=recovered_s is not None)
+        yield DISK_SPACE_IS_RECLAIMED.judge(trial, 1, numbers, holds=recovered_s is not None)
         yield make_observation("There was then room for {keys_that_fitted:small key}.")
 
 

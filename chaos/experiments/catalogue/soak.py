@@ -36,7 +36,7 @@ WELL_S: Final = 2.0
 """Requests must succeed again during this final period of the load."""
 
 WELL_PERCENT: Final = 95.0
-RECOVERED: Final = Rule(
+AVAILABLE_AFTER_HEALING: Final = Rule(
     f"{WELL_PERCENT:g}% of requests succeed again after all faults are healed",
     "request",
     needs_cases=True,
@@ -66,7 +66,7 @@ def check_recovery(trial: Trial) -> RuleOutcome:
     since_s = max(quiet_s - WELL_S - TAIL_S, trial.head.event_time_s("healed") or 0.0)
     asked = [op for op in trial.operations if since_s <= op.intended_s < quiet_s - TAIL_S]
     numbers = {"answered_percent": percent_answered(asked), "needed_percent": WELL_PERCENT}
-    return RECOVERED.judge(
+    return AVAILABLE_AFTER_HEALING.judge(
         trial, len(asked), numbers, breaches=unanswered_breaches(asked, WELL_PERCENT)
     )
 

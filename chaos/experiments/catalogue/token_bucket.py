@@ -27,12 +27,14 @@ KILLED_S: Final = 2.0
 ANSWERED_PERCENT_MIN: Final = 99.0
 OUTAGE_S_MAX: Final = 1.0
 
-ANSWERED: Final = Rule(
+RUNNING_NODES_ARE_AVAILABLE: Final = Rule(
     "each running node serves 99% of calls once the fault is detected",
     "call",
     exported_as="each node serves 99% of calls once the fault is detected",
 )
-SERVED_AGAIN: Final = Rule("the key is available again within a second of the kill", "call")
+KEY_RECOVERS_AFTER_KILL: Final = Rule(
+    "the key is available again within a second of the kill", "call"
+)
 
 
 @conclude_each_trial
@@ -40,19 +42,19 @@ def check_calls_answered(trial: Trial) -> Iterator[Finding]:
     """Check that each running node serves the script calls, and a kill only briefly stops them."""
     whole, known = fault_window(trial), steady_fault_window(trial)
     if whole is None or known is None:
-        yield ANSWERED.judge(trial, unknown="no fault was injected")
+        yield RUNNING_NODES_ARE_AVAILABLE.judge(trial, unknown="no fault was injected")
         return
     nodes = [node for node in trial.head.nodes if node not in trial.head.faults[0].targets]
     late = list(known.select(trial))
     shares = {node: percent_answered(op for op in late if op.node == node) or 0.0 for node in nodes}
     numbers = {f"through_{node}_percent": share for node, share in shares.items()}
-    yield ANSWERED.judge(
+    yield RUNNING_NODES_ARE_AVAILABLE.judge(
         trial, len(late), numbers, holds=min(shares.values()) >= ANSWERED_PERCENT_MIN
     )
     calls = [op for op in whole.select(trial) if op.node in nodes]
     pause_s = longest_outage_s([op for op in calls if op.is_answered], whole)
     if trial.name == KILLED:
-        yield SERVED_AGAIN.judge(
+        yield KEY_RECOVERS_AFTER_KILL.judge(
             trial, len(calls), {"outage_s": pause_s}, holds=pause_s <= OUTAGE_S_MAX
         )
     answered_percent = percent_answered(calls, whole_fault_window(trial))

@@ -39,14 +39,16 @@ FILES_MORE_MAX: Final = 10
 BEFORE: Final = "files open before, "
 AFTERWARDS: Final = "files open after, "
 
-CLASSIFIED: Final = Rule("every request ends with a result or an explained error", "request")
-RECOVERS: Final = Rule(
+ERRORS_ARE_EXPLAINED: Final = Rule(
+    "every request ends with a result or an explained error", "request"
+)
+NODES_RECONNECT: Final = Rule(
     f"nodes reconnect, and {ANSWERED_MIN:g}% of requests succeed after the faults",
     "later request",
     needs_cases=True,
     exported_as="connections recover",
 )
-CLOSED: Final = Rule(
+BROKEN_CONNECTIONS_ARE_CLOSED: Final = Rule(
     f"the faults leave at most {FILES_MORE_MAX} more files open on each node",
     "node",
     exported_as="nodes close broken connections",
@@ -181,7 +183,9 @@ def _classified(trial: Trial) -> RuleOutcome:
     count = len(trial.operations)
     failed = sum(op.outcome is not Outcome.OK for op in trial.operations)
     unknown = "" if failed else "no request failed, so the faults had no effect"
-    return CLASSIFIED.judge(trial, count, {"failed": failed}, breaches=odd, unknown=unknown)
+    return ERRORS_ARE_EXPLAINED.judge(
+        trial, count, {"failed": failed}, breaches=odd, unknown=unknown
+    )
 
 
 def _recovers(trial: Trial) -> RuleOutcome:
@@ -197,7 +201,7 @@ def _recovers(trial: Trial) -> RuleOutcome:
     numbers = {"answered_percent": percent_answered(asked)}
     breaches = [*lonely, *unanswered_breaches(asked, ANSWERED_MIN)]
     unknown = "" if looks else "no sample was taken after the faults"
-    return RECOVERS.judge(trial, len(asked), numbers, breaches=breaches, unknown=unknown)
+    return NODES_RECONNECT.judge(trial, len(asked), numbers, breaches=breaches, unknown=unknown)
 
 
 async def _count_files(stage: TrialContext, label: str) -> None:
@@ -217,7 +221,9 @@ def _closed(trial: Trial) -> Iterator[RuleOutcome]:
     }
     more = {f"more_open_files_on_{node}": after - before for node, (before, after) in found.items()}
     if more:
-        yield CLOSED.judge(trial, len(more), more, holds=max(more.values()) <= FILES_MORE_MAX)
+        yield BROKEN_CONNECTIONS_ARE_CLOSED.judge(
+            trial, len(more), more, holds=max(more.values()) <= FILES_MORE_MAX
+        )
 
 
 def _table(failed: Sequence[Operation]) -> Table:

@@ -39,13 +39,13 @@ ROUND_S_MAX: Final = 10.0
 GROUPS: Final = 3
 """The keys are written in this many groups, so that a key's two writes are under a second apart."""
 
-ORDERED: Final = Rule(
+SLOW_CLOCK_WRITE_SUPERSEDES: Final = Rule(
     "a write through a slow clock supersedes a value that every primary had",
     "write",
     needs_cases=True,
     exported_as="a write supersedes the values its node has seen, regardless of clock skew",
 )
-TRUSTED: Final = Rule(
+SKEWED_NODE_IS_NOT_SUSPECTED: Final = Rule(
     "clock skew does not cause a node to be suspected", "sample", needs_cases=True
 )
 
@@ -229,14 +229,14 @@ def _ordered(trial: Trial, seen: Sequence[LaterWrite]) -> RuleOutcome:
         for write, before, stays in slow
         if not stays
     ]
-    return ORDERED.judge(trial, len(slow), breaches=breaches)
+    return SLOW_CLOCK_WRITE_SUPERSEDES.judge(trial, len(slow), breaches=breaches)
 
 
 def _trusted(trial: Trial, cut: RecordedFault) -> RuleOutcome:
     """Check that all nodes see each other as up, from the clock's change until the split."""
     settled_s = min((m.at_s for m in trial.head.marks if m.name == "settled"), default=math.inf)
     samples, breaches = find_suspected_nodes(trial, Window(settled_s, cut.began.from_s))
-    return TRUSTED.judge(trial, samples, breaches=breaches)
+    return SKEWED_NODE_IS_NOT_SUSPECTED.judge(trial, samples, breaches=breaches)
 
 
 def _lanes(trial: Trial, torn: Sequence[LaterWrite]) -> Iterator[RequestDiagram]:

@@ -10,7 +10,7 @@ from chaos.checkers.recordings.recording import Trial
 from chaos.checkers.support.objects import Place, final_state_of, group_by_key
 from chaos.workloads.elements import SetOutcome, outcome_of_set, values_on_primaries
 
-NOTHING_LOST: Final = Rule(
+NO_ADDITION_IS_LOST: Final = Rule(
     "with siblings, no acknowledged addition is lost", "addition", is_safety=True, needs_cases=True
 )
 
@@ -62,7 +62,7 @@ def check_no_addition_lost(trial: Trial, unknown: Sequence[str] = ()) -> RuleOut
         for outcome in found
         for loss in outcome.losses
     ]
-    return NOTHING_LOST.judge(trial, added, breaches=breaches, unknown=unknown)
+    return NO_ADDITION_IS_LOST.judge(trial, added, breaches=breaches, unknown=unknown)
 
 
 def make_loss_measurement(

@@ -18,7 +18,7 @@ from chaos.report.times import percent_answered, quantile
 from chaos.workloads.workload import PRELOAD
 from dynamo.core.reports.wording import pluralize
 
-ASKED: Final = Rule(
+ALL_SIDES_HAD_REQUESTS: Final = Rule(
     "every mode had requests on every side during the fault", "group", needs_cases=True
 )
 
@@ -168,4 +168,6 @@ def check_all_sides_had_requests(trial: Trial, rows: Iterable[Availability]) -> 
             f"no prediction is available for {pluralize(unpredicted, 'group')} of requests"
         )
     fewest = min((row.requests for row in own.values()), default=0)
-    return ASKED.judge(trial, len(own), {"fewest_requests": fewest}, unknown=unknown)
+    return ALL_SIDES_HAD_REQUESTS.judge(
+        trial, len(own), {"fewest_requests": fewest}, unknown=unknown
+    )

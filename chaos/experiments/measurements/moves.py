@@ -15,8 +15,10 @@ from chaos.experiments.experiment import conclude_each_trial
 from chaos.experiments.measurements.availability import latency_quantile_ms, unanswered_breaches
 from chaos.report.times import percent_answered
 
-ENDED: Final = Rule("rebalancing completes, and every serving node holds keys", "node")
-ANSWERED: Final = Rule(
+REBALANCING_COMPLETES: Final = Rule(
+    "rebalancing completes, and every serving node holds keys", "node"
+)
+EVERY_REQUEST_SUCCEEDS: Final = Rule(
     "every request succeeds once the membership change, or else the fault, has begun",
     "request",
     needs_cases=True,
@@ -73,7 +75,7 @@ def check_rebalancing_ended(trial: Trial) -> Iterator[Finding]:
         [Breach("partition transfers were still in progress at the end")] if took_s is None else []
     )
     breaches += [Breach(f"{node} holds no keys", node=node) for node in sorted(serving - holding)]
-    yield ENDED.judge(trial, len(serving), breaches=breaches)
+    yield REBALANCING_COMPLETES.judge(trial, len(serving), breaches=breaches)
     yield Measurement("duration_of_the_move_s", took_s)
     ending = "did not complete" if took_s is None else "took {duration_of_the_move_s}"
     yield make_observation(
@@ -93,7 +95,7 @@ def check_all_answered(trial: Trial) -> Iterator[Finding]:
     """
     since_s = trial.head.event_time_s("ordered") or trial.head.event_time_s("broken") or 0.0
     asked = _sent(Window(since_s, trial.head.duration_s).select(trial))
-    yield ANSWERED.judge(
+    yield EVERY_REQUEST_SUCCEEDS.judge(
         trial, len(asked), {"from_s": since_s}, breaches=unanswered_breaches(asked)
     )
 

@@ -24,17 +24,19 @@ TORN: Final = "torn"
 """The workload whose keys are written on one side of a split and deleted on the other."""
 
 
-NEVER_SHOWN: Final = Rule("a deleted value is never read again", "read", needs_cases=True)
-SHOWN: Final = Rule(
+DELETED_VALUES_STAY_DELETED: Final = Rule(
+    "a deleted value is never read again", "read", needs_cases=True
+)
+READS_MATCH_PRIMARIES: Final = Rule(
     "after the deletes, every node returns the values that the primaries hold",
     "read",
     needs_cases=True,
     exported_as="every node returns the writes that followed a delete",
 )
-WAITS: Final = Rule(
+COLLECTION_WAITS_FOR_PRIMARIES: Final = Rule(
     "no tombstone is collected while a primary is down", "tombstone", needs_cases=True
 )
-FORGETS: Final = Rule(
+TOMBSTONES_ARE_COLLECTED: Final = Rule(
     "all tombstones of deleted keys are eventually collected",
     "delete",
     exported_as="all tombstones are eventually collected",
@@ -106,7 +108,9 @@ def find_resurrections(trial: Trial) -> dict[int, Breach]:
 
 def _never_shown(trial: Trial) -> RuleOutcome:
     reads = reads_after_deletion(trial)
-    return NEVER_SHOWN.judge(trial, len(reads), breaches=find_resurrections(trial).values())
+    return DELETED_VALUES_STAY_DELETED.judge(
+        trial, len(reads), breaches=find_resurrections(trial).values()
+    )
 
 
 def _all_there(trial: Trial) -> RuleOutcome:
@@ -121,12 +125,14 @@ def _all_there(trial: Trial) -> RuleOutcome:
         for look in looks
         if set(look.shown or ()) != held.get(look.bucket_and_key, set())
     ]
-    return SHOWN.judge(trial, len(looks), breaches=breaches)
+    return READS_MATCH_PRIMARIES.judge(trial, len(looks), breaches=breaches)
 
 
 def _waits(trial: Trial) -> RuleOutcome:
     buried, missing = (trial.head.figures.get(name, 0) for name in (BURIED, MISSING))
-    return WAITS.judge(trial, int(buried + missing), {"on_two_nodes": buried}, holds=not missing)
+    return COLLECTION_WAITS_FOR_PRIMARIES.judge(
+        trial, int(buried + missing), {"on_two_nodes": buried}, holds=not missing
+    )
 
 
 def _forgets(trial: Trial) -> RuleOutcome:
@@ -141,7 +147,9 @@ def _forgets(trial: Trial) -> RuleOutcome:
     after_s = tombstones_collected_after_s(trial)
     numbers = {"all_gone_after_s": after_s, "limit_s": FORGOTTEN_S_MAX}
     deletes = sum(map(_is_deletion, trial.operations))
-    return FORGETS.judge(trial, deletes, numbers, breaches=left, holds=after_s is not None)
+    return TOMBSTONES_ARE_COLLECTED.judge(
+        trial, deletes, numbers, breaches=left, holds=after_s is not None
+    )
 
 
 def _is_deletion(operation: Operation) -> bool:

@@ -27,10 +27,12 @@ from chaos.faults.links import PAST, CutKind
 from chaos.report.sentences import describe_comparison
 from chaos.report.summary import summarize_run
 
-AS_PREDICTED: Final = Rule("measurements match the predictions", "prediction")
-SENT: Final = Rule("the planned load was sent", "request")
-TO_THE_END: Final = Rule("the trial ran to completion", "trial")
-TRIED: Final = Rule("the trial had the planned faults and acknowledged writes", "trial")
+MEASUREMENTS_MATCH_PREDICTIONS: Final = Rule("measurements match the predictions", "prediction")
+PLANNED_LOAD_WAS_SENT: Final = Rule("the planned load was sent", "request")
+TRIAL_COMPLETED: Final = Rule("the trial ran to completion", "trial")
+TRIAL_HAD_FAULTS_AND_WRITES: Final = Rule(
+    "the trial had the planned faults and acknowledged writes", "trial"
+)
 
 
 def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
@@ -111,7 +113,7 @@ def _is_as_meant(trial: Trial, experiment: Experiment) -> bool:
 def _tried(experiment: Experiment, recording: Recording) -> tuple[RuleOutcome, ...]:
     """Check that each trial had faults and writes. Without them it passes and proves nothing."""
     if not recording.trials:
-        return (TRIED.judge(None, unknown="nothing was recorded"),)
+        return (TRIAL_HAD_FAULTS_AND_WRITES.judge(None, unknown="nothing was recorded"),)
     return tuple(_tried_in(trial, experiment) for trial in recording.trials)
 
 
@@ -120,7 +122,7 @@ def _tried_in(trial: Trial, experiment: Experiment) -> RuleOutcome:
     missing = [] if _is_as_meant(trial, experiment) else ["no fault was injected"]
     missing += [] if acked else ["no write was acknowledged"]
     numbers = {"acknowledged_writes": acked, "faults": len(trial.head.faults)}
-    return TRIED.judge(trial, 1, numbers, unknown=missing)
+    return TRIAL_HAD_FAULTS_AND_WRITES.judge(trial, 1, numbers, unknown=missing)
 
 
 def reason_to_repeat_trial(experiment: Experiment, trial: Trial) -> str:
@@ -144,12 +146,12 @@ def check_ran_to_end(trial: Trial) -> RuleOutcome:
     """Check that the trial was not cut short, as it is if a node dies or the lab's tools fail."""
     why = trial.head.cut_short
     if trial.head.lab_error and not why:
-        return TO_THE_END.judge(trial, unknown=trial.head.lab_error)
+        return TRIAL_COMPLETED.judge(trial, unknown=trial.head.lab_error)
     excuse, remark = (
         why and health.describe_start_under_overload(trial),
         why or "all planned steps completed",
     )
-    return TO_THE_END.judge(trial, 1, holds=not why, unknown=excuse, remark=remark)
+    return TRIAL_COMPLETED.judge(trial, 1, holds=not why, unknown=excuse, remark=remark)
 
 
 def check_load_was_sent(trial: Trial) -> RuleOutcome:
@@ -157,7 +159,9 @@ def check_load_was_sent(trial: Trial) -> RuleOutcome:
     numbers = {"longest_delay_s": trial.head.figures.get(LATE, 0.0)}
     count, repeated = len(trial.operations), trial.head.repeated
     remark = repeated and f"the trial was repeated because in the first attempt {repeated}"
-    return SENT.judge(trial, count, numbers, unknown=describe_load_deviation(trial), remark=remark)
+    return PLANNED_LOAD_WAS_SENT.judge(
+        trial, count, numbers, unknown=describe_load_deviation(trial), remark=remark
+    )
 
 
 def find_anomalies(recording: Recording) -> dict[str, Anomalies]:
@@ -193,4 +197,6 @@ def _predictions(findings: Findings) -> Iterator[RuleOutcome]:
             for comparison in own
             if not comparison.is_as_predicted
         ]
-        yield replace(AS_PREDICTED.judge(None, len(own), breaches=missed), trial=trial)
+        yield replace(
+            MEASUREMENTS_MATCH_PREDICTIONS.judge(None, len(own), breaches=missed), trial=trial
+        )

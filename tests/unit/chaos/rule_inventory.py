@@ -10,20 +10,20 @@ import chaos
 from chaos.checkers.history.judging import HistoryRule
 
 PRECONDITIONS = {
-    "availability.ASKED",
+    "availability.ALL_SIDES_HAD_REQUESTS",
     "coverage.RULE",
-    "expiry.ASKED",
-    "fault_effects.FELT",
-    "fault_effects.PROVED",
-    "hinted_handoff.ALONE",
-    "jobs.MEASURED",
-    "judging.SENT",
-    "judging.TRIED",
-    "linearizable.NO_ORDER",
-    "linearizable.SERVED",
-    "lost_disk.ALONE",
-    "quorum_is_not_atomic.DECIDED",
-    "quorum_is_not_atomic.FOUND",
+    "expiry.SKEWED_NODE_SERVED_READS",
+    "fault_effects.FAULTS_HAD_EFFECT",
+    "fault_effects.SELF_TEST_PASSED",
+    "hinted_handoff.REPAIRED_ONLY_BY_HINTS",
+    "jobs.JOBS_WERE_COUNTED",
+    "judging.PLANNED_LOAD_WAS_SENT",
+    "judging.TRIAL_HAD_FAULTS_AND_WRITES",
+    "linearizable.MERGING_IS_NOT_LINEARIZABLE",
+    "linearizable.EVERY_COMMAND_TYPE_RAN",
+    "lost_disk.REPAIRED_ONLY_BY_ANTI_ENTROPY",
+    "quorum_is_not_atomic.EVERY_KEY_WAS_CHECKED",
+    "quorum_is_not_atomic.NON_LINEARIZABLE_HISTORY_FOUND",
 }
 """These rules check the experiment rather than the store, so a violation makes a run INVALID."""
 

@@ -201,7 +201,9 @@ def test_optional_fields_are_applied_to_plan(read):
     ("refusals", "verdict"),
     [
         (1, Verdict.PASS),
-        pytest.param(0, Verdict.FAIL, marks=pytest.mark.violates("from_file.OLD_DISK")),
+        pytest.param(
+            0, Verdict.FAIL, marks=pytest.mark.violates("from_file.ROLLED_BACK_DISK_IS_REJECTED")
+        ),
     ],
 )
 def test_old_disk_fault_passes_only_if_node_rejects_the_disk(read, refusals, verdict):

@@ -54,12 +54,12 @@ def test_expect_option_determines_verdict(
 def test_output_lists_every_rule(file: Path) -> None:
     shown = re.findall(r"^([✔✘?]) (.*)$", check(file).output, re.M)[1:]
     assert shown == [
-        ("✔", HistoryRule.WRITTEN),
-        ("✔", HistoryRule.KEPT),
-        ("?", HistoryRule.OWN),
-        ("✔", HistoryRule.ONWARD),
-        ("✘", HistoryRule.FRESH),
-        ("✘", HistoryRule.ORDERED),
+        ("✔", HistoryRule.NO_PHANTOM_VALUES),
+        ("✔", HistoryRule.NO_LOST_WRITES),
+        ("?", HistoryRule.READ_YOUR_WRITES),
+        ("✔", HistoryRule.MONOTONIC_READS),
+        ("✘", HistoryRule.NO_STALE_READS),
+        ("✘", HistoryRule.LINEARIZABLE),
     ]
 
 

@@ -53,10 +53,10 @@ def shows(value: object, start: float = 5, **more: object) -> Line:
         (line("a", "write", 7, 8, value="x"), (1, 2)),
     ],
 )
-@pytest.mark.violates("HistoryRule.WRITTEN")
-@pytest.mark.violates("HistoryRule.ORDERED")
+@pytest.mark.violates("HistoryRule.NO_PHANTOM_VALUES")
+@pytest.mark.violates("HistoryRule.LINEARIZABLE")
 def test_read_of_impossible_value_fails(write: Line, evidence: tuple[int, ...]) -> None:
-    found = outcome(HistoryRule.WRITTEN, write, shows("x"))
+    found = outcome(HistoryRule.NO_PHANTOM_VALUES, write, shows("x"))
     assert found.verdict is FAIL
     assert found.evidence == evidence
     assert "line 2 returned 'x'" in found.breaches[0].description
@@ -64,63 +64,68 @@ def test_read_of_impossible_value_fails(write: Line, evidence: tuple[int, ...]) 
 
 def test_reading_failed_write_is_allowed_if_value_was_written_again() -> None:
     failed, again = OLD | {"result": "fail"}, NEW | {"value": "old"}
-    assert outcome(HistoryRule.WRITTEN, failed, again, shows("old")).verdict is PASS
+    assert outcome(HistoryRule.NO_PHANTOM_VALUES, failed, again, shows("old")).verdict is PASS
 
 
 # No acknowledged write is lost
 
 
 def test_write_missing_from_last_read_is_lost() -> None:
-    found = outcome(HistoryRule.KEPT, OLD, NEW, shows("old"))
+    found = outcome(HistoryRule.NO_LOST_WRITES, OLD, NEW, shows("old"))
     assert found.verdict is FAIL
     assert found.evidence == (2, 3)
     assert "'new' (line 2)" in found.breaches[0].description
-    assert outcome(HistoryRule.KEPT, OLD, NEW, shows("old"), shows("new", 7)).verdict is PASS
+    assert (
+        outcome(HistoryRule.NO_LOST_WRITES, OLD, NEW, shows("old"), shows("new", 7)).verdict is PASS
+    )
 
 
-@pytest.mark.violates("HistoryRule.KEPT")
-@pytest.mark.violates("HistoryRule.FRESH")
+@pytest.mark.violates("HistoryRule.NO_LOST_WRITES")
+@pytest.mark.violates("HistoryRule.NO_STALE_READS")
 def test_lost_delete_is_detected() -> None:
     gone = line("a", "delete", 2, 3)
-    assert outcome(HistoryRule.KEPT, OLD, gone, shows("old")).verdict is FAIL
-    assert outcome(HistoryRule.KEPT, OLD, gone, shows(None)).verdict is PASS
+    assert outcome(HistoryRule.NO_LOST_WRITES, OLD, gone, shows("old")).verdict is FAIL
+    assert outcome(HistoryRule.NO_LOST_WRITES, OLD, gone, shows(None)).verdict is PASS
 
 
 def test_loss_is_inconclusive_while_writes_may_be_in_flight() -> None:
-    assert outcome(HistoryRule.KEPT, OLD, NEW, shows("old", 3.9)).verdict is OPEN
+    assert outcome(HistoryRule.NO_LOST_WRITES, OLD, NEW, shows("old", 3.9)).verdict is OPEN
     goes_on = line("c", "write", 4, 4.5, value="newer")
-    assert outcome(HistoryRule.KEPT, OLD, NEW, goes_on, shows("old", 5)).verdict is OPEN
+    assert outcome(HistoryRule.NO_LOST_WRITES, OLD, NEW, goes_on, shows("old", 5)).verdict is OPEN
 
 
 def test_either_concurrent_write_may_win() -> None:
     other = line("c", "write", 2.5, 3.5, value="other")
     for value in ("new", "other"):
-        assert outcome(HistoryRule.KEPT, OLD, NEW, other, shows(value)).verdict is PASS
+        assert outcome(HistoryRule.NO_LOST_WRITES, OLD, NEW, other, shows(value)).verdict is PASS
 
 
 # Reads and their clients
 
 
 def test_stale_reads_are_counted_and_measured() -> None:
-    found = outcome(HistoryRule.FRESH, OLD, NEW, shows("old"), shows("new", 7))
+    found = outcome(HistoryRule.NO_STALE_READS, OLD, NEW, shows("old"), shows("new", 7))
     assert found.verdict is FAIL
     assert (len(found.breaches), found.checked) == (1, 2)
     assert found.numbers == {"most_writes_missed": 1, "oldest_s": 2.0}
 
 
-@pytest.mark.violates("HistoryRule.OWN")
+@pytest.mark.violates("HistoryRule.READ_YOUR_WRITES")
 def test_read_your_writes_violation_is_detected() -> None:
     own = shows("old") | {"client": "a"}
-    assert outcome(HistoryRule.OWN, OLD, NEW, own).evidence == (2, 3)
-    assert outcome(HistoryRule.OWN, OLD, NEW, shows("old")).verdict is OPEN
+    assert outcome(HistoryRule.READ_YOUR_WRITES, OLD, NEW, own).evidence == (2, 3)
+    assert outcome(HistoryRule.READ_YOUR_WRITES, OLD, NEW, shows("old")).verdict is OPEN
 
 
-@pytest.mark.violates("HistoryRule.ONWARD")
+@pytest.mark.violates("HistoryRule.MONOTONIC_READS")
 def test_monotonic_reads_violation_is_detected() -> None:
-    found = outcome(HistoryRule.ONWARD, OLD, NEW, shows("new"), shows("old", 7))
+    found = outcome(HistoryRule.MONOTONIC_READS, OLD, NEW, shows("new"), shows("old", 7))
     assert found.verdict is FAIL
     assert found.evidence == (2, 4)
-    assert outcome(HistoryRule.ONWARD, OLD, NEW, shows("old"), shows("new", 7)).verdict is PASS
+    assert (
+        outcome(HistoryRule.MONOTONIC_READS, OLD, NEW, shows("old"), shows("new", 7)).verdict
+        is PASS
+    )
 
 
 # Linearizable
@@ -128,7 +133,7 @@ def test_monotonic_reads_violation_is_detected() -> None:
 
 def test_linearizability_violation_reports_line_numbers() -> None:
     early = line("c", "read", 2.1, 2.4, value="new")
-    found = outcome(HistoryRule.ORDERED, OLD, NEW, early, shows("old", 2.5), shows("new", 7))
+    found = outcome(HistoryRule.LINEARIZABLE, OLD, NEW, early, shows("old", 2.5), shows("new", 7))
     assert found.verdict is FAIL
     assert found.evidence == (1, 2, 3, 4)
     assert "(line 1, line 2, line 3, line 4)" in found.breaches[0].description
@@ -150,8 +155,8 @@ def test_only_suspect_keys_are_checked_after_too_many_abandoned_checks(
     fine = [
         one | {"key": "fine", "client": f"{one['client']}2"} for one in (OLD, NEW, shows("new"))
     ]
-    assert outcome(HistoryRule.ORDERED, *fine).verdict is OPEN
-    found = outcome(HistoryRule.ORDERED, *fine, OLD, NEW, shows("old"))
+    assert outcome(HistoryRule.LINEARIZABLE, *fine).verdict is OPEN
+    found = outcome(HistoryRule.LINEARIZABLE, *fine, OLD, NEW, shows("old"))
     assert found.verdict is FAIL
     assert (len(found.breaches), found.checked) == (1, 2)
 
@@ -194,12 +199,12 @@ def test_duplicate_values_make_dependent_rules_inconclusive() -> None:
     again = line("c", "write", 3.1, 3.5, value="old")
     found = judged(OLD, NEW, again, shows("old"))
     assert {one.rule: one.verdict for one in found.rules} == {
-        HistoryRule.WRITTEN: PASS,
-        HistoryRule.KEPT: OPEN,
-        HistoryRule.OWN: OPEN,
-        HistoryRule.ONWARD: OPEN,
-        HistoryRule.FRESH: OPEN,
-        HistoryRule.ORDERED: PASS,
+        HistoryRule.NO_PHANTOM_VALUES: PASS,
+        HistoryRule.NO_LOST_WRITES: OPEN,
+        HistoryRule.READ_YOUR_WRITES: OPEN,
+        HistoryRule.MONOTONIC_READS: OPEN,
+        HistoryRule.NO_STALE_READS: OPEN,
+        HistoryRule.LINEARIZABLE: PASS,
     }
     assert found.remark.startswith("1 read ")
     assert judged(OLD, NEW, shows("new")).remark == ""
@@ -214,9 +219,12 @@ def siblings(*values: str, start: float = 5) -> Line:
 
 def test_sibling_must_remain_until_causally_overwritten() -> None:
     one, other = OLD | {"saw": []}, NEW | {"saw": []}
-    assert outcome(HistoryRule.KEPT, one, other, siblings("old", "new")).verdict is PASS
-    assert outcome(HistoryRule.KEPT, one, other, siblings("new")).evidence == (1, 3)
-    assert outcome(HistoryRule.KEPT, one, other | {"saw": ["old"]}, siblings("new")).verdict is PASS
+    assert outcome(HistoryRule.NO_LOST_WRITES, one, other, siblings("old", "new")).verdict is PASS
+    assert outcome(HistoryRule.NO_LOST_WRITES, one, other, siblings("new")).evidence == (1, 3)
+    assert (
+        outcome(HistoryRule.NO_LOST_WRITES, one, other | {"saw": ["old"]}, siblings("new")).verdict
+        is PASS
+    )
 
 
 def test_sibling_check_is_inconclusive_without_causal_information() -> None:

@@ -33,7 +33,7 @@ def test_register_passes_all_rules(plan: list[Step], digits: int) -> None:
 def test_sibling_store_passes_all_rules_except_linearizability(
     plan: list[Step], digits: int
 ) -> None:
-    assert broken(log(plan, Siblings(), digits)) <= {HistoryRule.ORDERED}
+    assert broken(log(plan, Siblings(), digits)) <= {HistoryRule.LINEARIZABLE}
 
 
 @given(steps(values=3))
@@ -63,8 +63,8 @@ def test_single_stale_read_is_detected(plan: list[Step], is_last: bool) -> None:
     lines.append(make_line("b", "read", at_s + 4, value="old"))
     if not is_last:
         lines.append(make_line("b", "read", 1000, value=store.held["k"]))
-    assert broken(lines) == {HistoryRule.FRESH, HistoryRule.ORDERED} | (
-        {HistoryRule.KEPT} if is_last else set()
+    assert broken(lines) == {HistoryRule.NO_STALE_READS, HistoryRule.LINEARIZABLE} | (
+        {HistoryRule.NO_LOST_WRITES} if is_last else set()
     )
 
 
@@ -74,10 +74,10 @@ def test_single_dropped_sibling_is_detected(plan: list[Step]) -> None:
     lines.append(make_line("a", "write", 1000, value="one", saw=[]))
     lines.append(make_line("b", "write", 1000, value="other", saw=[]))
     lines.append(make_line("c", "read", 1002, values=["other"]))
-    assert broken(lines) >= {HistoryRule.KEPT, HistoryRule.FRESH}
+    assert broken(lines) >= {HistoryRule.NO_LOST_WRITES, HistoryRule.NO_STALE_READS}
 
 
 @given(steps())
 def test_read_of_unwritten_value_is_detected(plan: list[Step]) -> None:
     lines = [*log(plan, Register()), make_line("a", "read", 1000, value="ghost")]
-    assert broken(lines) == {HistoryRule.WRITTEN, HistoryRule.ORDERED}
+    assert broken(lines) == {HistoryRule.NO_PHANTOM_VALUES, HistoryRule.LINEARIZABLE}

@@ -6,7 +6,11 @@ from msgspec.structs import replace
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.expiry import EARLY, LATE, LEASE_S, LONG, SHORT, TOUCH, WRITTEN
 from chaos.checkers.recordings.recording import Action
-from chaos.checkers.rules.expiry import ON_TIME, ONE_HOLDER, check_longest_ttl_wins
+from chaos.checkers.rules.expiry import (
+    LEASE_HAS_ONE_HOLDER,
+    VALUES_EXPIRE_ON_TIME,
+    check_longest_ttl_wins,
+)
 from chaos.checkers.rules.standard import check_standard_rules
 from chaos.workloads.redis_clients import REDIS
 from tests.unit.chaos.checkers.histories import FAIL, INFO, OK, HistoryBuilder, fault
@@ -34,7 +38,7 @@ def leases(*spans, outcome=OK, head=None):
     [
         ([(0, 0.1), (1, 1.1), (2, 2.1)], True),
         pytest.param(
-            [(0, 0.1), (0.5, 0.6)], False, marks=pytest.mark.violates("expiry.ONE_HOLDER")
+            [(0, 0.1), (0.5, 0.6)], False, marks=pytest.mark.violates("expiry.LEASE_HAS_ONE_HOLDER")
         ),
         ([(0, 0.1), (0.5, 1.1)], True),
         ([(0, 1.5), (0.1, 1.5)], True),
@@ -43,24 +47,31 @@ def leases(*spans, outcome=OK, head=None):
     ],
 )
 def test_lease_holders_must_not_overlap(spans, is_right):
-    assert holds(leases(*spans), ONE_HOLDER) is is_right
+    assert holds(leases(*spans), LEASE_HAS_ONE_HOLDER) is is_right
 
 
 @pytest.mark.parametrize("outcome", [FAIL, INFO])
 def test_unacknowledged_claim_does_not_hold_lease(outcome):
-    assert holds(leases((0, 0.1), (0.5, 0.6), outcome=outcome), ONE_HOLDER)
+    assert holds(leases((0, 0.1), (0.5, 0.6), outcome=outcome), LEASE_HAS_ONE_HOLDER)
 
 
 def test_leases_are_not_checked_after_disk_loss():
     head = {"faults": (fault("wipe", 0.5, 0.5, "n1"),)}
-    assert holds(leases((0, 0.1), (0.5, 0.6), head=head), ONE_HOLDER)
+    assert holds(leases((0, 0.1), (0.5, 0.6), head=head), LEASE_HAS_ONE_HOLDER)
 
 
 @pytest.mark.parametrize(
     ("touch", "note", "at_s", "is_shown", "is_right"),
     [
         (None, EARLY, 2.0, True, True),
-        pytest.param(None, EARLY, 2.0, False, False, marks=pytest.mark.violates("expiry.ON_TIME")),
+        pytest.param(
+            None,
+            EARLY,
+            2.0,
+            False,
+            False,
+            marks=pytest.mark.violates("expiry.VALUES_EXPIRE_ON_TIME"),
+        ),
         (None, EARLY, 2.9, False, True),
         (None, LATE, 3.6, True, False),
         ((OK, 204), EARLY, 3.6, True, True),
@@ -79,7 +90,7 @@ def test_expiry_check_accounts_for_touch_requests(touch, note, at_s, is_shown, i
         history.operations[-1] = replace(asked, note=TOUCH, status=touch[1])
     read = history.read(*[value] * is_shown, at=(at_s, at_s + 0.01))
     history.operations[-1] = replace(read, note=note, status=200 if is_shown else 404)
-    assert holds(history, ON_TIME) is is_right
+    assert holds(history, VALUES_EXPIRE_ON_TIME) is is_right
 
 
 @pytest.mark.parametrize(
@@ -87,7 +98,7 @@ def test_expiry_check_accounts_for_touch_requests(touch, note, at_s, is_shown, i
     [
         ("2", "12", True),
         ("1", "11", True),
-        pytest.param("2", "0", False, marks=pytest.mark.violates("expiry.LONGEST")),
+        pytest.param("2", "0", False, marks=pytest.mark.violates("expiry.LONGEST_TTL_WINS")),
         ("2", "10", False),
         ("12", "0", True),
     ],

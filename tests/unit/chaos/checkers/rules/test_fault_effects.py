@@ -78,7 +78,7 @@ def test_trial_without_faults_is_skipped() -> None:
         *((kind, "n1") for kind in ("kill", "pause", "wipe", "clock", "slow-disk", "unheard of")),
     ],
 )
-@pytest.mark.violates("fault_effects.FELT")
+@pytest.mark.violates("fault_effects.FAULTS_HAD_EFFECT")
 def test_fault_without_observed_effect_is_invalid(kind: str, target: str) -> None:
     history = _hit(kind, target)
     for span in ((1.0, 9.0), (10.0, 19.0), (22.0, 30.0)):
@@ -349,7 +349,7 @@ def test_adjusted_lww_timestamp_does_not_confirm_clock_skew() -> None:
     assert _check(history).verdict is Verdict.INVALID
 
 
-@pytest.mark.violates("fault_effects.PROVED")
+@pytest.mark.violates("fault_effects.SELF_TEST_PASSED")
 def test_a_failed_probe_makes_a_trial_invalid() -> None:
     history = HistoryBuilder(head={"probes": (probe("stall"), probe("leak test", passed=False))})
     outcome = fault_effects.check_probes(history.trial())

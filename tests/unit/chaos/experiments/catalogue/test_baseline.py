@@ -7,7 +7,7 @@ from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, Recording, Trial
 from chaos.experiments.catalogue.baseline import DIRECT, MESH, Baseline
-from chaos.experiments.runner.judging import AS_PREDICTED, judge_run
+from chaos.experiments.runner.judging import MEASUREMENTS_MATCH_PREDICTIONS, judge_run
 from tests.unit.chaos.checkers.histories import HistoryBuilder, probe
 from tests.unit.chaos.experiments.findings import observed, rows
 from tests.unit.chaos.experiments.recordings import recording
@@ -46,7 +46,11 @@ def test_healthy_cluster_passes() -> None:
 def test_availability_below_threshold_fails() -> None:
     judgement = judge_run(Baseline(), both(unanswered=2))
     assert judgement.verdict is Verdict.FAIL
-    outcomes = [rule for rule in judgement.findings.rules if rule.rule == AS_PREDICTED.name]
+    outcomes = [
+        rule
+        for rule in judgement.findings.rules
+        if rule.rule == MEASUREMENTS_MATCH_PREDICTIONS.name
+    ]
     assert {one.trial: one.verdict for one in outcomes} == {
         MESH: Verdict.FAIL,
         DIRECT: Verdict.PASS,

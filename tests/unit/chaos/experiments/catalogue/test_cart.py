@@ -5,7 +5,14 @@ import pytest
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome
-from chaos.experiments.catalogue.cart import EXPLAINED, KEPT, LAST, SLOPPY, STRICT, CartSplit
+from chaos.experiments.catalogue.cart import (
+    LAST,
+    NO_ITEM_IS_LOST,
+    ONLY_CONFLICTS_RESTORE_ITEMS,
+    SLOPPY,
+    STRICT,
+    CartSplit,
+)
 from chaos.experiments.measurements.cart_returns import ReturnedItem, explain_returned_items
 from tests.unit.chaos.experiments.findings import observed, rule
 from tests.unit.chaos.experiments.recordings import recording
@@ -39,9 +46,12 @@ def taken_out_on_one_side() -> Sets:
 
 def test_item_restored_by_concurrent_write_passes() -> None:
     findings = concluded(taken_out_on_one_side())
-    assert rule(findings, KEPT).verdict is Verdict.PASS
-    assert rule(findings, EXPLAINED).verdict is Verdict.PASS
-    assert (rule(findings, EXPLAINED).checked, rule(findings, EXPLAINED).numbers) == (
+    assert rule(findings, NO_ITEM_IS_LOST).verdict is Verdict.PASS
+    assert rule(findings, ONLY_CONFLICTS_RESTORE_ITEMS).verdict is Verdict.PASS
+    assert (
+        rule(findings, ONLY_CONFLICTS_RESTORE_ITEMS).checked,
+        rule(findings, ONLY_CONFLICTS_RESTORE_ITEMS).numbers,
+    ) == (
         1,
         {"came_back": 1},
     )
@@ -64,13 +74,13 @@ def test_resurrected_item_has_request_diagram() -> None:
     assert set(lanes.highlight) < set(lanes.operations)
 
 
-@pytest.mark.violates("cart.EXPLAINED")
+@pytest.mark.violates("cart.ONLY_CONFLICTS_RESTORE_ITEMS")
 def test_item_resurrected_without_concurrent_write_fails() -> None:
     sets = make_sets()
     first = sets.adds(CART, "c1", 1, "1 2")
     sets.adds(CART, "c1", 11, "2", first)
     sets.ends(CART, first)
-    outcome = rule(concluded(sets), EXPLAINED)
+    outcome = rule(concluded(sets), ONLY_CONFLICTS_RESTORE_ITEMS)
     assert outcome.verdict is Verdict.FAIL
     assert len(outcome.breaches) == 1
     assert outcome.evidence == (3,)
@@ -97,14 +107,14 @@ def test_failed_write_does_not_explain_resurrected_item() -> None:
     assert one.concurrent_write is None
 
 
-@pytest.mark.violates("cart.KEPT")
+@pytest.mark.violates("cart.NO_ITEM_IS_LOST")
 def test_item_missing_without_removal_fails() -> None:
     sets = make_sets()
     first = sets.adds(CART, "c1", 1, "1")
     one = sets.adds(CART, "c1", 11, "1 2", first)
     sets.adds(CART, "c4", 11, "1 3", first)
     sets.ends(CART, one)
-    outcome = rule(concluded(sets), KEPT)
+    outcome = rule(concluded(sets), NO_ITEM_IS_LOST)
     assert outcome.verdict is Verdict.FAIL
     assert [one.place for one in outcome.breaches] == [("sloppy", "k")]
 
@@ -115,11 +125,11 @@ def test_lww_losses_are_counted_but_pass() -> None:
     sets.adds(cart, "c1", 11, "1 2", first)
     sets.ends(cart, sets.adds(cart, "c4", 12, "1 3", first))
     findings = concluded(sets)
-    assert rule(findings, KEPT).verdict is Verdict.PASS
+    assert rule(findings, NO_ITEM_IS_LOST).verdict is Verdict.PASS
     assert observed(findings, "lost", "added")[1] == (1, 3)
 
 
 def test_trial_without_cart_operations_is_invalid() -> None:
     findings = concluded(make_sets())
-    assert rule(findings, KEPT).verdict is Verdict.INVALID
-    assert rule(findings, EXPLAINED).verdict is Verdict.INVALID
+    assert rule(findings, NO_ITEM_IS_LOST).verdict is Verdict.INVALID
+    assert rule(findings, ONLY_CONFLICTS_RESTORE_ITEMS).verdict is Verdict.INVALID

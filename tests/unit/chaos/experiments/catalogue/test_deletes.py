@@ -10,11 +10,11 @@ from chaos.checkers.recordings.recording import Operation
 from chaos.experiments.catalogue.deletes import ONE, SLOPPY, STRICT, Deletes
 from chaos.experiments.measurements.tombstones import (
     BURIED,
-    FORGETS,
+    COLLECTION_WAITS_FOR_PRIMARIES,
+    DELETED_VALUES_STAY_DELETED,
     MISSING,
-    NEVER_SHOWN,
-    SHOWN,
-    WAITS,
+    READS_MATCH_PRIMARIES,
+    TOMBSTONES_ARE_COLLECTED,
 )
 from chaos.workloads.scripted_deletes import FINAL_READ
 from tests.unit.chaos.checkers.histories import HistoryBuilder, fault, marks
@@ -62,11 +62,11 @@ def test_permanent_delete_passes_all_rules() -> None:
 
 
 @pytest.mark.parametrize("at", [(4.0, 4.1), (31.0, 31.1)])
-@pytest.mark.violates("tombstones.NEVER_SHOWN")
+@pytest.mark.violates("tombstones.DELETED_VALUES_STAY_DELETED")
 def test_strict_read_of_deleted_value_fails(at: tuple[float, float]) -> None:
     story = Story()
     back = story.read(story.value, at=at)
-    outcome = rule(story.concluded(), NEVER_SHOWN)
+    outcome = rule(story.concluded(), DELETED_VALUES_STAY_DELETED)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (2, back.index)
 
@@ -75,15 +75,15 @@ def test_read_concurrent_with_delete_may_return_value() -> None:
     story = Story()
     story.read(story.value, at=(3.25, 3.4))
     story.read(at=(4.0, 4.1))
-    assert rule(story.concluded(), NEVER_SHOWN).verdict is Verdict.PASS
+    assert rule(story.concluded(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.PASS
 
 
 def test_sloppy_read_may_return_deleted_value_until_reaped() -> None:
     story = Story(SLOPPY)
     story.read(story.value, at=(4.0, 4.1))
-    assert rule(story.concluded(), NEVER_SHOWN).verdict is Verdict.PASS
+    assert rule(story.concluded(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.PASS
     story.read(story.value, at=(31.0, 31.1))
-    assert rule(story.concluded(), NEVER_SHOWN).verdict is Verdict.FAIL
+    assert rule(story.concluded(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.FAIL
 
 
 def test_value_concurrent_with_delete_may_be_read() -> None:
@@ -92,45 +92,45 @@ def test_value_concurrent_with_delete_may_be_read() -> None:
     story.history.ends(beside)
     story.read(beside, at=(31.0, 31.1), note=FINAL_READ)
     findings = story.concluded()
-    assert rule(findings, NEVER_SHOWN).verdict is Verdict.PASS
-    assert rule(findings, SHOWN).verdict is Verdict.PASS
+    assert rule(findings, DELETED_VALUES_STAY_DELETED).verdict is Verdict.PASS
+    assert rule(findings, READS_MATCH_PRIMARIES).verdict is Verdict.PASS
 
 
-@pytest.mark.violates("tombstones.SHOWN")
+@pytest.mark.violates("tombstones.READS_MATCH_PRIMARIES")
 def test_final_read_missing_stored_value_fails() -> None:
     story = Story()
     anew = story.history.write("anew", at=(31.0, 31.1))
     story.history.ends(anew)
     look = story.read(at=(31.5, 31.6), note=FINAL_READ)
-    outcome = rule(story.concluded(), SHOWN)
+    outcome = rule(story.concluded(), READS_MATCH_PRIMARIES)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (look.index,)
 
 
 def test_deletes_without_reads_are_invalid() -> None:
-    assert rule(Story().concluded(), NEVER_SHOWN).verdict is Verdict.INVALID
+    assert rule(Story().concluded(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.INVALID
 
 
-@pytest.mark.violates("tombstones.WAITS")
+@pytest.mark.violates("tombstones.COLLECTION_WAITS_FOR_PRIMARIES")
 def test_tombstone_reaped_while_primary_is_down_fails() -> None:
     story = Story()
     story.figures = {BURIED: 0.0, MISSING: 1.0}
-    assert rule(story.concluded(), WAITS).verdict is Verdict.FAIL
+    assert rule(story.concluded(), COLLECTION_WAITS_FOR_PRIMARIES).verdict is Verdict.FAIL
     story.figures = {}
-    assert rule(story.concluded(), WAITS).verdict is Verdict.INVALID
+    assert rule(story.concluded(), COLLECTION_WAITS_FOR_PRIMARIES).verdict is Verdict.INVALID
 
 
-@pytest.mark.violates("tombstones.FORGETS")
+@pytest.mark.violates("tombstones.TOMBSTONES_ARE_COLLECTED")
 def test_tombstones_never_reaped_fail() -> None:
     story = Story()
     story.marks = marks(warm=0.5, healed=10.0, quiet=32.0)
-    assert rule(story.concluded(), FORGETS).verdict is Verdict.FAIL
+    assert rule(story.concluded(), TOMBSTONES_ARE_COLLECTED).verdict is Verdict.FAIL
 
 
 def test_leftover_tombstone_on_one_node_fails() -> None:
     story = Story()
     story.history.ends(tombstones=1, on=["n2"])
-    outcome = rule(story.concluded(), FORGETS)
+    outcome = rule(story.concluded(), TOMBSTONES_ARE_COLLECTED)
     assert outcome.verdict is Verdict.FAIL
     assert [(one.node, one.place) for one in outcome.breaches] == [("n2", ("b", "k"))]
 
@@ -139,4 +139,4 @@ def test_tombstone_with_live_sibling_need_not_be_reaped() -> None:
     story = Story()
     beside = story.history.write("beside", at=(3.1, 3.15), by="c4")
     story.history.ends(beside, tombstones=1)
-    assert rule(story.concluded(), FORGETS).verdict is Verdict.PASS
+    assert rule(story.concluded(), TOMBSTONES_ARE_COLLECTED).verdict is Verdict.PASS

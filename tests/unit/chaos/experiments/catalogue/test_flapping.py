@@ -7,9 +7,9 @@ import pytest
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, Recording
-from chaos.experiments.catalogue.flapping import CALM, MODES, FlappingNetwork
+from chaos.experiments.catalogue.flapping import FLAPPING_CAUSES_NO_STORM, MODES, FlappingNetwork
 from chaos.experiments.catalogue.halves import SIDES
-from chaos.experiments.runner.judging import AS_PREDICTED, judge_run
+from chaos.experiments.runner.judging import MEASUREMENTS_MATCH_PREDICTIONS, judge_run
 from tests.unit.chaos.checkers.histories import NODES, HistoryBuilder, fault
 from tests.unit.chaos.experiments.findings import looked, rule
 from tests.unit.chaos.experiments.recordings import named, recording
@@ -47,7 +47,7 @@ def concluded(**counted: float) -> Findings:
 
 def test_activity_within_limits_passes() -> None:
     findings = concluded(peer_dials_total=3.0, opinions_changed_total=2.0, hints_stored_total=1.0)
-    outcome = rule(findings, CALM, "drop")
+    outcome = rule(findings, FLAPPING_CAUSES_NO_STORM, "drop")
     assert outcome.verdict is Verdict.PASS
     assert outcome.numbers == {
         "dials": 15,
@@ -67,16 +67,16 @@ def test_activity_within_limits_passes() -> None:
         ("hints_stored_total", "hints"),
     ],
 )
-@pytest.mark.violates("flapping.CALM")
+@pytest.mark.violates("flapping.FLAPPING_CAUSES_NO_STORM")
 def test_any_counter_above_limit_fails(name: str, number: str) -> None:
     quiet = {"peer_dials_total": 3.0, "opinions_changed_total": 2.0}
-    outcome = rule(concluded(**{**quiet, name: 100.0}), CALM, "drop")
+    outcome = rule(concluded(**{**quiet, name: 100.0}), FLAPPING_CAUSES_NO_STORM, "drop")
     assert outcome.verdict is Verdict.FAIL
     assert outcome.numbers[number] == 500
 
 
 def test_trial_without_reconnects_is_invalid() -> None:
-    outcome = rule(concluded(opinions_changed_total=2.0), CALM, "drop")
+    outcome = rule(concluded(opinions_changed_total=2.0), FLAPPING_CAUSES_NO_STORM, "drop")
     assert outcome.verdict is Verdict.INVALID
     assert outcome.numbers["dials"] == 0
 
@@ -84,6 +84,8 @@ def test_trial_without_reconnects_is_invalid() -> None:
 def test_failures_after_flapping_ends_violate_prediction() -> None:
     made = run({"peer_dials_total": 3.0}, afterwards=Outcome.INFO)
     [outcome] = [
-        r for r in judge_run(FlappingNetwork(), made).findings.rules if r.rule == AS_PREDICTED.name
+        r
+        for r in judge_run(FlappingNetwork(), made).findings.rules
+        if r.rule == MEASUREMENTS_MATCH_PREDICTIONS.name
     ]
     assert outcome.verdict is Verdict.FAIL

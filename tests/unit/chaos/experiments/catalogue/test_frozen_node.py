@@ -7,7 +7,7 @@ from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.experiments.catalogue.frozen_node import (
     MODES,
-    TAKEN_IN,
+    RESUMED_NODE_IS_UP,
     FrozenNode,
     can_read_without_node,
     can_write_without_node,
@@ -47,14 +47,14 @@ def concluded(
 
 def test_timely_rejoin_passes() -> None:
     findings = concluded()
-    assert rule(findings, TAKEN_IN).verdict is Verdict.PASS
+    assert rule(findings, RESUMED_NODE_IS_UP).verdict is Verdict.PASS
     assert measured(findings)["until_all_saw_all_as_up_s"] == pytest.approx(1.0)
 
 
 @pytest.mark.parametrize("back_at_s", [None, 25.0])
-@pytest.mark.violates("frozen_node.TAKEN_IN")
+@pytest.mark.violates("frozen_node.RESUMED_NODE_IS_UP")
 def test_late_or_missing_rejoin_fails(back_at_s: float | None) -> None:
-    assert rule(concluded(back_at_s=back_at_s), TAKEN_IN).verdict is Verdict.FAIL
+    assert rule(concluded(back_at_s=back_at_s), RESUMED_NODE_IS_UP).verdict is Verdict.FAIL
 
 
 def test_first_second_availability_matches_prediction() -> None:

@@ -7,7 +7,7 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action
 from chaos.experiments.catalogue import index
 from chaos.experiments.catalogue.halves import MODES, SIDES
-from chaos.experiments.runner.judging import AS_PREDICTED, judge_run
+from chaos.experiments.runner.judging import MEASUREMENTS_MATCH_PREDICTIONS, judge_run
 from tests.unit.chaos.experiments.recordings import Cut, recording
 
 [HALF_SPLIT] = index.find_experiments("half-split")
@@ -27,7 +27,11 @@ def cut(mode: ConsistencyMode, *, a_percent: int, b_percent: int) -> Cut:
 
 def verdict_on_predictions(made: Cut) -> tuple[Verdict, int, list[tuple]]:
     judgement = judge_run(HALF_SPLIT, recording(made.trial(), experiment="half-split"))
-    [outcome] = [rule for rule in judgement.findings.rules if rule.rule == AS_PREDICTED.name]
+    [outcome] = [
+        rule
+        for rule in judgement.findings.rules
+        if rule.rule == MEASUREMENTS_MATCH_PREDICTIONS.name
+    ]
     missed = [row for row in judgement.findings.availability if not row.is_as_predicted]
     assert len(outcome.breaches) == len(missed)
     return outcome.verdict, outcome.checked, [(m.side, m.measured, m.predicted) for m in missed]

@@ -5,7 +5,13 @@ import pytest
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome
-from chaos.experiments.catalogue.heal_storm import DRAINED, SERVED, SIDES, SLOPPY, HealStorm
+from chaos.experiments.catalogue.heal_storm import (
+    AVAILABLE_DURING_RECOVERY,
+    HINTS_DRAIN_UNDER_LOAD,
+    SIDES,
+    SLOPPY,
+    HealStorm,
+)
 from tests.unit.chaos.checkers.histories import HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.findings import looked, measured, rule
 from tests.unit.chaos.experiments.recordings import recording
@@ -54,19 +60,19 @@ def test_peak_repair_rate_is_measured() -> None:
     assert measured(concluded())["most_keys_repaired_in_a_second"] == 50
 
 
-@pytest.mark.violates("heal_storm.DRAINED")
+@pytest.mark.violates("heal_storm.HINTS_DRAIN_UNDER_LOAD")
 def test_hints_not_drained_under_load_fail() -> None:
-    outcome = rule(concluded(left=60.0), DRAINED)
+    outcome = rule(concluded(left=60.0), HINTS_DRAIN_UNDER_LOAD)
     assert outcome.verdict is Verdict.FAIL
     assert (outcome.checked, outcome.numbers["left"]) == (100, 60)
 
 
 def test_partition_without_hints_makes_trial_invalid() -> None:
-    assert rule(concluded(held=0.0), DRAINED).verdict is Verdict.INVALID
+    assert rule(concluded(held=0.0), HINTS_DRAIN_UNDER_LOAD).verdict is Verdict.INVALID
 
 
-@pytest.mark.violates("heal_storm.SERVED")
+@pytest.mark.violates("heal_storm.AVAILABLE_DURING_RECOVERY")
 def test_failed_requests_during_recovery_fail() -> None:
-    outcome = rule(concluded(outcome=Outcome.FAIL), SERVED)
+    outcome = rule(concluded(outcome=Outcome.FAIL), AVAILABLE_DURING_RECOVERY)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence

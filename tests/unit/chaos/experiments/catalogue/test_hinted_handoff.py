@@ -5,11 +5,11 @@ import pytest
 from chaos.checkers.findings import Findings, Measurement
 from chaos.checkers.outcomes import Verdict
 from chaos.experiments.catalogue.hinted_handoff import (
-    ALONE,
-    AT_ONCE,
+    HINTS_SURVIVE_CRASH,
+    HOLDERS_DELIVER_INDEPENDENTLY,
     LEFT,
+    REPAIRED_ONLY_BY_HINTS,
     SLOPPY,
-    SURVIVE,
     HintedHandoff,
 )
 from tests.unit.chaos.checkers.histories import HINTS, PRIMARIES, HistoryBuilder, fault, marks
@@ -64,37 +64,39 @@ def test_predicts_one_hint_per_key_written_during_outage() -> None:
     findings = concluded()
     assert (held(findings).measured, held(findings).predicted) == (2.0, 2)
     others = {one.rule: one.verdict for one in findings.rules if one.verdict is not Verdict.PASS}
-    assert others == {AT_ONCE.name: Verdict.SKIPPED}  # only the killed node held hints
+    assert others == {
+        HOLDERS_DELIVER_INDEPENDENTLY.name: Verdict.SKIPPED
+    }  # only the killed node held hints
 
 
-@pytest.mark.violates("hinted_handoff.SURVIVE")
+@pytest.mark.violates("hinted_handoff.HINTS_SURVIVE_CRASH")
 def test_fewer_hints_than_keys_violate_prediction() -> None:
     assert not held(concluded(kept=-1.0)).is_as_predicted
 
 
 def test_losing_hints_when_their_holder_crashes_fails() -> None:
-    outcome = rule(concluded(delivered=1.0), SURVIVE)
+    outcome = rule(concluded(delivered=1.0), HINTS_SURVIVE_CRASH)
     assert outcome.verdict is Verdict.FAIL
     assert (outcome.checked, outcome.numbers) == (2, {"delivered": 1})
 
 
 def test_trial_is_invalid_if_crashed_node_held_no_hints() -> None:
-    assert rule(concluded(kept=0.0, delivered=0.0), SURVIVE).verdict is Verdict.INVALID
+    assert rule(concluded(kept=0.0, delivered=0.0), HINTS_SURVIVE_CRASH).verdict is Verdict.INVALID
 
 
-@pytest.mark.violates("hinted_handoff.AT_ONCE")
+@pytest.mark.violates("hinted_handoff.HOLDERS_DELIVER_INDEPENDENTLY")
 def test_handoff_blocked_by_another_dead_node_fails() -> None:
-    outcome = rule(concluded(left=3.0), AT_ONCE)
+    outcome = rule(concluded(left=3.0), HOLDERS_DELIVER_INDEPENDENTLY)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.numbers == {"undelivered": 3}
 
 
 def test_missing_hint_count_is_invalid() -> None:
-    assert rule(concluded(left=None), AT_ONCE).verdict is Verdict.INVALID
+    assert rule(concluded(left=None), HOLDERS_DELIVER_INDEPENDENTLY).verdict is Verdict.INVALID
 
 
-@pytest.mark.violates("hinted_handoff.ALONE")
+@pytest.mark.violates("hinted_handoff.REPAIRED_ONLY_BY_HINTS")
 def test_repair_by_anti_entropy_makes_trial_invalid() -> None:
-    outcome = rule(concluded(mended=1.0), ALONE)
+    outcome = rule(concluded(mended=1.0), REPAIRED_ONLY_BY_HINTS)
     assert outcome.verdict is Verdict.INVALID
     assert outcome.numbers["by_anti_entropy"] == 1

@@ -6,7 +6,7 @@ from chaos.checkers.recordings.recording import Action
 from chaos.checkers.rules import quorum_intersection
 from chaos.experiments.catalogue.halves import MODES
 from chaos.experiments.catalogue.isolate_one import SIDES, IsolateOne
-from chaos.experiments.runner.judging import AS_PREDICTED, judge_run
+from chaos.experiments.runner.judging import MEASUREMENTS_MATCH_PREDICTIONS, judge_run
 from tests.unit.chaos.experiments.recordings import Cut, recording
 
 STRICT = MODES[0]
@@ -30,17 +30,17 @@ def outcome(judgement: RunJudgement, rule: Rule) -> tuple[Verdict, list[tuple]]:
 
 def test_only_isolated_node_loses_quorum() -> None:
     judgement = judged()
-    assert outcome(judgement, AS_PREDICTED)[0] is Verdict.PASS
+    assert outcome(judgement, MEASUREMENTS_MATCH_PREDICTIONS)[0] is Verdict.PASS
     assert quorum_intersection.RULE.name in {one.rule for one in judgement.findings.skipped_rules}
 
 
 def test_quorum_success_on_isolated_node_fails() -> None:
-    verdict, missed = outcome(judged(alone=True), AS_PREDICTED)
+    verdict, missed = outcome(judged(alone=True), MEASUREMENTS_MATCH_PREDICTIONS)
     assert verdict is Verdict.FAIL
     assert missed == [("alone", 100, 0)]
 
 
 def test_unavailable_majority_fails() -> None:
-    verdict, missed = outcome(judged(others=False), AS_PREDICTED)
+    verdict, missed = outcome(judged(others=False), MEASUREMENTS_MATCH_PREDICTIONS)
     assert verdict is Verdict.FAIL
     assert missed == [("others", 0, 100)]

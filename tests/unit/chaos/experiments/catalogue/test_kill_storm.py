@@ -6,7 +6,12 @@ import pytest
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import RecordedFault
-from chaos.experiments.catalogue.kill_storm import RECOVERS, RECOVERS_S_MAX, STRICT, KillStorm
+from chaos.experiments.catalogue.kill_storm import (
+    KILLED_NODES_RECOVER,
+    RECOVERS_S_MAX,
+    STRICT,
+    KillStorm,
+)
 from tests.unit.chaos.checkers.histories import FAIL, NODES, OK, HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.findings import rule
 from tests.unit.chaos.experiments.recordings import recording
@@ -41,15 +46,15 @@ def concluded(*, back_after_s: float = 1.0, answered: bool = True) -> Findings:
 
 
 def test_slowest_restart_time_is_reported() -> None:
-    outcome = rule(concluded(back_after_s=1.5), RECOVERS)
+    outcome = rule(concluded(back_after_s=1.5), KILLED_NODES_RECOVER)
     assert outcome.verdict is Verdict.PASS
     assert outcome.checked == 12
     assert outcome.numbers["slowest_start_s"] == 1.5
 
 
-@pytest.mark.violates("kill_storm.RECOVERS")
+@pytest.mark.violates("kill_storm.KILLED_NODES_RECOVER")
 def test_slow_restart_fails() -> None:
-    outcome = rule(concluded(back_after_s=RECOVERS_S_MAX + 1), RECOVERS)
+    outcome = rule(concluded(back_after_s=RECOVERS_S_MAX + 1), KILLED_NODES_RECOVER)
     assert outcome.verdict is Verdict.FAIL
     assert (len(outcome.breaches), outcome.numbers["slowest_start_s"]) == (5, 21)
 

@@ -109,7 +109,7 @@ def test_reading_indeterminate_write_is_stale_only_if_seen_before_newer_write():
             "cut-loose",
             StoreKind.CLUSTER,
             Verdict.FAIL,
-            marks=pytest.mark.violates("leader.PROMISED"),
+            marks=pytest.mark.violates("leader.RULED_OUT_COSTS_ARE_ZERO"),
         ),
     ],
 )
@@ -172,7 +172,9 @@ def test_failed_logout_does_not_explain_lost_session(logout, verdict):
     ("gone", "lag_s", "verdict"),
     [
         ("c", 2.1, Verdict.PASS),
-        pytest.param("bc", 2.1, Verdict.FAIL, marks=pytest.mark.violates("regions.WITHIN_LAG")),
+        pytest.param(
+            "bc", 2.1, Verdict.FAIL, marks=pytest.mark.violates("regions.LOSS_IS_WITHIN_LAG")
+        ),
         ("ac", 2.1, Verdict.FAIL),
         ("c", 0.5, Verdict.FAIL),
         ("bc", 60, Verdict.INVALID),
@@ -193,7 +195,12 @@ def test_region_outage_may_lose_only_local_writes_within_replication_lag(gone, l
     ("side", "at_s", "verdict"),
     [
         ("us", 6, Verdict.SKIPPED),
-        pytest.param("us", 4, Verdict.FAIL, marks=pytest.mark.violates("regions.ANSWERED")),
+        pytest.param(
+            "us",
+            4,
+            Verdict.FAIL,
+            marks=pytest.mark.violates("regions.RUNNING_REGIONS_ARE_AVAILABLE"),
+        ),
         ("eu", 6, Verdict.FAIL),
     ],
 )

@@ -43,8 +43,8 @@ def verdicts(expectation, *trials):
     return [outcome.verdict for outcome in expectation(trials).rules]
 
 
-@pytest.mark.violates("token_bucket.ANSWERED")
-@pytest.mark.violates("token_bucket.SERVED_AGAIN")
+@pytest.mark.violates("token_bucket.RUNNING_NODES_ARE_AVAILABLE")
+@pytest.mark.violates("token_bucket.KEY_RECOVERS_AFTER_KILL")
 def test_token_bucket_fails_after_a_long_outage():
     check = token_bucket.check_calls_answered
     assert verdicts(check, with_reads()) == [PASS, PASS]
@@ -52,8 +52,8 @@ def test_token_bucket_fails_after_a_long_outage():
     assert verdicts(check, with_reads(fails_until_s=5)) == [FAIL, FAIL]
 
 
-@pytest.mark.violates("sick_node.ANSWERED")
-@pytest.mark.violates("sick_node.FAST")
+@pytest.mark.violates("sick_node.AVAILABLE_WITH_SLOW_NODE")
+@pytest.mark.violates("sick_node.TAIL_LATENCY_IS_BOUNDED")
 def test_sick_node_fails_if_requests_fail_or_are_slow():
     check, dead = sick_node.compare_with_dead_node, with_reads()
     assert verdicts(check, with_reads(), dead) == [PASS, PASS, FAIL, SKIPPED]  # no Redis requests
@@ -61,7 +61,7 @@ def test_sick_node_fails_if_requests_fail_or_are_slow():
     assert verdicts(check, with_reads(took_s=0.03), dead)[:2] == [PASS, FAIL]
 
 
-@pytest.mark.violates("read_repair.REPAIRED")
+@pytest.mark.violates("read_repair.READ_REPAIRS_ALL_REPLICAS")
 def test_read_repair_fails_if_a_key_still_differs():
     for after, verdict in (
         ({read_repair.LEFT: 0}, PASS),
@@ -72,7 +72,7 @@ def test_read_repair_fails_if_a_key_still_differs():
         assert verdicts(read_repair.check_read_repair, trial) == [verdict]
 
 
-@pytest.mark.violates("removed_node.REMOVED")
+@pytest.mark.violates("removed_node.NODE_STAYS_REMOVED")
 def test_removed_node_fails_if_it_is_listed_or_its_removal_is_forgotten():
     for back, forgot, verdict in (0, 0, PASS), (1, 0, FAIL), (0, 1, FAIL):
         trial = with_figures({removed_node.BACK: back, removed_node.FORGOT: forgot})
@@ -80,8 +80,8 @@ def test_removed_node_fails_if_it_is_listed_or_its_removal_is_forgotten():
     assert removed_node.check_stays_removed(with_figures({})).verdict is INVALID
 
 
-@pytest.mark.violates("small_disks.TAKEN")
-@pytest.mark.violates("small_disks.RECOVERS")
+@pytest.mark.violates("small_disks.LARGE_WRITES_FIT")
+@pytest.mark.violates("small_disks.DISK_SPACE_IS_RECLAIMED")
 def test_small_disks_fail_if_space_is_not_reclaimed():
     for figures, expected in (
         ({small_disks.FITTED: 9, small_disks.RECOVERED_S: 5}, [PASS, PASS]),
@@ -93,7 +93,7 @@ def test_small_disks_fail_if_space_is_not_reclaimed():
         assert verdicts(small_disks.check_free_space, trial) == expected
 
 
-@pytest.mark.violates("expiry.ASKED")
+@pytest.mark.violates("expiry.SKEWED_NODE_SERVED_READS")
 def test_expiry_is_invalid_without_reads_on_both_sides_of_it():
     history = HistoryBuilder()
     for note, verdict in (EARLY, INVALID), (LATE, PASS):
@@ -101,8 +101,8 @@ def test_expiry_is_invalid_without_reads_on_both_sides_of_it():
         assert verdicts(expiry.check_wrong_clock_was_read, history.trial()) == [verdict]
 
 
-@pytest.mark.violates("linearizable.SERVED")
-@pytest.mark.violates("linearizable.NO_ORDER")
+@pytest.mark.violates("linearizable.EVERY_COMMAND_TYPE_RAN")
+@pytest.mark.violates("linearizable.MERGING_IS_NOT_LINEARIZABLE")
 def test_linearizable_is_invalid_if_clients_only_read():
     history = HistoryBuilder(head={"faults": (fault("kill", 0, 10, "n5"),)})
     for mode in linearizable.LINEARIZABLE, linearizable.LOOSE:
@@ -110,7 +110,7 @@ def test_linearizable_is_invalid_if_clients_only_read():
     assert verdicts(linearizable.compare_databases, history.trial()) == [INVALID, INVALID]
 
 
-@pytest.mark.violates("jobs.MEASURED")
+@pytest.mark.violates("jobs.JOBS_WERE_COUNTED")
 def test_job_counts_are_invalid_unless_the_queue_was_drained():
     for is_drained, verdict in (True, PASS), (False, INVALID):
         counts = JobCounts(pushed=2, lost=1, run_twice=1, unknown_pops=0, is_drained=is_drained)

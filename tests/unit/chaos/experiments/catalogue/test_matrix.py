@@ -59,7 +59,7 @@ def test_set_with_all_additions_passes() -> None:
     assert outcome.checked == 2
 
 
-@pytest.mark.violates("additions.NOTHING_LOST")
+@pytest.mark.violates("additions.NO_ADDITION_IS_LOST")
 def test_sibling_set_with_lost_addition_fails() -> None:
     outcome = check_set_additions(sets(element(2, "y")))
     assert outcome.verdict is Verdict.FAIL

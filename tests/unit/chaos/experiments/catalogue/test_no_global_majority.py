@@ -6,9 +6,9 @@ from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.experiments.catalogue.no_global_majority import (
     BRIDGE,
+    PEER_STATUS_IS_STABLE,
     RING,
     SHAPES,
-    STEADY,
     NoGlobalMajority,
 )
 from tests.unit.chaos.checkers.histories import NODES, HistoryBuilder, fault, marks
@@ -41,18 +41,18 @@ def concluded(*, changes: float = 0.0, known: bool = True) -> Findings:
 
 @pytest.mark.parametrize("shape", [RING, BRIDGE])
 def test_stable_peer_status_passes(shape: str) -> None:
-    assert rule(concluded(changes=2.0), STEADY, shape).verdict is Verdict.PASS
+    assert rule(concluded(changes=2.0), PEER_STATUS_IS_STABLE, shape).verdict is Verdict.PASS
 
 
-@pytest.mark.violates("no_global_majority.STEADY")
+@pytest.mark.violates("no_global_majority.PEER_STATUS_IS_STABLE")
 def test_flapping_peer_status_fails() -> None:
-    outcome = rule(concluded(changes=60.0), STEADY, RING)
+    outcome = rule(concluded(changes=60.0), PEER_STATUS_IS_STABLE, RING)
     assert outcome.verdict is Verdict.FAIL
     assert round(outcome.numbers["changes_per_node_and_minute"], 1) == 24.2
 
 
 def test_undetected_partition_makes_trial_invalid() -> None:
-    assert rule(concluded(known=False), STEADY, RING).verdict is Verdict.INVALID
+    assert rule(concluded(known=False), PEER_STATUS_IS_STABLE, RING).verdict is Verdict.INVALID
 
 
 def test_tables_list_reachable_nodes_per_coordinator() -> None:

@@ -6,7 +6,7 @@ from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, StoredSibling, Trial
 from chaos.experiments.catalogue.one_way import ALL, REPLIES, REQUESTS, OneWay, check_applied_once
-from chaos.experiments.runner.judging import AS_PREDICTED, judge_run
+from chaos.experiments.runner.judging import MEASUREMENTS_MATCH_PREDICTIONS, judge_run
 from tests.unit.chaos.checkers.histories import INFO, HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.findings import rows
 from tests.unit.chaos.experiments.recordings import named, recording
@@ -53,12 +53,16 @@ def test_write_that_was_read_and_later_overwritten_counts_as_applied() -> None:
 
 def test_delivered_but_missing_write_violates_prediction() -> None:
     run = recording(trial(ALL), trial(REPLIES, kept=False), trial(REQUESTS), experiment="one-way")
-    [outcome] = [r for r in judge_run(OneWay(), run).findings.rules if r.rule == AS_PREDICTED.name]
+    [outcome] = [
+        r
+        for r in judge_run(OneWay(), run).findings.rules
+        if r.rule == MEASUREMENTS_MATCH_PREDICTIONS.name
+    ]
     assert outcome.verdict is Verdict.FAIL
     assert (len(outcome.breaches), done_percent(OneWay().conclude(run))) == (1, 0)
 
 
-@pytest.mark.violates("one_way.ONCE")
+@pytest.mark.violates("one_way.NO_WRITE_IS_STORED_TWICE")
 def test_write_applied_twice_fails() -> None:
     outcome = check_applied_once(trial(REPLIES, twice=True))
     assert outcome.verdict is Verdict.FAIL

@@ -4,7 +4,12 @@ import pytest
 
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
-from chaos.experiments.catalogue.partial import EQUAL, MODES, RELAYED, PartialSplit
+from chaos.experiments.catalogue.partial import (
+    EQUAL,
+    MODES,
+    REPLICAS_CONVERGE_DURING_CUT,
+    PartialSplit,
+)
 from tests.unit.chaos.checkers.histories import NODES, HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.findings import looked, observed, rule
 from tests.unit.chaos.experiments.recordings import recording
@@ -35,18 +40,18 @@ def concluded(*, equal: bool = True, asked: str = "n1") -> Findings:
 
 def test_convergence_through_other_nodes_passes() -> None:
     findings = concluded()
-    assert rule(findings, RELAYED).verdict is Verdict.PASS
+    assert rule(findings, REPLICAS_CONVERGE_DURING_CUT).verdict is Verdict.PASS
     assert observed(findings, "equal_s", "hints_delivered_meanwhile") == [(1.5, 10)]
 
 
-@pytest.mark.violates("partial.RELAYED")
+@pytest.mark.violates("partial.REPLICAS_CONVERGE_DURING_CUT")
 def test_failure_to_converge_during_partition_fails() -> None:
     findings = concluded(equal=False)
-    outcome = rule(findings, RELAYED)
+    outcome = rule(findings, REPLICAS_CONVERGE_DURING_CUT)
     assert outcome.verdict is Verdict.FAIL
     late = [one.group for one in findings.measurements if one.measured is None]
     assert late == ["strict 2/2"]
 
 
 def test_trial_without_relayed_writes_is_invalid() -> None:
-    assert rule(concluded(asked="n3"), RELAYED).verdict is Verdict.INVALID
+    assert rule(concluded(asked="n3"), REPLICAS_CONVERGE_DURING_CUT).verdict is Verdict.INVALID

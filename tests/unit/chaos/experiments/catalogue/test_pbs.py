@@ -18,7 +18,12 @@ from chaos.checkers.recordings.recording import (
     Trial,
     TrialMetadata,
 )
-from chaos.experiments.catalogue.pbs import PREDICTED, READERS, TRACED, StalenessPrediction
+from chaos.experiments.catalogue.pbs import (
+    READERS,
+    STALENESS_MATCHES_PREDICTION,
+    TRACED,
+    StalenessPrediction,
+)
 from chaos.experiments.measurements.delays import MeasuredDelays
 from chaos.experiments.trial.plan import NODES
 from chaos.workloads.timed_reads import format_lag_note
@@ -167,19 +172,19 @@ def test_staleness_matching_prediction_passes(network: Network) -> None:
     for number in range(5, 55):
         network.look(ONE, number)
     found = conclude(network)
-    assert rule(found, PREDICTED, "delayed").verdict is Verdict.PASS, rule(
-        found, PREDICTED, "delayed"
+    assert rule(found, STALENESS_MATCHES_PREDICTION, "delayed").verdict is Verdict.PASS, rule(
+        found, STALENESS_MATCHES_PREDICTION, "delayed"
     )
     one = found.staleness[0]
     assert [point.after_ms for point in one.points] == [5, 10, 25, 50, 100, 150]
     assert one.points[0].measured < one.points[-1].measured
 
 
-@pytest.mark.violates("pbs.PREDICTED")
+@pytest.mark.violates("pbs.STALENESS_MATCHES_PREDICTION")
 def test_reads_staler_than_predicted_fail(network: Network) -> None:
     for number in range(5, 55):
         network.look(ONE, number, shown=False)
-    outcome = rule(conclude(network), PREDICTED, "delayed")
+    outcome = rule(conclude(network), STALENESS_MATCHES_PREDICTION, "delayed")
     assert outcome.verdict is Verdict.FAIL
     assert outcome.breaches
     assert {(point.measured, point.reads) for point in conclude(network).staleness[0].points} == {
@@ -190,7 +195,7 @@ def test_reads_staler_than_predicted_fail(network: Network) -> None:
 def test_reads_fresher_than_predicted_fail(network: Network) -> None:
     for number in range(5, 55):
         network.look(ONE, number, shown=True)
-    assert rule(conclude(network), PREDICTED, "delayed").verdict is Verdict.FAIL
+    assert rule(conclude(network), STALENESS_MATCHES_PREDICTION, "delayed").verdict is Verdict.FAIL
 
 
 def test_too_few_reads_with_jitter_are_invalid() -> None:
@@ -198,14 +203,16 @@ def test_too_few_reads_with_jitter_are_invalid() -> None:
     network.trace()
     for number in range(5, 10):
         network.look(ONE, number)
-    assert rule(conclude(network), PREDICTED, "delayed").verdict is Verdict.INVALID
+    assert (
+        rule(conclude(network), STALENESS_MATCHES_PREDICTION, "delayed").verdict is Verdict.INVALID
+    )
 
 
 def test_trial_without_link_measurements_is_invalid() -> None:
     network = Network()
     for number in range(5, 55):
         network.look(ONE, number)
-    outcome = rule(conclude(network), PREDICTED, "delayed")
+    outcome = rule(conclude(network), STALENESS_MATCHES_PREDICTION, "delayed")
     assert outcome.verdict is Verdict.INVALID
     assert any("n1>n2" in reason for reason in outcome.unknown)
 

@@ -11,8 +11,8 @@ from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Operation
 from chaos.experiments.catalogue.quorum_is_not_atomic import (
     ALL,
-    DECIDED,
-    FOUND,
+    EVERY_KEY_WAS_CHECKED,
+    NON_LINEARIZABLE_HISTORY_FOUND,
     ONE,
     QUORUM,
     QuorumIsNotAtomic,
@@ -55,20 +55,23 @@ def test_read_inversion_is_detected_and_drawn() -> None:
     explained(history, "k1")
     went_back(history, "k2")
     found = conclude(history)
-    assert rule(found, FOUND).verdict is Verdict.PASS
-    assert (rule(found, FOUND).checked, rule(found, FOUND).numbers) == (2, {"not_linearizable": 1})
+    assert rule(found, NON_LINEARIZABLE_HISTORY_FOUND).verdict is Verdict.PASS
+    assert (
+        rule(found, NON_LINEARIZABLE_HISTORY_FOUND).checked,
+        rule(found, NON_LINEARIZABLE_HISTORY_FOUND).numbers,
+    ) == (2, {"not_linearizable": 1})
     [drawn] = found.lanes
-    assert drawn.highlight == rule(found, FOUND).evidence == (5, 6, 7, 8)
+    assert drawn.highlight == rule(found, NON_LINEARIZABLE_HISTORY_FOUND).evidence == (5, 6, 7, 8)
     assert "r1 used n2, r2 used n3" in drawn.description
     assert "in flight until 3.100 s" in drawn.description
 
 
-@pytest.mark.violates("quorum_is_not_atomic.FOUND")
+@pytest.mark.violates("quorum_is_not_atomic.NON_LINEARIZABLE_HISTORY_FOUND")
 def test_trial_without_linearizability_violation_is_invalid() -> None:
     history = make_history()
     explained(history, "k1")
     found = conclude(history)
-    assert rule(found, FOUND).verdict is Verdict.INVALID
+    assert rule(found, NON_LINEARIZABLE_HISTORY_FOUND).verdict is Verdict.INVALID
     assert not found.lanes
 
 
@@ -76,7 +79,7 @@ def test_read_inversion_before_delay_is_injected_is_ignored() -> None:
     history = make_history()
     explained(history, "k1")
     went_back(history, "k2", begun_s=0.5)
-    assert rule(conclude(history), FOUND).verdict is Verdict.INVALID
+    assert rule(conclude(history), NON_LINEARIZABLE_HISTORY_FOUND).verdict is Verdict.INVALID
 
 
 def test_stale_single_replica_read_is_counted() -> None:
@@ -109,7 +112,7 @@ def test_diagram_prefers_counterexample_with_two_readers() -> None:
     assert drawn.title.endswith("k2 is not linearizable")
 
 
-@pytest.mark.violates("quorum_is_not_atomic.DECIDED")
+@pytest.mark.violates("quorum_is_not_atomic.EVERY_KEY_WAS_CHECKED")
 def test_abandoned_linearizability_check_makes_trial_invalid(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -118,6 +121,6 @@ def test_abandoned_linearizability_check_makes_trial_invalid(
 
     history = make_history()
     went_back(history, "k1")
-    assert rule(conclude(history), DECIDED).verdict is Verdict.PASS
+    assert rule(conclude(history), EVERY_KEY_WAS_CHECKED).verdict is Verdict.PASS
     monkeypatch.setattr(history_check, "check_each_key_linearizable", give_up)
-    assert rule(conclude(history), DECIDED).verdict is Verdict.INVALID
+    assert rule(conclude(history), EVERY_KEY_WAS_CHECKED).verdict is Verdict.INVALID

@@ -6,12 +6,12 @@ from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.experiments.catalogue.siblings_or_clocks import (
-    LOST,
+    LWW_LOSES_ADDITIONS,
     VARIANTS,
     SetVariant,
     SiblingsOrClocks,
 )
-from chaos.experiments.measurements.additions import NOTHING_LOST
+from chaos.experiments.measurements.additions import NO_ADDITION_IS_LOST
 from tests.unit.chaos.experiments.findings import observed, rows, rule
 from tests.unit.chaos.experiments.recordings import recording
 from tests.unit.chaos.experiments.sets import Kept, Sets
@@ -57,8 +57,8 @@ def test_variants_use_distinct_keys() -> None:
 
 def test_lww_loses_additions_and_siblings_do_not() -> None:
     findings = concluded(torn())
-    assert rule(findings, NOTHING_LOST).verdict is Verdict.PASS
-    assert rule(findings, LOST).verdict is Verdict.PASS
+    assert rule(findings, NO_ADDITION_IS_LOST).verdict is Verdict.PASS
+    assert rule(findings, LWW_LOSES_ADDITIONS).verdict is Verdict.PASS
     assert [figure.measured for figure in findings.measurements] == [
         25.0,
         25.0,
@@ -71,15 +71,15 @@ def test_lww_loses_additions_and_siblings_do_not() -> None:
 
 
 def test_addition_lost_with_siblings_fails() -> None:
-    outcome = rule(concluded(torn(loses=Conflicts.SIBLINGS)), NOTHING_LOST)
+    outcome = rule(concluded(torn(loses=Conflicts.SIBLINGS)), NO_ADDITION_IS_LOST)
     assert outcome.verdict is Verdict.FAIL
     assert len(outcome.breaches) == 2
     assert outcome.evidence
 
 
-@pytest.mark.violates("siblings_or_clocks.LOST")
+@pytest.mark.violates("siblings_or_clocks.LWW_LOSES_ADDITIONS")
 def test_lww_without_losses_fails() -> None:
-    outcome = rule(concluded(torn(without=LOCKED)), LOST)
+    outcome = rule(concluded(torn(without=LOCKED)), LWW_LOSES_ADDITIONS)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.numbers[f"{LOCKED.quorum}, lost_percent"] == 0
 
@@ -89,9 +89,9 @@ def test_trial_is_invalid_unless_both_sides_of_partition_add_elements() -> None:
     for variant in VARIANTS:
         sets.ends(kept(variant), sets.adds(kept(variant), "c1", 11, "1"))
     findings = concluded(sets)
-    assert rule(findings, NOTHING_LOST).verdict is Verdict.INVALID
-    assert rule(findings, LOST).verdict is Verdict.INVALID
-    assert all(" B " in reason for reason in rule(findings, NOTHING_LOST).unknown)
+    assert rule(findings, NO_ADDITION_IS_LOST).verdict is Verdict.INVALID
+    assert rule(findings, LWW_LOSES_ADDITIONS).verdict is Verdict.INVALID
+    assert all(" B " in reason for reason in rule(findings, NO_ADDITION_IS_LOST).unknown)
 
 
 def test_table_counts_additions_per_variant() -> None:

@@ -8,12 +8,12 @@ from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Action, Placement
 from chaos.experiments.catalogue.slow_replica import (
-    ALIVE,
     ALL,
-    GOES_ON,
+    FULL_QUORUM_WAITS,
     ONE,
+    SLOW_NODE_IS_NOT_SUSPECTED,
+    SMALLER_QUORUM_DOES_NOT_WAIT,
     TWO,
-    WAITS,
     SlowReplica,
 )
 from tests.unit.chaos.checkers.histories import (
@@ -70,16 +70,16 @@ def test_only_requests_needing_all_replicas_are_delayed() -> None:
     assert all(figure.is_as_predicted for figure in findings.measurements)
 
 
-@pytest.mark.violates("slow_replica.WAITS")
+@pytest.mark.violates("slow_replica.FULL_QUORUM_WAITS")
 def test_full_quorum_response_faster_than_delay_fails() -> None:
-    outcome = rule(concluded(all_ms=60), WAITS)
+    outcome = rule(concluded(all_ms=60), FULL_QUORUM_WAITS)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence
 
 
-@pytest.mark.violates("slow_replica.GOES_ON")
+@pytest.mark.violates("slow_replica.SMALLER_QUORUM_DOES_NOT_WAIT")
 def test_waiting_for_extra_replica_fails() -> None:
-    assert rule(concluded(two_ms=220), GOES_ON).verdict is Verdict.FAIL
+    assert rule(concluded(two_ms=220), SMALLER_QUORUM_DOES_NOT_WAIT).verdict is Verdict.FAIL
 
 
 def test_excessive_wait_violates_prediction() -> None:
@@ -88,22 +88,22 @@ def test_excessive_wait_violates_prediction() -> None:
 
 def test_general_slowdown_is_not_attributed_to_slow_replica() -> None:
     findings = concluded(two_ms=141, usual_ms=140, all_ms=375)
-    assert rule(findings, GOES_ON).verdict is Verdict.PASS
+    assert rule(findings, SMALLER_QUORUM_DOES_NOT_WAIT).verdict is Verdict.PASS
     assert all(figure.is_as_predicted for figure in findings.measurements)
 
 
 def test_overloaded_machine_makes_trial_invalid() -> None:
-    outcome = rule(concluded(two_ms=700, usual_ms=690, all_ms=900), GOES_ON)
+    outcome = rule(concluded(two_ms=700, usual_ms=690, all_ms=900), SMALLER_QUORUM_DOES_NOT_WAIT)
     assert outcome.verdict is Verdict.INVALID
     assert is_unknown_for(outcome, "690")
 
 
-@pytest.mark.violates("slow_replica.ALIVE")
+@pytest.mark.violates("slow_replica.SLOW_NODE_IS_NOT_SUSPECTED")
 def test_slow_node_marked_down_fails() -> None:
-    assert rule(concluded(up=4), ALIVE).verdict is Verdict.FAIL
+    assert rule(concluded(up=4), SLOW_NODE_IS_NOT_SUSPECTED).verdict is Verdict.FAIL
 
 
 def test_hints_for_slow_node_fail() -> None:
-    outcome = rule(concluded(hints=20), ALIVE)
+    outcome = rule(concluded(hints=20), SLOW_NODE_IS_NOT_SUSPECTED)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.numbers["hints_stored"] == 20

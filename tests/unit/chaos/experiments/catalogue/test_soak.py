@@ -5,7 +5,7 @@ import pytest
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import Outcome, Trial
 from chaos.experiments.catalogue.index import find_experiments
-from chaos.experiments.catalogue.soak import RECOVERED, Soak, check_recovery
+from chaos.experiments.catalogue.soak import AVAILABLE_AFTER_HEALING, Soak, check_recovery
 from chaos.experiments.catalogue.soak_plan import ROUND_S
 from chaos.faults.links import CutKind
 from tests.unit.chaos.checkers.histories import HistoryBuilder, fault, marks
@@ -29,11 +29,11 @@ def trial(*, answered: int, refused: int, healed_s: float = 24.0) -> Trial:
 
 def test_recovered_cluster_passes() -> None:
     outcome = check_recovery(trial(answered=98, refused=2))
-    assert (outcome.rule, outcome.verdict) == (RECOVERED.name, Verdict.PASS)
+    assert (outcome.rule, outcome.verdict) == (AVAILABLE_AFTER_HEALING.name, Verdict.PASS)
     assert (outcome.checked, outcome.numbers["answered_percent"]) == (100, 98)
 
 
-@pytest.mark.violates("soak.RECOVERED")
+@pytest.mark.violates("soak.AVAILABLE_AFTER_HEALING")
 def test_unrecovered_cluster_fails_with_evidence() -> None:
     outcome = check_recovery(trial(answered=90, refused=10))
     assert outcome.verdict is Verdict.FAIL

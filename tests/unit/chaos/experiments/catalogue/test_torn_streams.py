@@ -12,9 +12,9 @@ from chaos.checkers.recordings.recording import Operation, Outcome
 from chaos.experiments.catalogue.torn_streams import (
     AFTERWARDS,
     BEFORE,
-    CLASSIFIED,
-    CLOSED,
-    RECOVERS,
+    BROKEN_CONNECTIONS_ARE_CLOSED,
+    ERRORS_ARE_EXPLAINED,
+    NODES_RECONNECT,
     STRICT,
     TURNS,
     TornStreams,
@@ -67,31 +67,33 @@ def test_completed_requests_and_restored_connections_pass() -> None:
 @pytest.mark.parametrize(
     ("error", "status"), [(NEVER_RETURNED, None), ("", None), ("it broke", 500)]
 )
-@pytest.mark.violates("torn_streams.CLASSIFIED")
+@pytest.mark.violates("torn_streams.ERRORS_ARE_EXPLAINED")
 def test_unclassified_request_error_fails(error: str, status: int | None) -> None:
-    outcome = rule(concluded(error=error, status=status), CLASSIFIED)
+    outcome = rule(concluded(error=error, status=status), ERRORS_ARE_EXPLAINED)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (0,))
 
 
-@pytest.mark.violates("torn_streams.RECOVERS")
+@pytest.mark.violates("torn_streams.NODES_RECONNECT")
 def test_request_errors_after_healing_fail() -> None:
-    outcome = rule(concluded(after=FAIL), RECOVERS)
+    outcome = rule(concluded(after=FAIL), NODES_RECONNECT)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (2,))
 
 
 def test_peer_not_reconnected_fails() -> None:
-    outcome = rule(concluded(peers=3.0), RECOVERS)
+    outcome = rule(concluded(peers=3.0), NODES_RECONNECT)
     assert outcome.verdict is Verdict.FAIL
     assert [one.node for one in outcome.breaches] == ["n2"]
 
 
-@pytest.mark.violates("torn_streams.CLOSED")
+@pytest.mark.violates("torn_streams.BROKEN_CONNECTIONS_ARE_CLOSED")
 def test_leaked_file_descriptors_fail() -> None:
-    assert rule(concluded(files=45.0), CLOSED).verdict is Verdict.FAIL
+    assert rule(concluded(files=45.0), BROKEN_CONNECTIONS_ARE_CLOSED).verdict is Verdict.FAIL
 
 
 def test_descriptor_rule_is_skipped_without_metric() -> None:
-    assert CLOSED.name not in {outcome.rule for outcome in concluded(files=None).rules}
+    assert BROKEN_CONNECTIONS_ARE_CLOSED.name not in {
+        outcome.rule for outcome in concluded(files=None).rules
+    }
 
 
 def test_each_round_affects_half_the_links_and_fault_kinds_are_balanced() -> None:

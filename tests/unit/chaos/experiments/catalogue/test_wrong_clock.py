@@ -8,14 +8,14 @@ from chaos.experiments.catalogue.wrong_clock import (
     FAR,
     LAST,
     NEAR,
-    ORDERED,
     SEEN,
     SIBLINGS,
+    SKEWED_NODE_IS_NOT_SUSPECTED,
     SLOW,
-    TRUSTED,
+    SLOW_CLOCK_WRITE_SUPERSEDES,
     WrongClock,
 )
-from chaos.experiments.measurements.additions import NOTHING_LOST
+from chaos.experiments.measurements.additions import NO_ADDITION_IS_LOST
 from tests.unit.chaos.checkers.histories import fault, marks, sample
 from tests.unit.chaos.experiments.findings import looked, observed, rule
 from tests.unit.chaos.experiments.recordings import recording
@@ -91,32 +91,32 @@ def test_skew_without_effect_violates_prediction() -> None:
     }
 
 
-@pytest.mark.violates("wrong_clock.ORDERED")
+@pytest.mark.violates("wrong_clock.SLOW_CLOCK_WRITE_SUPERSEDES")
 def test_losing_to_a_value_the_coordinator_already_saw_is_violation() -> None:
     sets = make_sets()
     connected(sets, last_stays=False)
-    outcome = rule(concluded(sets), ORDERED)
+    outcome = rule(concluded(sets), SLOW_CLOCK_WRITE_SUPERSEDES)
     assert outcome.verdict is Verdict.FAIL
     assert len(outcome.evidence) == 2
 
 
 def test_trial_without_overwrite_through_skewed_node_is_invalid() -> None:
-    assert rule(concluded(make_sets()), ORDERED).verdict is Verdict.INVALID
+    assert rule(concluded(make_sets()), SLOW_CLOCK_WRITE_SUPERSEDES).verdict is Verdict.INVALID
 
 
 def test_addition_lost_with_siblings_fails() -> None:
     sets = make_sets()
-    assert rule(concluded(sets), NOTHING_LOST).verdict is Verdict.PASS
+    assert rule(concluded(sets), NO_ADDITION_IS_LOST).verdict is Verdict.PASS
     sets.states.clear()
     sets.ends(SET, sets.operations[-1])
-    assert rule(concluded(sets), NOTHING_LOST).verdict is Verdict.FAIL
+    assert rule(concluded(sets), NO_ADDITION_IS_LOST).verdict is Verdict.FAIL
 
 
-@pytest.mark.violates("wrong_clock.TRUSTED")
+@pytest.mark.violates("wrong_clock.SKEWED_NODE_IS_NOT_SUSPECTED")
 def test_node_suspected_for_clock_skew_fails() -> None:
     sets = make_sets()
     sets.samples = (*WELL, looked(6.0, n4={"up": 4.0}))
-    outcome = rule(concluded(sets), TRUSTED)
+    outcome = rule(concluded(sets), SKEWED_NODE_IS_NOT_SUSPECTED)
     assert outcome.verdict is Verdict.FAIL
     assert [one.node for one in outcome.breaches] == ["n4"]
 
@@ -124,9 +124,9 @@ def test_node_suspected_for_clock_skew_fails() -> None:
 def test_suspicion_during_restart_or_cut_is_allowed() -> None:
     sets = make_sets()
     sets.samples = (looked(1.5, n4={"up": 4.0}), *WELL, looked(12.0, n4={"up": 3.0}))
-    assert rule(concluded(sets), TRUSTED).verdict is Verdict.PASS
+    assert rule(concluded(sets), SKEWED_NODE_IS_NOT_SUSPECTED).verdict is Verdict.PASS
     sets.samples = ()
-    assert rule(concluded(sets), TRUSTED).verdict is Verdict.INVALID
+    assert rule(concluded(sets), SKEWED_NODE_IS_NOT_SUSPECTED).verdict is Verdict.INVALID
 
 
 def test_write_lost_to_earlier_write_has_request_diagram() -> None:

@@ -144,7 +144,7 @@ def test_requests_on_every_side_pass() -> None:
     assert outcome.numbers == {"fewest_requests": 7}
 
 
-@pytest.mark.violates("availability.ASKED")
+@pytest.mark.violates("availability.ALL_SIDES_HAD_REQUESTS")
 def test_side_without_requests_during_fault_is_invalid() -> None:
     cut = on_both_sides()
     cut.asks("A", PUT, [9.0, *KNOWN])

@@ -77,7 +77,7 @@ def test_rebalance_may_span_whole_fault():
 
 
 @pytest.mark.parametrize("flaw", [{"has_moved": False}, {"digest": None}])
-@pytest.mark.violates("moves.ENDED")
+@pytest.mark.violates("moves.REBALANCING_COMPLETES")
 def test_rebalance_fails_if_unfinished_or_new_node_is_empty(flaw):
     assert check_rebalancing_ended([trial(**flaw)]).rules[0].verdict is Verdict.FAIL
 
@@ -86,7 +86,9 @@ def test_rebalance_fails_if_unfinished_or_new_node_is_empty(flaw):
     ("at_s", "verdict"),
     [
         (12.0, Verdict.PASS),
-        pytest.param(14.0, Verdict.FAIL, marks=pytest.mark.violates("moves.ANSWERED")),
+        pytest.param(
+            14.0, Verdict.FAIL, marks=pytest.mark.violates("moves.EVERY_REQUEST_SUCCEEDS")
+        ),
     ],
 )
 def test_failed_requests_count_only_after_rebalance_starts(at_s, verdict):

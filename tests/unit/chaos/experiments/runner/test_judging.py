@@ -18,10 +18,10 @@ from chaos.checkers.rules import health, lost_writes
 from chaos.checkers.support.arrivals import LATE_S_MAX, OVERFULL
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.runner.judging import (
-    AS_PREDICTED,
-    SENT,
-    TO_THE_END,
-    TRIED,
+    MEASUREMENTS_MATCH_PREDICTIONS,
+    PLANNED_LOAD_WAS_SENT,
+    TRIAL_COMPLETED,
+    TRIAL_HAD_FAULTS_AND_WRITES,
     check_load_was_sent,
     find_anomalies,
     judge_run,
@@ -159,18 +159,18 @@ def test_judgement_includes_experiment_and_run_metadata() -> None:
 # What holds of nothing
 
 
-@pytest.mark.violates("judging.TRIED")
+@pytest.mark.violates("judging.TRIAL_HAD_FAULTS_AND_WRITES")
 def test_run_without_trials_is_invalid() -> None:
     judgement = judge_run(Concluding(Findings()), recording())
     assert judgement.verdict is INVALID
-    assert of_rule(judgement, TRIED).verdict is INVALID
+    assert of_rule(judgement, TRIAL_HAD_FAULTS_AND_WRITES).verdict is INVALID
 
 
 def test_trial_without_faults_is_invalid_unless_declared_fault_free() -> None:
     trial = named(healthy(), "storm")
     judgement = judged(trial, rules=[own(PASS)])
     assert judgement.verdict is INVALID
-    tried = of_rule(judgement, TRIED)
+    tried = of_rule(judgement, TRIAL_HAD_FAULTS_AND_WRITES)
     assert (tried.verdict, tried.numbers) == (INVALID, {"acknowledged_writes": 1, "faults": 0})
     assert judged(healthy(), rules=[own(PASS)]).verdict is PASS
 
@@ -180,7 +180,7 @@ def test_trial_without_acknowledged_writes_is_invalid() -> None:
     history.ends(history.write("x", outcome=Outcome.INFO))
     judgement = judged(history.trial(), rules=[own(PASS)])
     assert judgement.verdict is INVALID
-    tried = of_rule(judgement, TRIED)
+    tried = of_rule(judgement, TRIAL_HAD_FAULTS_AND_WRITES)
     assert (tried.verdict, tried.numbers["acknowledged_writes"]) == (INVALID, 0)
 
 
@@ -220,13 +220,15 @@ def row(measured: float, predicted: float | None = 40.0) -> Availability:
 def test_prediction_rule_is_omitted_without_predictions() -> None:
     figures = [figure(1.0, predicted=None), figure(1.0, within=None)]
     judgement = judged(healthy(), figures=figures, rows=[row(1.0, predicted=None)])
-    assert AS_PREDICTED.name not in {rule.rule for rule in judgement.findings.rules}
+    assert MEASUREMENTS_MATCH_PREDICTIONS.name not in {
+        rule.rule for rule in judgement.findings.rules
+    }
     assert judgement.verdict is PASS
 
 
 def test_matching_predictions_are_counted() -> None:
     judgement = judged(healthy(), figures=[figure(97.0)], rows=[row(43.0), row(37.0)])
-    outcome = of_rule(judgement, AS_PREDICTED)
+    outcome = of_rule(judgement, MEASUREMENTS_MATCH_PREDICTIONS)
     assert outcome.verdict is PASS
     assert outcome.checked == 3
 
@@ -239,10 +241,10 @@ def test_matching_predictions_are_counted() -> None:
         ([figure(100.0)], [row(43.1)]),
     ],
 )
-@pytest.mark.violates("judging.AS_PREDICTED")
+@pytest.mark.violates("judging.MEASUREMENTS_MATCH_PREDICTIONS")
 def test_missed_prediction_fails_run(figures: list[Measurement], rows: list[Availability]) -> None:
     judgement = judged(healthy(), figures=figures, rows=rows)
-    outcome = of_rule(judgement, AS_PREDICTED)
+    outcome = of_rule(judgement, MEASUREMENTS_MATCH_PREDICTIONS)
     assert (len(outcome.breaches), outcome.checked) == (1, 2)
     assert judgement.verdict is FAIL
 
@@ -250,14 +252,14 @@ def test_missed_prediction_fails_run(figures: list[Measurement], rows: list[Avai
 # Arrivals
 
 
-@pytest.mark.violates("judging.SENT")
+@pytest.mark.violates("judging.PLANNED_LOAD_WAS_SENT")
 def test_unsent_requests_make_run_invalid() -> None:
     history = HistoryBuilder()
     history.write("x")
     history.read(outcome=Outcome.FAIL)
     history.operations[-1] = msgspec.structs.replace(history.operations[-1], error=OVERFULL)
     outcome = check_load_was_sent(history.trial())
-    assert (outcome.rule, outcome.verdict) == (SENT.name, INVALID)
+    assert (outcome.rule, outcome.verdict) == (PLANNED_LOAD_WAS_SENT.name, INVALID)
     assert is_unknown_for(outcome, OVERFULL)
 
 
@@ -313,11 +315,11 @@ def test_healthy_trial_has_no_anomalies() -> None:
     assert (noted.stale, noted.lost) == (frozenset(), frozenset())
 
 
-@pytest.mark.violates("judging.TO_THE_END")
+@pytest.mark.violates("judging.TRIAL_COMPLETED")
 def test_aborted_script_never_passes() -> None:
     whole, short = judged(healthy()), judged(healthy(cut_short="the nodes do not notice"))
-    assert of_rule(whole, TO_THE_END).verdict is PASS
-    assert of_rule(short, TO_THE_END).verdict is FAIL
+    assert of_rule(whole, TRIAL_COMPLETED).verdict is PASS
+    assert of_rule(short, TRIAL_COMPLETED).verdict is FAIL
     assert short.verdict is FAIL
     assert observed(short.findings, "trial", "reason") == [("t", "the nodes do not notice")]
     leaking = healthy(cut_short="it", probes=(probe("leak test", passed=False),))
@@ -346,7 +348,7 @@ def test_unresponsive_node_fails_unless_machine_is_starved(trial, verdict):
     assert of_rule(judgement, health.RULE).verdict is verdict
     crashed = of_rule(judgement, health.RULE)
     assert "n3" in "".join([*crashed.unknown, *(one.description for one in crashed.breaches)])
-    assert of_rule(judgement, TO_THE_END).verdict is verdict
+    assert of_rule(judgement, TRIAL_COMPLETED).verdict is verdict
     assert judgement.verdict is verdict
     assert bool(reason_to_repeat_trial(Concluding(Findings()), trial)) == (verdict is INVALID)
 
