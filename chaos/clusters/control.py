@@ -239,7 +239,9 @@ class ClusterControl:
             before = await self.observer.read_stats(state.serving_nodes)
             # Some nodes are left out of the count of repairs: rebuilding a wiped disk also raises
             # the anti-entropy counters, and a paused node cannot report its counters.
-            uncounted = {node for node, of in before.items() if of["refill_nodes_left"]} | {
+            uncounted = {
+                node for node, metrics in before.items() if metrics["refill_nodes_left"]
+            } | {
                 node for node in self.nodes if faults.faults_of_node(node).keys() & _UNCOUNTED_KINDS
             }
             faults.end_kinds()
@@ -473,6 +475,6 @@ class ClusterControl:
 
 def _count_increase(before: _Figures, after: _Figures, names: Sequence[str]) -> int:
     """How much these counters have grown on the nodes in `after`. A new process starts at 0."""
-    by_pid = {of["os_pid"]: of for of in before.values()}
-    pairs = [(by_pid.get(of["os_pid"], {}), of) for of in after.values()]
+    by_pid = {metrics["os_pid"]: metrics for metrics in before.values()}
+    pairs = [(by_pid.get(metrics["os_pid"], {}), metrics) for metrics in after.values()]
     return int(sum(new[name] - old.get(name, 0) for old, new in pairs for name in names))

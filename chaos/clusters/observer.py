@@ -215,13 +215,16 @@ class Observer:
     async def find_refilling_nodes(self, nodes: Sequence[str]) -> list[str]:
         """The nodes that are rebuilding a lost disk, and do not count in reads until done."""
         figures = await self.read_stats(nodes)
-        return [node for node, of in figures.items() if of.get("refill_nodes_left")]
+        return [node for node, metrics in figures.items() if metrics.get("refill_nodes_left")]
 
     async def are_replicas_equal(self, nodes: Sequence[str]) -> bool:
         """Whether no node holds hints or orphaned partitions, and all hash trees are equal."""
         figures = await self.read_stats(nodes)
         # `--node-command` may start a release that does not count orphans.
-        is_left = any(of["hints_held"] or of.get("orphan_partitions") for of in figures.values())
+        is_left = any(
+            metrics["hints_held"] or metrics.get("orphan_partitions")
+            for metrics in figures.values()
+        )
         if is_left or len(figures) < len(nodes):
             return False
         return all([await self.has_equal_trees(node) for node in first_node_of_each_region(nodes)])
@@ -265,13 +268,13 @@ class Observer:
         )
 
     async def _of_each(
-        self, nodes: Iterable[str], of: Callable[[str], Awaitable[_T]]
+        self, nodes: Iterable[str], fetch: Callable[[str], Awaitable[_T]]
     ) -> dict[str, _T]:
         """The result of `of(node)` for each node that responds."""
 
         async def one(node: str) -> tuple[str, _T] | None:
             with suppress(DynamoError):
-                return node, await of(node)
+                return node, await fetch(node)
             return None
 
         return dict(filter(None, await asyncio.gather(*map(one, nodes))))
@@ -298,13 +301,13 @@ def _text(body_base64: str, content_type: str) -> str:
 _S = TypeVar("_S")
 
 
-async def _few_at_once(items: Iterable[_S], of: Callable[[_S], Awaitable[_T]]) -> list[_T]:
-    """Apply `of` to each item, a few at a time. The results are in order."""
+async def _few_at_once(items: Iterable[_S], fetch: Callable[[_S], Awaitable[_T]]) -> list[_T]:
+    """Apply `fetch` to each item, a few at a time. The results are in order."""
     places = asyncio.Semaphore(_AT_ONCE)
 
     async def one(item: _S) -> _T:
         async with places:
-            return await of(item)
+            return await fetch(item)
 
     async with first_error_task_group() as group:
         tasks = [group.create_task(one(item)) for item in items]

@@ -101,9 +101,10 @@ class SimulatedCluster(Cluster):
 
     def _draw_delay_s(self, delays: Sequence[Toxic]) -> float:
         draw = self._jitter.uniform
-        each = (toxic.attributes for toxic in delays)
+        attributes = (toxic.attributes for toxic in delays)
         return (
-            sum(toxic["latency"] + draw(-toxic["jitter"], toxic["jitter"]) for toxic in each) / 1000
+            sum(toxic["latency"] + draw(-toxic["jitter"], toxic["jitter"]) for toxic in attributes)
+            / 1000
         )
 
     async def _start(self, node: str, *, waits: bool) -> None:

@@ -127,7 +127,10 @@ class FileExperiment(Experiment):
             nodes=file.names,
             sides=sides,
             clients=clients_for_sides(
-                {s: [n for n in of if n not in down] or of for s, of in sides.items()}
+                {
+                    s: [n for n in members if n not in down] or members
+                    for s, members in sides.items()
+                }
             ),
             node=msgspec.to_builtins(msgspec.structs.replace(file.settings, hinted_handoff=True)),
             switches=_schedule_switches(file),

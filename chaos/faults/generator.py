@@ -91,7 +91,9 @@ def _cut_one_way(aim: FaultTarget) -> Fault:
 def _for_one_node(kind: str, **choices: Sequence[object]) -> Shape:
     def draw(aim: FaultTarget) -> Fault:
         victim = aim.draw_nodes_to_break()[0]
-        return Fault.of(kind, victim, **{name: aim.rng.choice(of) for name, of in choices.items()})
+        return Fault.of(
+            kind, victim, **{name: aim.rng.choice(values) for name, values in choices.items()}
+        )
 
     return draw
 

@@ -239,7 +239,8 @@ class _Case:
                     groups.append((at_s, []))
                 groups[-1][1].append(text)
             events += [
-                TimelineEntry(at_s, "fault", form.format("; ".join(all_))) for at_s, all_ in groups
+                TimelineEntry(at_s, "fault", form.format("; ".join(descriptions)))
+                for at_s, descriptions in groups
             ]
         return sorted(events)
 

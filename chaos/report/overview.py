@@ -29,7 +29,8 @@ def build_overview(
         (judgement, outcomes_deciding_verdict(judgement.findings.rules)) for judgement in judgements
     ]
     meaning = explain_verdict(
-        verdict, [outcome for _, all_ in entries for outcome in all_ if outcome.verdict is verdict]
+        verdict,
+        [outcome for _, deciding in entries for outcome in deciding if outcome.verdict is verdict],
     )
     template = make_jinja_environment().get_template("overview.html.j2")
     page = template.render(

@@ -99,8 +99,8 @@ def _fill(template: str, values: Mapping[str, object]) -> str:
         value, unit = (values[name], split_unit(name)[1]) if name else ("", "")
         if isinstance(value, Mapping):  # a number for each condition, such as a mode
             items = [
-                " ".join(filter(None, [_format_value(n, unit), noun, of]))
-                for of, n in value.items()
+                " ".join(filter(None, [_format_value(n, unit), noun, label]))
+                for label, n in value.items()
             ]
             value = join_words(items) or "none"
         elif isinstance(value, Proportion):
@@ -169,7 +169,7 @@ def _describe_costs(costs: Sequence[FaultCost]) -> str:
             "jobs lost": [cost.jobs.lost for cost in own if cost.jobs],
             "jobs run twice": [cost.jobs.run_twice for cost in own if cost.jobs],
         }
-        counts = ", ".join(f"{sum(each)} {name}" for name, each in sums.items() if each)
+        counts = ", ".join(f"{sum(values)} {name}" for name, values in sums.items() if values)
         sentences.append(f"{store}: {counts}.")
     return " ".join(sentences)
 

@@ -133,24 +133,24 @@ class CommandRun:
 
     async def _inject_until_recovery(self, control: ClusterControl) -> str:
         self._begun_s = asyncio.get_running_loop().time()
-        for each in self._schedule:
-            if await self._is_recovery_requested_within(each.at_s):
+        for scheduled in self._schedule:
+            if await self._is_recovery_requested_within(scheduled.at_s):
                 break
-            await self._break(control, each)
+            await self._break(control, scheduled)
         await control.recover()
         self._tell("cluster recovered and replicas converged; fault injection has stopped")
         return "recovered\n"
 
-    async def _break(self, control: ClusterControl, each: ScheduledFault) -> None:
+    async def _break(self, control: ClusterControl, scheduled: ScheduledFault) -> None:
         def begun() -> None:
             self._faults += 1
-            self._tell(f"{each.fault.sentence} ({each.fault})")
+            self._tell(f"{scheduled.fault.sentence} ({scheduled.fault})")
 
         before = ON_CHANGE_APPLIED.set(begun)
-        await control.inject(each.fault, each)
-        await self._is_recovery_requested_within(each.lasts_s)
+        await control.inject(scheduled.fault, scheduled)
+        await self._is_recovery_requested_within(scheduled.lasts_s)
         ON_CHANGE_APPLIED.set(lambda: self._tell("fault ended"))
-        await control.undo(each)
+        await control.undo(scheduled)
         ON_CHANGE_APPLIED.reset(before)
 
     async def _is_recovery_requested_within(self, wait_s: float) -> bool:

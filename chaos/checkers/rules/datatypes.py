@@ -30,7 +30,9 @@ def check(trial: Trial) -> RuleOutcome:
             read, updates.get(read.bucket_and_key, ())
         )
     ]
-    acknowledged = sum(update.outcome is Outcome.OK for some in updates.values() for update in some)
+    acknowledged = sum(
+        update.outcome is Outcome.OK for key_updates in updates.values() for update in key_updates
+    )
     numbers, unknown = {"acknowledged_updates": acknowledged}, describe_unread_keys(trial, updates)
     return RULE.judge(trial, len(reads), numbers, breaches=breaches, unknown=unknown)
 

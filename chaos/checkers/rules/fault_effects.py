@@ -209,7 +209,11 @@ def _disconnected(window: _Window) -> Numbers:
 
 def _lagged(window: _Window) -> Numbers:
     """A region's replication lag exceeded half of the fault's duration, and `LAG_S`."""
-    told = [of.get("region_lag_seconds", 0.0) for s in window.samples for of in s.nodes.values()]
+    told = [
+        metrics.get("region_lag_seconds", 0.0)
+        for s in window.samples
+        for metrics in s.nodes.values()
+    ]
     is_sign = max(told, default=0.0) > max(LAG_S, (window.span.until_s - window.span.from_s) / 2)
     return {"region_lag_s": max(told)} if is_sign else {}
 
@@ -267,7 +271,9 @@ def _slower(window: _Window) -> Numbers:
         if min(len(calm), len(asked)) < _REQUESTS_MIN:
             continue
         for percent in (50, 90):
-            usual_s, now_s = (quantiles(each, n=10)[percent // 10 - 1] for each in (calm, asked))
+            usual_s, now_s = (
+                quantiles(latencies_s, n=10)[percent // 10 - 1] for latencies_s in (calm, asked)
+            )
             if now_s > usual_s * _SLOWER and now_s > usual_s + _SLOWER_S:
                 where = end and f"_at_{end}"
                 return {f"rise_of_p{percent}_latency{where}_ms": 1000 * (now_s - usual_s)}
@@ -362,10 +368,10 @@ def _flushed_slower(window: _Window) -> Numbers:
     for node in sorted(window.nodes):
         usual_s, now_s = (
             median(
-                [sample.nodes.get(node, {}).get("commit_delay_seconds", 0) for sample in each]
+                [sample.nodes.get(node, {}).get("commit_delay_seconds", 0) for sample in samples]
                 or [0]
             )
-            for each in (calm, slow)
+            for samples in (calm, slow)
         )
         if now_s > usual_s * _SLOWER and now_s > usual_s + _SLOWER_S:
             return {f"rise_of_flush_time_at_{node}_ms": 1000 * (now_s - usual_s)}

@@ -83,7 +83,7 @@ def find_anomalies(trial: Trial) -> Anomalies:
     """
     bases = {op.based_on for op in trial.operations if op.is_write and op.is_answered}
     built_on = {text for op in trial.operations if op.index in bases for text in op.shown or ()}
-    lost = {index for some in find_lost_updates(trial).lost_by_key.values() for index in some}
+    lost = {index for indexes in find_lost_updates(trial).lost_by_key.values() for index in indexes}
     modes = {mode.name for mode in trial.head.modes if mode.conflicts is Conflicts.LWW}
     reads = check_reads_for_staleness(trial.operations, trial.head.modes)
     return Anomalies(

@@ -42,9 +42,9 @@ def check(trial: Trial) -> RuleOutcome:
         breach for read in reads for breach in check_read(read, writes.get(read.bucket_and_key, ()))
     ]
     won = 0
-    for place, some in writes.items():
+    for place, key_writes in writes.items():
         tried = requests_before_disk_loss(
-            trial, (operation for operation in some if operation.workload == "locks")
+            trial, (operation for operation in key_writes if operation.workload == "locks")
         )
         winners = [attempt for attempt in tried if attempt.outcome is Outcome.OK]
         won += len(winners)
@@ -52,7 +52,9 @@ def check(trial: Trial) -> RuleOutcome:
             clients = " and ".join(winner.client for winner in winners)
             text = f"{key_path(place)} was acquired by {clients}"
             breaches.append(Breach(text, tuple(winner.index for winner in winners)))
-    acknowledged = sum(write.outcome is Outcome.OK for some in writes.values() for write in some)
+    acknowledged = sum(
+        write.outcome is Outcome.OK for key_writes in writes.values() for write in key_writes
+    )
     numbers = {"acknowledged_writes": acknowledged, "locks_won": won}
     unknown = objects.describe_unread_keys(trial, writes)
     return RULE.judge(trial, len(reads), numbers, breaches=breaches, unknown=unknown)

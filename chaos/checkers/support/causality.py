@@ -139,9 +139,9 @@ class Causality:
         covered = _NOTHING
         for alternatives in self._alternatives(operation):
             known = [self._with_past(write) for write in alternatives]
-            certain_in_all = reduce(and_, (each.certain for each in known))
+            certain_in_all = reduce(and_, (past.certain for past in known))
             covered = covered.both(
-                _Known(certain_in_all, reduce(or_, (each.possible for each in known)))
+                _Known(certain_in_all, reduce(or_, (past.possible for past in known)))
             )
         return covered
 

@@ -77,8 +77,8 @@ def check_cart_items(trial: Trial) -> Iterator[Finding]:
     lost = [breach for carts in kept for breach in carts.lost]
     yield NO_ITEM_IS_LOST.judge(trial, sum(carts.added for carts in kept), breaches=lost)
     back, removed = (
-        [returned for of in kept for returned in of.returned],
-        sum(of.removed for of in kept),
+        [returned for carts in kept for returned in carts.returned],
+        sum(carts.removed for carts in kept),
     )
     breaches = [
         Breach(
@@ -91,15 +91,15 @@ def check_cart_items(trial: Trial) -> Iterator[Finding]:
     yield ONLY_CONFLICTS_RESTORE_ITEMS.judge(
         trial, removed, {"came_back": len(back)}, breaches=breaches
     )
-    for mode, of in found.items():
-        name, lost_percent = describe_mode(mode), percent(len(of.lost), of.added)
+    for mode, carts in found.items():
+        name, lost_percent = describe_mode(mode), percent(len(carts.lost), carts.added)
         yield make_loss_measurement("items_lost_percent", name, mode, lost_percent)
         yield from make_measurements(
-            name, removed_items_that_came_back_percent=percent(of.back, of.removed)
+            name, removed_items_that_came_back_percent=percent(carts.back, carts.removed)
         )
         if mode != STRICT:
-            counts = {"added": of.added, "lost": len(of.lost), "removed": of.removed}
-            yield make_observation(_OBSERVED, mode=name, back=of.back, **counts)
+            counts = {"added": carts.added, "lost": len(carts.lost), "removed": carts.removed}
+            yield make_observation(_OBSERVED, mode=name, back=carts.back, **counts)
     yield from (*measure_availability([trial]), *_lanes(trial, found))
 
 

@@ -115,13 +115,13 @@ class Deletes(Experiment):
             ScriptedDeletes(ONE, name=tombstones.TORN),
         )
         await stage.prepare(*quorums, torn)
-        reads = [Traffic(workload=each, rate_hz=40, clients=READERS) for each in quorums]
+        reads = [Traffic(workload=workload, rate_hz=40, clients=READERS) for workload in quorums]
         async with stage.run_load(*reads):
             await stage.run_for(1, "running without faults")
             async with stage.inject(Fault.of("kill", primary)):
                 await stage.wait_until_noticed()
-                for each in quorums:
-                    await _change(stage, each)
+                for workload in quorums:
+                    await _change(stage, workload)
                 await stage.run_for(
                     1.5, f"keys were deleted while {primary} is down with their old values"
                 )
@@ -135,12 +135,12 @@ class Deletes(Experiment):
             lambda: is_gauge_zero(stage, "tombstones_held"), within_s=FORGOTTEN_S_MAX
         ):
             stage.record_event(FORGOTTEN)
-        for each in quorums:
-            await each.write(
-                stage.clients["script"], each.keys_in(KeyGroup.GONE)[:REVIVED], stage.rng
+        for workload in quorums:
+            await workload.write(
+                stage.clients["script"], workload.keys_in(KeyGroup.GONE)[:REVIVED], stage.rng
             )
-        for each in (*quorums, torn):
-            await each.read_everywhere(stage.clients["everywhere"], each.keys)
+        for workload in (*quorums, torn):
+            await workload.read_everywhere(stage.clients["everywhere"], workload.keys)
 
 
 async def _change(stage: TrialContext, doomed: ScriptedDeletes) -> None:

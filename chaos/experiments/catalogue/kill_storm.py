@@ -135,7 +135,7 @@ class KillStorm(Experiment):
         ]
         two, at_s = Fault.of("kill", order[:2]), len(order) * TURN_S
         pair = ScheduledFault(two, at_s=at_s, lasts_s=TWO_DEAD_S, after_detection=True)
-        all_ = ScheduledFault(
+        kill_all = ScheduledFault(
             Fault.of("kill", NODES), at_s=pair.until_s + 1.5 * TURN_S, lasts_s=0.0
         )
         plan = TrialPlan(
@@ -145,7 +145,7 @@ class KillStorm(Experiment):
                 *load_per_mode((STRICT, SLOPPY), Registers, 60, keys=60),
                 *load_per_mode((SLOPPY,), SetAdd, 10, keys=5),
             ),
-            faults=(*singles, pair, all_),
+            faults=(*singles, pair, kill_all),
             calm_s=1.5,
         )
         return (plan,)

@@ -257,7 +257,7 @@ def measure_fault_cost(trial: Trial) -> FaultCost:
     holders = Counter(
         operation.bucket_and_key for operation in done if operation.workload == "locks"
     )
-    broken_s = min(each.began.from_s for each in trial.head.faults)
+    broken_s = min(fault.began.from_s for fault in trial.head.faults)
     calm_s = [write.latency_s for write in sets if write.returned_s < broken_s]
     return FaultCost(
         store=SETUPS[contender].title,
@@ -282,7 +282,7 @@ def _promised(trial: Trial) -> RuleOutcome:
     cost, never = measure_fault_cost(trial), SETUPS[trial.name.partition("-")[2]].zero_costs
     names = ("writes", "lost", "reads", "stale", "locks", "locks_shared")
     numbers = {name: getattr(cost, name) for name in names}
-    unknown = [f"no {of} succeeded" for of in ("writes", "reads", "locks") if not numbers[of]]
+    unknown = [f"no {kind} succeeded" for kind in ("writes", "reads", "locks") if not numbers[kind]]
     unknown += web_sessions.describe_unread_logins(trial)
     holds = not any(numbers[name] for name in never)
     return RULED_OUT_COSTS_ARE_ZERO.judge(

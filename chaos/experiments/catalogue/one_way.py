@@ -83,9 +83,9 @@ def measure_unknown_writes(trials: Sequence[Trial]) -> Iterator[Finding]:
     If only replies are lost, all of them are predicted to be stored.
     """
     fates = {trial.name: count_write_outcomes(trial, _writes(trial)) for trial in trials}
-    for name, of in fates.items():
+    for name, fate in fates.items():
         predicted, tolerance = (100.0, 2.0) if name == REPLIES else (None, None)
-        unknown, done = percent(of.unknown, of.writes), percent(of.done, of.unknown)
+        unknown, done = percent(fate.unknown, fate.writes), percent(fate.done, fate.unknown)
         yield Measurement("writes_with_an_unknown_outcome_percent", unknown, trial=name)
         yield Measurement("unknown_writes_stored_anyway_percent", done, predicted, tolerance, name)
     yield Observation(

@@ -122,7 +122,9 @@ class PartialSplit(Experiment):
         registers = [Registers(mode, keys=60, read_fraction=0.4) for mode in stage.plan.modes]
         text = f"{ONE} and {OTHER} cannot reach each other"
         async with AsyncExitStack() as cut:
-            async with stage.run_load(*(Traffic(workload=each, rate_hz=60) for each in registers)):
+            async with stage.run_load(
+                *(Traffic(workload=workload, rate_hz=60) for workload in registers)
+            ):
                 await stage.run_for(2, "running without faults")
                 broken = stage.inject(Fault.of("cut", ONE, OTHER, how=stage.plan.cut))
                 await cut.enter_async_context(broken)

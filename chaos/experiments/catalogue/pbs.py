@@ -133,7 +133,8 @@ class StalenessPrediction(Experiment):
         async with stage.run_load(trace):
             await stage.run_for(CALM_S, "measuring link latency without delays")
         writes = [
-            Traffic(workload=each, rate_hz=RATES_HZ[each.mode], clients=(WRITER,)) for each in looks
+            Traffic(workload=workload, rate_hz=RATES_HZ[workload.mode], clients=(WRITER,))
+            for workload in looks
         ]
         # End the load before removing the delays, or messages in flight would arrive early.
         async with (

@@ -86,7 +86,7 @@ class RacedKeys(NamedTuple):
 def check_raced_keys(trial: Trial) -> Iterator[Finding]:
     """Count each mode's stale reads and non-linearizable keys; R=W=2 must have such a key."""
     tried = {mode: _tried(trial, mode) for mode in trial.head.modes}
-    results = [result for each in tried.values() for result in each.results.values()]
+    results = [result for raced in tried.values() for result in raced.results.values()]
     unknown = sum(isinstance(result, SearchGivenUp) for result in results)
     yield _found(trial, tried[QUORUM])
     yield EVERY_KEY_WAS_CHECKED.judge(
@@ -95,10 +95,10 @@ def check_raced_keys(trial: Trial) -> Iterator[Finding]:
     yield make_observation(
         "These results cover only the keys that clients raced on during the delay."
     )
-    for mode, of in tried.items():
+    for mode, raced in tried.items():
         none, share = (
             0.0 if mode == ALL else None,
-            percent(len(of.counterexamples), len(of.results)),
+            percent(len(raced.counterexamples), len(raced.results)),
         )
         yield Measurement(
             "keys_that_are_not_linearizable_percent", share, none, none, group=mode.name
@@ -106,13 +106,13 @@ def check_raced_keys(trial: Trial) -> Iterator[Finding]:
         yield Observation(
             "With R={r}, W={w}, {stale} of {reads:read} were stale, and {broken} of {keys:key}"
             " were not linearizable.",
-            {"r": mode.r, "w": mode.w, "stale": len(of.stale), "reads": of.reads}
-            | {"broken": len(of.counterexamples), "keys": len(of.results)},
+            {"r": mode.r, "w": mode.w, "stale": len(raced.stale), "reads": raced.reads}
+            | {"broken": len(raced.counterexamples), "keys": len(raced.results)},
         )
     yield from (
-        _drawn(trial, of, *of.counterexamples[0])
-        for of in (tried[QUORUM], tried[ONE])
-        if of.counterexamples
+        _drawn(trial, raced, *raced.counterexamples[0])
+        for raced in (tried[QUORUM], tried[ONE])
+        if raced.counterexamples
     )
 
 
@@ -163,7 +163,9 @@ class QuorumIsNotAtomic(Experiment):
             for mode in stage.plan.modes
         ]
         await stage.prepare(*races)
-        traffics = [Traffic(workload=each, rate_hz=RATE_HZ, clients=(WRITER,)) for each in races]
+        traffics = [
+            Traffic(workload=workload, rate_hz=RATE_HZ, clients=(WRITER,)) for workload in races
+        ]
         near = [node for node in stage.plan.nodes if node != FAR]
         delays = [
             Fault.of(

@@ -91,14 +91,14 @@ Found = Mapping[SetVariant, SetOutcome]
 @conclude_each_trial
 def measure_lost_additions(trial: Trial) -> Iterator[Finding]:
     """The additions that each variant lost, and why."""
-    found = {each: each.outcome(trial) for each in VARIANTS}
+    found = {variant: variant.outcome(trial) for variant in VARIANTS}
     kept = additions.check_no_addition_lost(
         trial, [*_untried(trial, _with(found, Conflicts.SIBLINGS))]
     )
     yield from (kept, _lost(trial, found), *_lanes(trial, found), _table(trial, found))
-    for each, of in found.items():
+    for variant, outcome in found.items():
         yield additions.make_loss_measurement(
-            "additions_lost_percent", each.name, each.mode, of.lost_percent
+            "additions_lost_percent", variant.name, variant.mode, outcome.lost_percent
         )
     yield make_observation(
         "With siblings, {lost} of {added:acknowledged addition} were lost. With last write wins,"
@@ -109,7 +109,9 @@ def measure_lost_additions(trial: Trial) -> Iterator[Finding]:
         },
         added=kept.checked,
         lost=len(kept.breaches),
-        lost_percent={v.quorum: of.lost_percent for v, of in _with(found, Conflicts.LWW).items()},
+        lost_percent={
+            v.quorum: outcome.lost_percent for v, outcome in _with(found, Conflicts.LWW).items()
+        },
     )
 
 
@@ -151,14 +153,21 @@ class SiblingsOrClocks(Experiment):
 
 
 def _with(found: Found, conflicts: Conflicts) -> Found:
-    return {variant: of for variant, of in found.items() if variant.mode.conflicts is conflicts}
+    return {
+        variant: outcome
+        for variant, outcome in found.items()
+        if variant.mode.conflicts is conflicts
+    }
 
 
 def _lost(trial: Trial, found: Found) -> RuleOutcome:
     """Check that last-write-wins lost additions with sloppy quorums. Strict ones may lose none."""
-    sloppy = {v: of for v, of in _with(found, Conflicts.LWW).items() if v.mode.sloppy}
-    numbers = {f"{variant.quorum}, lost_percent": of.lost_percent for variant, of in sloppy.items()}
-    holds, unknown = all(of.lost for of in sloppy.values()), _untried(trial, sloppy)
+    sloppy = {v: outcome for v, outcome in _with(found, Conflicts.LWW).items() if v.mode.sloppy}
+    numbers = {
+        f"{variant.quorum}, lost_percent": outcome.lost_percent
+        for variant, outcome in sloppy.items()
+    }
+    holds, unknown = all(outcome.lost for outcome in sloppy.values()), _untried(trial, sloppy)
     return LWW_LOSES_ADDITIONS.judge(trial, len(sloppy), numbers, holds=holds, unknown=unknown)
 
 
@@ -190,12 +199,12 @@ def _table(trial: Trial, found: Found) -> Table:
             {
                 "set": variant.name,
                 "tried": len(reads),
-                "acknowledged": len(of.acknowledged),
-                "lost": len(of.lost),
-                "found": len(of.present_unacknowledged),
+                "acknowledged": len(outcome.acknowledged),
+                "lost": len(outcome.lost),
+                "found": len(outcome.present_unacknowledged),
                 "siblings_at_most": max((len(read.shown or ()) for read in reads), default=0),
             }
-            for variant, of in found.items()
+            for variant, outcome in found.items()
             for reads in [[op for op in variant.operations(trial) if not op.is_write]]
         ],
     )
@@ -226,12 +235,14 @@ def _lanes(trial: Trial, found: Found) -> Iterator[RequestDiagram]:
                 break
 
 
-def _forks(own: Sequence[Operation], of: SetOutcome) -> Iterator[tuple[Operation, Operation]]:
+def _forks(own: Sequence[Operation], outcome: SetOutcome) -> Iterator[tuple[Operation, Operation]]:
     """Pairs of a lost addition and a surviving one whose clients had read the same set."""
     read: dict[int | None, object] = {op.index: op.shown for op in own}
     writes = {change.write.index: change for change in find_element_changes(own)}
-    kept = {read.get(w.write.based_on): w.write for w in writes.values() if w.added & of.survivors}
-    for loss in of.losses:
+    kept = {
+        read.get(w.write.based_on): w.write for w in writes.values() if w.added & outcome.survivors
+    }
+    for loss in outcome.losses:
         lost = writes[loss.write].write
         if rival := kept.get(read.get(lost.based_on)):
             yield lost, rival

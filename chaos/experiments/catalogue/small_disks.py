@@ -138,7 +138,7 @@ class SmallDisks(Experiment):
                 if evicts:
                     figures = await stage.observer.read_stats(stage.serving_nodes)
                     stage.figures[EVICTED] = sum(
-                        of["evicted_keys_total"] for of in figures.values()
+                        metrics["evicted_keys_total"] for metrics in figures.values()
                     )
                 else:
                     stage.say("writing small keys until a write is rejected")
@@ -230,7 +230,7 @@ async def _repair(stage: TrialContext) -> None:
 async def _recover(stage: TrialContext, writers: Sequence[_Writer]) -> None:
     async def is_free() -> bool:
         figures = await stage.observer.read_stats(stage.members)
-        free = [of["store_free_bytes"] > DISK_BYTES * 3 / 4 for of in figures.values()]
+        free = [metrics["store_free_bytes"] > DISK_BYTES * 3 / 4 for metrics in figures.values()]
         if len(free) < len(stage.members) or not all(free):
             return False
         return all([await writer.write(LARGE_BYTES, 3_600_000) for writer in writers])

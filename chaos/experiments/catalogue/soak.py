@@ -125,8 +125,8 @@ def summarize_rounds(trials: Sequence[Trial]) -> Iterator[Finding]:
         "Recovery activity",
         "Counters reported by the nodes. If all are zero, the round exercised little of the store.",
         [
-            {"": name, **{t.head.title: counter_increase(t, of) for t in trials}}
-            for name, of in _FOUND.items()
+            {"": name, **{t.head.title: counter_increase(t, counters) for t in trials}}
+            for name, counters in _FOUND.items()
         ],
     )
     loads = [
@@ -209,7 +209,7 @@ class Soak(Experiment):
 
     async def run_trial(self, stage: TrialContext) -> None:
         _announce(stage)
-        clocks = sum(each.fault.kind == "clock" for each in stage.plan.faults)
+        clocks = sum(scheduled.fault.kind == "clock" for scheduled in stage.plan.faults)
         dated = WriteOnce(SLOPPY_ONE, keys=_DATED_KEYS * clocks, name="dated")
         await stage.prepare(dated)
 

@@ -150,7 +150,7 @@ class SoakRound:
     @property
     def clock_fault_count(self) -> int:
         """The number of the round's faults that set a clock wrong."""
-        return sum(each.fault.kind == "clock" for each in self.faults)
+        return sum(scheduled.fault.kind == "clock" for scheduled in self.faults)
 
 
 def draw_rounds(
@@ -184,7 +184,7 @@ def _round(
         drawn += map(slot.schedule, _disturbances(rng, slot.kind, clients))
     for slot in (of_nodes := _slots(rng, lasts_s, downs, rest_s=_RECOVERY_S)):
         drawn += _downs(rng, slot)
-    faults = _one_wipe(sorted(drawn, key=lambda each: each.at_s))
+    faults = _one_wipe(sorted(drawn, key=lambda scheduled: scheduled.at_s))
     features = [name for name in FEATURES if rng.random() < 0.6]
     if "clock" in downs:
         features = [name for name in features if name not in _NEED_RIGHT_CLOCKS]
@@ -367,9 +367,11 @@ def _one_wipe(faults: Sequence[ScheduledFault]) -> Iterator[ScheduledFault]:
     rebuilt by then.
     """
     has_wiped = False
-    for each in faults:
-        is_wipe = each.fault.kind in ("wipe", "old-disk")
+    for scheduled in faults:
+        is_wipe = scheduled.fault.kind in ("wipe", "old-disk")
         yield (
-            replace(each, fault=replace(each.fault, kind="kill")) if is_wipe and has_wiped else each
+            replace(scheduled, fault=replace(scheduled.fault, kind="kill"))
+            if is_wipe and has_wiped
+            else scheduled
         )
         has_wiped |= is_wipe

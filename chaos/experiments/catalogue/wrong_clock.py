@@ -136,20 +136,20 @@ class WrongClock(Experiment):
         seen = ScriptedSetAdds(SEEN, keys=KEYS)
         torn = [ScriptedSetAdds(LAST, keys=KEYS), ScriptedSetAdds(SIBLINGS, keys=KEYS)]
         await stage.prepare(seen, *torn)
-        shares = {each: _dealt(stage, each) for each in (seen, *torn)}
+        shares = {workload: _dealt(stage, workload) for workload in (seen, *torn)}
         async with stage.inject(Fault.of("clock", WRONG, offset_s=OFF_S)):
             await stage.wait_until_noticed()
-            all_keys = {each: {FAR: each.keys} for each in (seen, *torn)}
+            all_keys = {workload: {FAR: workload.keys} for workload in (seen, *torn)}
             await _round(stage, "writing while all nodes are connected", all_keys)
             own = (*shares[seen].slow_last, *shares[seen].slow_first)
             await _round(stage, f"overwriting values through {WRONG}", {seen: {SLOW: own}})
             async with stage.inject(split_in_halves(stage.plan.cut)):
                 await stage.wait_until_noticed()
                 for number in range(GROUPS):
-                    group = {each: shares[each].group(number) for each in torn}
-                    first = {each: keys.first for each, keys in group.items()}
+                    group = {workload: shares[workload].group(number) for workload in torn}
+                    first = {workload: keys.first for workload, keys in group.items()}
                     await _round(stage, "writing keys on one side of the partition", first)
-                    last = {each: keys.last for each, keys in group.items()}
+                    last = {workload: keys.last for workload, keys in group.items()}
                     await _round(stage, "writing the same keys on the other side", last)
             await stage.run_for(1.5, "partition healed; the clock is still skewed")
 
@@ -187,14 +187,14 @@ async def _round(
     """Let clients write their keys, and wait for all responses."""
 
     async def is_over() -> bool:
-        return all(each.is_round_over for each in turns)
+        return all(workload.is_round_over for workload in turns)
 
-    for each, keys in turns.items():
-        each.begin_round(keys)
+    for workload, keys in turns.items():
+        workload.begin_round(keys)
     async with stage.run_load(
         *(
-            Traffic(workload=each, rate_hz=RATE_HZ, clients=(client,))
-            for each, keys in turns.items()
+            Traffic(workload=workload, rate_hz=RATE_HZ, clients=(client,))
+            for workload, keys in turns.items()
             for client in keys
         )
     ):

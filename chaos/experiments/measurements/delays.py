@@ -60,7 +60,10 @@ class MeasuredDelays(NamedTuple):
             for a in nodes
             for b in nodes
             if a != b
-            and min(len(of.get((a, b), ())) for of in (self.write_arrival_s, self.read_arrival_s))
+            and min(
+                len(arrivals_s.get((a, b), ()))
+                for arrivals_s in (self.write_arrival_s, self.read_arrival_s)
+            )
             < _FEWEST
         ]
 

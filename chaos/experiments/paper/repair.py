@@ -161,7 +161,7 @@ class _RebuildRunner:
 
 
 def _copy_rate_hz(rounds: list[list[Slice]]) -> float | None:
-    slices = [time_slice for some in rounds for time_slice in some]
+    slices = [time_slice for slices_of_round in rounds for time_slice in slices_of_round]
     if not slices:
         return None
     return sum(time_slice.copied_keys for time_slice in slices) / sum(
@@ -176,7 +176,11 @@ def _check_rebuilds(results: Results) -> list[Check]:
         for name in rounds
     }
     units = {
-        name: sum(time_slice.admitted_units for some in rounds[name] for time_slice in some)
+        name: sum(
+            time_slice.admitted_units
+            for slices_of_round in rounds[name]
+            for time_slice in slices_of_round
+        )
         for name in rounds
     }
     slow_hz, fast_hz = (_copy_rate_hz(rounds[name]) or 0 for name in (THROTTLED, UNTHROTTLED))

@@ -114,7 +114,7 @@ class TrialContext(Nemesis):
             if properties := workload.mode.database_properties:
                 await self.set_database_properties(workload.bucket, properties)
             await workload.prepare(self.clients)
-        modes = {place: each.mode for each in workloads for place in each.object_keys()}
+        modes = {place: workload.mode for workload in workloads for place in workload.object_keys()}
         await self._locate(list(modes))
         self._modes |= modes
         placements = {

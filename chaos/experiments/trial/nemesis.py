@@ -140,7 +140,10 @@ class Nemesis:
         for fault in (fault for fault in faults if fault.is_link_fault):
             of_links.setdefault(KINDS[fault.kind].recorded_as, []).append(fault)
         of_nodes = [
-            [each] for fault in faults if not fault.is_link_fault for each in fault.split_by_node()
+            [node_fault]
+            for fault in faults
+            if not fault.is_link_fault
+            for node_fault in fault.split_by_node()
         ]
         if any(map(_restarts_nodes, faults)):
             await self._sampler.take_sample()  # the counters of a process die with it

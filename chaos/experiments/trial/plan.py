@@ -161,8 +161,10 @@ class TrialPlan:
             for planned in self.faults
             if planned.fault.scope is FaultScope.CUT
         }
-        ends_s = [each.until_s + NOTICED_S * each.after_detection for each in self.faults]
-        ends_s += [each.at_s for each in self.switches]
+        ends_s = [
+            scheduled.until_s + NOTICED_S * scheduled.after_detection for scheduled in self.faults
+        ]
+        ends_s += [switch.at_s for switch in self.switches]
         follows = {
             "modes": tuple(dict.fromkeys(flow.mode for flow in self.load)),
             "clients": clients_for_sides(self.sides or {"all": self.nodes}),

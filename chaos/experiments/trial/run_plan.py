@@ -43,7 +43,7 @@ async def run_plan(stage: TrialContext, *, then: Then = _nothing) -> None:
     """Run the load and faults of the trial's plan. `then` is awaited after each fault has begun."""
     plan = stage.plan
     traffics = make_planned_traffic(plan)
-    once = [each.workload for each in traffics if isinstance(each.workload, WriteOnce)]
+    once = [traffic.workload for traffic in traffics if isinstance(traffic.workload, WriteOnce)]
     async with stage.run_load(*traffics), first_error_task_group() as beside:
         counting = beside.create_task(_keep_counting(stage, once))
         await stage.run_for(plan.calm_s, "running without faults")
@@ -79,10 +79,10 @@ async def _count(
     *,
     but: Container[tuple[str, str]] = (),
 ) -> None:
-    for each in once:
-        keys = [key for key in each.acknowledged[which] if (each.bucket, key) not in but]
+    for workload in once:
+        keys = [key for key in workload.acknowledged[which] if (workload.bucket, key) not in but]
         await asyncio.gather(
-            *(stage.record_key_holders(each.mode, each.bucket, key) for key in keys)
+            *(stage.record_key_holders(workload.mode, workload.bucket, key) for key in keys)
         )
 
 
@@ -93,8 +93,8 @@ async def _run_schedule(stage: TrialContext, then: Then) -> None:
     faults that were planned to have ended by then.
     """
 
-    def times(each: ScheduledFault) -> tuple[float, float]:
-        return each.at_s, each.lasts_s
+    def times(scheduled: ScheduledFault) -> tuple[float, float]:
+        return scheduled.at_s, scheduled.lasts_s
 
     of_nodes: dict[asyncio.Task[None], float] = {}
     async with first_error_task_group() as group:
@@ -104,7 +104,7 @@ async def _run_schedule(stage: TrialContext, then: Then) -> None:
             group.create_task(_pause_load(stage, at_s, lasts_s))
         for (at_s, lasts_s), together in groupby(sorted(stage.plan.faults, key=times), times):
             step = list(together)
-            is_of_links = all(each.fault.is_link_fault for each in step)
+            is_of_links = all(scheduled.fault.is_link_fault for scheduled in step)
             earlier = [] if is_of_links else [task for task in of_nodes if of_nodes[task] <= at_s]
             task = group.create_task(_run_step(stage, step, earlier, then))
             if not is_of_links:
@@ -133,7 +133,7 @@ async def _run_step(
     then: Then,
 ) -> None:
     """Inject faults that begin and end together."""
-    first, faults, change = step[0], [each.fault for each in step], stage.plan.change
+    first, faults, change = step[0], [scheduled.fault for scheduled in step], stage.plan.change
     await asyncio.sleep(first.at_s)
     if earlier:
         await asyncio.wait(earlier)

@@ -31,8 +31,8 @@ class _Column(NamedTuple):
     bars: Callable[[FaultCost], Sequence[tuple[float, str]]]
 
 
-def _share(count: int, of: int) -> list[tuple[float, str]]:
-    return [(count / (of or 1), f"{count} of {of}" if count else "0")]
+def _share(count: int, total: int) -> list[tuple[float, str]]:
+    return [(count / (total or 1), f"{count} of {total}" if count else "0")]
 
 
 def _jobs(cost: FaultCost, count: Callable[[JobCounts], int]) -> list[tuple[float, str]]:

@@ -127,14 +127,14 @@ class FaultInjector:
             )
         self._is_working = True
         early = self._take_due_faults()
-        for each in early:
-            assert isinstance(each.fault, Fault)
-            self._begin_in_cluster(each.fault, each).placed = each
+        for placed in early:
+            assert isinstance(placed.fault, Fault)
+            self._begin_in_cluster(placed.fault, placed).placed = placed
         if early:
             await self._apply(self._cluster.wait_until_faults_noticed)
         self._work_intervals_s.append((self._now_s(), math.inf))
-        for each in early:
-            self._end_later(each, partial(self._end_in_cluster, each), None)
+        for placed in early:
+            self._end_later(placed, partial(self._end_in_cluster, placed), None)
 
     def abandon_under_faults(self) -> None:
         """End `under_faults` after an error.
@@ -159,8 +159,8 @@ class FaultInjector:
         if self._is_counting:
             self._work_intervals_s[-1] = (self._work_intervals_s[-1][0], self._now_s())
         self._is_working = False
-        for each in [*self._endings]:
-            self._end(each)
+        for placed in [*self._endings]:
+            self._end(placed)
 
     @property
     def _is_counting(self) -> bool:
@@ -178,53 +178,55 @@ class FaultInjector:
         request.caller = self._callers.identify()
         due = self._take_due_faults()
         line = self._callers.find_sending_line() if due else ""
-        for each in due:
-            if isinstance(each.fault, Fault):
-                self._begin_in_cluster(each.fault, each)
-                self._end_later(each, partial(self._end_in_cluster, each), request)
-            elif self._strike_caller(each, request, connection):
-                self._intervals[each] = FaultInterval(each.fault, self._now_s())
+        for placed in due:
+            if isinstance(placed.fault, Fault):
+                self._begin_in_cluster(placed.fault, placed)
+                self._end_later(placed, partial(self._end_in_cluster, placed), request)
+            elif self._strike_caller(placed, request, connection):
+                self._intervals[placed] = FaultInterval(placed.fault, self._now_s())
             else:
                 continue
-            interval = self._intervals[each]
-            interval.placed, interval.connection, interval.line = each, request.connection, line
+            interval = self._intervals[placed]
+            interval.placed, interval.connection, interval.line = placed, request.connection, line
         if due:
             self._spawn(self._apply())
 
-    def _strike_caller(self, each: PlacedFault, request: SeenRequest, connection: Endpoint) -> bool:
-        if each.fault is CallerFault.KILL:
+    def _strike_caller(
+        self, placed: PlacedFault, request: SeenRequest, connection: Endpoint
+    ) -> bool:
+        if placed.fault is CallerFault.KILL:
             self._orphaned.append(request)
             return self._callers.kill()
-        if each.fault is CallerFault.LOSE_REQUEST:
+        if placed.fault is CallerFault.LOSE_REQUEST:
             connection.reset()
             return True
         connection.outgoing.is_held = True
-        resume = self._callers.pause(each.lasts_s)
+        resume = self._callers.pause(placed.lasts_s)
 
         async def release() -> None:
             await resume()
             connection.outgoing.release()
-            self._intervals[each].until_s = self._now_s()
+            self._intervals[placed].until_s = self._now_s()
 
-        self._end_later(each, lambda: self._spawn(release()), request)
+        self._end_later(placed, lambda: self._spawn(release()), request)
         return True
 
     def _on_ended(self, request: SeenRequest) -> None:
-        for each, (_, ending_request) in [*self._endings.items()]:
+        for placed, (_, ending_request) in [*self._endings.items()]:
             if ending_request is request:
-                self._end(each)
+                self._end(placed)
 
     def _end_later(
-        self, each: PlacedFault, end: Callable[[], None], request: SeenRequest | None
+        self, placed: PlacedFault, end: Callable[[], None], request: SeenRequest | None
     ) -> None:
-        self._endings[each] = (end, None if each.lasts_s else request)
+        self._endings[placed] = (end, None if placed.lasts_s else request)
         # Even a fault that ends with its request gets a timer. Otherwise a request that waits for
         # the fault to end would wait forever.
-        lasts_s = each.lasts_s or _LAST_REQUEST_S_MAX
-        self._world.loop.call_later(lasts_s, self._end, each, context=Context())
+        lasts_s = placed.lasts_s or _LAST_REQUEST_S_MAX
+        self._world.loop.call_later(lasts_s, self._end, placed, context=Context())
 
-    def _end(self, each: PlacedFault) -> None:
-        if ending := self._endings.pop(each, None):
+    def _end(self, placed: PlacedFault) -> None:
+        if ending := self._endings.pop(placed, None):
             ending[0]()
 
     # -- the cluster -----------------------------------------------------------------------------

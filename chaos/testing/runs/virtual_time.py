@@ -177,7 +177,7 @@ class VirtualTimeEnvironment(RunEnvironment):
     def __init__(self, cluster: StartedCluster, case: FaultCase, timeout_s: float) -> None:
         self.run = RunResult(case=case, digest=NO_TRACE)
         self._cluster, self._world, self._timeout_s = cluster, cluster.world, timeout_s
-        are_mortal = any(each.fault is CallerFault.KILL for each in case.faults)
+        are_mortal = any(placed.fault is CallerFault.KILL for placed in case.faults)
         self._callers = VirtualCallers(self._world.loop, are_mortal=are_mortal)
         self._injector = FaultInjector(self._world, case, self._callers)
         self._escapes: list[RealIoError] | None = None

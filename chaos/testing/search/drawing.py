@@ -39,7 +39,7 @@ def draw_case(
         fault = shape.draw(
             FaultTarget(rng, nodes, work[at].node, work[at].primaries or nodes, asked)
         )
-        is_spent = sum(each.lasts_s for each in faults) >= _TOTAL_FAULT_S_MAX
+        is_spent = sum(placed.lasts_s for placed in faults) >= _TOTAL_FAULT_S_MAX
         if is_spent or rng.random() < (
             1 - _BRIEF_FAULT_FRACTION if is_of_reply else _BRIEF_FAULT_FRACTION
         ):
@@ -52,4 +52,4 @@ def draw_case(
             lasts_s = rng.choice(_LONG_SPLIT_DURATIONS_S if shape.kind == "split" else _LONG_S)
         is_before = not is_of_reply and rng.random() < _EARLY_FAULT_FRACTION
         faults.append(PlacedFault(fault, 0 if is_before else at + 1, lasts_s))
-    return FaultCase(seed, tuple(sorted(faults, key=lambda each: each.at_request)))
+    return FaultCase(seed, tuple(sorted(faults, key=lambda placed: placed.at_request)))

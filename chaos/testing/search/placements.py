@@ -131,7 +131,7 @@ class FaultPlanner:
 
     def list_second_faults(self, run: RunResult) -> Iterator[tuple[int, list[Placement]]]:
         """For each request after the run's last fault has begun: its number, and its faults."""
-        last = max(each.at_request for each in run.case.faults)
+        last = max(placed.at_request for placed in run.case.faults)
         for at, target in enumerate(self._aim(run), 1):
             if at > last:
                 yield at, [_place(choices, at) for choices in _choose_faults(target, self._kinds)]
@@ -147,7 +147,7 @@ class FaultPlanner:
         ranked: list[tuple[tuple[bool, int], Placement]] = []
         seen = set[object]()
         for run in runs:
-            if [each.fault for each in run.case.faults] != [CallerFault.PAUSE]:
+            if [placed.fault for placed in run.case.faults] != [CallerFault.PAUSE]:
                 continue
             [first] = run.case.faults
             held = run.work[first.at_request - 1]
@@ -223,7 +223,7 @@ def _choose_faults(target: _Target, kinds: frozenset[str]) -> list[tuple[_Choice
         (_Choice(Fault.of("pause", node), target.stall_s),),
         *((_Choice(_aim_other_kind(kind, target), _LONG_S),) for kind in _other_kinds(kinds)),
     ]
-    return [each for each in choices if each[0].fault.kind in kinds]
+    return [choice for choice in choices if choice[0].fault.kind in kinds]
 
 
 def _choose_early_faults(target: _Target) -> list[Fault]:

@@ -30,8 +30,8 @@ def format_coverage(coverage: SearchCoverage, budget_s: float) -> str:
     singles, follow_ups, seeds = coverage.singles, coverage.follow_ups, coverage.seeds
     requests = pluralize(coverage.requests, "request")
     if singles.done == singles.planned:
-        each = f"each of {requests}" if coverage.requests > 1 else requests
-        parts = [f"every single fault at {each} ({pluralize(singles.done, 'run')})"]
+        where = f"each of {requests}" if coverage.requests > 1 else requests
+        parts = [f"every single fault at {where} ({pluralize(singles.done, 'run')})"]
     else:
         parts = [f"{_count(singles, 'single fault')} at {len(coverage.reached)} of {requests}"]
     if follow_ups.planned:
@@ -153,20 +153,22 @@ def _describe_repeatability(finding: ShrunkFailure) -> str:
 
 def _fault_lines(run: RunResult) -> Iterator[str]:
     spans = {span.placed: span for span in run.spans}
-    for each in run.case.faults:
-        span = spans.get(each)
-        sentence = each.fault.sentence
-        yield f"    {sentence.capitalize() if isinstance(each.fault, CallerFault) else sentence}."
-        place = f"at request {each.at_request}" if each.at_request else "before the code under test"
+    for placed in run.case.faults:
+        span = spans.get(placed)
+        sentence = placed.fault.sentence
+        yield f"    {sentence.capitalize() if isinstance(placed.fault, CallerFault) else sentence}."
+        place = (
+            f"at request {placed.at_request}" if placed.at_request else "before the code under test"
+        )
         place += f" (sent by {span.line})" if span and span.line else ""
-        if not each.lasts_s:
+        if not placed.lasts_s:
             yield f"    This happens {place}."
             continue
-        ends = f"lasts {_seconds(each.lasts_s)}"
+        ends = f"lasts {_seconds(placed.lasts_s)}"
         if span and any(end_s <= span.until_s for _, end_s in run.work_intervals_s[-1:]):
             ends = "lasts until the code under test finishes"
-        elif not each.at_request:
-            ends = f"ends {_seconds(each.lasts_s)} after that code starts"
+        elif not placed.at_request:
+            ends = f"ends {_seconds(placed.lasts_s)} after that code starts"
         effect = _describe_effect(span, run) if span and isinstance(span.fault, Fault) else ""
         yield from textwrap.wrap(
             f"    This begins {place}, and {ends}.{effect}", _WIDTH, subsequent_indent="    "
@@ -244,7 +246,7 @@ def _event_rows(run: RunResult) -> Iterator[_Row]:
         yield _Row(span.from_s, 0, f"FAULT {span.fault.sentence}{which}")
         if span.until_s < run.ended_s:
             yield _Row(span.until_s, 0, f"ENDS  {span.fault}{which}")
-    if any(each.at_request == 0 for each in run.case.faults) and run.work_intervals_s:
+    if any(placed.at_request == 0 for placed in run.case.faults) and run.work_intervals_s:
         yield _Row(
             run.work_intervals_s[0][0], 0, "START the code under test, after fault detection"
         )
@@ -332,7 +334,7 @@ def format_real_cluster_recipe(finding: ShrunkFailure, *, is_async: bool) -> str
     inject.
     """
     run = finding.run
-    faults = [each.fault for each in run.case.faults if isinstance(each.fault, Fault)]
+    faults = [placed.fault for placed in run.case.faults if isinstance(placed.fault, Fault)]
     if not faults or len(faults) < len(run.case.faults):
         return ""
     calls = ", ".join(f"dynamo_cluster.{fault.python_call}" for fault in faults)

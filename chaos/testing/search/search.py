@@ -205,7 +205,9 @@ class Search:
                 shape = request_signature(run.work[at - 1])
                 is_new = shape not in known and (shape, is_in_doubt) not in followed
                 followed.add((shape, is_in_doubt))
-                (follow_ups if is_new else pairs).extend(first + each for each in placements)
+                (follow_ups if is_new else pairs).extend(
+                    first + placement for placement in placements
+                )
         Random(self.settings.first_seed).shuffle(pairs)
         # Reserve half of the tried pairs for a lost reply after a first fault that has a duration.
         likely = [
@@ -262,7 +264,7 @@ class Search:
         run, throughout = runs[FaultCase(seed, faults)], False
         if (
             faults
-            and all(isinstance(each.fault, Fault) for each in faults)
+            and all(isinstance(placed.fault, Fault) for placed in faults)
             and failed.is_deterministic
         ):
             baseline = self.run_baseline(seed)

@@ -46,9 +46,9 @@ def _with_fewer_faults(faults: Schedule) -> Iterator[Schedule]:
 
 
 def _with_fewer_nodes(faults: Schedule) -> Iterator[Schedule]:
-    for index, each in enumerate(faults):
-        for smaller in _smaller_faults(each.fault):
-            yield _with(faults, index, replace(each, fault=smaller))
+    for index, placed in enumerate(faults):
+        for smaller in _smaller_faults(placed.fault):
+            yield _with(faults, index, replace(placed, fault=smaller))
 
 
 def _smaller_faults(fault: Fault | CallerFault) -> Iterator[Fault]:

@@ -65,7 +65,7 @@ class DynamoNodes(ProxiedDeployment):
         ]
         await self._start_proxies(cleanup, ports, self._routes())
         copies = None
-        if any(each.fault.kind == "power-cut" for each in plan.faults):
+        if any(scheduled.fault.kind == "power-cut" for scheduled in plan.faults):
             copies = Path(cleanup.enter_context(TemporaryDirectory(prefix="disks-")))
             command = command_with_sync_tracking(command, self.directory, copies)
         self._clusters: dict[str, LocalCluster] = {}

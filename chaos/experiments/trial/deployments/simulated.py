@@ -41,11 +41,11 @@ def find_missing_feature(plan: TrialPlan) -> str:
         return "a membership change"
     if plan.nodes != tuple(f"n{number + 1}" for number in range(len(plan.nodes))):
         return f"node names other than {', '.join(NODES[:2])} and so on"
-    for each in plan.faults:
-        if each.trigger is KillTrigger.CHECKPOINT:
+    for scheduled in plan.faults:
+        if scheduled.trigger is KillTrigger.CHECKPOINT:
             return "a real disk"
-        if why_impossible_in_simulation(each.fault):
-            return f"a real network for `{each.fault}`"
+        if why_impossible_in_simulation(scheduled.fault):
+            return f"a real network for `{scheduled.fault}`"
     return ""
 
 
