@@ -68,7 +68,7 @@ def render_png(chart: Chart, verdict: Verdict | None = None, *, simulated: bool 
             transform=figure.dpi_scale_trans,
             in_layout=False,
         )
-        whole = Bbox.from_bounds(0, 0, width_in, height_in + 0.3 * bool(text))
+        whole = Bbox.from_bounds(0, 0, width_in, height_in + (0.3 if text else 0.0))
         figure.savefig(
             drawn, format="png", dpi=_PNG_DPI, bbox_inches=whole, metadata={"Software": None}
         )

@@ -135,7 +135,8 @@ def percent_answered_by_bin(operations: Iterable[Operation], bins: TimeBins) -> 
     for operation in operations:
         index = bins.index(operation.invoked_s)
         asked[index] += 1
-        answered[index] += operation.is_answered
+        if operation.is_answered:
+            answered[index] += 1
     return list(map(percent, answered, asked))
 
 

@@ -177,8 +177,12 @@ class Network:
         name = f"{near}>{address}"
         out = Pipe(self.loop, there, requests, self.trace, name)
         back_in = Pipe(self.loop, back, replies, self.trace, f"{address}>{near}")
-        client = Endpoint(self.loop, process, source, out, near, address, self.trace)
-        server = Endpoint(self.loop, target.process, target, back_in, address, near, self.trace)
+        client = Endpoint(
+            self.loop, process, source, out, here=near, there=address, trace=self.trace
+        )
+        server = Endpoint(
+            self.loop, target.process, target, back_in, here=address, there=near, trace=self.trace
+        )
         out.sender, out.receiver = client, server
         back_in.sender, back_in.receiver = server, client
         source.track_connection(client)

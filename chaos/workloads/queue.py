@@ -41,7 +41,8 @@ class JobQueue(Workload):
         failures = 0
         for _ in range(self._sent + _FAILURES_MAX):
             popped = await self._send(client, Action.DELETE)
-            failures += popped is None
+            if popped is None:
+                failures += 1
             if popped == () or failures == _FAILURES_MAX:
                 return
 

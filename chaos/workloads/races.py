@@ -81,7 +81,8 @@ class ReadWriteRaces(Workload):
         """Read repeatedly, cycling through the nodes, until shortly after the write returns."""
         after = 0
         for _ in range(READS_MAX):
-            after += written.is_set()
+            if written.is_set():
+                after += 1
             await reader.get(self.target(key, next(nodes)))
             if after == READS_AFTER:
                 return

@@ -83,7 +83,8 @@ class Registers(Workload):
     def _remember(self, client: LabClient, key: str, reply: Reply) -> None:
         """Keep a reply that has a context, and count writes with an unknown outcome."""
         which = (client.base, key)
-        self._unknown[which] += reply.outcome is Outcome.INFO
+        if reply.outcome is Outcome.INFO:
+            self._unknown[which] += 1
         if reply.is_ok:
             del self._unknown[which]
         if reply.context is not None:

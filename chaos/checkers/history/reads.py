@@ -56,7 +56,8 @@ class StaleAndLostResults:
             self._add_losses(key, checks[last.index])
 
     def _add_staleness(self, check: ReadStaleness) -> None:
-        self.after_writes += check.newest_write is not None
+        if check.newest_write is not None:
+            self.after_writes += 1
         if not check.missed:
             return
         oldest = check.missed[0]

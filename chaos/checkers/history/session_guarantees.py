@@ -39,7 +39,8 @@ class SessionResults:
                 for guarantee in Guarantee:
                     began_s = operation.invoked_s
                     past_s = since_s.get((operation.client, guarantee), began_s)
-                    self.reads[guarantee] += past_s < began_s
+                    if past_s < began_s:
+                        self.reads[guarantee] += 1
             since_s.setdefault((operation.client, past), operation.returned_s)
 
     def _breach(self, violation: Violation) -> Breach:

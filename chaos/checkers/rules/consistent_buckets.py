@@ -37,7 +37,8 @@ def check(trial: Trial) -> RuleOutcome:
     for place, own in group_by_key(trial.operations).items():
         final = last_reads.get(place, ())
         history = [op for op in (*own, *final) if op.is_answered or op.outcome is Outcome.INFO]
-        checked += any(op.is_answered for op in history)
+        if any(op.is_answered for op in history):
+            checked += 1
         match find_unexplained_response([*_to_requests(history, contexts)]):
             case int(position):
                 breaches.append(_describe_breach(history[position], own, contexts))

@@ -35,7 +35,8 @@ def check(trial: Trial) -> RuleOutcome:
             continue
         reached = len(_reachable(trial, request).intersection(primaries[request.bucket_and_key]))
         checked += 1
-        beyond_reach += reached < needed
+        if reached < needed:
+            beyond_reach += 1
         if reached < needed and request.outcome is Outcome.OK:
             text = (
                 f"{request.label} succeeded with {what}={needed}, although {request.node} could"

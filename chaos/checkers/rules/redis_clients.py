@@ -70,7 +70,7 @@ def check_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]
     ]
     shown, where = read.shown or (), f"{key_path(read.bucket_and_key)} at {read.node}"
     if writes and writes[0].workload == "counters":
-        least = len(done) + read.is_write
+        least = len(done) + 1 if read.is_write else len(done)
         if not least <= sum(map(int, shown)) <= len(begun):
             yield Breach(
                 f"{where} is {shown}, expected between {least} and {len(begun)}", read=read

@@ -1,6 +1,6 @@
 """Caches what is computed from a recording: several rules need it, and it takes seconds.
 
-Recordings are immutable but too large to hash, so the cache goes by identity.
+Recordings are immutable but too large to hash, so the cache is keyed by identity.
 """
 
 from collections.abc import Callable, Hashable, Iterator

@@ -34,7 +34,8 @@ def estimate_proportion(outcomes: Iterable[tuple[Hashable, bool]]) -> Proportion
     totals, hits = Counter[Hashable](), Counter[Hashable]()
     for key, is_hit in outcomes:
         totals[key] += 1
-        hits[key] += is_hit
+        if is_hit:
+            hits[key] += 1
     count, keys = totals.total(), len(totals)
     share = hits.total() / count if count else 0.0
     if keys < 2:

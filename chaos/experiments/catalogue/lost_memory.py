@@ -16,8 +16,8 @@ from chaos.workloads.registers import Registers
 class LostMemory(Experiment):
     """A node is wiped while clients keep writing through it.
 
-    Riak lost writes in this way (issue 679 of riak_kv): a node that had forgotten its counters gave
-    new writes the numbers of old ones, and other replicas took them for what they had seen.
+    Riak lost writes in this way (issue 679 of riak_kv): a node that had forgotten its counters
+    reused version numbers, so other replicas discarded its new writes as already seen.
     """
 
     id = "E13"

@@ -184,7 +184,8 @@ class _Writer:
             await self._redis.ask(self._nodes[number % len(self._nodes)], DATABASE, *words)
         except CommandError as error:
             self.failed += 1
-            self.refused += "no free space" in str(error)
+            if "no free space" in str(error):
+                self.refused += 1
             return False
         self.stored += 1
         return True

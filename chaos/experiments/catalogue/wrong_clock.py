@@ -60,7 +60,7 @@ class LaterWrite(NamedTuple):
 
 @conclude_each_trial
 def measure_surviving_writes(trial: Trial) -> Iterator[Finding]:
-    """Measure how often the later of two writes won, through the slow clock and the right ones."""
+    """Measure how often the later of two writes won, on nodes with slow and correct clocks."""
     [_, cut] = trial.head.faults
     torn, seen = (
         _later(trial, LAST, certain_fault_span(cut)),

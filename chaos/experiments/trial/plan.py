@@ -162,7 +162,8 @@ class TrialPlan:
             if planned.fault.scope is FaultScope.CUT
         }
         ends_s = [
-            scheduled.until_s + NOTICED_S * scheduled.after_detection for scheduled in self.faults
+            scheduled.until_s + (NOTICED_S if scheduled.after_detection else 0.0)
+            for scheduled in self.faults
         ]
         ends_s += [switch.at_s for switch in self.switches]
         follows = {

@@ -81,7 +81,7 @@ def draw_cap_map(dots: Sequence[CapMapPoint]) -> Chart | None:
         for dot in (dot for dot in shown if dot.fault == fault):
             for axes, column in zip(columns, COLUMNS, strict=True):
                 has_two = any(column.percent_of(dot) is not None for dot in lww)
-                y = rows.index(quorum_name_of(dot)) + 0.5 + _mark(dot).shift * has_two
+                y = rows.index(quorum_name_of(dot)) + 0.5 + (_mark(dot).shift if has_two else 0)
                 _draw(axes, y, column, dot, quiet.get(dot.mode), tips)
     note = _note(shown, has_calm=bool(quiet))
     style.write_text(

@@ -69,7 +69,7 @@ def draw_request_diagram(trial: Trial, shown: RequestDiagram, number: int) -> Ch
     axes = style.add_panel(
         figure, top_in=0.2, height_in=height_in, left_in=_LEFT_IN, width_in=width_in
     )
-    _draw(axes, trial, bars, levels, clock, frozenset(shown.highlight), tips)
+    _draw(axes, trial, bars, levels, clock, highlight=frozenset(shown.highlight), tips=tips)
     return Chart(
         name=f"{trial.name}-lanes-{number}",
         heading=shown.title,

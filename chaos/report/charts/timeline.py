@@ -213,7 +213,7 @@ def _silence_row(trial: Trial) -> TimeAxisPanel | None:
     ]
     carried = {
         link: [
-            100 * (after.link_bytes.get(link) != before.link_bytes.get(link))
+            100 if after.link_bytes.get(link) != before.link_bytes.get(link) else 0
             for before, after in pairwise(samples)
         ]
         for link in map(">".join, permutations(trial.head.nodes, 2))
@@ -300,7 +300,8 @@ def _rate_row(
     bins = times.make_bins(times.trial_end_s(trial))
     counts = [0] * bins.count
     for operation in times.requests_under_load(trial):
-        counts[bins.index(operation.invoked_s)] += operation.index in indexes
+        if operation.index in indexes:
+            counts[bins.index(operation.invoked_s)] += 1
     rates = [count / bins.step_s for count in counts]
     return _binned_row(trial, title, bins, rates, colour)
 

@@ -136,7 +136,7 @@ class RealCallers:
     ) -> Iterator[None]:
         """Count the threads or tasks started in the block, plus the block if `is_inline`."""
         older, self._older_children = {*list_running()}, {*list_children(os.getpid())}
-        self._count_running = lambda: len({*list_running()} - older) + is_inline
+        self._count_running = lambda: len({*list_running()} - older) + (1 if is_inline else 0)
         try:
             yield
         finally:

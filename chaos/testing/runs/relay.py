@@ -54,7 +54,10 @@ class RealConnectionBridge(asyncio.Protocol):
     def wanted_events(self) -> int:
         """The poll events to register for the socket."""
         can_read = not (self._has_client_finished or self._is_node_full or self.unsent)
-        return select.POLLIN * can_read | select.POLLOUT * bool(self._unwritten)
+        events = select.POLLIN if can_read else 0
+        if self._unwritten:
+            events |= select.POLLOUT
+        return events
 
     def exchange_with_client(self) -> None:
         """Write to and read from the socket, as far as is possible without blocking."""

@@ -144,12 +144,12 @@ class Runner:
             return RealPortServer(
                 cluster,
                 case,
-                self._listeners,
-                pid,
-                orders_there,
-                questions_there,
-                lead,
-                self._baseline_s,
+                listeners=self._listeners,
+                application_pid=pid,
+                orders=orders_there,
+                questions=questions_there,
+                lead=lead,
+                baseline_s=self._baseline_s,
             ).serve()
 
         with ExitStack() as stack:

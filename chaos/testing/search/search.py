@@ -139,7 +139,8 @@ class Search:
         first = None
         for run in self._list_runs():
             self.coverage.runs += 1
-            self.coverage.failed += run.error is not None
+            if run.error is not None:
+                self.coverage.failed += 1
             self.on_run()
             first = first or (run if run.error else None)
             if run.error and not (run.case.faults and self.settings.continues_after_failure):
@@ -176,8 +177,10 @@ class Search:
             if self._is_out_of_time():
                 return
             run = self.run(FaultCase(self.settings.first_seed, faults))
-            progress.done += run.has_begun_all_faults
-            progress.missed += not run.has_begun_all_faults
+            if run.has_begun_all_faults:
+                progress.done += 1
+            else:
+                progress.missed += 1
             yield run
 
     def _is_out_of_time(self) -> bool:
@@ -229,9 +232,10 @@ class Search:
                 yield baseline
             _require_requests_under_faults(baseline)
             run = self.run(draw_case(seed, baseline.work, settings.node_names, settings.kinds))
-            counts = bool(run.error or run.affected_requests)
-            progress.done += counts
-            progress.missed += not counts
+            if run.error or run.affected_requests:
+                progress.done += 1
+            else:
+                progress.missed += 1
             yield run
         if progress.done < progress.planned and not self.coverage.failed:
             raise SettingError(
