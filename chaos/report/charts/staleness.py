@@ -14,7 +14,7 @@ from chaos.checkers.support.uncertainty import wilson_interval
 from chaos.report import style
 from chaos.report.style import Chart, LegendLine, Tooltips
 from chaos.report.tables import format_table
-from chaos.report.words import format_number
+from chaos.report.words import format_number, format_sample
 
 _HEIGHT_IN = 3.0
 
@@ -94,7 +94,7 @@ def _row(curve: StalenessCurve, point: StalenessPoint) -> dict[str, str]:
     return {
         "mode": curve.mode,
         "ms after": f"{point.after_ms:g}",
-        "measured %": f"{point.measured:.2f}",
+        "measured %": f"{point.measured:.2f}{format_sample(point.measured)}",
         "predicted %": f"{point.predicted:.2f}",
         "reads": f"{point.reads:,}",
     }

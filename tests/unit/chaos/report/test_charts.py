@@ -10,13 +10,20 @@ from matplotlib.lines import Line2D
 from matplotlib.text import Text
 from matplotlib.transforms import Bbox
 
-from chaos.checkers.findings import Anomalies, CapMapPoint, RequestDiagram, StalenessPoint
+from chaos.checkers.findings import (
+    Anomalies,
+    CapMapPoint,
+    RequestDiagram,
+    StalenessCurve,
+    StalenessPoint,
+)
 from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial, TrialEvent
 from chaos.checkers.recordings.windows import Window
+from chaos.checkers.support.percentage import Percentage
 from chaos.report.charts.availability import draw_availability
 from chaos.report.charts.cap_map import draw_cap_map
 from chaos.report.charts.lanes import draw_request_diagram, label_request
-from chaos.report.charts.staleness import confidence_interval
+from chaos.report.charts.staleness import confidence_interval, draw_staleness
 from chaos.report.charts.timeline import draw_timeline
 from chaos.report.style import ANSWERED, Chart, chart_style
 from chaos.report.times import choose_availability_windows, fault_spans, make_bins, sides_of
@@ -275,6 +282,19 @@ def test_timeline_reports_repair_duration():
             expected
             in draw_timeline(with_faults(fault("cut", 2, 9), marks=marks), Anomalies()).description
         )
+
+
+def test_staleness_table_shows_counts_of_small_samples() -> None:
+    points = (
+        StalenessPoint(after_ms=1, measured=Percentage(5, 8), predicted=60, reads=8),
+        StalenessPoint(after_ms=2, measured=Percentage(1800, 2000), predicted=91, reads=2000),
+    )
+    chart = draw_staleness([StalenessCurve(mode="one", points=points)])
+    assert chart is not None
+    assert chart.data is not None
+    small, large = chart.data.rows
+    assert {"62.50 (5/8)", "60.00"} <= set(small)
+    assert {"90.00", "91.00"} <= set(large)
 
 
 def test_confidence_interval_widens_with_few_reads_but_never_exceeds_100() -> None:
