@@ -12,14 +12,11 @@ applies to both replica sets. `node/requests/primary_wait.py` supplies the evide
 """
 
 from collections.abc import Set
-from typing import Final
 
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, majority
 from dynamo.core.quorums.requirements import Sets, scaled_quorum
-
-RESERVED_DELAYS: Final = 3
-"""The hedge delays that a request keeps in reserve, to finish on stand-ins before its deadline."""
+from dynamo.core.quorums.timing import RESERVED_DELAYS
 
 
 def primaries_needed(quorum: ReadQuorum | WriteQuorum, replicas: int) -> int:

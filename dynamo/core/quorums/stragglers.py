@@ -15,9 +15,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from dynamo.core.ids import NodeId
-
-HEAD_START: Final = 0.4
-"""The least lead of an unanswered probe over a witness's probe, as a share of the hedge delay."""
+from dynamo.core.quorums.timing import HEAD_START, TIMER_SLACK_S
 
 WITNESS_ROUND_TRIPS: Final = 2
 """A node must also be overdue by this many of the witness's own recent round trips."""
@@ -27,9 +25,6 @@ USUAL_ROUND_TRIPS: Final = 1.5
 
 USUAL_WINDOW_S: Final = 300.0
 """A round trip becomes usual once there has been no shorter one for one or two of these periods."""
-
-TIMER_SLACK_S: Final = 0.002
-"""How early a timer may fire."""
 
 _ROUND_TRIPS_KEPT: Final = 3
 _ROUND_TRIP_AGE_S_MAX: Final = 1.0

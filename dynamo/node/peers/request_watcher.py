@@ -5,7 +5,7 @@ import logging
 import math
 from collections.abc import Callable
 
-from dynamo.core.quorums.stragglers import TIMER_SLACK_S
+from dynamo.core.quorums.timing import TIMER_SLACK_S
 from dynamo.node.context import NodeContext
 
 log = logging.getLogger(__name__)

@@ -16,12 +16,17 @@ from typing import Final, NamedTuple
 
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.stragglers import (
+from dynamo.core.quorums.stragglers import USUAL_ROUND_TRIPS, Overdue, span_enough_machines
+from dynamo.core.quorums.timing import (
+    ALERT_CHECK_FRACTION,
+    CHECKS_PER_DELAY,
     HEAD_START,
+    LATE_WITNESS_INTERVALS,
+    LOCAL_PAUSE_FRACTION,
+    PROBE_FRACTION,
+    REPROBE_INTERVALS,
     TIMER_SLACK_S,
-    USUAL_ROUND_TRIPS,
-    Overdue,
-    span_enough_machines,
+    serve_uncommitted_after_s,
 )
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
@@ -34,16 +39,12 @@ from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.replicas import Probe
 from dynamo.rpc.peers import Peers
 
-LAST_PRIMARY_SILENCE: Final = 1.8
-"""How many hedge delays of complete silence pass before a key is read without any primary."""
-
 SPARE_WITNESSES: Final = 8
 """How many nodes a request probes for comparison, in addition to the number in its quorum."""
 
 WITNESS_PROBES_MAX: Final = 24
 """The maximum comparison probes per check interval, regardless of load and cluster size."""
 
-_CHECKS_PER_DELAY: Final = 4
 _BUSY_ROUND_TRIPS: Final = 4
 _SILENT_ROUND_TRIPS: Final = 3
 
@@ -60,6 +61,7 @@ class StragglerDetector:
 
     Attributes:
         probers: send the probes, which other callers can share.
+        serve_uncommitted_after_s: how long a replica waits for its disk before it serves a write.
         unwatch: stops a check that was passed to `watch`.
     """
 
@@ -71,6 +73,7 @@ class StragglerDetector:
         self._send = send
         self._peers = peers
         self._heartbeats = heartbeats
+        self.serve_uncommitted_after_s = serve_uncommitted_after_s(ctx.config.hedge_delay_s)
         self.probers = Probers(ctx, view, send, peers)
         self._reads, self._writes = self.probers.reads, self.probers.writes
         self._reads.on_answer = self._writes.on_answer = self._on_probe_answered
@@ -137,7 +140,7 @@ class StragglerDetector:
 
     def watch(self, check: Check, since_s: float) -> None:
         """Call `check` repeatedly, once a request sent at `since_s` may have met a straggler."""
-        share = 0.1 if since_s < self._alert_until_s else 0.5  # a straggler may be known already
+        share = ALERT_CHECK_FRACTION if since_s < self._alert_until_s else PROBE_FRACTION
         self._watcher.add(check, since_s + share * self.delay_s)
 
     def find(
@@ -160,7 +163,7 @@ class StragglerDetector:
         prober = self._writes if is_write else self._reads
         stragglers, responsive, has_suspect = set[NodeId](), set[NodeId](), False
         for node, asked_s in sorted(awaited.items()):
-            if now_s - asked_s >= delay_s / 2 - TIMER_SLACK_S:
+            if now_s - asked_s >= PROBE_FRACTION * delay_s - TIMER_SLACK_S:
                 self._probe(prober, node, now_s)
             if (shared := self._overdue(prober, node, now_s)) is None:
                 continue
@@ -236,12 +239,13 @@ class StragglerDetector:
         return span_enough_machines(witnesses, needed, machines)
 
     def _interval_s(self) -> float:
-        return self.delay_s / _CHECKS_PER_DELAY
+        return self.delay_s / CHECKS_PER_DELAY
 
     def _on_timer(self, late_s: float) -> None:
         now_s, delay_s = self._ctx.stopwatch_s(), self.delay_s
-        if late_s > delay_s / 2:  # this node was stalled, which says nothing about its peers
-            self._resumed_s = now_s - delay_s / 2
+        pause_s = LOCAL_PAUSE_FRACTION * delay_s
+        if late_s > pause_s:  # this node was stalled, which says nothing about its peers
+            self._resumed_s = now_s - pause_s
         for prober in (self._reads, self._writes):
             if prober.log.overdue:
                 prober.log.forget_failures(now_s - delay_s)
@@ -262,9 +266,11 @@ class StragglerDetector:
             self._budget_until_s, self._probes_left = now_s + interval_s, WITNESS_PROBES_MAX
             self._compares_until_s = self._budget_until_s + self.delay_s
 
+        late_before_s = now_s - LATE_WITNESS_INTERVALS * interval_s
+
         def is_promising(node: NodeId) -> bool:
             overdue = prober.log.overdue.get(node)
-            is_late = overdue is not None and overdue.probed_s < now_s - interval_s / 2
+            is_late = overdue is not None and overdue.probed_s < late_before_s
             return node in view.reachable and not is_late
 
         nodes: Iterable[NodeId]
@@ -278,7 +284,7 @@ class StragglerDetector:
 
     def _probe(self, prober: Prober, node: NodeId, now_s: float) -> bool:
         """Probe a node, at most once per check interval. Returns whether a probe was sent."""
-        return prober.probe(node, unless_after_s=now_s - 0.9 * self._interval_s())
+        return prober.probe(node, unless_after_s=now_s - REPROBE_INTERVALS * self._interval_s())
 
     def _on_probe_answered(self) -> None:
         if self._ctx.stopwatch_s() < self._compares_until_s:  # a request may need witnesses

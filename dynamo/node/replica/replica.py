@@ -15,7 +15,7 @@ from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.objects.conflicts import Liveness, liveness_of
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.quorums.stragglers import HEAD_START
+from dynamo.core.quorums.timing import serve_uncommitted_after_s
 from dynamo.errors import (
     BadRequest,
     BallotTooLow,
@@ -82,7 +82,7 @@ class Replica(Part):
         self._unverified = stores.objects.unverified.keys
         self._may_lack = stores.may_have_lost
         self._takes_writes = True
-        self._stalled_s = HEAD_START * ctx.config.hedge_delay_s
+        self._stalled_s = serve_uncommitted_after_s(ctx.config.hedge_delay_s)
         self._stalled_bytes_max = min(LARGE_BYTES, ctx.config.siblings_bytes_max)
 
     def handlers(self) -> Handlers:

@@ -6,7 +6,7 @@ from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.grace import primaries_to_await
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.quorums.stragglers import HEAD_START, TIMER_SLACK_S
+from dynamo.core.quorums.timing import TIMER_SLACK_S
 from dynamo.node.context import NodeContext
 from dynamo.node.peers.straggler_detector import StragglerDetector
 
@@ -51,12 +51,13 @@ class PrimaryWait:
 
         A connection delivers messages in order, so a node that answers a later probe has the write.
         If the connection had broken in between, the node would not be pending. A replica serves the
-        write once it has been waiting for the disk for `HEAD_START` hedge delays.
+        write once it has been waiting for the disk for `serve_uncommitted_after_s`.
         """
         now_s, probes = self._ctx.stopwatch_s(), self._detector.probers.reads.log
         if self._probed_from_s is None:
             self._probed_from_s = now_s
-        stalled_s, self._serving = HEAD_START * self._ctx.config.hedge_delay_s, set()
+        stalled_s = self._detector.serve_uncommitted_after_s
+        self._serving = set()
         for node in pending:
             is_delivered = probes.responsive_at_s(node) >= self._probed_from_s
             if is_delivered and now_s - self._delivered_s.setdefault(node, now_s) > stalled_s:

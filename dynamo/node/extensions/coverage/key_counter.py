@@ -22,7 +22,7 @@ from dynamo.core.quorums.requirements import (
     first_unmet_requirement,
     requirements_of,
 )
-from dynamo.core.quorums.stragglers import HEAD_START
+from dynamo.core.quorums.timing import serve_uncommitted_after_s
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.node.calls import Send, call
 from dynamo.node.context import NodeContext
@@ -59,7 +59,7 @@ class KeyCounter(Part):
         self._key_lister = listing
         self._time = time
         self._send = send
-        self._stalled_s = HEAD_START * ctx.config.hedge_delay_s
+        self._stalled_s = serve_uncommitted_after_s(ctx.config.hedge_delay_s)
         self._call_timeout_s = ctx.config.replica_timeout_s
 
     def handlers(self) -> Handlers:

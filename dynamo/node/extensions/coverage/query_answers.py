@@ -15,7 +15,7 @@ from dynamo.core.queries.rows import (
     stored_term_prefixes,
 )
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.quorums.stragglers import HEAD_START
+from dynamo.core.quorums.timing import serve_uncommitted_after_s
 from dynamo.errors import (
     BadRequest,
     Corrupted,
@@ -62,7 +62,7 @@ class LocalRangeQueryHandler(Part):
         self, ctx: NodeContext, view: ClusterView, time: ClusterTime, stores: Stores
     ) -> None:
         self._view = view
-        self._stalled_s = HEAD_START * ctx.config.hedge_delay_s
+        self._stalled_s = serve_uncommitted_after_s(ctx.config.hedge_delay_s)
         self._engine = stores.engine
         self._objects = stores.objects
         self._terms = stores.terms

@@ -23,7 +23,8 @@ from typing import Final
 
 from dynamo.core.cluster.failure_detector import PeerStatus
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.stragglers import HEAD_START, USUAL_ROUND_TRIPS
+from dynamo.core.quorums.stragglers import USUAL_ROUND_TRIPS
+from dynamo.core.quorums.timing import HEAD_START
 from dynamo.errors import BallotTooLow, DeadlineExceeded, DynamoError, Overloaded, PeerError
 from dynamo.node.calls import fan_out
 from dynamo.node.context import NodeContext

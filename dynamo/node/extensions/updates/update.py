@@ -50,6 +50,7 @@ from dynamo.core.datatypes.versions import make_unpacker, pack
 from dynamo.core.encoding.codec import clock_of, decode_clock, decode_context
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.timing import LAST_PRIMARY_SILENCE, NEW_TERM_SILENCE
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
@@ -74,7 +75,6 @@ from dynamo.node.extensions.updates.writer import UpdateWriter
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import IncomingCall
-from dynamo.node.peers.straggler_detector import LAST_PRIMARY_SILENCE
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest, ForwardingPeer
 from dynamo.node.requests.phases import QUEUED, ROUTED, WritingPhase
@@ -86,12 +86,6 @@ from dynamo.storage.objects import MakeState
 
 LARGE_UPDATES_MAX: Final = 6
 """The most updates of large collections in one event loop iteration. Each takes about 1 ms."""
-
-NEW_TERM_SILENCE: Final = 2.5
-"""The hedge delays of complete silence after which a Paxos coordinator is replaced.
-
-A new term makes the old coordinator's writes in flight fail, so brief stalls are tolerated.
-"""
 
 _unpack_update = make_unpacker(Update, "an update")
 _unpack_group = make_unpacker(GroupUpdate, "a group of commands")

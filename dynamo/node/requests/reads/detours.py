@@ -9,9 +9,10 @@ majority rule (`core/quorums/grace.py`).
 from dynamo.core.cluster.ring import PreferenceList, Route
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.tally import QuorumVerdict
+from dynamo.core.quorums.timing import LAST_PRIMARY_SILENCE
 from dynamo.errors import Overloaded, UnknownEpoch
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.peers.straggler_detector import LAST_PRIMARY_SILENCE, StragglerDetector
+from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.reads.slow_read import SlowPathRead
 

@@ -21,6 +21,7 @@ from msgspec import Struct
 from dynamo.core.cluster.route_rules import COMPLETE, QuorumRules
 from dynamo.core.encoding.codec import clock_of, decode_clock, decode_siblings
 from dynamo.core.ids import NodeId
+from dynamo.core.quorums.timing import PROBE_FRACTION
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -169,7 +170,7 @@ class ReadBatches:
             on_overdue=partial(self._on_overdue, questions),
             on_deadline=partial(self._on_deadline, questions),
         )
-        call.send(self._senders.send, message, deadline_s, stragglers.delay_s / 2)
+        call.send(self._senders.send, message, deadline_s, PROBE_FRACTION * stragglers.delay_s)
 
     # -- 3. wait for R answers, and compare their versions (4.4) -----------------------------------
 

@@ -14,7 +14,7 @@ from typing import Final
 from dynamo.core.cluster.ring import Route
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import majority
-from dynamo.core.quorums.stragglers import TIMER_SLACK_S
+from dynamo.core.quorums.timing import PROBE_FRACTION, TIMER_SLACK_S, early_bypass_s
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
@@ -23,12 +23,6 @@ from dynamo.node.requests.tracing import Trace
 
 FRESH_S: Final = 0.005
 """A reply shows that a node is responsive if it answers a message that was sent this recently."""
-
-IMPATIENCE: Final = 0.35
-"""The share of the hedge delay by which a nearby primary counts as a straggler sooner than usual.
-
-A forwarded write pays for a slow coordinator three times: probe, forwarding and replication.
-"""
 
 OnSelected = Callable[[NodeId | None], None]
 """Receives the node to forward to, or None if the write must do without all candidates."""
@@ -42,6 +36,7 @@ class CoordinatorSelector:
         self.view = view
         self.detector = senders.stragglers
         self.prober = senders.stragglers.probers.reads
+        self.early_bypass_s = early_bypass_s(ctx.config.hedge_delay_s)
         self._forwarded_at_s: dict[NodeId, float] = {}
 
     def select(
@@ -104,7 +99,7 @@ class _Selection:
             self._check()
 
     def _waiting_since_s(self, node: NodeId) -> float:
-        sooner_s = IMPATIENCE * self._selector.ctx.config.hedge_delay_s
+        sooner_s = self._selector.early_bypass_s
         return self._began_s - max(sooner_s - self._selector.detector.distance_s(node), 0.0)
 
     def _check(self) -> bool:
@@ -114,7 +109,7 @@ class _Selection:
         stragglers, _ = detector.find(awaited, needed, self._route.preference)
         reachable = [node for node in self._nodes if node in selector.view.reachable]
         left = [node for node in reachable if node not in stragglers]
-        is_late = now_s - self._began_s >= detector.delay_s / 2 - TIMER_SLACK_S
+        is_late = now_s - self._began_s >= PROBE_FRACTION * detector.delay_s - TIMER_SLACK_S
         if is_late or self._nodes[0] not in left:
             while self._unprobed:
                 selector.prober.subscribe(self._unprobed.pop(0), self._began_s, self._on_probed)

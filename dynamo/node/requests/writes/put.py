@@ -24,13 +24,13 @@ from dynamo.core.encoding.codec import (
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.objects.touches import is_touch
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.timing import LAST_PRIMARY_SILENCE
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context, ShortContext
 from dynamo.errors import BadRequest, CodecError, DynamoError, ProtocolError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import IncomingCall
-from dynamo.node.peers.straggler_detector import LAST_PRIMARY_SILENCE
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import ForwardingPeer, WriteRequest, make_extra_read
