@@ -174,7 +174,7 @@ class ClusterJoiner:
             return False
         # Wait for the seeds that have not gossiped with this node. One may still be starting. One
         # that is connected is never skipped: it may be in a cluster that this node has forgotten.
-        unheard = self._seeds - {self._view.me} - self._gossip.heard
+        unheard = self._seeds - {self._view.me} - self._gossip.synced_peers
         wait_s = FOUNDER_WAIT_S * self._seed_group_count
         return not unheard or (
             waited_s >= wait_s and unheard.isdisjoint(self._peers.connected_peers)
@@ -186,8 +186,10 @@ class ClusterJoiner:
         With more than `REDIALS_AT_ONCE` seeds, stop at the first full member: asking each in turn
         slows the joins of a large cluster.
         """
-        for node in sorted(self._seeds - {self._view.me} - self._gossip.heard):
-            is_informed = self._knows_cluster() and self._gossip.heard & self._other_holders()
+        for node in sorted(self._seeds - {self._view.me} - self._gossip.synced_peers):
+            is_informed = (
+                self._knows_cluster() and self._gossip.synced_peers & self._other_holders()
+            )
             if is_informed and self._seed_group_count > 1:
                 return
             if node in self._peers.connected_peers:
@@ -200,9 +202,10 @@ class ClusterJoiner:
 
         While a member that holds partitions is connected, only an exchange with one counts.
         """
-        heard, holders = self._gossip.heard, self._other_holders()
-        return bool(heard & holders) or (
-            bool(heard) and holders.isdisjoint(self._peers.connected_peers)
+        synced = self._gossip.synced_peers
+        holders = self._other_holders()
+        return bool(synced & holders) or (
+            bool(synced) and holders.isdisjoint(self._peers.connected_peers)
         )
 
     def _informed_peers(self) -> Set[NodeId]:
@@ -238,7 +241,7 @@ class ClusterJoiner:
         activating node asks all nodes that it knows, and did not know this one yet. A node with
         this node's record either tells the activating node about it, or already has the type.
         """
-        knowing = frozenset(self._gossip.heard)
+        knowing = frozenset(self._gossip.synced_peers)
         if knowing:
             await self._exchange_with_one_of(lambda: knowing)
 

@@ -50,7 +50,7 @@ log = logging.getLogger(__name__)
 FANOUT = 2
 """The number of peers in a gossip round that follows a new fact. Other rounds use one peer."""
 
-NEWS_PAUSE_S = 0.02
+COALESCE_S = 0.02
 """How long gossip waits after a new fact for further ones, to send them together."""
 
 EXCHANGE_S_MAX = 10.0
@@ -70,7 +70,7 @@ class Gossip(Part):
     """Exchanges facts (records of cluster metadata) with other nodes.
 
     Attributes:
-        heard: the nodes with which a full exchange has succeeded since this process started.
+        synced_peers: the nodes with which a full exchange has succeeded since this process started.
         on_learned: called with a new fact, and the peer that sent it.
     """
 
@@ -90,8 +90,8 @@ class Gossip(Part):
         self._has_new_facts = asyncio.Event()
         self._lost: set[NodeId] = set()
         self._returned: set[NodeId] = set()
-        self._complaints = PeerWarnings()
-        self.heard: set[NodeId] = set()
+        self._warnings = PeerWarnings()
+        self.synced_peers: set[NodeId] = set()
         self.on_learned: list[Callable[[Fact, NodeId], None]] = []
         view.on_change.append(lambda _fact: self._has_new_facts.set())
 
@@ -101,7 +101,7 @@ class Gossip(Part):
     def on_peer_status(self, node: NodeId, *, is_up: bool) -> None:
         """Start a round with a peer that returns, since either side may have missed a change."""
         if not is_up:
-            if self.heard:  # a starting node fetches the facts as it joins
+            if self.synced_peers:  # a starting node fetches the facts as it joins
                 self._lost.add(node)
         elif node in self._lost:
             self._lost.discard(node)
@@ -116,7 +116,7 @@ class Gossip(Part):
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(self._interval_s * self._rng.uniform(0.8, 1.2)):
                 await self._has_new_facts.wait()
-                await asyncio.sleep(NEWS_PAUSE_S)
+                await asyncio.sleep(COALESCE_S)
 
     async def run_round(self, fanout: int) -> None:
         """Gossip with `fanout` random connected peers in turn, after one that has returned."""
@@ -148,9 +148,9 @@ class Gossip(Part):
         if isinstance(digest, GossipGroups):
             await self._exchange_groups(node, digest, deadline_s)
         elif digest.names:
-            trade = FactExchange(self._view.facts, digest.names, digest.versions)
-            await self._exchange_pieces(node, trade, deadline_s)
-        self.heard.add(node)
+            exchange = FactExchange(self._view.facts, digest.names, digest.versions)
+            await self._exchange_pieces(node, exchange, deadline_s)
+        self.synced_peers.add(node)
 
     async def _exchange_groups(self, node: NodeId, reply: GossipGroups, deadline_s: float) -> None:
         """Descend from the root of the hash tree, and exchange the groups that differ."""
@@ -172,8 +172,8 @@ class Gossip(Part):
                     raise _unexpected(node, reply)
             theirs.update(zip(reply.names, reply.versions, strict=True))
             if not differing or len(theirs) >= PENDING_NAMES_MAX:
-                trade = FactExchange(facts, [*theirs], [*theirs.values()], groups=listed)
-                await self._exchange_pieces(node, trade, deadline_s)
+                exchange = FactExchange(facts, [*theirs], [*theirs.values()], groups=listed)
+                await self._exchange_pieces(node, exchange, deadline_s)
                 listed, theirs = [], {}
             if not differing:
                 return
@@ -183,19 +183,21 @@ class Gossip(Part):
             )
             reply = await self._ask(node, GossipCompare(requested_groups), PIECE_S_MAX, deadline_s)
 
-    async def _exchange_pieces(self, node: NodeId, trade: FactExchange, deadline_s: float) -> None:
+    async def _exchange_pieces(
+        self, node: NodeId, exchange: FactExchange, deadline_s: float
+    ) -> None:
         """Exchange the facts that differ, a limited number (a *piece*) per message.
 
         The loop ends because each message either delivers facts or fetches some that are missing.
         """
         overflow: Overloaded | None = None
-        while any(piece := trade.next_batch()):
+        while any(piece := exchange.next_batch()):
             reply = await self._ask(node, GossipExchange(*piece), PIECE_S_MAX, deadline_s)
             if not fits_one_gossip_batch(reply.facts):
                 raise _unexpected(node, reply)
             names, refused = self._learn(reply.facts, node)
             overflow = refused or overflow
-            trade.record_received(names)
+            exchange.record_received(names)
         if overflow is not None:
             raise overflow
 
@@ -281,7 +283,7 @@ class Gossip(Part):
 
     def _log_refusal(self, peer: NodeId, error: DynamoError) -> None:
         record = self._view.membership.get(peer)
-        self._complaints.log(
+        self._warnings.log(
             "gossiped record rejected",
             peer=peer,
             address="?" if record is None else str(record.rpc),

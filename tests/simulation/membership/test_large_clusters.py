@@ -122,7 +122,7 @@ def test_new_node_stops_querying_seeds_once_it_knows_cluster():
         await world.start(name := world.add_machine())
         await until(lambda: world.machines[name].is_serving, within_s=10)
         assert len(world.node(name).links.seeds) == 18
-        assert len(world.node(name).links.gossip.heard) < 9
+        assert len(world.node(name).links.gossip.synced_peers) < 9
 
     in_world(1, WorldOptions(nodes=18, seeds=18), scenario)
 
