@@ -22,6 +22,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import BadRequest, DynamoError, ObjectTooLarge
 from dynamo.node.requests.batcher import BATCH_KEYS_MAX
+from dynamo.node.requests.scope import RequestScope
 
 # How far a bulk read may exceed its size limit while its keys complete out of order.
 _ANSWER_SLACK_BYTES: Final = 2**22
@@ -81,7 +82,11 @@ class BulkRequests:
         def get(at: int, left_s: float) -> Work[ObjectView]:
             take(0)
             return self._objects.read(
-                Key(*bucket, names[at]), asked, left_s, make_result, queries=(EVERY_MEMBER,)
+                Key(*bucket, names[at]),
+                asked,
+                RequestScope(left_s),
+                make_result,
+                queries=(EVERY_MEMBER,),
             )
 
         views = await self._keys.run_requests(
@@ -107,7 +112,7 @@ class BulkRequests:
             if ttl_s is not None and (wrong := lifetime_errors({"ttl_s": ttl_s})):
                 raise BadRequest(f"ttl_s {wrong['ttl_s']}")
             own = asked if ttl_s is None else structs.replace(asked, ttl_s=ttl_s)
-            return self._objects.put(Key(*bucket, name), value, context, own, left_s)
+            return self._objects.put(Key(*bucket, name), value, context, own, RequestScope(left_s))
 
         names = [one.key for one in puts]
         return await self._keys.run_requests(
@@ -130,8 +135,7 @@ class BulkRequests:
                 Key(*bucket, deletes[at].key),
                 deletes[at].context,
                 asked,
-                left_s,
-                grace_start_s=grace_start_s,
+                RequestScope(left_s, grace_start_s=grace_start_s),
             )
 
         return await self._keys.run_requests(

@@ -9,7 +9,7 @@ from typing import NamedTuple
 from dynamo.api.buckets import BucketService
 from dynamo.api.contexts import ContextBinder, context_for_key
 from dynamo.api.expiry import expires_at_ms
-from dynamo.api.objects import ObjectService, Trace
+from dynamo.api.objects import ObjectService
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.scripts import require_scripts_within_size
@@ -30,7 +30,6 @@ from dynamo.core.datatypes.operations import (
     touch_with_remaining_ttl,
 )
 from dynamo.core.encoding.codec import bind_context_to_key, encode_context
-from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, do_quorums_overlap
 from dynamo.core.versioning.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
@@ -38,6 +37,7 @@ from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown, Q
 from dynamo.node.extensions.updates.coordinator import AppliedUpdate
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.node import Node
+from dynamo.node.requests.scope import RequestScope
 
 _RESULTS = attrgetter("results")
 
@@ -97,9 +97,7 @@ class DatatypeService:
         self,
         key: Key,
         asked: RequestOptions,
-        timeout_s: float,
-        trace: Trace | None = None,
-        session: SessionState | None = None,
+        scope: RequestScope,
         query: MemberQuery = EVERY_MEMBER,
     ) -> DatatypeView:
         """Read a data type, with the members that `query` selects.
@@ -107,7 +105,7 @@ class DatatypeService:
         For a key that holds only plain objects, the content has the kind `OBJECT`.
         """
         self._node.view.require_feature(Feature.DATA_TYPES)
-        view = await self._objects.get(key, asked, timeout_s, trace, session, query)
+        view = await self._objects.get(key, asked, scope, query)
         content, selected = view.content, view.selected
         if content is not None and selected is None and query is not EVERY_MEMBER:
             selected = select_members(content.root, content.kind, query)
@@ -162,7 +160,12 @@ class DatatypeService:
             overwrites = all(map(_only_overwrites, update.operations, repeat(view.level)))
             needs_first_primary = not (overwrites and do_quorums_overlap(read, write))
         request: AnyUpdateRequest = self._node.coordinator.update(
-            key, update, read, write, timeout_s=timeout_s, needs_first_primary=needs_first_primary
+            key,
+            update,
+            read,
+            write,
+            RequestScope(timeout_s),
+            needs_first_primary=needs_first_primary,
         )
         request.make_result = _RESULTS
         return request
@@ -181,9 +184,7 @@ class DatatypeService:
         key: Key,
         update: Update,
         asked: RequestOptions,
-        timeout_s: float,
-        trace: Trace | None = None,
-        session: SessionState | None = None,
+        scope: RequestScope,
         *,
         return_content: bool = False,
     ) -> DatatypeView:
@@ -205,19 +206,17 @@ class DatatypeService:
             operations += (touch_with_remaining_ttl(at_ms, node.cluster_ms()),)
         known = (
             {}
-            if session is None
-            else session.context_with_session_dots(node.view.generations.encode_key(key), {})
+            if scope.session is None
+            else scope.session.context_with_session_dots(node.view.generations.encode_key(key), {})
         )
         context = None if update.context is None else dict(context_for_key(key, update.context))
         change, deadline_s = (
             Update(operations, context, is_atomic=True),
-            node.ctx.clock_s() + timeout_s,
+            node.ctx.clock_s() + scope.timeout_s,
         )
         read, write = _update_quorums(properties, asked)
         while True:
-            request = node.coordinator.update(
-                key, change, read, write, timeout_s=timeout_s, trace=trace, session=session
-            )
+            request = node.coordinator.update(key, change, read, write, scope)
             # Assume that a primary answers. If this node coordinates the read, it replaces the 1
             # with the number of primaries that answered.
             request.primaries = 1
@@ -229,7 +228,8 @@ class DatatypeService:
                 is_optional = asked.r is None and read.r > write.required_acks
                 if not (is_optional and error.what == "R" and error.definite):
                     raise
-            read, timeout_s = replace(read, r=read.r - 1), max(deadline_s - node.ctx.clock_s(), 0.0)
+            read = replace(read, r=read.r - 1)
+            scope = scope.with_timeout(deadline_s - node.ctx.clock_s())
         is_less_durable = request.is_less_durable
         by_stand_ins = request.is_at_stand_ins_only or not request.primaries
         _raise_refusal(applied, by_stand_ins)
@@ -246,7 +246,9 @@ class DatatypeService:
                 content, seen, self._left_ms(at_ms), by_stand_ins, selected, is_less_durable
             )
         try:  # the session has seen writes that the coordinator lacks, so read the key again
-            found = await self.read(key, asked, timeout_s, session=session)
+            found = await self.read(
+                key, asked, RequestScope(scope.timeout_s, session=scope.session)
+            )
             return found._replace(is_less_durable=is_less_durable)
         except DynamoError as error:
             unknown = OutcomeUnknown(f"the update was stored, but its key cannot be read: {error}")

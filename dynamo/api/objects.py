@@ -3,16 +3,13 @@
 Arguments that all requests have:
 
     asked        the parts of the quorum that the client chose; the bucket gives the others
-    timeout_s    for the whole request
-    trace        from `new_trace`, if the client wants a receipt
-    session      from `session`, if the client sent a token; the request brings it up to date
+    scope        the timeout, with any trace (`new_trace`) and session (`decode_session_token`)
 
 A write takes an `attempt` if it is retryable. The caller checks that its bucket supports retries
 (`retries.py`).
 """
 
 import asyncio
-import math
 from collections.abc import Callable, Coroutine, Sequence
 from dataclasses import replace
 from functools import partial
@@ -48,6 +45,7 @@ from dynamo.node.extensions.updates.object_requests import object_result
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.node import Node
 from dynamo.node.requests.key_request import AnyWriteRequest
+from dynamo.node.requests.scope import RequestScope as RequestScope
 from dynamo.node.requests.tracing import Trace as Trace
 
 _T = TypeVar("_T")
@@ -141,9 +139,7 @@ class ObjectService:
         self,
         key: Key,
         asked: RequestOptions,
-        timeout_s: float,
-        trace: Trace | None = None,
-        session: SessionState | None = None,
+        scope: RequestScope,
         query: MemberQuery = EVERY_MEMBER,
     ) -> Work[ObjectView]:
         """Read an object, and count it as a hit or a miss.
@@ -151,24 +147,15 @@ class ObjectService:
         If the key holds a large collection, `query` selects the members to read.
         """
         return self.read(
-            key,
-            asked,
-            timeout_s,
-            self.view_of_finished_read,
-            trace,
-            session,
-            self._read_in_steps,
-            (query,),
+            key, asked, scope, self.view_of_finished_read, self._read_in_steps, (query,)
         )
 
     def read(
         self,
         key: Key,
         asked: RequestOptions,
-        timeout_s: float,
+        scope: RequestScope,
         make_result: Callable[[KeyRequest[Any]], _T],
-        trace: Trace | None = None,
-        session: SessionState | None = None,
         make_result_in_steps: Callable[[KeyRequest[Any]], Coroutine[Any, Any, _T]] | None = None,
         queries: Sequence[MemberQuery] = (),
     ) -> Work[_T]:
@@ -178,9 +165,7 @@ class ObjectService:
             Overloaded: too many large values are being read.
         """
         properties = self._properties(key.bucket_type, key.bucket)
-        request: KeyRequest[Any] = self._coordinator.get(
-            key, properties.read_quorum(asked), timeout_s=timeout_s, trace=trace, session=session
-        )
+        request: KeyRequest[Any] = self._coordinator.get(key, properties.read_quorum(asked), scope)
         request.conflicts, request.make_result, request.make_result_in_steps = (
             properties.conflicts,
             make_result,
@@ -254,15 +239,9 @@ class ObjectService:
         return content
 
     async def require_condition(
-        self,
-        key: Key,
-        condition: Condition,
-        asked: RequestOptions,
-        timeout_s: float,
-        trace: Trace | None = None,
-        session: SessionState | None = None,
+        self, key: Key, condition: Condition, asked: RequestOptions, scope: RequestScope
     ) -> float:
-        """Read the key and check a write's condition. Returns what is left of `timeout_s`.
+        """Read the key and check a write's condition. Returns the seconds left for the write.
 
         A front end calls this so that it need not receive a value that will be refused. The write
         checks its condition again.
@@ -271,27 +250,24 @@ class ObjectService:
             ConditionFailed: the condition does not hold.
             QuorumError: only stand-ins say that the key is absent, and its bucket has no siblings.
         """
-        return (await self._check_by_read(key, condition, asked, timeout_s, trace, session))[0]
+        remaining, _ = await self._check_by_read(key, condition, asked, scope)
+        return remaining.timeout_s
 
     async def _check_by_read(
         self,
         key: Key,
         condition: Condition,
         asked: RequestOptions,
-        timeout_s: float,
-        trace: Trace | None,
-        session: SessionState | None,
+        scope: RequestScope,
         attempt: Attempt | None = None,
-    ) -> tuple[float, bool]:
+    ) -> tuple[RequestScope, bool]:
         """Read the key and check a write's condition, as `require_condition` does.
 
-        Returns the seconds left, and whether only stand-ins say that the key is absent.
+        Returns the scope for the write, and whether only stand-ins say that the key is absent.
         """
         clock_s = asyncio.get_running_loop().time
-        deadline_s = clock_s() + timeout_s
-        view = await self.read(
-            key, asked, timeout_s, self.view_of_finished_read, trace, session, self._read_uncounted
-        )
+        deadline_s = clock_s() + scope.timeout_s
+        view = await self.read(key, asked, scope, self.view_of_finished_read, self._read_uncounted)
         remaining_s = deadline_s - clock_s()
         if remaining_s <= 0:
             raise DeadlineExceeded(definite=True)
@@ -305,7 +281,7 @@ class ObjectService:
             mismatch, is_from_stand_ins=view.is_from_stand_ins, is_consistent=properties.consistent
         )
         view.refuse_if_absence_unconfirmed(properties.conflicts)
-        return remaining_s, view.is_from_stand_ins and not view.exists
+        return scope.with_timeout(remaining_s), view.is_from_stand_ins and not view.exists
 
     def put(
         self,
@@ -313,9 +289,7 @@ class ObjectService:
         value: Value,
         context: Context | None,
         asked: RequestOptions,
-        timeout_s: float,
-        trace: Trace | None = None,
-        session: SessionState | None = None,
+        scope: RequestScope,
         *,
         return_object: bool = False,
         condition: Condition | None = None,
@@ -341,12 +315,10 @@ class ObjectService:
                 value,
                 context,
                 asked,
-                trace=trace,
-                session=session,
                 return_object=return_object,
                 condition=condition,
             )
-            return self._retry_if_recorded(put, key, attempt, asked, timeout_s)
+            return self._retry_if_recorded(put, key, attempt, asked, scope)
         if (size_bytes := value_bytes(value)) > self._bytes_max:
             raise ObjectTooLarge(
                 f"object size must be at most {self._bytes_max} bytes, got {size_bytes}"
@@ -366,12 +338,10 @@ class ObjectService:
                 key, encoded, context, condition, properties, read, returns_state=return_object
             )
             if not operation.is_ordered:
-                return self._put_if(
-                    key, value, context, operation, asked, timeout_s, trace, session, attempt
-                )
+                return self._put_if(key, value, context, operation, asked, scope, attempt)
             operation = with_attempt(operation, attempt, value, asked.ttl_s)
             return self._object_requests.update(
-                key, operation, read, quorum, timeout_s, trace, session, attempt
+                key, operation, read, quorum, scope, attempt
             ).with_result(partial(self._replace_result, at_ms))
         request = self._coordinator.put(
             key,
@@ -379,12 +349,10 @@ class ObjectService:
             None if context is None else context_for_key(key, context),
             quorum,
             properties.conflicts,
-            timeout_s=timeout_s,
+            scope,
             return_state=return_object,
             compress=compress,
             alias=alias,
-            trace=trace,
-            session=session,
         )
         if attempt is not None:
             self._coordinator.late_attempts.admit(request, attempt)
@@ -401,20 +369,25 @@ class ObjectService:
         key: Key,
         attempt: Attempt,
         asked: RequestOptions,
-        timeout_s: float,
+        scope: RequestScope,
     ) -> _T:
         """Run a retry after its window has ended, if the key still shows an earlier attempt."""
         clock_s = asyncio.get_running_loop().time
-        deadline_s = clock_s() + timeout_s
+        deadline_s = clock_s() + scope.timeout_s
         view = await self.read(
-            key, asked, timeout_s, self.view_of_finished_read, None, None, self._read_uncounted
+            key,
+            asked,
+            RequestScope(scope.timeout_s),
+            self.view_of_finished_read,
+            self._read_uncounted,
         )
         if earlier_attempts(view.state, attempt.alias).isdisjoint(dict(view.values)):
             raise AttemptRejected(
                 "the idempotency key is outside the retry window, and no earlier attempt is visible"
             )
         return await write(
-            max(deadline_s - clock_s(), 0.0), attempt=RecordedAttempt(attempt.key, attempt.number)
+            scope.with_timeout(deadline_s - clock_s()),
+            attempt=RecordedAttempt(attempt.key, attempt.number),
         )
 
     async def _put_if(
@@ -424,9 +397,7 @@ class ObjectService:
         context: Context | None,
         operation: ReplaceObject,
         asked: RequestOptions,
-        timeout_s: float,
-        trace: Trace | None,
-        session: SessionState | None,
+        scope: RequestScope,
         attempt: Attempt | None,
     ) -> PutResult:
         """Store a value if a condition holds, in a bucket without the property `consistent`."""
@@ -435,19 +406,13 @@ class ObjectService:
         seems_absent, returns = False, operation.returns_state
         # Check the condition by a read first if the coordinator cannot check it (low feature
         # level), or if there is a session token: only a read searches for the session's writes.
-        if session is not None or not is_at_one_node:
-            timeout_s, seems_absent = await self._check_by_read(
-                key, condition, asked, timeout_s, trace, session, attempt
-            )
+        if scope.session is not None or not is_at_one_node:
+            scope, seems_absent = await self._check_by_read(key, condition, asked, scope, attempt)
         if not is_at_one_node:
-            stored = await self.put(
-                key, value, context, asked, timeout_s, trace, session, return_object=returns
-            )
+            stored = await self.put(key, value, context, asked, scope, return_object=returns)
             return stored._replace(is_from_stand_ins=stored.is_from_stand_ins or seems_absent)
         read, write = properties.read_quorum(asked), properties.write_quorum(asked)
-        request = self._object_requests.update(
-            key, operation, read, write, timeout_s, trace, session, attempt
-        )
+        request = self._object_requests.update(key, operation, read, write, scope, attempt)
         stored = await request.with_result(partial(self._replace_result, value.expires_at_ms))
         if returns and stored.view is None:
             raise request.unknown_outcome_error(
@@ -490,9 +455,7 @@ class ObjectService:
         self,
         key: Key,
         asked: RequestOptions,
-        timeout_s: float,
-        trace: Trace | None = None,
-        session: SessionState | None = None,
+        scope: RequestScope,
         attempt: Attempt | None = None,
     ) -> TouchResult:
         """Let an object expire after the TTL of the request or bucket.
@@ -513,20 +476,13 @@ class ObjectService:
             if attempt is not None:
                 attempt = attempt.with_fingerprint(make_touch_marker(None), ALWAYS, asked.ttl_s)
             result = await self._object_requests.update(
-                key, TouchObject(at_ms, attempt), read, write, timeout_s, trace, session, attempt
+                key, TouchObject(at_ms, attempt), read, write, scope, attempt
             )
             if result.is_replay:
                 at_ms = result.expires_at_ms
             return TouchResult(result.existed, False, False, self._ttl_left_ms(at_ms))
         touched = await self._coordinator.touch(
-            key,
-            at_ms,
-            read,
-            write,
-            properties.conflicts,
-            timeout_s=timeout_s,
-            trace=trace,
-            session=session,
+            key, at_ms, read, write, properties.conflicts, scope
         )
         return TouchResult(*touched, self._ttl_left_ms(at_ms))
 
@@ -538,12 +494,9 @@ class ObjectService:
         key: Key,
         context: Context | None,
         asked: RequestOptions,
-        timeout_s: float,
-        trace: Trace | None = None,
-        session: SessionState | None = None,
+        scope: RequestScope,
         *,
         condition: Condition | None = None,
-        grace_start_s: float = math.inf,
         attempt: Attempt | None = None,
     ) -> DeleteResult:
         """Delete the versions that `context` covers; without a context, those that a read finds.
@@ -555,23 +508,15 @@ class ObjectService:
         properties = self._properties(key.bucket_type, key.bucket)
         read, write = properties.delete_quorums(asked)
         if attempt is not None and self._needs_record(attempt, properties):
-            delete = partial(
-                self.delete, key, context, asked, trace=trace, session=session, condition=condition
-            )
-            return await self._retry_if_recorded(delete, key, attempt, asked, timeout_s)
+            delete = partial(self.delete, key, context, asked, condition=condition)
+            return await self._retry_if_recorded(delete, key, attempt, asked, scope)
         is_decided = properties.consistent
         alias = None if attempt is None or properties.consistent else attempt.alias
         if condition is not None and not is_decided:
             is_decided = self.serializes_conditions and not is_context_of_other_key(context, key)
-            if session is not None or not is_decided:
-                timeout_s, _ = await self._check_by_read(
-                    key,
-                    condition,
-                    asked,
-                    timeout_s,
-                    trace,
-                    session,
-                    attempt if is_decided else None,
+            if scope.session is not None or not is_decided:
+                scope, _ = await self._check_by_read(
+                    key, condition, asked, scope, attempt if is_decided else None
                 )
         if is_decided:
             now_ms = self._node.wall_ms()
@@ -579,9 +524,7 @@ class ObjectService:
             encoded = encode_value(tombstone, policy=properties.conflicts, alias=alias)
             operation = make_replace_operation(key, encoded, context, condition, properties, read)
             operation = with_attempt(operation, attempt, tombstone)
-            request = self._object_requests.update(
-                key, operation, read, write, timeout_s, trace, session, attempt
-            )
+            request = self._object_requests.update(key, operation, read, write, scope, attempt)
             result = await request
             return DeleteResult(
                 result.existed, result.is_from_stand_ins, is_less_durable=request.is_less_durable
@@ -596,12 +539,9 @@ class ObjectService:
             read,
             write,
             properties.conflicts,
-            timeout_s=timeout_s,
-            trace=trace,
-            session=session,
+            scope,
             is_typed=bool(properties.datatype),
             attempt=attempt,
-            grace_start_s=grace_start_s,
         )
 
 

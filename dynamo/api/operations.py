@@ -35,6 +35,7 @@ from dynamo.core.datatypes.operations import (
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
+from dynamo.node.requests.scope import RequestScope
 
 _ONLY_READ: Final = (READ_KEY,)
 _MEMBER_BYTES: Final = 256  # memory overhead of each decoded member or field
@@ -180,7 +181,9 @@ class OperationRunner:
             if not self._datatypes.has_linearizable_reads(key):
                 queries = () if operations == _ONLY_READ else _queries_of(operations)
                 make_result = partial(self._read_outcome, memory)
-                return self._objects.read(key, NO_OPTIONS, timeout_s, make_result, queries=queries)
+                return self._objects.read(
+                    key, NO_OPTIONS, RequestScope(timeout_s), make_result, queries=queries
+                )
             self._datatypes.require_linearizable_reads(key)
         if memory is not None and Pop in map(type, operations):
             memory.allow_excess_for_pop()

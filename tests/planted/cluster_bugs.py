@@ -202,12 +202,19 @@ def dates_writes_by_the_second() -> Iterator[None]:
 
     def wrong(right: Wrong) -> Wrong:
         def put(
-            it: Coordinator, key: Any, value: Any, context: Any, quorum: Any, policy: Any, **o: Any
+            it: Coordinator,
+            key: Any,
+            value: Any,
+            context: Any,
+            quorum: Any,
+            policy: Any,
+            scope: Any,
+            **o: Any,
         ) -> Any:
             if policy is Conflicts.LAST_WRITE_WINS:
                 whole_s, rest_ms = divmod(value.modified_at_ms, 1000)
                 value = replace(value, modified_at_ms=whole_s * 1000 + 999 - rest_ms)
-            return right(it, key, value, context, quorum, policy, **o)
+            return right(it, key, value, context, quorum, policy, scope, **o)
 
         return put
 

@@ -21,6 +21,7 @@ from dynamo.node.extensions.updates import objects as object_updates
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
 from dynamo.node.extensions.updates.handover import CoordinatorHandover
 from dynamo.node.extensions.updates.rivals import RivalCoordinators
+from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.writes.forwarder import WriteForwarder
 from tests.planted.replacing import replaced
 
@@ -160,12 +161,14 @@ def creation_checks_then_writes():
     checked = Condition()
 
     def wrong_put(right):
-        async def put(objects, key, value, context, asked, timeout_s, *rest, **options):
+        async def put(objects, key, value, context, asked, scope, *rest, **options):
             if not context and objects._properties(key.bucket_type, key.bucket).consistent:
-                found = await objects.read(key, asked, timeout_s, objects.view_of_finished_read)
+                found = await objects.read(
+                    key, asked, RequestScope(scope.timeout_s), objects.view_of_finished_read
+                )
                 if not found.exists:
                     options["condition"] = checked
-            return await right(objects, key, value, context, asked, timeout_s, *rest, **options)
+            return await right(objects, key, value, context, asked, scope, *rest, **options)
 
         return put
 

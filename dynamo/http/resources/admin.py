@@ -5,7 +5,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from urllib.parse import parse_qs
 
 from dynamo.api.api import Api
-from dynamo.api.objects import Trace
+from dynamo.api.objects import RequestScope, Trace
 from dynamo.core.datatypes.members.queries import ByName
 from dynamo.core.ids import Bucket, Key, NodeId
 from dynamo.core.reports.bucket_sizes import BucketSizes
@@ -111,7 +111,7 @@ class AdminHandlers:
         key, timeout_s = _key(target), wanted.request_timeout_s(self._api.config.request_timeout_s)
         no_members = ByName(None, ())  # of a large collection, read only the member count
         read = await self._api.objects.get(
-            key, wanted.asked, timeout_s, trace, wanted.session, no_members
+            key, wanted.asked, RequestScope(timeout_s, trace, wanted.session), no_members
         )
         return report_reply(self._admin.key_clocks_report(key, read))
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dynamo.api.api import Api
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.datatypes import DatatypeView
-from dynamo.api.objects import REDUCED_DURABILITY, Trace
+from dynamo.api.objects import REDUCED_DURABILITY, RequestScope, Trace
 from dynamo.core.buckets.property_rules import DATATYPES, HLL_PRECISION
 from dynamo.core.datatypes.as_objects import as_json_value, to_json
 from dynamo.core.datatypes.content import NUMBERS, Content, ContentNode, Kind, Shown
@@ -210,7 +210,7 @@ class DatatypeHandlers:
     ) -> Awaitable[DatatypeView]:
         key, timeout_s = _key_of(target), self._timeout_s(wanted)
         return self._api.datatypes.read(
-            key, wanted.asked, timeout_s, trace, wanted.session, members
+            key, wanted.asked, RequestScope(timeout_s, trace, wanted.session), members
         )
 
     def _change(
@@ -224,7 +224,11 @@ class DatatypeHandlers:
     ) -> Awaitable[DatatypeView]:
         key, timeout_s = _key_of(target), self._timeout_s(wanted)
         return self._api.datatypes.apply_operations(
-            key, update, wanted.asked, timeout_s, trace, wanted.session, return_content=returns
+            key,
+            update,
+            wanted.asked,
+            RequestScope(timeout_s, trace, wanted.session),
+            return_content=returns,
         )
 
     def _timeout_s(self, wanted: ObjectParameters) -> float:

@@ -6,7 +6,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
-from dynamo.api.objects import Trace
+from dynamo.api.objects import RequestScope, Trace
 from dynamo.core.ids import Key
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.versioning.conditions import etag_of_dot
@@ -64,7 +64,7 @@ class ObjectReadHandlers:
         if wanted.timeout_ms == 0:
             api.buckets.properties(target.bucket_type, target.bucket).read_quorum(wanted.asked)
         timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
-        work = api.objects.get(key, wanted.asked, timeout_s, trace, wanted.session)
+        work = api.objects.get(key, wanted.asked, RequestScope(timeout_s, trace, wanted.session))
         return render_when_done(work, partial(self._answer, request, target, wanted))
 
     def _answer(

@@ -11,7 +11,7 @@ from dynamo.api.api import Api
 from dynamo.api.conditions import UNSERIALIZED_CONDITION
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.keys import KeyRequest
-from dynamo.api.objects import NO_VALUE_FOUND, REDUCED_DURABILITY, PutResult, Trace
+from dynamo.api.objects import NO_VALUE_FOUND, REDUCED_DURABILITY, PutResult, RequestScope, Trace
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Key
 from dynamo.core.objects.views import ObjectView
@@ -126,9 +126,7 @@ class ObjectWriteHandlers:
                 described.to_value(body, links, api.wall_ms()),
                 context,
                 wanted.asked,
-                timeout_s,
-                trace,
-                wanted.session,
+                RequestScope(timeout_s, trace, wanted.session),
                 return_object=wanted.return_body,
                 condition=condition,
                 attempt=attempt,
@@ -155,7 +153,7 @@ class ObjectWriteHandlers:
             if condition is not None and attempt is None:
                 key = Key(target.bucket_type, target.bucket, target.key)
                 timeout_s = await api.objects.require_condition(
-                    key, condition, wanted.asked, timeout_s, trace, wanted.session
+                    key, condition, wanted.asked, RequestScope(timeout_s, trace, wanted.session)
                 )
             if not storing.has_media_type:
                 media_type = request.headers["Content-Type"].partition(";")[0]
@@ -209,7 +207,7 @@ class ObjectWriteHandlers:
         timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
         attempt = attempt_of(api, request, target, is_touch=True)
         touched = await api.objects.touch(
-            key, wanted.asked, timeout_s, trace, wanted.session, attempt
+            key, wanted.asked, RequestScope(timeout_s, trace, wanted.session), attempt
         )
         if touched.is_less_durable:
             request.warnings += (REDUCED_DURABILITY,)
@@ -234,9 +232,7 @@ class ObjectWriteHandlers:
             key,
             context,
             wanted.asked,
-            timeout_s,
-            trace,
-            wanted.session,
+            RequestScope(timeout_s, trace, wanted.session),
             condition=condition,
             attempt=attempt_of(api, request, target),
         )

@@ -7,6 +7,7 @@ import msgspec
 from dynamo.api.api import Api
 from dynamo.api.databases import DATABASES
 from dynamo.api.keys import Work
+from dynamo.api.objects import RequestScope
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.bulk import bulk
 from dynamo.core.bulk.transfers import (
@@ -78,7 +79,7 @@ class ImportExportHandlers:
         wanted, timeout_s = self._parse_query(request, target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
         found = await self._api.datatypes.read(
-            key, wanted.asked, timeout_s, query=parse_member_query(query)
+            key, wanted.asked, RequestScope(timeout_s), query=parse_member_query(query)
         )
         require_member_limit(found)
         value = None if found.content is None else redis_value_of(found.content)

@@ -19,6 +19,7 @@ from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, LevelTooLow, NotReady, QuorumError, RequestError
 from dynamo.node.extensions.coverage import dump_reader, scans
+from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.records import partition_prefix, storage_key_of
 from dynamo.storage.tables import Table
@@ -296,10 +297,18 @@ def test_dump_omits_deleted_and_expired_keys_and_preserves_expiry():
         await put(world, "n1", KEY, "v", W3)
         await delete(world, "n1", KEY, R2, W2)
         for name, ttl_s in (("gone", 1), ("soon", 4), ("touched", 4)):
-            asked = key_of(name), Value(body=b"v"), None, RequestOptions(ttl_s=ttl_s), 5
+            asked = (
+                key_of(name),
+                Value(body=b"v"),
+                None,
+                RequestOptions(ttl_s=ttl_s),
+                RequestScope(5),
+            )
             await world.ask("n1", lambda api, asked=asked: api.objects.put(*asked))
         longer = RequestOptions(ttl_s=12)
-        await world.ask("n1", lambda api: api.objects.touch(key_of("touched"), longer, 5))
+        await world.ask(
+            "n1", lambda api: api.objects.touch(key_of("touched"), longer, RequestScope(5))
+        )
         await asyncio.sleep(2)
 
     async def target(world):
@@ -309,7 +318,7 @@ def test_dump_omits_deleted_and_expired_keys_and_preserves_expiry():
         for wait_s, exists in ((2, True), (8, False)):
             await asyncio.sleep(wait_s)
             view = await world.ask(
-                "n2", lambda api: api.objects.get(key_of("touched"), NO_OPTIONS, 5)
+                "n2", lambda api: api.objects.get(key_of("touched"), NO_OPTIONS, RequestScope(5))
             )
             assert view.exists == exists
 
@@ -387,7 +396,9 @@ def test_restoring_data_types_is_complete_and_idempotent():
 
     async def update(world, at, key, operation):
         change = Update((operation,))
-        await world.call(at, lambda node: node.coordinator.update(key, change, R2, W3, timeout_s=5))
+        await world.call(
+            at, lambda node: node.coordinator.update(key, change, R2, W3, RequestScope(5))
+        )
 
     async def shown(world):
         contents = [
@@ -449,7 +460,7 @@ def test_restore_adapts_bucket_properties_to_smaller_cluster():
             "n1", lambda api: api.buckets.change_properties(Bucket(*own[:2]), {"n_val": 2})
         )
         for key in (wide, own):
-            asked = key, Value(body=b"v"), None, NO_OPTIONS, 5
+            asked = key, Value(body=b"v"), None, NO_OPTIONS, RequestScope(5)
             await world.ask("n1", lambda api, asked=asked: api.objects.put(*asked))
         await world.wait_until_healthy()
 
@@ -459,7 +470,9 @@ def test_restore_adapts_bucket_properties_to_smaller_cluster():
         await world.wait_until_healthy()
         for key, n_val in ((wide, 3), (own, 2)):
             assert world.node("n2").properties.properties_of(key[:2]).n_val == n_val
-            view = await world.ask("n2", lambda api, key=key: api.objects.get(key, NO_OPTIONS, 5))
+            view = await world.ask(
+                "n2", lambda api, key=key: api.objects.get(key, NO_OPTIONS, RequestScope(5))
+            )
             assert view.exists
 
     dump = dump_of(fill, FIVE)
@@ -468,7 +481,7 @@ def test_restore_adapts_bucket_properties_to_smaller_cluster():
 
 def test_restore_at_feature_level_1_rejects_unsupported_values():
     async def fill(world):
-        asked = KEY, Value(body=b"v"), None, RequestOptions(ttl_s=100), 5
+        asked = KEY, Value(body=b"v"), None, RequestOptions(ttl_s=100), RequestScope(5)
         await world.ask("n1", lambda api: api.objects.put(*asked))
 
     async def target(world):

@@ -14,6 +14,7 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ANY_TAG, ONLY_CREATES, Condition
 from dynamo.errors import QuorumError, RequestError
+from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.one_object import (
@@ -234,9 +235,7 @@ def test_conditional_write_returns_object_and_advances_session():
                 value,
                 None,
                 NO_OPTIONS,
-                5,
-                None,
-                session,
+                RequestScope(5, session=session),
                 return_object=True,
                 condition=ONLY_CREATES,
             )

@@ -23,6 +23,7 @@ from dynamo.core.versioning.conditions import ANY_TAG, ONLY_CREATES, Condition
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, ConditionFailed, LevelTooLow, OutOfSpace, RequestError
 from dynamo.node.calls import await_commit
+from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.regions.globe import on_globe
 from tests.simulation.support.copies import copies_by_node, holders, primaries
@@ -320,7 +321,7 @@ def test_touch_preserves_version_and_expiry_invalidates_it():
     async def _(world, first, second, _):
         def touch(ttl_s):
             asked = RequestOptions(ttl_s=ttl_s)
-            return world.ask(second, lambda api: api.objects.touch(KEY, asked, 5))
+            return world.ask(second, lambda api: api.objects.touch(KEY, asked, RequestScope(5)))
 
         old = await created(world, first, ttl_s=2)
         assert await touch(4)
@@ -381,7 +382,10 @@ def test_data_type_update_is_rejected():
         update = Update((Add(Kind.SET, (b"a",)),))
         with pytest.raises(BadRequest, match="cannot merge updates"):
             await world.ask(
-                first, lambda api: api.datatypes.apply_operations(KEY, update, NO_OPTIONS, 5)
+                first,
+                lambda api: api.datatypes.apply_operations(
+                    KEY, update, NO_OPTIONS, RequestScope(5)
+                ),
             )
 
 
@@ -488,7 +492,7 @@ def test_consistent_buckets_require_feature_level_6():
             write(world, first, KEY, b"x", ONLY_CREATES),
             remove(world, first, KEY),
             read(world, first, KEY),
-            world.ask(first, lambda api: api.objects.touch(KEY, touch, 5)),
+            world.ask(first, lambda api: api.objects.touch(KEY, touch, RequestScope(5))),
             world.ask(first, lambda api: api.buckets.types.create(b"t", {"consistent": True})),
         ):
             with pytest.raises(LevelTooLow, match="level 6"):

@@ -11,6 +11,7 @@ from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.node.calls import await_commit
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
@@ -35,7 +36,7 @@ def story(steps):
 async def put(world, node, body, options=ONE):
     def request(api):
         return api.objects.put(
-            KEY, Value(body=body, modified_at_ms=api.wall_ms()), None, options, 9
+            KEY, Value(body=body, modified_at_ms=api.wall_ms()), None, options, RequestScope(9)
         )
 
     await world.ask(node, request)
@@ -49,7 +50,9 @@ async def allow_mult(world, node, is_allowed):
 
 
 async def bodies(world):
-    view = await world.ask("n2", lambda api: api.objects.get(KEY, RequestOptions(r=3), 9))
+    view = await world.ask(
+        "n2", lambda api: api.objects.get(KEY, RequestOptions(r=3), RequestScope(9))
+    )
     return [value.body for _, value in view.values if not value.deleted]
 
 
@@ -67,7 +70,9 @@ def test_superseded_value_is_not_resurrected_by_policy_change(end):
         world.crash("n1")
         await asyncio.sleep(1)
         if end == "delete":
-            await world.ask("n2", lambda api: api.objects.delete(KEY, None, NO_OPTIONS, 9))
+            await world.ask(
+                "n2", lambda api: api.objects.delete(KEY, None, NO_OPTIONS, RequestScope(9))
+            )
         else:
             await put(world, "n2", b"brief", RequestOptions(ttl_s=1))
         await allow_mult(world, "n2", True)
@@ -85,7 +90,7 @@ def test_sibling_survives_delete_by_node_with_stale_policy():
         await allow_mult(world, "n2", True)
         await put(world, "n2", b"kept")
         await asyncio.sleep(1)
-        await world.ask("n1", lambda api: api.objects.delete(KEY, None, ONE, 9))
+        await world.ask("n1", lambda api: api.objects.delete(KEY, None, ONE, RequestScope(9)))
         await world.heal_all()
         for is_allowed in (True, False, True):
             await allow_mult(world, "n2", is_allowed)

@@ -16,6 +16,7 @@ from dynamo.errors import LevelTooLow, QuorumError
 from dynamo.node.extensions.coverage import queries
 from dynamo.node.extensions.coverage.index_builder import IndexBuilder
 from dynamo.node.extensions.coverage.query_answers import LocalRangeQueryHandler
+from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.engine import DeleteRow, PutRow
 from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
@@ -37,7 +38,7 @@ async def store(world, name, user, at="n1", **asked):
     def put(api):
         indexes = (("user_bin", user),) if user else ()
         value = Value(body=b"v", indexes=indexes, modified_at_ms=api.wall_ms())
-        return api.objects.put(key_of(name), value, None, RequestOptions(**asked), 10)
+        return api.objects.put(key_of(name), value, None, RequestOptions(**asked), RequestScope(10))
 
     await world.ask(at, put)
 

@@ -19,6 +19,7 @@ from dynamo.errors import (
     OutcomeUnknown,
     RequestError,
 )
+from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.regions.globe import CARTS, on_globe
 from tests.simulation.support.copies import holders, primaries
@@ -52,7 +53,7 @@ def new_uuid(world, ahead_ms=0):
 
 
 async def put(world, node, uuid, number, body=b"mine", key=KEY, **asked):
-    terms = key, Value(body=body), None, RequestOptions(**asked), 5.0
+    terms = key, Value(body=body), None, RequestOptions(**asked), RequestScope(5.0)
     await world.ask(node, lambda api: api.objects.put(*terms, attempt=Attempt(uuid, number)))
 
 

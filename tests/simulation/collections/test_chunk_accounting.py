@@ -15,6 +15,7 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.values import Value
 from dynamo.node import pacing
+from dynamo.node.requests.scope import RequestScope
 from dynamo.node.streaming.state_puller import UNIT_BYTES
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from tests.simulation.collections.chunked_hash import KEY, THREE, change, chunks_at, replicas
@@ -134,7 +135,9 @@ def test_leaving_node_forwards_collection_hint(is_sloppy):
         first, _, third = replicas(world)
         await change(world, sloppy_quorum=is_sloppy)
         await down(world, third)
-        await world.ask(first, lambda api: api.objects.put(KEY, SMALL, None, NO_OPTIONS, 5))
+        await world.ask(
+            first, lambda api: api.objects.put(KEY, SMALL, None, NO_OPTIONS, RequestScope(5))
+        )
         await until(lambda: hints(world, KEY) == [(first, third)], within_s=5)
         [row] = world.node(first).stores.hints.oldest_rows()
         await world.call(first, lambda it: it.rebalancing.decommissioner._forward_hint(row))

@@ -24,6 +24,7 @@ from dynamo.core.encoding.codec import decode_siblings, has_expiry_or_datatype
 from dynamo.core.ids import Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DeadlineExceeded, DynamoError, LevelTooLow, QuorumError, RequestError
+from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.hints.hints import HintStore
 from tests.planted import datatype_bugs as bugs
 from tests.planted.replacing import replaced
@@ -236,7 +237,7 @@ def test_fully_deleted_counter_is_not_read_or_listed():
         async def look(node):
             api = Api(node)
             await api.buckets.change_properties(Bucket(*KEY[:2]), {"allow_mult": True})
-            view = await api.objects.get(KEY, NO_OPTIONS, 1.0)
+            view = await api.objects.get(KEY, NO_OPTIONS, RequestScope(1.0))
             listed = [
                 key async for page in api.buckets.list_keys(Bucket(*KEY[:2]), 1.0) for key in page
             ]

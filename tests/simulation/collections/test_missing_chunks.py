@@ -6,6 +6,7 @@ import pytest
 
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.values import Value
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.collections.chunked_hash import (
     DAMAGE,
     KEY,
@@ -23,10 +24,14 @@ from tests.simulation.support.redis_clients import redis
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 WRITES = {
-    "put beside": lambda objects, _: objects.put(KEY, Value(body=b"v"), None, NO_OPTIONS, 5),
-    "put over": lambda objects, seen: objects.put(KEY, Value(body=b"v"), seen, NO_OPTIONS, 5),
-    "delete": lambda objects, seen: objects.delete(KEY, seen, NO_OPTIONS, 5),
-    "touch": lambda objects, _: objects.touch(KEY, RequestOptions(ttl_s=999), 5),
+    "put beside": lambda objects, _: objects.put(
+        KEY, Value(body=b"v"), None, NO_OPTIONS, RequestScope(5)
+    ),
+    "put over": lambda objects, seen: objects.put(
+        KEY, Value(body=b"v"), seen, NO_OPTIONS, RequestScope(5)
+    ),
+    "delete": lambda objects, seen: objects.delete(KEY, seen, NO_OPTIONS, RequestScope(5)),
+    "touch": lambda objects, _: objects.touch(KEY, RequestOptions(ttl_s=999), RequestScope(5)),
 }
 
 
@@ -41,7 +46,7 @@ def test_whole_object_write_needs_no_local_chunks(write):
     @story(excused=DAMAGE)
     async def _(world):
         at, other, _ = replicas(world)
-        view = await world.ask(at, lambda api: api.objects.get(KEY, NO_OPTIONS, 5))
+        view = await world.ask(at, lambda api: api.objects.get(KEY, NO_OPTIONS, RequestScope(5)))
         before = copies_by_node(world, KEY)[other]
         rot(world, at, rows_at(world, at))
         world.node(at).chunks.store.cache.__init__()

@@ -18,6 +18,7 @@ from dynamo.core.ids import Key
 from dynamo.core.values import Value
 from dynamo.core.versioning.stamps import latest_timestamp_us
 from dynamo.errors import NotReady
+from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import copies_by_node, holders, primaries
 from tests.simulation.support.redis_clients import redis
@@ -67,7 +68,10 @@ def test_replica_that_missed_ttl_extension_loses_no_updates(operation, count):
         def update(node, number):
             asked = Update((operation(number),))
             return world.ask(
-                node, lambda api: api.datatypes.apply_operations(SLIDING, asked, NO_OPTIONS, 5)
+                node,
+                lambda api: api.datatypes.apply_operations(
+                    SLIDING, asked, NO_OPTIONS, RequestScope(5)
+                ),
             )
 
         await update(first, 0)
@@ -80,7 +84,9 @@ def test_replica_that_missed_ttl_extension_loses_no_updates(operation, count):
         world.network.heal_all()
         await until(lambda: not world.describe_disagreements(), within_s=2.5)
         everywhere = RequestOptions(r=3)
-        found = await world.ask(first, lambda api: api.datatypes.read(SLIDING, everywhere, 5))
+        found = await world.ask(
+            first, lambda api: api.datatypes.read(SLIDING, everywhere, RequestScope(5))
+        )
         assert count(found.content.value) == 5
 
 
@@ -91,7 +97,8 @@ def test_recreated_key_is_extended_only_if_partition_heals_in_time(split_s, coun
         async def add(node, number, w=1):
             update, asked = Update((AddInteger(Kind.COUNTER, number),)), RequestOptions(w=w, dw=w)
             await world.ask(
-                node, lambda api: api.datatypes.apply_operations(SLIDING, update, asked, 5)
+                node,
+                lambda api: api.datatypes.apply_operations(SLIDING, update, asked, RequestScope(5)),
             )
 
         async def extend(for_s):
@@ -101,7 +108,9 @@ def test_recreated_key_is_extended_only_if_partition_heals_in_time(split_s, coun
 
         async def read():
             asked = RequestOptions(r=3)
-            found = await world.ask(near, lambda api: api.datatypes.read(SLIDING, asked, 5))
+            found = await world.ask(
+                near, lambda api: api.datatypes.read(SLIDING, asked, RequestScope(5))
+            )
             return found.content.value
 
         await add(near, 1, w=3)
@@ -153,7 +162,8 @@ def test_isolated_fast_clock_does_not_destroy_members():
         def add(member, **options):
             update, asked = Update((Add(Kind.SET, (member,)),)), RequestOptions(**options)
             return world.ask(
-                "n1", lambda api: api.datatypes.apply_operations(SLIDING, update, asked, 5)
+                "n1",
+                lambda api: api.datatypes.apply_operations(SLIDING, update, asked, RequestScope(5)),
             )
 
         await add(b"old", ttl_s=1800, w=3)
@@ -165,7 +175,9 @@ def test_isolated_fast_clock_does_not_destroy_members():
         await add(b"new", ttl_s=1800, w=1, dw=1)
         await world.heal_all()
         everywhere = RequestOptions(r=3)
-        found = await world.ask("n2", lambda api: api.datatypes.read(SLIDING, everywhere, 5))
+        found = await world.ask(
+            "n2", lambda api: api.datatypes.read(SLIDING, everywhere, RequestScope(5))
+        )
         assert found.content.value == [b"new", b"old"]
 
 
@@ -330,7 +342,9 @@ def test_clock_disagreement_between_two_nodes_rejects_only_ttl_writes():
     async def _(world, *_):
         def put(**options):
             value, asked = Value(body=b"v"), RequestOptions(**options)
-            return world.ask("n1", lambda api: api.objects.put(KEY, value, None, asked, 5))
+            return world.ask(
+                "n1", lambda api: api.objects.put(KEY, value, None, asked, RequestScope(5))
+            )
 
         world.set_clock("n2", 60_000)
         await asyncio.sleep(7)
@@ -388,7 +402,10 @@ def test_expired_value_in_sloppy_bucket_is_pruned_once_all_primaries_reply():
         def add(member):
             update = Update((Add(Kind.SET, (member,)),))
             return world.ask(
-                "n1", lambda api: api.datatypes.apply_operations(SLIDING, update, NO_OPTIONS, 5)
+                "n1",
+                lambda api: api.datatypes.apply_operations(
+                    SLIDING, update, NO_OPTIONS, RequestScope(5)
+                ),
             )
 
         await add(bytes(1000))
@@ -472,7 +489,7 @@ def test_plain_put_over_ordered_write_raises_paxos_promise_floor():
         await run_command(world, first, "SET k stamped")
         await asyncio.sleep(0.1)
         stamped_us = latest_timestamp_us(stamps_in(copies_by_node(world, KEY)[first][0]))
-        view = await world.ask(first, lambda api: api.objects.get(KEY, NO_OPTIONS, 5))
-        put = KEY, Value(body=b"plain"), view.state.context(), NO_OPTIONS, 5
+        view = await world.ask(first, lambda api: api.objects.get(KEY, NO_OPTIONS, RequestScope(5)))
+        put = KEY, Value(body=b"plain"), view.state.context(), NO_OPTIONS, RequestScope(5)
         await world.ask(first, lambda api: api.objects.put(*put))
         assert world.node(first).stores.promises.floor_us >= stamped_us > 0

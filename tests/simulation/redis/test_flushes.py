@@ -21,6 +21,7 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest, NotReady
 from dynamo.node.extensions.coverage import key_counter, scans
 from dynamo.node.membership.gossip import Gossip
+from dynamo.node.requests.scope import RequestScope
 from dynamo.node.streaming.partition_copier import CopyCursor
 from dynamo.storage.tables import Table
 from tests.planted import flush_bugs
@@ -72,9 +73,12 @@ async def heal(world):
     await until(lambda: all(len(one.view.reachable) == len(nodes) for one in nodes), within_s=30)
 
 
-async def put(world, name, bucket=FRUIT, **more):
+async def put(world, name, bucket=FRUIT, session=None):
     key, value = Key(*bucket, name), Value(body=b"v", indexes=(("colour_bin", "red"),))
-    await world.ask("n1", lambda api: api.objects.put(key, value, None, NO_OPTIONS, 5, **more))
+    await world.ask(
+        "n1",
+        lambda api: api.objects.put(key, value, None, NO_OPTIONS, RequestScope(5, session=session)),
+    )
 
 
 async def flush(world, at="n1", bucket=FRUIT):
@@ -303,7 +307,7 @@ def test_flush_applies_to_indexes_and_sessions_but_not_other_buckets():
         ) == await red(FRUIT)
         key = Key(*FRUIT, b"apple")
         state = await world.call(
-            "n2", lambda it: it.coordinator.get(key, R2, timeout_s=5, session=session)
+            "n2", lambda it: it.coordinator.get(key, R2, RequestScope(5, session=session))
         )
         assert state.is_empty
 

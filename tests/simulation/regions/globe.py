@@ -15,6 +15,7 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.core.regions.changes import CardRequest, RegionStateChange, ShareRequest, WaitRequest
 from dynamo.core.values import Value
 from dynamo.node.extensions.regions.link import RegionLink
+from dynamo.node.requests.scope import RequestScope
 from dynamo.rpc.regions.wire import PlainRegionWire
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.scenario import in_world
@@ -210,13 +211,17 @@ class Globe:
     async def put(self, at, key, text, context=None, *, ttl_s=None, session=None):
         value, asked = Value(body=text.encode()), RequestOptions(ttl_s=ttl_s)
         await self.world_of(at).ask(
-            at, lambda api: api.objects.put(key, value, context, asked, TIMEOUT_S, None, session)
+            at,
+            lambda api: api.objects.put(
+                key, value, context, asked, RequestScope(TIMEOUT_S, session=session)
+            ),
         )
 
     async def read(self, at, key, session=None):
         """The texts that a client is shown, and its context."""
         view = await self.world_of(at).ask(
-            at, lambda api: api.objects.get(key, NO_OPTIONS, TIMEOUT_S, None, session)
+            at,
+            lambda api: api.objects.get(key, NO_OPTIONS, RequestScope(TIMEOUT_S, session=session)),
         )
         texts = {value.body.decode() for _, value in view.values if value.is_alive(view.now_ms)}
         return texts, view.state.context()
@@ -226,12 +231,14 @@ class Globe:
 
     async def delete(self, at, key, context=None):
         await self.world_of(at).ask(
-            at, lambda api: api.objects.delete(key, context, NO_OPTIONS, TIMEOUT_S)
+            at, lambda api: api.objects.delete(key, context, NO_OPTIONS, RequestScope(TIMEOUT_S))
         )
 
     async def touch(self, at, key, ttl_s):
         asked = RequestOptions(ttl_s=ttl_s)
-        return await self.world_of(at).ask(at, lambda api: api.objects.touch(key, asked, TIMEOUT_S))
+        return await self.world_of(at).ask(
+            at, lambda api: api.objects.touch(key, asked, RequestScope(TIMEOUT_S))
+        )
 
     async def update(self, at, key, *operations):
         results = await self.world_of(at).ask(
@@ -241,7 +248,7 @@ class Globe:
 
     async def content(self, at, key):
         found = await self.world_of(at).ask(
-            at, lambda api: api.datatypes.read(key, NO_OPTIONS, TIMEOUT_S)
+            at, lambda api: api.datatypes.read(key, NO_OPTIONS, RequestScope(TIMEOUT_S))
         )
         return found.content
 

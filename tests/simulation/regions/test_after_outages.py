@@ -11,6 +11,7 @@ from dynamo.core.datatypes.operations import AddInteger, AddScores
 from dynamo.core.ids import encode_key
 from dynamo.core.regions.changes import ShareRequest
 from dynamo.errors import BadRequest
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.regions.globe import on_globe, options_of, redis
 from tests.simulation.support.redis_clients import redis as run_commands
 
@@ -98,7 +99,7 @@ def test_counter_reset_removes_only_observed_increments(via):
         globe.cut("eu", "us", Cut.REFUSE)
         if via.startswith("HTTP"):
             found = await globe.worlds["eu"].ask(
-                "eu1", lambda api: api.datatypes.read(redis("visits"), NO_OPTIONS, 5)
+                "eu1", lambda api: api.datatypes.read(redis("visits"), NO_OPTIONS, RequestScope(5))
             )
             await globe.delete("eu1", redis("visits"), None if via == "HTTP" else found.context)
         else:
@@ -222,7 +223,7 @@ def test_delete_removes_values_covered_by_context(deletes, why):
         await say(globe, "eu1", "DEL session")
         await say(globe, "eu1", "SET session ann")
         found = await globe.worlds["eu"].ask(
-            "eu1", lambda api: api.datatypes.read(redis("session"), NO_OPTIONS, 5)
+            "eu1", lambda api: api.datatypes.read(redis("session"), NO_OPTIONS, RequestScope(5))
         )
         await asyncio.sleep(0.5)
         await globe.delete("us1", redis("session"), found.context)

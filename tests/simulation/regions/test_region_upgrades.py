@@ -10,6 +10,7 @@ import pytest
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Key
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.regions.globe import cart, on_globe, options_of
 from tests.simulation.support.upgrades import install, upgrade
 
@@ -70,7 +71,9 @@ def test_context_is_bound_to_key_once_all_its_regions_reach_feature_level_5(monk
     async def versions(api):
         await asyncio.sleep(5)
         keys = cart("shared"), Key(b"default", b"local", b"k")
-        return [(await api.objects.get(key, NO_OPTIONS, 5)).context[0] for key in keys]
+        return [
+            (await api.objects.get(key, NO_OPTIONS, RequestScope(5))).context[0] for key in keys
+        ]
 
     async def story(globe):
         await globe.link("eu", "us")

@@ -10,6 +10,7 @@ from chaos.simulation.world import WorldOptions
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -32,11 +33,13 @@ async def heal(world):
 
 
 def put(world, node, body):
-    return world.ask(node, lambda api: api.objects.put(ANN, Value(body=body), {}, NO_OPTIONS, 5))
+    return world.ask(
+        node, lambda api: api.objects.put(ANN, Value(body=body), {}, NO_OPTIONS, RequestScope(5))
+    )
 
 
 async def clocks(api):
-    return api.admin.key_clocks_report(ANN, await api.objects.get(ANN, NO_OPTIONS, 5))
+    return api.admin.key_clocks_report(ANN, await api.objects.get(ANN, NO_OPTIONS, RequestScope(5)))
 
 
 def test_vector_clock_report_identifies_removed_and_restarted_nodes():

@@ -17,6 +17,7 @@ from dynamo.errors import BadRequest
 from dynamo.http.resources.metrics import MetricsHandler
 from dynamo.http.server.server import HttpServer
 from dynamo.node.node import Node
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -97,7 +98,7 @@ DISTRIBUTIONS = [
 async def _write(node: Node) -> None:
     quorum = WriteQuorum(n=3, w=3, pw=0, dw=0, node_confirms=0, sloppy=True)
     value = Value(body=b"value", content_type="text/plain")
-    await node.coordinator.put(KEY, value, None, quorum, Conflicts.SIBLINGS, timeout_s=5)
+    await node.coordinator.put(KEY, value, None, quorum, Conflicts.SIBLINGS, RequestScope(5))
 
 
 def test_metrics_are_readable_and_have_unique_names() -> None:
@@ -148,7 +149,7 @@ def stats_of_a_node() -> dict[str, object]:
         node = world.node("n1")
         await _write(node)
         quorum = ReadQuorum(n=3, r=2, pr=0, node_confirms=0, sloppy=True)
-        await node.coordinator.get(KEY, quorum, timeout_s=5)
+        await node.coordinator.get(KEY, quorum, RequestScope(5))
         stats.update(_stats(node))
 
     in_world(1, WorldOptions(nodes=3), scenario)
@@ -184,7 +185,7 @@ def test_stats_count_active_writes() -> None:
                 None,
                 WriteQuorum(n=3, w=1, pw=0, dw=0, node_confirms=0, sloppy=True),
                 Conflicts.SIBLINGS,
-                timeout_s=5,
+                RequestScope(5),
             )
         assert _stats(node)["node_put_fsm_active"] == 0
 
@@ -231,7 +232,7 @@ def test_read_updates_coordinator_metrics() -> None:
         node = world.node("n1")
         await _write(node)
         quorum = ReadQuorum(n=3, r=2, pr=0, node_confirms=0, sloppy=True)
-        await node.coordinator.get(KEY, quorum, timeout_s=5)
+        await node.coordinator.get(KEY, quorum, RequestScope(5))
         now = values_by_name(node.metrics)
         assert now["node_gets_total"] == 1
         assert node.statistics.read()["node_gets"] == 1

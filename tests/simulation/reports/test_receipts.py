@@ -16,6 +16,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import DeadlineExceeded, DynamoError, OutcomeUnknown, QuorumError
 from dynamo.node.node import Node
+from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.tracing import Trace
 from dynamo.rpc.failures import TEXT_CHARS_MAX, to_error
 from dynamo.rpc.messages.base import Failed, Reply, Request
@@ -71,8 +72,7 @@ async def write(
             None,
             quorum,
             Conflicts.SIBLINGS,
-            timeout_s=timeout_s,
-            trace=trace,
+            RequestScope(timeout_s, trace),
         )
 
     receipt, failure = await traced(world, at, request, timeout_s)
@@ -86,7 +86,7 @@ async def read(
     receipt, failure = await traced(
         world,
         at,
-        lambda node, trace: node.coordinator.get(key, quorum, timeout_s=10.0, trace=trace),
+        lambda node, trace: node.coordinator.get(key, quorum, RequestScope(10.0, trace)),
     )
     assert receipt.read is not None
     return receipt.read, failure
@@ -353,7 +353,7 @@ def test_trace_of_delete_includes_read_and_write_phases() -> None:
 
         def request(node: Node, trace: Trace) -> Awaitable[object]:
             return node.coordinator.delete(
-                key, None, READ, WRITE, Conflicts.SIBLINGS, timeout_s=10.0, trace=trace
+                key, None, READ, WRITE, Conflicts.SIBLINGS, RequestScope(10.0, trace)
             )
 
         receipt, _ = await traced(world, first[1], request)
@@ -379,7 +379,7 @@ def test_strict_delete_succeeds_through_node_cut_off_from_a_primary() -> None:
         def request(node: Node, trace: Trace) -> Awaitable[object]:
             strict = WriteQuorum(n=3, w=2, pw=3)
             return node.coordinator.delete(
-                key, None, READ, strict, Conflicts.SIBLINGS, timeout_s=10.0, trace=trace
+                key, None, READ, strict, Conflicts.SIBLINGS, RequestScope(10.0, trace)
             )
 
         receipt, failure = await traced(world, others[0], request)
@@ -404,7 +404,7 @@ def test_delete_fails_before_reading_if_write_quorum_is_unavailable() -> None:
         def request(node: Node, trace: Trace) -> Awaitable[object]:
             strict = WriteQuorum(n=3, w=2, pw=3)
             return node.coordinator.delete(
-                key, None, READ, strict, Conflicts.SIBLINGS, timeout_s=10.0, trace=trace
+                key, None, READ, strict, Conflicts.SIBLINGS, RequestScope(10.0, trace)
             )
 
         _, failure = await traced(world, first[0], request)

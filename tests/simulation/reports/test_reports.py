@@ -16,6 +16,7 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.history import STEPS
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.scenario import in_world
 
@@ -73,7 +74,7 @@ def test_health_includes_redis_type_only_once_it_has_keys(has_key):
         await world.start_all()
         await until(lambda: world.node("n1").view.level == LEVEL_MAX, within_s=10)
         if has_key:
-            write = Key(b"redis", b"0", b"k"), Value(body=b"v"), {}, NO_OPTIONS, 5
+            write = Key(b"redis", b"0", b"k"), Value(body=b"v"), {}, NO_OPTIONS, RequestScope(5)
             await world.ask("n1", lambda api: api.objects.put(*write))
         world.crash("n4")
         world.crash("n5")

@@ -12,6 +12,7 @@ from dynamo.core.receipts import Outcome, decode_receipt
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from dynamo.node.reports import request_log
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.scenario import in_world
 
@@ -37,7 +38,9 @@ async def put_with_id(world, at, request_id, quorum=TWO):
             request_id,
             "PUT",
             KEY,
-            lambda: node.coordinator.put(KEY, value, None, quorum, Conflicts.SIBLINGS, timeout_s=9),
+            lambda: node.coordinator.put(
+                KEY, value, None, quorum, Conflicts.SIBLINGS, RequestScope(9)
+            ),
         )
 
     await world.call(at, write)

@@ -13,6 +13,7 @@ from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.receipts import Receipt, decode_receipt, encode_receipt
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
+from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.tracing import Trace
 from tests.simulation.support.asking import put
 from tests.simulation.support.copies import primaries
@@ -39,13 +40,13 @@ async def diagram_steps(world, at, quorum, timeout_s=5):
 
     async def send(node):
         trace, failed = Trace(node.stopwatch_s, node.stragglers), False
-        until_s, options = world.loop.time() + timeout_s, {"timeout_s": timeout_s, "trace": trace}
+        until_s, scope = world.loop.time() + timeout_s, RequestScope(timeout_s, trace)
         try:
             if isinstance(quorum, ReadQuorum):
-                await node.coordinator.get(KEY, quorum, **options)
+                await node.coordinator.get(KEY, quorum, scope)
             else:
                 value = Value(body=b"new")
-                await node.coordinator.put(KEY, value, None, quorum, Conflicts.SIBLINGS, **options)
+                await node.coordinator.put(KEY, value, None, quorum, Conflicts.SIBLINGS, scope)
         except DynamoError:
             failed = True
         await trace.wait_for_all_answers(until_s)

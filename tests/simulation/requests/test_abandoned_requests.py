@@ -6,6 +6,7 @@ import pytest
 
 from chaos.simulation.world import WorldOptions
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.asking import key_of, put, seen_in
 from tests.simulation.support.scenario import in_world
 
@@ -15,7 +16,7 @@ KEY = key_of("k")
 
 
 def read(node):
-    return node.coordinator.get(KEY, ReadQuorum(n=3, r=2), timeout_s=1.0)
+    return node.coordinator.get(KEY, ReadQuorum(n=3, r=2), RequestScope(1.0))
 
 
 def run_on_a_node(check):

@@ -15,6 +15,7 @@ from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DeadlineExceeded, ObjectTooLarge, QuorumError
+from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.tree_index import state_digest
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.copies import hints, holders, primaries
@@ -77,11 +78,11 @@ async def side_by_side(world, requests):
 
 def single_put(coordinator, key, timeout_s=10):
     value = Value(body=key.key)
-    return coordinator.put(key, value, None, W3, Conflicts.SIBLINGS, timeout_s=timeout_s)
+    return coordinator.put(key, value, None, W3, Conflicts.SIBLINGS, RequestScope(timeout_s))
 
 
 def increment(coordinator, key):
-    return coordinator.update(key, Update((AddInteger(Kind.COUNTER, 1),)), R2, W3, timeout_s=10)
+    return coordinator.update(key, Update((AddInteger(Kind.COUNTER, 1),)), R2, W3, RequestScope(10))
 
 
 @pytest.mark.parametrize(("write", "commits_max"), [(single_put, 1), (increment, 2)])
@@ -132,8 +133,8 @@ def test_full_disk_accepts_delete_batched_with_other_writes():
         deleted, _ = await side_by_side(
             world,
             lambda at: [
-                at.put(KEYS[0], TOMBSTONE, context, W3, Conflicts.SIBLINGS, timeout_s=10),
-                at.put(KEYS[1], large, None, W3, Conflicts.SIBLINGS, timeout_s=10),
+                at.put(KEYS[0], TOMBSTONE, context, W3, Conflicts.SIBLINGS, RequestScope(10)),
+                at.put(KEYS[1], large, None, W3, Conflicts.SIBLINGS, RequestScope(10)),
             ],
         )
         assert deleted.acks == 3

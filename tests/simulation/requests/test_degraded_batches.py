@@ -15,6 +15,7 @@ from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import HintsFull, NoDiskSpace, OutOfSpace
 from dynamo.node.peers.dispatch import RequestDispatcher
+from dynamo.node.requests.scope import RequestScope
 from dynamo.rpc.messages.replicas import HintPuts
 from dynamo.storage.tables import Table
 from tests.simulation.support import lasting_faults
@@ -64,7 +65,7 @@ async def put_batch(world, keys, quorum, conflicts=Conflicts.SIBLINGS):
 
     def send(node):
         puts = [
-            node.coordinator.put(key, Value(body=b"v"), None, quorum, conflicts, timeout_s=5)
+            node.coordinator.put(key, Value(body=b"v"), None, quorum, conflicts, RequestScope(5))
             for key in keys
         ]
         return asyncio.gather(*puts, return_exceptions=True)
@@ -155,7 +156,7 @@ def test_write_with_short_timeout_does_not_fail_by_waiting_for_a_majority():
         world.pause("n4")
         what = keys_with(world, n2="n3")[0], Value(body=b"v"), None, W2, Conflicts.LATEST
         began_s = world.loop.time()
-        await world.call("n1", lambda node: node.coordinator.put(*what, timeout_s=0.33))
+        await world.call("n1", lambda node: node.coordinator.put(*what, RequestScope(0.33)))
         assert world.loop.time() - began_s < 0.07
 
     with_n3_down(scenario, nodes=4)
@@ -251,7 +252,7 @@ def test_read_asks_the_stand_in_once_a_second_primary_stalls(coordinator):
 @pytest.mark.parametrize(("timeout_s", "min_s", "max_s"), [(0.1, 0, 0.02), (0.33, 0.03, 0.07)])
 def test_read_without_siblings_asks_the_stand_in_when_its_grace_ends(timeout_s, min_s, max_s):
     async def read(node, key):
-        request = node.coordinator.get(key, R2, timeout_s=timeout_s)
+        request = node.coordinator.get(key, R2, RequestScope(timeout_s))
         request.conflicts = Conflicts.LATEST
         return await request
 

@@ -13,6 +13,7 @@ from dynamo.core.receipts import Outcome
 from dynamo.core.reports.sampling import SAMPLE_EVERY
 from dynamo.errors import DeadlineExceeded, QuorumError
 from dynamo.node.requests.observers import NOTABLE_PER_S_MAX
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.scenario import in_world
@@ -133,7 +134,7 @@ def test_reports_of_rejected_deletes_are_rate_limited():
         coordinator.on_notable.append(reports.append)
         for _ in range(3 * NOTABLE_PER_S_MAX):
             with pytest.raises(QuorumError):
-                await coordinator.delete(KEY, None, R1, W3, Conflicts.SIBLINGS, timeout_s=1)
+                await coordinator.delete(KEY, None, R1, W3, Conflicts.SIBLINGS, RequestScope(1))
         world.resume("n3")
         assert len(reports) == NOTABLE_PER_S_MAX
 

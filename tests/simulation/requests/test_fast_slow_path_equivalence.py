@@ -30,6 +30,7 @@ from dynamo.errors import DynamoError
 from dynamo.node.extensions.updates import updater
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import WriteRequest
+from dynamo.node.requests.scope import RequestScope
 from tests.planted.replacing import replaced
 from tests.simulation.support import lasting_faults
 from tests.simulation.support.asking import key_of
@@ -62,14 +63,14 @@ def drawn_request(rng, at, key, context):
     read = ReadQuorum(n=3, r=rng.choice([2, 3]), notfound_ok=rng.random() < 0.8)
     write = WriteQuorum(n=3, w=rng.randint(1, 3))
     if (kind := rng.random()) < 0.3:
-        return at.get(key, replace(read, notfound_ok=True), timeout_s=5)
+        return at.get(key, replace(read, notfound_ok=True), RequestScope(5))
     if KEYS.index(key) % 2 and kind < 0.95:
         update = Update(tuple(rng.choices(OPERATIONS, k=rng.randint(1, 2))))
         return at.update(
-            key, update, read, write, timeout_s=5, needs_first_primary=rng.random() < 0.5
+            key, update, read, write, RequestScope(5), needs_first_primary=rng.random() < 0.5
         )
     what = rng.choice(VALUES), rng.choice([None, context]), write, rng.choice([*Conflicts])
-    return at.put(key, *what, timeout_s=5, return_state=rng.random() < 0.5)
+    return at.put(key, *what, RequestScope(5), return_state=rng.random() < 0.5)
 
 
 async def answer(request):
@@ -148,7 +149,9 @@ def test_update_reads_from_only_one_peer():
         read, write = ReadQuorum(n=3, r=2), WriteQuorum(n=3, w=3)
         at, update = world.node("n1").coordinator, Update((OPERATIONS[0],))
         for _ in range(20):
-            await world.call("n1", lambda _: at.update(KEYS[0], update, read, write, timeout_s=5))
+            await world.call(
+                "n1", lambda _: at.update(KEYS[0], update, read, write, RequestScope(5))
+            )
         await asyncio.sleep(1)
         counted = world.sum_counters()
         assert counted["vnode_gets"] == 2 * 20 + counted["reads_hedged"]
@@ -194,14 +197,14 @@ def drawn_write(rng, at, key):
     write = WriteQuorum(n=3, w=rng.choice([1, 2, 2, 3]), pw=rng.choice([0, 0, 2]), **how)
     if key in COUNTERS:
         read = ReadQuorum(n=3, r=2, **how)
-        return at.update(key, Update((OPERATIONS[0],)), read, write, timeout_s=5)
+        return at.update(key, Update((OPERATIONS[0],)), read, write, RequestScope(5))
     what = rng.choice(VALUES[:3]), None, write, rng.choice([*Conflicts])
-    return at.put(key, *what, timeout_s=5, return_state=True)
+    return at.put(key, *what, RequestScope(5), return_state=True)
 
 
 def drawn_read(rng, at, key):
     how = {"sloppy": rng.random() < 0.7, "node_confirms": rng.choice([0, 2])}
-    return at.get(key, ReadQuorum(n=3, r=rng.choice([2, 2, 3]), **how), timeout_s=5)
+    return at.get(key, ReadQuorum(n=3, r=rng.choice([2, 2, 3]), **how), RequestScope(5))
 
 
 def degraded_history(seed, state, failure, *, falls_back):

@@ -14,6 +14,7 @@ from dynamo.node.calls import call
 from dynamo.node.extensions.updates.update import UpdateSteps
 from dynamo.node.freezes import DroppedAfterFreeze
 from dynamo.node.requests.key_request import ForwardingPeer
+from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.writes.put import PutSteps
 from dynamo.rpc.messages.base import ANY_EPOCH
 from dynamo.rpc.messages.replicas import ForwardPut
@@ -103,7 +104,7 @@ def test_stale_update_is_neither_grouped_with_a_fresh_one_nor_forwarded_further(
     quorums = ReadQuorum(n=3, r=2, sloppy=False), WriteQuorum(n=3, w=2, sloppy=False)
 
     async def delete(node, sent_s):
-        request = node.coordinator.update(key, Update((Delete(),)), *quorums, timeout_s=4)
+        request = node.coordinator.update(key, Update((Delete(),)), *quorums, RequestScope(4))
         request.forwarded = ForwardingPeer("n9", Mock(epoch=node.view.ring.epoch), sent_s)
         await request
 

@@ -13,6 +13,7 @@ from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
+from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.copies import holders, primaries
@@ -50,7 +51,13 @@ def nodes_on_machine_of(world, node):
 async def put(world, node, **options):
     """Write `KEY` in a new session, and return the session."""
     session = SessionState()
-    arguments = KEY, Value(body=b"v"), None, RequestOptions(**options), 5.0, None, session
+    arguments = (
+        KEY,
+        Value(body=b"v"),
+        None,
+        RequestOptions(**options),
+        RequestScope(5.0, session=session),
+    )
     await world.ask(node, lambda api: api.objects.put(*arguments))
     return session
 
@@ -59,7 +66,7 @@ async def add(world, node, member=b"v", **options):
     """Add a member to `SET` in a new session, and return the session."""
     session = SessionState()
     update = Update((Add(Kind.SET, (member,)),))
-    arguments = SET, update, RequestOptions(**options), 5.0, None, session
+    arguments = SET, update, RequestOptions(**options), RequestScope(5.0, session=session)
     await world.ask(node, lambda api: api.datatypes.apply_operations(*arguments))
     return session
 
@@ -81,7 +88,9 @@ def test_session_read_of_collected_key_succeeds_while_a_machine_is_down(nodes):
 
         async def read(api):
             for session in sessions:
-                assert not (await api.objects.get(KEY, RequestOptions(), 5.0, None, session)).exists
+                assert not (
+                    await api.objects.get(KEY, RequestOptions(), RequestScope(5.0, session=session))
+                ).exists
 
         await world.ask("n1", read)
 

@@ -10,6 +10,7 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import DeadlineExceeded, NotReady, PeerLost, QuorumError, StaleEpoch
+from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.writes.put import PutSteps
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.rpc.peers import Peers
@@ -69,6 +70,8 @@ def test_put_has_unknown_outcome_if_coordinator_cannot_retry_in_new_epoch():
 def test_increment_without_quorum_has_unknown_outcome():
     def write(world, first, _outsider):
         add = Update((AddInteger(Kind.COUNTER, 1),))
-        return world.call(first, lambda it: it.coordinator.update(KEY, add, R2, W2, timeout_s=5))
+        return world.call(
+            first, lambda it: it.coordinator.update(KEY, add, R2, W2, RequestScope(5))
+        )
 
     assert not error_of(write, replicas_answer=PeerLost).definite

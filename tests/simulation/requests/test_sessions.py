@@ -13,6 +13,7 @@ from dynamo.core.datatypes.operations import Add, Remove, Update
 from dynamo.core.ids import Key
 from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded
+from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from tests.benchmarks.sessions import visit
 from tests.simulation.support.asking import key_of
@@ -43,7 +44,7 @@ async def put(world, at, body, token="new", asked=ONE):
             api.objects.decode_session_token(token),
             Value(body=body, modified_at_ms=api.wall_ms()),
         )
-        await api.objects.put(KEY, value, None, asked, 5.0, None, session)
+        await api.objects.put(KEY, value, None, asked, RequestScope(5.0, session=session))
         return session.to_token()
 
     return await world.ask(at, request)
@@ -52,7 +53,9 @@ async def put(world, at, body, token="new", asked=ONE):
 async def shown(world, at, token):
     view = await world.ask(
         at,
-        lambda api: api.objects.get(KEY, ONE, 60.0, None, api.objects.decode_session_token(token)),
+        lambda api: api.objects.get(
+            KEY, ONE, RequestScope(60.0, session=api.objects.decode_session_token(token))
+        ),
     )
     return [value.body for _, value in view.values if not value.deleted]
 
@@ -100,7 +103,9 @@ def test_removal_in_session_sees_member_added_through_other_node():
     async def change(world, at, operation, token):
         async def request(api):
             session = api.objects.decode_session_token(token)
-            await api.datatypes.apply_operations(SET, Update((operation,)), ONE, 5.0, None, session)
+            await api.datatypes.apply_operations(
+                SET, Update((operation,)), ONE, RequestScope(5.0, session=session)
+            )
             return session.to_token()
 
         return await world.ask(at, request)
@@ -113,7 +118,9 @@ def test_removal_in_session_sees_member_added_through_other_node():
         await asyncio.sleep(5)
         assert holders(world, SET) == {"n1"}
         await change(world, "n2", Remove(Kind.SET, (b"apple",)), token)
-        found = await world.ask("n1", lambda api: api.datatypes.read(SET, RequestOptions(r=3), 5.0))
+        found = await world.ask(
+            "n1", lambda api: api.datatypes.read(SET, RequestOptions(r=3), RequestScope(5.0))
+        )
         assert found.content is None
 
     in_world(1, UNREPAIRED, scenario)

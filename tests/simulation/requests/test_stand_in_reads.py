@@ -9,6 +9,7 @@ from chaos.simulation.world import World, WorldOptions
 from dynamo.api.databases import DATABASES
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import redis
@@ -24,7 +25,7 @@ NOTICED_S = 5.0
 
 async def read(world: World, at: str) -> tuple[bool, int]:
     """Whether a node finds the key, and with how many primaries."""
-    request = world.node(at).coordinator.get(KEY, R2, timeout_s=10.0)
+    request = world.node(at).coordinator.get(KEY, R2, RequestScope(10.0))
     state = await world.call(at, lambda _: request)
     return not state.is_empty, request.primaries
 
@@ -33,7 +34,9 @@ async def delete(world: World, at: str) -> tuple[bool, bool]:
     """Whether a delete finds the key, and whether only stand-ins have answered."""
     return await world.call(
         at,
-        lambda node: node.coordinator.delete(KEY, None, R2, W2, Conflicts.SIBLINGS, timeout_s=10.0),
+        lambda node: node.coordinator.delete(
+            KEY, None, R2, W2, Conflicts.SIBLINGS, RequestScope(10.0)
+        ),
     )
 
 

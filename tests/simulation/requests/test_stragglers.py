@@ -11,6 +11,7 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded, StaleEpoch
+from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.tracing import Trace
 from tests.simulation.support.asking import get, put, seen_in
 from tests.simulation.support.copies import primaries
@@ -77,7 +78,7 @@ def test_traced_write_counts_each_relayed_replica_once_after_a_placement_change(
         trace = Trace(node.stopwatch_s, node.stragglers)
         quorum, value = replace(WRITE, sloppy=False), Value(body=b"new")
         await node.coordinator.put(
-            KEY, value, None, quorum, Conflicts.SIBLINGS, timeout_s=5, trace=trace
+            KEY, value, None, quorum, Conflicts.SIBLINGS, RequestScope(5, trace)
         )
 
     async def scenario(world):
@@ -190,7 +191,7 @@ def test_read_waits_for_primaries_that_are_slow_but_still_responding():
 def test_traced_read_lists_stragglers_instead_of_waiting_for_them(paused):
     async def traced_read(node):
         trace = Trace(node.stopwatch_s, node.stragglers)
-        await node.coordinator.get(KEY, READ, timeout_s=5, trace=trace)
+        await node.coordinator.get(KEY, READ, RequestScope(5, trace))
         await trace.wait_for_all_answers(node.ctx.clock_s() + 5)
         return trace.receipt()
 

@@ -12,6 +12,7 @@ from chaos.simulation.world import WorldOptions
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
+from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.chunks.cache import ChunkCache
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import MemoryEngine
@@ -98,9 +99,12 @@ def test_batch_reads_cold_keys_concurrently():
         async def write_and_read(node):
             at, value = node.coordinator, Value(body=b"x")
             await asyncio.gather(
-                *(at.put(key, value, None, WRITE, Conflicts.SIBLINGS, timeout_s=10) for key in keys)
+                *(
+                    at.put(key, value, None, WRITE, Conflicts.SIBLINGS, RequestScope(10))
+                    for key in keys
+                )
             )
-            return await asyncio.gather(*(at.get(key, READ, timeout_s=10) for key in keys))
+            return await asyncio.gather(*(at.get(key, READ, RequestScope(10)) for key in keys))
 
         found = await world.call("n1", write_and_read)
         assert [seen_in(state).values for state in found] == [{"x"}] * len(keys)
@@ -121,7 +125,7 @@ def test_cached_key_does_not_wait_for_cold_keys_in_batch():
 
         async def took_s(node, key):
             began_s = world.loop.time()
-            await node.coordinator.get(key, READ, timeout_s=10)
+            await node.coordinator.get(key, READ, RequestScope(10))
             return world.loop.time() - began_s
 
         async def read_all(node):
@@ -148,9 +152,9 @@ def p99s_of_a_cached_key_s():
         async def p99_s(node, others):
             waits_s = []
             for other in others:
-                beside = asyncio.ensure_future(node.coordinator.get(other, READ, timeout_s=10))
+                beside = asyncio.ensure_future(node.coordinator.get(other, READ, RequestScope(10)))
                 began_s = world.loop.time()
-                await asyncio.ensure_future(node.coordinator.get(KEY, READ, timeout_s=10))
+                await asyncio.ensure_future(node.coordinator.get(KEY, READ, RequestScope(10)))
                 waits_s.append(world.loop.time() - began_s)
                 await beside
             return sorted(waits_s)[len(waits_s) * 99 // 100]

@@ -15,6 +15,7 @@ from dynamo.core.encoding import codec
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DynamoError
+from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.records import PARTITION_BYTES, unseal
 from dynamo.storage.tables import Table
 from tests.simulation.support.scenario import in_world
@@ -34,7 +35,7 @@ ALL = RequestOptions(r="all", w="all")
 
 async def put(world):
     value = Value(body=TEXT.encode())
-    await world.ask("n1", lambda api: api.objects.put(OBJECT, value, None, ALL, 5))
+    await world.ask("n1", lambda api: api.objects.put(OBJECT, value, None, ALL, RequestScope(5)))
 
 
 async def stored(world, key):
@@ -49,7 +50,7 @@ async def stored(world, key):
 
 async def compressed(world):
     """Check what clients see of both keys, and return whether each is stored compressed."""
-    view = await world.ask("n2", lambda api: api.objects.get(OBJECT, ALL, 5))
+    view = await world.ask("n2", lambda api: api.objects.get(OBJECT, ALL, RequestScope(5)))
     assert {value.body for _, value in view.values} == {TEXT.encode()}
     replies = await RedisSocket(world, "n2").pipeline(("GET", "k"), ("STRLEN", "k"))
     assert replies == [TEXT, len(TEXT)]
@@ -86,7 +87,9 @@ def test_compression_requires_feature_level_5():
         await upgraded(world)
         assert await compressed(world) == [False, False]
         assert await written(world) == [True, True]
-        await world.ask("n3", lambda api: api.objects.touch(OBJECT, RequestOptions(ttl_s=99), 5))
+        await world.ask(
+            "n3", lambda api: api.objects.touch(OBJECT, RequestOptions(ttl_s=99), RequestScope(5))
+        )
         assert await RedisSocket(world, "n3").ask("EXPIRE", "k", "99") == 1
         assert await compressed(world) == [True, True]
         for key in (OBJECT, STRING):

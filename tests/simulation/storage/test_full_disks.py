@@ -20,6 +20,7 @@ from dynamo.errors import OutOfSpace
 from dynamo.http.failures import reply_for_error
 from dynamo.node.extensions.space.evictor import Evictor
 from dynamo.node.extensions.space.replica_survey import EvictionReplicaReader
+from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.copies import hint_accounting_errors, holders, primaries
 from tests.simulation.support.redis_clients import redis
@@ -73,15 +74,19 @@ def key(bucket_type, name="k"):
 async def put(world, at, key, body=BODY, **options):
     asked = RequestOptions(**options)
     value = Value(body=body, modified_at_ms=world.node(at).wall_ms())
-    await world.ask(at, lambda api: api.objects.put(key, value, None, asked, 5.0))
+    await world.ask(at, lambda api: api.objects.put(key, value, None, asked, RequestScope(5.0)))
 
 
 async def touch(world, at, key, **options):
-    return await world.ask(at, lambda api: api.objects.touch(key, RequestOptions(**options), 5.0))
+    return await world.ask(
+        at, lambda api: api.objects.touch(key, RequestOptions(**options), RequestScope(5.0))
+    )
 
 
 async def shown(world, at, key, r=2):
-    view = await world.ask(at, lambda api: api.objects.get(key, RequestOptions(r=r), 5.0))
+    view = await world.ask(
+        at, lambda api: api.objects.get(key, RequestOptions(r=r), RequestScope(5.0))
+    )
     return [value.body for _, value in view.values if value.is_alive(view.now_ms)]
 
 
@@ -167,7 +172,10 @@ def test_undelivered_hint_drops_its_expired_value(is_for_hints):
         context = world.node(first).stores.merged_copy_and_hints(encode_key(key("pairs"))).context()
         asked = RequestOptions(w=2, ttl_s=1)
         await world.ask(
-            first, lambda api: api.objects.put(key("pairs"), Value(body=BODY), context, asked, 5.0)
+            first,
+            lambda api: api.objects.put(
+                key("pairs"), Value(body=BODY), context, asked, RequestScope(5.0)
+            ),
         )
         if not is_for_hints:
             fill(world, stand_in)
@@ -311,7 +319,10 @@ def test_ttl_extension_only_on_stand_ins_prevents_reclaim():
         async def add(item, ttl_s, w):
             update, asked = Update((Add(Kind.SET, (item,)),)), RequestOptions(ttl_s=ttl_s, w=w)
             await world.ask(
-                "n1", lambda api: api.datatypes.apply_operations(key("carts"), update, asked, 5.0)
+                "n1",
+                lambda api: api.datatypes.apply_operations(
+                    key("carts"), update, asked, RequestScope(5.0)
+                ),
             )
 
         await add(BODY, 5, w=3)

@@ -9,6 +9,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
+from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.memory_engine import CommitFault
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.redis_clients import redis
@@ -43,7 +44,8 @@ def surprise(world, names, commits=20):
 async def refusal_of_put(world, node):
     with pytest.raises(OutOfSpace) as raised:
         await world.ask(
-            node, lambda api: api.objects.put(KEY, Value(body=b"v"), None, NO_OPTIONS, 9)
+            node,
+            lambda api: api.objects.put(KEY, Value(body=b"v"), None, NO_OPTIONS, RequestScope(9)),
         )
     return raised.value
 

@@ -15,6 +15,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Context, Siblings
 from dynamo.node.node import Node
 from dynamo.node.requests.coordinator import Coordinator, WriteResult
+from dynamo.node.requests.scope import RequestScope
 
 BUCKET = b"b"
 """What the one bucket of each type is called."""
@@ -79,7 +80,7 @@ async def put(
             context,
             quorum,
             conflicts,
-            timeout_s=timeout_s,
+            RequestScope(timeout_s),
             return_state=return_state,
         ),
     )
@@ -89,12 +90,14 @@ async def get(
     world: World, at: str, key: Key, quorum: ReadQuorum, *, timeout_s: float = 10.0
 ) -> Siblings:
     """Read at a node; raises what the node raises, or `ProcessDied`."""
-    return await world.call(at, lambda node: node.coordinator.get(key, quorum, timeout_s=timeout_s))
+    return await world.call(
+        at, lambda node: node.coordinator.get(key, quorum, RequestScope(timeout_s))
+    )
 
 
 def content(api, key):
     """What a key holds as a data type."""
-    return api.objects.read(key, NO_OPTIONS, 5.0, api.objects.datatype_content_of)
+    return api.objects.read(key, NO_OPTIONS, RequestScope(5.0), api.objects.datatype_content_of)
 
 
 async def delete(
@@ -117,7 +120,9 @@ async def delete(
 
     async def deleted(node: Node) -> bool:
         coordinator = overhearing(node.coordinator, {key: overhear})
-        done = await coordinator.delete(key, context, read, write, conflicts, timeout_s=timeout_s)
+        done = await coordinator.delete(
+            key, context, read, write, conflicts, RequestScope(timeout_s)
+        )
         return done.was_there
 
     return await world.call(at, deleted)

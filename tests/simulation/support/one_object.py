@@ -5,11 +5,12 @@ from dynamo.core.encoding.codec import decode_context
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import Condition
 from dynamo.errors import ConditionFailed
+from dynamo.node.requests.scope import RequestScope
 
 
 async def read(world, node, key, timeout_s=5.0, **asked):
     options = RequestOptions(**asked)
-    return await world.ask(node, lambda api: api.objects.get(key, options, timeout_s))
+    return await world.ask(node, lambda api: api.objects.get(key, options, RequestScope(timeout_s)))
 
 
 async def write(world, node, key, body, condition=None, context=None, timeout_s=5.0, **asked):
@@ -18,7 +19,9 @@ async def write(world, node, key, body, condition=None, context=None, timeout_s=
     def put(api):
         value = body if type(body) is Value else Value(body=body, modified_at_ms=api.wall_ms())
         options = RequestOptions(**asked)
-        return api.objects.put(key, value, context, options, timeout_s, condition=condition)
+        return api.objects.put(
+            key, value, context, options, RequestScope(timeout_s), condition=condition
+        )
 
     return await _holds(world.ask(node, put))
 
@@ -27,7 +30,9 @@ async def remove(world, node, key, condition=None, context=None, **asked):
     """Delete a key. Returns False if its condition does not hold."""
 
     def delete(api):
-        return api.objects.delete(key, context, RequestOptions(**asked), 5.0, condition=condition)
+        return api.objects.delete(
+            key, context, RequestOptions(**asked), RequestScope(5.0), condition=condition
+        )
 
     return await _holds(world.ask(node, delete))
 

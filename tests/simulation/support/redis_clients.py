@@ -20,6 +20,7 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError
+from dynamo.node.requests.scope import RequestScope
 from dynamo.resp.commands.command import RedisClient
 from dynamo.resp.session import RedisSession
 from dynamo.storage.memory_engine import SimulatedDisk
@@ -184,7 +185,9 @@ def _reply(lines):
 
 
 def _change(key, update, asked, api):
-    return api.datatypes.apply_operations(key, update, asked, 0.5, return_content=True)
+    return api.datatypes.apply_operations(
+        key, update, asked, RequestScope(0.5), return_content=True
+    )
 
 
 def _has_space(disk):
@@ -586,7 +589,7 @@ class RedisClients:
         world, r = self._world, count_primaries(self._world, key)
 
         def read(api):
-            return api.datatypes.read(key, RequestOptions(r=r, pr=r), WAIT_S)
+            return api.datatypes.read(key, RequestOptions(r=r, pr=r), RequestScope(WAIT_S))
 
         found = await request_with_retries(world, key, partial(world.ask, world.names[0], read))
         if found is None:

@@ -17,6 +17,7 @@ from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded, DynamoError
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -127,11 +128,11 @@ def test_delete_steps_and_result(case, expected):
     async def store(node):
         if case.stored == "counter":
             increment = Update((AddInteger(Kind.COUNTER, 1),))
-            await node.coordinator.update(key, increment, read, write, timeout_s=5)
+            await node.coordinator.update(key, increment, read, write, RequestScope(5))
         elif case.stored != "nothing":
             value = VALUES[case.stored]
-            await node.coordinator.put(key, value, None, write, case.conflicts, timeout_s=5)
-        state = await node.coordinator.get(key, read, timeout_s=5)
+            await node.coordinator.put(key, value, None, write, case.conflicts, RequestScope(5))
+        state = await node.coordinator.get(key, read, RequestScope(5))
         return state.context() if case.context else None
 
     async def delete(node, context):
@@ -146,7 +147,7 @@ def test_delete_steps_and_result(case, expected):
                 read,
                 write,
                 case.conflicts,
-                timeout_s=5,
+                RequestScope(5),
                 is_typed=case.typed,
                 attempt=attempt,
             )

@@ -12,6 +12,7 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import encode_key
 from dynamo.core.support.metrics import values_by_name
 from dynamo.core.values import Value
+from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.tables import Table
 from tests.planted import expiry_bugs
@@ -34,11 +35,15 @@ COLLECTED_S = 40.0
 
 async def put(world, at, body, key=KEY, **options):
     asked = RequestOptions(**options)
-    await world.ask(at, lambda api: api.objects.put(key, Value(body=body), None, asked, 5.0))
+    await world.ask(
+        at, lambda api: api.objects.put(key, Value(body=body), None, asked, RequestScope(5.0))
+    )
 
 
 async def shown(world, at, r=2):
-    view = await world.ask(at, lambda api: api.objects.get(KEY, RequestOptions(r=r), 5.0))
+    view = await world.ask(
+        at, lambda api: api.objects.get(KEY, RequestOptions(r=r), RequestScope(5.0))
+    )
     return [value.body for _, value in view.values if not value.deleted]
 
 
@@ -115,7 +120,7 @@ def test_touch_through_node_that_missed_the_write_waits_for_repair():
         await world.start_all()
         assert "n3" not in holders(world, KEY)
         asked = RequestOptions(ttl_s=0.5)
-        assert await world.ask("n3", lambda api: api.objects.touch(KEY, asked, 5.0))
+        assert await world.ask("n3", lambda api: api.objects.touch(KEY, asked, RequestScope(5.0)))
         assert await shown(world, "n2") == [b"v"]
         await asyncio.sleep(0.5)
         assert await shown(world, "n2") == []

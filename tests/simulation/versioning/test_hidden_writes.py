@@ -13,6 +13,7 @@ from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.reports.hidden_writes import BUCKETS_MAX
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ANY_TAG, ONLY_CREATES, Condition
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.one_object import if_match, read, remove, write
 from tests.simulation.support.scenario import in_world
@@ -30,13 +31,15 @@ FIVE = WorldOptions(nodes=5, partitions=8)
 async def put(world, node, context=None, *, key=KEY, asked=ALL, session=None):
     def request(api):
         value = Value(body=node.encode(), modified_at_ms=api.wall_ms())
-        return api.objects.put(key, value, context, asked, 9, session=session)
+        return api.objects.put(key, value, context, asked, RequestScope(9, session=session))
 
     await world.ask(node, request)
 
 
 async def read_context(world, node="n1", key=KEY):
-    return (await world.ask(node, lambda api: api.objects.get(key, ALL, 9))).state.context()
+    return (
+        await world.ask(node, lambda api: api.objects.get(key, ALL, RequestScope(9)))
+    ).state.context()
 
 
 async def lose_an_update(world, node, key=KEY):
@@ -97,7 +100,9 @@ def test_delete_without_context_does_not_hide_later_write():
         for node in sorted({*world.names} - {*others}):  # so `first` coordinates every write
             for delay_ms in range(8):
                 await put(world, first)
-                delete = world.ask(node, lambda api: api.objects.delete(KEY, None, ALL, 9))
+                delete = world.ask(
+                    node, lambda api: api.objects.delete(KEY, None, ALL, RequestScope(9))
+                )
                 deleting = asyncio.ensure_future(delete)
                 await asyncio.sleep(delay_ms / 2000)
                 await put(world, first)

@@ -11,6 +11,7 @@ from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.asking import get, key_of
 from tests.simulation.support.copies import copies_by_node, hints, primaries
 from tests.simulation.support.scenario import in_world
@@ -41,7 +42,7 @@ async def put(
             context,
             W2,
             policy,
-            timeout_s=10.0,
+            RequestScope(10.0),
             return_state=return_state,
         ),
     )

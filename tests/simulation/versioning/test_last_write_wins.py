@@ -10,6 +10,7 @@ from chaos.simulation.world import WorldOptions
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.asking import get, key_of
 from tests.simulation.support.copies import copies_by_node, primaries
 from tests.simulation.support.scenario import in_world
@@ -31,14 +32,15 @@ async def put(world, at, name, context=None):
             context,
             STRICT,
             POLICY,
-            timeout_s=10.0,
+            RequestScope(10.0),
         ),
     )
 
 
 async def delete(world, at, context=None):
     done = await world.call(
-        at, lambda node: node.coordinator.delete(KEY, context, R2, STRICT, POLICY, timeout_s=10.0)
+        at,
+        lambda node: node.coordinator.delete(KEY, context, R2, STRICT, POLICY, RequestScope(10.0)),
     )
     return done.was_there
 

@@ -10,6 +10,7 @@ from chaos.simulation.world import WorldOptions
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -21,12 +22,16 @@ KEYS = [Key(*BUCKET, b"k%d" % number) for number in range(30)]
 
 async def put(world, key):
     value = Value(body=b"v", modified_at_ms=world.node("n1").wall_ms())
-    await world.ask("n1", lambda api: api.objects.put(key, value, None, RequestOptions(), 5.0))
+    await world.ask(
+        "n1", lambda api: api.objects.put(key, value, None, RequestOptions(), RequestScope(5.0))
+    )
 
 
 async def delete(world, key, **options):
     asked = RequestOptions(**options)
-    return await world.ask("n3", lambda api: api.objects.delete(key, None, asked, 5.0))
+    return await world.ask(
+        "n3", lambda api: api.objects.delete(key, None, asked, RequestScope(5.0))
+    )
 
 
 @pytest.mark.parametrize(("cut", "w"), [(Cut.REFUSE, 3), (Cut.STALL, 2)])
@@ -49,7 +54,9 @@ def test_delete_on_majority_side_removes_value_from_minority_side(cut, w):
         await asyncio.sleep(15)
         everyone = RequestOptions(r=3)
         for key in KEYS:
-            view = await world.ask("n4", lambda api, key=key: api.objects.get(key, everyone, 5.0))
+            view = await world.ask(
+                "n4", lambda api, key=key: api.objects.get(key, everyone, RequestScope(5.0))
+            )
             assert not view.exists
 
     in_world(1, FIVE, scenario)

@@ -13,6 +13,7 @@ from dynamo.errors import OutcomeUnknown, Overloaded, PeerLost
 from dynamo.node.extensions.flush import sweeper
 from dynamo.node.part import IncomingCall
 from dynamo.node.requests.flush_retry import retry_flushed_requests
+from dynamo.node.requests.scope import RequestScope
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.tables import Table
@@ -25,7 +26,9 @@ FLUSH = Generation(encode_bucket(BUCKET), era=0, number=1)
 
 def put(node, key=KEY):
     quorum = WriteQuorum(n=1, w=1)
-    return node.coordinator.put(key, Value(body=b"v"), {}, quorum, Conflicts.SIBLINGS, timeout_s=5)
+    return node.coordinator.put(
+        key, Value(body=b"v"), {}, quorum, Conflicts.SIBLINGS, RequestScope(5)
+    )
 
 
 @pytest.mark.parametrize("first", [None, OutcomeUnknown("lost"), Overloaded("busy")], ids=repr)

@@ -18,6 +18,7 @@ from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import ObjectTooLarge
 from dynamo.node.extensions.collections import member_reads
+from dynamo.node.requests.scope import RequestScope
 from tests.support.http_client import serving, serving_client
 from tests.support.redis_client import front_end
 from tests.unit.commands.running import run
@@ -82,7 +83,7 @@ async def test_key_emptied_by_merged_siblings_does_not_exist():
         await at.client.ask("SREM", "k", "m1")
         tombstone = encode_version(DatatypeVersion(seen), 1)
         await at.node.coordinator.put(
-            KEY, tombstone, seen, its.write_quorum(), its.conflicts, timeout_s=5
+            KEY, tombstone, seen, its.write_quorum(), its.conflicts, RequestScope(5)
         )
         assert root_chunk_ids_in_encoded(stored(at))
         asked = ("EXISTS", "k"), ("DBSIZE",), ("KEYS", "*"), ("KEYS", "k*")
@@ -119,5 +120,7 @@ async def test_concurrent_large_reads_are_limited(monkeypatch):
     monkeypatch.setattr(selecting.MemberSelector, "advance", watched)
     async with front_end() as at:
         await at.client.ask("SADD", "k", *NAMES)
-        views = await asyncio.gather(*(at.api.objects.get(KEY, NO_OPTIONS, 5) for _ in range(6)))
+        views = await asyncio.gather(
+            *(at.api.objects.get(KEY, NO_OPTIONS, RequestScope(5)) for _ in range(6))
+        )
         assert ({len(view.content.value) for view in views}, max(counts)) == ({100}, 2)

@@ -12,6 +12,7 @@ from dynamo.core.ids import Bucket, Key, generation_tag
 from dynamo.core.support.metrics import values_by_name
 from dynamo.core.values import Value
 from dynamo.errors import OutcomeUnknown, QuorumError
+from dynamo.node.requests.scope import RequestScope
 from dynamo.resp import plans
 from dynamo.resp.commands.table import COMMANDS
 from tests.conformance.redis.replay import EDGES, differences
@@ -247,14 +248,16 @@ async def test_flushall_empties_only_redis_databases():
     async with front_end() as at:
         others = [Key(b"redis", b"16", b"k"), Key(b"default", b"0", b"k")]
         for key in [*others, Key(b"redis", b"0", b"plain")]:
-            await at.api.objects.put(key, Value(body=b"v", content_type="a/b"), None, NO_OPTIONS, 5)
+            await at.api.objects.put(
+                key, Value(body=b"v", content_type="a/b"), None, NO_OPTIONS, RequestScope(5)
+            )
         assert (await at.client.ask("GET", "plain")).code == "WRONGTYPE"
         replies = await at.client.pipeline(
             ("SELECT", 15), ("SET", "k", 1), ("FLUSHALL",), ("DBSIZE",), ("SELECT", 0), ("DBSIZE",)
         )
         assert replies == ["OK", "OK", "OK", 0, "OK", 0]
         for key in others:
-            assert (await at.api.objects.get(key, NO_OPTIONS, 5)).exists
+            assert (await at.api.objects.get(key, NO_OPTIONS, RequestScope(5))).exists
 
 
 async def test_key_commands_are_rejected_at_feature_level_1():

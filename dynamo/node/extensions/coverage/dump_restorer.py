@@ -35,6 +35,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, split_batch_reply
 from dynamo.node.requests.key_request import KeyRequest
+from dynamo.node.requests.scope import RequestScope
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
 PAGE_S: Final = 5.0
@@ -170,7 +171,7 @@ class DumpRestorer:
                 Update((operation,)),
                 groups[key].read,
                 groups[key].quorum,
-                timeout_s=PAGE_S + len(operation.state) // _UPDATE_BYTES_PER_S_MIN,
+                RequestScope(PAGE_S + len(operation.state) // _UPDATE_BYTES_PER_S_MIN),
             )
             for key, operation in operations.items()
         ]

@@ -1,9 +1,8 @@
 """Extends the get/put coordinator with requests that handle data types: update, touch, delete."""
 
 import asyncio
-import math
 from operator import attrgetter
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.features import Feature
@@ -18,7 +17,6 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import decode_clock
-from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.objects.deletes import DeleteAction, DeletePolicy, choose_delete
@@ -40,15 +38,12 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.coordinator import Coordinator
-from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.observers import RequestObservers
-from dynamo.node.requests.tracing import Trace
+from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.writes.delete import DeleteResult as DeleteResult
 from dynamo.node.requests.writes.delete import DeleteSteps, Deletion
 from dynamo.node.requests.writes.put import PutSteps
 from dynamo.node.requests.writes.writer import Writer
-
-_Request = TypeVar("_Request", bound=AnyKeyRequest)
 
 TOUCH_PAUSES_S: Final = (0.005, 0.03, 0.2)
 """The pauses between the attempts of a touch, which changes only a key's expiry.
@@ -113,11 +108,9 @@ class DataTypeCoordinator(Coordinator):
         update: Update,
         read: ReadQuorum,
         write: WriteQuorum,
+        scope: RequestScope,
         *,
-        timeout_s: float,
         needs_first_primary: bool = False,
-        trace: Trace | None = None,
-        session: SessionState | None = None,
     ) -> UpdateRequest[AppliedUpdate]:
         """Apply operations to a data type; `update.py` has the steps.
 
@@ -129,7 +122,7 @@ class DataTypeCoordinator(Coordinator):
         """
         if (level := self._view.level) < Feature.DATA_TYPES.level:
             self._view.require_feature(Feature.DATA_TYPES)
-        encoded, until_s = self._encode_key(key), self._clock_s() + timeout_s
+        encoded, until_s = self._encode_key(key), self._clock_s() + scope.timeout_s
         if self._regions.region_config.prefixes and any(
             is_single_winner_write(one, level) for one in update.operations
         ):
@@ -146,10 +139,11 @@ class DataTypeCoordinator(Coordinator):
             key,
             encoded,
             until_s,
-            trace,
-            session,
+            scope.trace,
+            scope.session,
             read,
             write,
+            first_step_began_s=scope.grace_start_s,
             steps=self._update_steps,
             change=update,
         )
@@ -159,6 +153,7 @@ class DataTypeCoordinator(Coordinator):
             request.may_bypass_stragglers = not request.is_ordinary_conditional_write
         request.mode = modes.mode_of(key, update, read, write)
         request.needs_first_primary = needs_first_primary or request.mode.needs_term
+        session = scope.session
         request.known = session.context_with_session_dots(encoded, {}) if session else None
         return request
 
@@ -169,10 +164,7 @@ class DataTypeCoordinator(Coordinator):
         read: ReadQuorum,
         write: WriteQuorum,
         conflicts: Conflicts,
-        *,
-        timeout_s: float,
-        trace: Trace | None = None,
-        session: SessionState | None = None,
+        scope: RequestScope,
     ) -> tuple[bool, bool, bool]:
         """Set the expiry of a key's values; None for never.
 
@@ -185,19 +177,14 @@ class DataTypeCoordinator(Coordinator):
                 no effect (`definite`).
             RequestError: as for `get` and `put`.
         """
-        sure_ms, deadline_s = self._time.synchronised_now_ms, self._clock_s() + timeout_s
-        began_s = self._ctx.stopwatch_s()
-        pauses_s, update = (
-            list(TOUCH_PAUSES_S),
-            Update((touch_with_remaining_ttl(expires_at_ms, sure_ms()),)),
-        )
-
-        def terms() -> dict[str, Any]:
-            left_s = max(deadline_s - self._clock_s(), 0.0)
-            return {"timeout_s": left_s, "trace": trace, "session": session}
-
+        sure_ms = self._time.synchronised_now_ms
+        deadline_s = self._clock_s() + scope.timeout_s
+        scope = scope.with_grace_started(self._ctx.stopwatch_s())
+        pauses_s = list(TOUCH_PAUSES_S)
+        update = Update((touch_with_remaining_ttl(expires_at_ms, sure_ms()),))
         while True:
-            reading = _as_step(self.get(key, read, **terms()), began_s)
+            scope = scope.with_timeout(deadline_s - self._clock_s())
+            reading = self.get(key, read, scope)
             reading.decides_change = conflicts is not Conflicts.SIBLINGS
             state, now_ms = await reading, sure_ms()
             if not any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts)):
@@ -205,13 +192,17 @@ class DataTypeCoordinator(Coordinator):
             # A touch refers to values by their dots, and each update of a data type replaces those.
             # So the expiry of a data type is changed by an update.
             if holds_datatype(state):
-                updating = _as_step(self.update(key, update, read, write, **terms()), began_s)
+                scope = scope.with_timeout(deadline_s - self._clock_s())
+                updating = self.update(key, update, read, write, scope)
                 _, [result], _ = await updating
                 if result.refusal is None:
                     return bool(result.number), not reading.primaries, updating.is_less_durable
-            touch = make_touch_marker(expires_at_ms), state.context(), write, conflicts
+            marker = make_touch_marker(expires_at_ms)
             try:
-                putting = _as_step(self.put(key, *touch, return_state=True, **terms()), began_s)
+                scope = scope.with_timeout(deadline_s - self._clock_s())
+                putting = self.put(
+                    key, marker, state.context(), write, conflicts, scope, return_state=True
+                )
                 state = await putting.with_result(attrgetter("state"))
             except NotReady:
                 if not pauses_s or self._clock_s() + pauses_s[0] >= deadline_s:
@@ -229,12 +220,9 @@ class DataTypeCoordinator(Coordinator):
         read: ReadQuorum,
         write: WriteQuorum,
         conflicts: Conflicts,
+        scope: RequestScope,
         *,
-        timeout_s: float,
-        trace: Trace | None = None,
-        session: SessionState | None = None,
         is_typed: bool = False,
-        grace_start_s: float = math.inf,
         attempt: Attempt | None = None,
     ) -> DeleteResult:
         """Store a tombstone for the versions in `context`; without one, for all that a read finds.
@@ -242,28 +230,14 @@ class DataTypeCoordinator(Coordinator):
         `requests/writes/delete.py` has the steps for a plain object. `is_typed` says that the
         bucket has the property `datatype`.
 
-        A bulk request passes `grace_start_s` to limit the wait for primaries.
-
         Raises:
             RequestError: as for `get` and `put`.
         """
         steps = self._delete_steps
-        deadline_s = self._clock_s() + timeout_s
+        deadline_s = self._clock_s() + scope.timeout_s
         encoded = self._encode_key(key)
-        began_s = min(self._ctx.stopwatch_s(), grace_start_s)
-        deletion = Deletion(
-            key,
-            context,
-            read,
-            write,
-            conflicts,
-            attempt,
-            timeout_s,
-            trace,
-            session,
-            began_s,
-            deadline_s,
-        )
+        scope = scope.with_grace_started(self._ctx.stopwatch_s())
+        deletion = Deletion(key, context, read, write, conflicts, attempt, scope, deadline_s)
         share = self._regions.region_config.share_of(encoded)
 
         # The siblings of a data type are merged, so a concurrent update would keep the deleted
@@ -318,17 +292,8 @@ class DataTypeCoordinator(Coordinator):
     ) -> UpdateRequest[AppliedUpdate]:
         """Make the update that deletes the dots in `seen` from a data type."""
         update = Update((Delete(),), dict(seen) if seen else None)
-        left_s = max(deletion.deadline_s - self._clock_s(), 0.0)
-        updating = self.update(
-            deletion.key,
-            update,
-            deletion.read,
-            deletion.write,
-            timeout_s=left_s,
-            trace=deletion.trace,
-            session=deletion.session,
-        )
-        updating.first_step_began_s = deletion.began_s
+        scope = deletion.scope.with_timeout(deletion.deadline_s - self._clock_s())
+        updating = self.update(deletion.key, update, deletion.read, deletion.write, scope)
         self.late_attempts.admit(updating, deletion.attempt)
         return updating
 
@@ -347,12 +312,6 @@ class DataTypeCoordinator(Coordinator):
                 raise
             return None
         return deletion.result(updating) if result.refusal is None else None
-
-
-def _as_step(request: _Request, began_s: float) -> _Request:
-    """Make a key request share one grace period with the other steps of a delete or touch."""
-    request.first_step_began_s = began_s
-    return request
 
 
 def _applied_update(request: AnyUpdateRequest) -> AppliedUpdate:

@@ -20,6 +20,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.requests.scope import RequestScope
 
 JOIN_S_MAX: Final = 900.0
 """Time limit for merging a key's siblings. It is enough for ten million members and a delete."""
@@ -56,13 +57,15 @@ class CollectionSiblingMerger(Part):
             if (properties := self._view.properties.properties_of(Bucket(*key[:2]))) is None:
                 return
             read, write = properties.read_quorum(), properties.write_quorum()
-            (request := self._coordinator.get(key, read, timeout_s=JOIN_S_MAX)).queries = ()
+            (request := self._coordinator.get(key, read, RequestScope(JOIN_S_MAX))).queries = ()
             request.is_counted = False
             await request
             if request.query_results is not None:
                 # Any update stores the merge of the siblings. Use one without operations, which
                 # removes no concurrent write.
                 timeout_s = ctx.config.request_timeout_s
-                update = self._coordinator.update(key, Update(()), read, write, timeout_s=timeout_s)
+                update = self._coordinator.update(
+                    key, Update(()), read, write, RequestScope(timeout_s)
+                )
                 update.is_counted = False
                 await update

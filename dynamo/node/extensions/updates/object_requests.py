@@ -15,7 +15,6 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.encoding.codec.values import uncompressed_bytes
-from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, majority
 from dynamo.core.retries.attempts import Attempt
@@ -28,7 +27,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.observers import RequestObservers
 from dynamo.node.requests.phases import HAS_READ
-from dynamo.node.requests.tracing import Trace
+from dynamo.node.requests.scope import RequestScope
 
 _READ: Final = ReadObject()
 
@@ -54,9 +53,7 @@ class ObjectRequests:
         operation: ReadObject | ReplaceObject | TouchObject,
         read: ReadQuorum,
         write: WriteQuorum,
-        timeout_s: float,
-        trace: Trace | None,
-        session: SessionState | None,
+        scope: RequestScope,
         attempt: Attempt | None = None,
     ) -> AnyUpdateRequest:
         """Make the request that runs a read, conditional write or touch of an object as an update.
@@ -69,15 +66,10 @@ class ObjectRequests:
         """
         if is_consistent := is_on_consistent_bucket(operation):
             self._view.require_feature(Feature.CONSISTENT_BUCKETS)
-            session = None  # linearizability already guarantees more than a session token
+            # Linearizability already guarantees more than a session token.
+            scope = RequestScope(scope.timeout_s, scope.trace)
         request: AnyUpdateRequest = self._coordinator.update(
-            key,
-            Update((operation,)),
-            read,
-            write,
-            timeout_s=timeout_s,
-            trace=trace,
-            session=session,
+            key, Update((operation,)), read, write, scope
         )
         self._coordinator.late_attempts.admit(request, attempt, has_ledger=is_consistent)
         if type(operation) is ReplaceObject:
@@ -103,7 +95,7 @@ class ObjectRequests:
             get.deadline_s - ctx.clock_s(),
         )
         try:
-            update = self.update(get.key, _READ, get.read, write, left_s, get.trace, None)
+            update = self.update(get.key, _READ, get.read, write, RequestScope(left_s, get.trace))
         except DynamoError as error:
             get.error = error.with_traceback(None)
             ctx.loop.call_soon(self._coordinator.batcher.finish_requests, [get])

@@ -14,7 +14,6 @@ from typing import NamedTuple
 from msgspec import Struct, field
 
 from dynamo.core.encoding.codec import encode_siblings
-from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.objects.conflicts import has_non_tombstone_value
 from dynamo.core.objects.dead_keys import is_dead
@@ -33,6 +32,7 @@ from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.coordinator import Coordinator, EncodeKey
 from dynamo.node.requests.key_request import AnyKeyRequest, AnyWriteRequest, KeyRequest
 from dynamo.node.requests.observers import RequestObservers, SlowOrFailedRequest
+from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.tracing import Trace
 from dynamo.node.requests.writes.forwarder import primaries_before_me
 from dynamo.node.requests.writes.writer import Writer
@@ -73,10 +73,7 @@ class Deletion(Struct):
     write: WriteQuorum
     conflicts: Conflicts
     attempt: Attempt | None
-    timeout_s: float
-    trace: Trace | None
-    session: SessionState | None
-    began_s: float
+    scope: RequestScope
     deadline_s: float
 
     found: DeleteFindings = field(default_factory=DeleteFindings)
@@ -122,7 +119,7 @@ class DeleteSteps:
         """
         key = deletion.key
         try:
-            self._check_reachable(key, deletion.write, deletion.trace)
+            self._check_reachable(key, deletion.write, deletion.scope.trace)
         except QuorumError as error:
             self._ctx.counters.writes_unmet += 1
             if self._observers.count_and_check_report_limit(error):
@@ -131,14 +128,7 @@ class DeleteSteps:
                     SlowOrFailedRequest(key, "delete", 0.0, error, Receipt(), task)
                 )
             raise
-        reading = coordinator.get(
-            key,
-            deletion.read,
-            timeout_s=deletion.timeout_s,
-            trace=deletion.trace,
-            session=deletion.session,
-        )
-        reading.first_step_began_s = deletion.began_s
+        reading = coordinator.get(key, deletion.read, deletion.scope)
         reading.decides_change = True
         return reading
 
@@ -171,21 +161,17 @@ class DeleteSteps:
         is_blind = deletion.context is None
         context = deletion.state.context() if is_blind else deletion.context
         alias = None if deletion.attempt is None else deletion.attempt.alias
-        left_s = max(deletion.deadline_s - self._ctx.clock_s(), 0.0)
-        putting = coordinator.put(
+        scope = deletion.scope.with_timeout(deletion.deadline_s - self._ctx.clock_s())
+        return coordinator.put(
             deletion.key,
             tombstone,
             context,
             deletion.write,
             deletion.conflicts,
-            timeout_s=left_s,
-            trace=deletion.trace,
-            session=deletion.session,
+            scope,
             is_blind=is_blind,
             alias=alias,
         )
-        putting.first_step_began_s = deletion.began_s
-        return putting
 
     def _missed_majority(self, reading: AnyKeyRequest) -> bool:
         """Whether a finished read had to do without primaries that the majority rule requires."""

@@ -21,6 +21,7 @@ from dynamo.core.datatypes.operations import Add, AddInteger, Remove, SetText, U
 from dynamo.core.ids import encode_key
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import ChunksMissing, DynamoError
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.asking import get, key_of
 from tests.simulation.support.checks import Outcome, Violation
 
@@ -37,7 +38,12 @@ async def update(world, at, key, read, write, *operations, context=None, needs_f
     applied = await world.call(
         at,
         lambda node: node.coordinator.update(
-            key, change, read, write, timeout_s=TIMEOUT_S, needs_first_primary=needs_first_primary
+            key,
+            change,
+            read,
+            write,
+            RequestScope(TIMEOUT_S),
+            needs_first_primary=needs_first_primary,
         ),
     )
     return applied.results
@@ -118,7 +124,7 @@ class DatatypeClients:
                 lambda at, read, write: self._world.call(
                     at,
                     lambda node: node.coordinator.delete(
-                        key, context, read, write, Conflicts.SIBLINGS, timeout_s=TIMEOUT_S
+                        key, context, read, write, Conflicts.SIBLINGS, RequestScope(TIMEOUT_S)
                     ),
                 ),
             )

@@ -27,6 +27,7 @@ from dynamo.core.queries.query import prefix_query, term_query
 from dynamo.core.queries.rows import decode_row_term, key_name_in_row
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.calm import request_with_retries
 from tests.simulation.support.checks import Violation
@@ -111,7 +112,9 @@ class Seekers:
         asked = RequestOptions(**STRICT, ttl_s=0.05 * change.expires)
         if deletes or rng.random() < 0.85:
             change.read_s = now_s()
-            view = await self._ask(rng, lambda api: api.objects.get(key, asked, TIMEOUT_S))
+            view = await self._ask(
+                rng, lambda api: api.objects.get(key, asked, RequestScope(TIMEOUT_S))
+            )
             change.saw = frozenset(
                 value.body.decode() for _, value in values_with_expiry(view.state)
             )
@@ -120,10 +123,10 @@ class Seekers:
 
         def write(api):
             if deletes:
-                return api.objects.delete(key, context, asked, TIMEOUT_S)
+                return api.objects.delete(key, context, asked, RequestScope(TIMEOUT_S))
             indexes = tuple(sorted((field, str(term)) for field, term in terms))
             value = Value(body=change.value.encode(), indexes=indexes, modified_at_ms=api.wall_ms())
-            return api.objects.put(key, value, context, asked, TIMEOUT_S)
+            return api.objects.put(key, value, context, asked, RequestScope(TIMEOUT_S))
 
         self._changes[name].append(change)
         what = f"{change.value} of {name:.20} over {sorted(change.saw)}: {_short(change.entries)}"

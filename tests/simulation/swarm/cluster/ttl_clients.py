@@ -28,6 +28,7 @@ from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
 from dynamo.errors import DynamoError
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.checks import Violation
 from tests.simulation.support.copies import copies_by_node
@@ -131,7 +132,7 @@ class Visitors:
         async def request(api):
             objects, step = api.objects, change.step
             session = objects.decode_session_token(token) if self._visits.with_token else None
-            how = (asked, TIMEOUT_S, None, session)
+            how = (asked, RequestScope(TIMEOUT_S, session=session))
             if step == "put":
                 value = Value(body=change.value.encode(), modified_at_ms=api.wall_ms())
                 result = await objects.put(key_of(key), value, context, *how)

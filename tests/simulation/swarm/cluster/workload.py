@@ -28,6 +28,7 @@ from dynamo.core.objects.views import ObjectView
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.versioning.conditions import Condition
 from dynamo.errors import DynamoError
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.asking import Listeners, Seen, key_of, overheard, overheard_bulk
 from tests.simulation.swarm.cluster.history import History
 from tests.simulation.swarm.cluster.judge import Begun, Failure, Judge, Terms
@@ -175,7 +176,9 @@ class Client:
         """Read; returns whether there was an answer."""
         terms, timeout_s = self._terms(key), self._mix.timeout_s
         _, end = self._judge.begin_get(self._home, key, terms)
-        view = await self._ask(lambda api: api.objects.get(key_of(key), terms.to_read, timeout_s))
+        view = await self._ask(
+            lambda api: api.objects.get(key_of(key), terms.to_read, RequestScope(timeout_s))
+        )
         end(view)
         return isinstance(view, ObjectView)
 
@@ -199,12 +202,20 @@ class Client:
             objects, left_s, value = api.objects, timeout_s, put.value
             if is_conditional:
                 left_s = await objects.require_condition(
-                    key_of(key), Condition(if_not_modified=seen.context), terms.to_read, left_s
+                    key_of(key),
+                    Condition(if_not_modified=seen.context),
+                    terms.to_read,
+                    RequestScope(left_s),
                 )
             else:
                 value = replace(value, modified_at_ms=api.wall_ms())
             return await objects.put(
-                key_of(key), value, put.context, terms.to_write, left_s, return_object=returns
+                key_of(key),
+                value,
+                put.context,
+                terms.to_write,
+                RequestScope(left_s),
+                return_object=returns,
             )
 
         end(await self._ask(write))
@@ -229,7 +240,9 @@ class Client:
 
         def work(api: Api) -> Coroutine[Any, Any, DeleteResult]:
             objects = overheard(api.objects, listeners)
-            return objects.delete(key_of(key), delete.context, terms.to_delete, timeout_s)
+            return objects.delete(
+                key_of(key), delete.context, terms.to_delete, RequestScope(timeout_s)
+            )
 
         end(await self._ask(work))
 

@@ -15,6 +15,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.calm import count_primaries, request_with_retries
 from tests.simulation.support.copies import holders
 from tests.simulation.swarm.features.clients import FeatureClients
@@ -59,14 +60,16 @@ class PolicyClients(FeatureClients):
 
         async def put(api, options=NO_OPTIONS):
             value = Value(body=b"v", modified_at_ms=api.wall_ms())
-            return await api.objects.put(key, value, None, options, TIMEOUT_S, return_object=True)
+            return await api.objects.put(
+                key, value, None, options, RequestScope(TIMEOUT_S), return_object=True
+            )
 
         if (first := await self.try_at(put)) is None:
             return
         context = decode_context(first.view.context)
         end = self.rng.choice(
             [
-                lambda api: api.objects.delete(key, context, NO_OPTIONS, TIMEOUT_S),
+                lambda api: api.objects.delete(key, context, NO_OPTIONS, RequestScope(TIMEOUT_S)),
                 lambda api: put(api, RequestOptions(ttl_s=TTL_S)),
             ]
         )
@@ -89,7 +92,9 @@ class PolicyClients(FeatureClients):
     async def _read_all(self, key):
         node = self.rng.choice(self.world.names)
         options = RequestOptions(r=count_primaries(self.world, key))
-        return await self.world.ask(node, lambda api: api.objects.get(key, options, 30.0))
+        return await self.world.ask(
+            node, lambda api: api.objects.get(key, options, RequestScope(30.0))
+        )
 
     async def judge_collected(self):
         def left():

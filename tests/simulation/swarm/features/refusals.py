@@ -16,6 +16,7 @@ from dynamo.core.ids import Key
 from dynamo.core.reports.node_health import CURRENT_S
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, OutOfSpace
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.copies import holders
 from tests.simulation.swarm.features.clients import FeatureClients
 
@@ -56,7 +57,7 @@ class RefusalClients(FeatureClients):
         def write(api):
             if key.bucket_type == b"redis":
                 return api.datatypes.update(key, Update((Add(Kind.SET, (BODY,)),)), NO_OPTIONS, 30)
-            return api.objects.put(key, Value(body=BODY), None, NO_OPTIONS, 30)
+            return api.objects.put(key, Value(body=BODY), None, NO_OPTIONS, RequestScope(30))
 
         world, began_s = self.world, self.world.loop.time()
         try:

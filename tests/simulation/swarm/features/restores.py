@@ -16,6 +16,7 @@ from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Siblings
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.swarm.features.clients import FeatureClients
 
 DATABASE = 11
@@ -49,7 +50,9 @@ class RestoreClients(FeatureClients):
             return await self.try_at(lambda api: api.dumps.restore_page(page))
 
         # The tombstone covers both dumps, and no replica has ever held the value of day 2.
-        await self.try_at(lambda api: api.objects.delete(key, {b"far away": 2}, NO_OPTIONS, 5.0))
+        await self.try_at(
+            lambda api: api.objects.delete(key, {b"far away": 2}, NO_OPTIONS, RequestScope(5.0))
+        )
         await restore(1)
         for outcome in await restore(2) or ():
             self.counts[f"newer dumps {outcome}"] += 1

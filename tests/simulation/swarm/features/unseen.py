@@ -22,6 +22,7 @@ from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ONLY_CREATES
 from dynamo.errors import DynamoError
+from dynamo.node.requests.scope import RequestScope
 from tests.simulation.swarm.features.clients import FeatureClients
 
 ANY_NODE = {"r": 1, "w": 1, "dw": 1}
@@ -33,7 +34,7 @@ TYPES = {
 SIBLINGS, NEWEST, SETS = (Bucket(name.encode(), b"b") for name in TYPES)
 NAMES = [b"k%d" % number for number in range(8)]
 FIRST = b"first"
-USUAL = NO_OPTIONS, 3.0
+USUAL = NO_OPTIONS, RequestScope(3.0)
 
 
 class UnseenClients(FeatureClients):
@@ -57,7 +58,7 @@ class UnseenClients(FeatureClients):
 
     async def prepare(self):
         async def fill(api):
-            everywhere = RequestOptions(pw="all"), 30.0
+            everywhere = RequestOptions(pw="all"), RequestScope(30.0)
             for key in self.keys[len(self._contexts) :]:
                 if key[:2] == SETS:
                     await api.datatypes.apply_operations(
@@ -97,7 +98,9 @@ class UnseenClients(FeatureClients):
         self._check_presence("a read", name, view.exists, view.is_from_stand_ins)
 
     async def _touch(self, api, name):
-        touched = await api.objects.touch(Key(*NEWEST, name), RequestOptions(ttl_s=0), 3.0)
+        touched = await api.objects.touch(
+            Key(*NEWEST, name), RequestOptions(ttl_s=0), RequestScope(3.0)
+        )
         self._check_presence("a touch", name, touched.was_there, touched.is_from_stand_ins)
 
     async def _add(self, api, name):
@@ -140,7 +143,7 @@ class UnseenClients(FeatureClients):
     async def judge(self):
         async def read_all(api):
             for key in self.keys:
-                view = await api.objects.get(key, NO_OPTIONS, 30.0)
+                view = await api.objects.get(key, NO_OPTIONS, RequestScope(30.0))
                 bodies = [value.body for _, value in view.values]
                 if FIRST not in (view.content.root.children if view.content else bodies):
                     rule = "hidden" if key[:2] == NEWEST else "foreign"

@@ -10,6 +10,7 @@ from dynamo.core.ids import Actor, Key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.receipts import decode_receipt
 from dynamo.http.render import http_date
+from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.tracing import Trace
 from tests.support.http_client import PLAIN
 from tests.unit.http.nodes import STARTED_AT_MS, add_members
@@ -461,7 +462,7 @@ async def test_if_not_modified_accepts_short_and_full_contexts(node, client):
     assert (await client.put(K, X_Riak_If_Not_Modified=heads, X_Riak_Vclock=heads)).status == 204
     assert (await client.put(K, X_Riak_If_Not_Modified=heads)).status == 409
     key = Key(b"default", b"b", b"k")
-    state = await node.coordinator.get(key, ReadQuorum(n=1, r=1), timeout_s=1.0)
+    state = await node.coordinator.get(key, ReadQuorum(n=1, r=1), RequestScope(1.0))
     assert (
         await client.put(K, X_Riak_If_Not_Modified=vclock(state.version_vector()))
     ).status == 204
@@ -533,13 +534,13 @@ def asked(node, monkeypatch):
     asked = []
     get, put = node.coordinator.get, node.coordinator.put
 
-    def noted_get(key, quorum, *, timeout_s, **how):
-        asked.append(("get", quorum, timeout_s))
-        return get(key, quorum, timeout_s=timeout_s, **how)
+    def noted_get(key, quorum, scope, **how):
+        asked.append(("get", quorum, scope.timeout_s))
+        return get(key, quorum, scope, **how)
 
-    def noted_put(key, value, context, quorum, conflicts, *, timeout_s, **how):
-        asked.append(("put", quorum, timeout_s))
-        return put(key, value, context, quorum, conflicts, timeout_s=timeout_s, **how)
+    def noted_put(key, value, context, quorum, conflicts, scope, **how):
+        asked.append(("put", quorum, scope.timeout_s))
+        return put(key, value, context, quorum, conflicts, scope, **how)
 
     monkeypatch.setattr(node.coordinator, "get", noted_get)
     monkeypatch.setattr(node.coordinator, "put", noted_put)

@@ -259,7 +259,7 @@ async def test_timeout_includes_body_upload(node, client, monkeypatch):
     skipped_s = 1
     client.writer.write(b"x")
     assert (await client.hear()).status == 204
-    assert 0 < put.call_args.kwargs["timeout_s"] <= 59
+    assert 0 < put.call_args.args[-1].timeout_s <= 59
 
 
 async def test_body_slower_than_timeout_returns_408(client, monkeypatch):

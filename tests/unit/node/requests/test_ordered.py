@@ -10,6 +10,7 @@ from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.node.extensions.updates import paxos_steps
+from dynamo.node.requests.scope import RequestScope
 from tests.unit.http.nodes import running
 
 
@@ -18,7 +19,7 @@ async def test_merging_a_write_that_arrives_after_the_read_requires_write_back()
     quorums = ReadQuorum(n=1, r=1, sloppy=False), WriteQuorum(n=1, w=1, sloppy=False)
     async with running() as node:
         coordinator, key = node.coordinator, Key(*DATABASES[0], b"k")
-        delete = coordinator.update(key, Update((Delete(),)), *quorums, timeout_s=5)
+        delete = coordinator.update(key, Update((Delete(),)), *quorums, RequestScope(5))
         await paxos_steps.await_ballot(node.terms, delete)
         delete.attempt.route, delete.holders = node.view.route(delete.encoded, 1, sloppy=False), 1
         for _ in range(2):

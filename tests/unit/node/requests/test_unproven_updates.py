@@ -16,6 +16,7 @@ from dynamo.core.versioning.siblings import EMPTY
 from dynamo.core.versioning.stamps import ballot_of_plain_set, stamp_after
 from dynamo.errors import BallotTooLow, DeadlineExceeded, QuorumError
 from dynamo.node.extensions.updates import paxos_steps, updater
+from dynamo.node.requests.scope import RequestScope
 from tests.unit.http.nodes import running
 
 KEY = Key(*DATABASES[0], b"k")
@@ -24,7 +25,7 @@ QUORUMS = ReadQuorum(n=1, r=1, sloppy=False), WriteQuorum(n=1, w=1, sloppy=False
 
 def increment(node):
     add = Update((AddInteger(Kind.COUNTER, 1),))
-    return node.coordinator.update(KEY, add, *QUORUMS, timeout_s=5)
+    return node.coordinator.update(KEY, add, *QUORUMS, RequestScope(5))
 
 
 async def test_coordinator_with_lost_promises_does_not_count_local_copy():

@@ -16,6 +16,7 @@ from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
 from dynamo.errors import OutOfSpace
 from dynamo.node.extensions.space import reclaimer
+from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.disk import lmdb_space
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_space import LmdbSpace
@@ -54,7 +55,7 @@ class Store:
         key = Key(*CACHE, self._rng.randbytes(6).hex().encode())
         value = Value(body=self._rng.randbytes(size_bytes), modified_at_ms=self.node.wall_ms())
         options = RequestOptions(ttl_s=ttl_s + len(self.keys))  # the clock stands still
-        await self.api.objects.put(key, value, None, options, 60.0)
+        await self.api.objects.put(key, value, None, options, RequestScope(60.0))
         self.keys.append(key)
 
     async def fill_to_target(self, size_bytes, ttl_s=3600):
@@ -70,7 +71,7 @@ class Store:
 
     async def delete_oldest(self, count):
         for key in self.keys[:count]:
-            await self.api.objects.delete(key, None, RequestOptions(), 60.0)
+            await self.api.objects.delete(key, None, RequestOptions(), RequestScope(60.0))
 
     async def set_eviction(self, policy):
         await self.node.bucket_properties.change(CACHE, {"eviction": policy})
