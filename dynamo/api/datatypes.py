@@ -32,6 +32,7 @@ from dynamo.core.datatypes.operations import (
 from dynamo.core.encoding.codec import bind_context_to_key, encode_context
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, do_quorums_overlap
+from dynamo.core.quorums.replication import NORMAL_REPLICATION, Replication
 from dynamo.core.versioning.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown, QuorumError
 from dynamo.node.extensions.updates.coordinator import AppliedUpdate
@@ -49,18 +50,15 @@ class DatatypeView(NamedTuple):
         content: None if the key is missing, deleted or expired, or if it was not requested.
         seen: the key's version vector, which covers all its dots.
         left_ms: the time until it expires; None if it does not.
-        is_from_stand_ins: no primary has answered, so older updates may be missing.
         selected: the members that the query selected, if `content` does not have all. If the query
             matched too many members, `content` has none.
-        is_less_durable: fewer disks have stored an update than the built-in `dw` waits for.
     """
 
     content: Content | None
     seen: Context
     left_ms: int | None = None
-    is_from_stand_ins: bool = False
+    replication: Replication = NORMAL_REPLICATION
     selected: MemberQueryResult | None = None
-    is_less_durable: bool = False
 
     @property
     def context(self) -> Context:
@@ -117,7 +115,7 @@ class DatatypeService:
             content,
             view.state.version_vector(),
             self._left_ms(at_ms),
-            view.is_from_stand_ins,
+            Replication(is_from_stand_ins=view.is_from_stand_ins),
             selected,
         )
 
@@ -230,11 +228,10 @@ class DatatypeService:
                     raise
             read = replace(read, r=read.r - 1)
             scope = scope.with_timeout(deadline_s - node.ctx.clock_s())
-        is_less_durable = request.is_less_durable
-        by_stand_ins = request.is_at_stand_ins_only or not request.primaries
-        _raise_refusal(applied, by_stand_ins)
+        replication = request.replication(is_read_from_stand_ins=not request.primaries)
+        _raise_refusal(applied, by_stand_ins=replication.is_from_stand_ins)
         if not return_content:
-            return DatatypeView(None, {}, self._left_ms(at_ms), by_stand_ins, None, is_less_durable)
+            return DatatypeView(None, {}, self._left_ms(at_ms), replication)
         looked, seen = applied.results[len(update.operations)], applied.version_vector()
         content, selected = looked.found, looked.selected_members(EVERY_MEMBER)
         if content is not None and selected is not None:
@@ -242,14 +239,16 @@ class DatatypeService:
         if content is not None and not is_touched:
             at_ms = content.expires_at_ms
         if all(seen.get(actor, 0) >= counter for actor, counter in known.items()):
-            return DatatypeView(
-                content, seen, self._left_ms(at_ms), by_stand_ins, selected, is_less_durable
-            )
+            return DatatypeView(content, seen, self._left_ms(at_ms), replication, selected)
         try:  # the session has seen writes that the coordinator lacks, so read the key again
             found = await self.read(
                 key, asked, RequestScope(scope.timeout_s, session=scope.session)
             )
-            return found._replace(is_less_durable=is_less_durable)
+            replication = Replication(
+                is_from_stand_ins=found.replication.is_from_stand_ins,
+                is_less_durable=replication.is_less_durable,
+            )
+            return found._replace(replication=replication)
         except DynamoError as error:
             unknown = OutcomeUnknown(f"the update was stored, but its key cannot be read: {error}")
             unknown.acks = applied.acks

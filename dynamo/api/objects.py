@@ -15,6 +15,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
 
+from msgspec import structs
+
 from dynamo.api.buckets import BucketService
 from dynamo.api.conditions import condition_for_key, make_replace_operation, with_attempt
 from dynamo.api.contexts import ContextBinder, context_for_key, is_context_of_other_key
@@ -33,6 +35,7 @@ from dynamo.core.ids import Bucket, Key
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.objects.views import ObjectView, object_view_of
+from dynamo.core.quorums.replication import NORMAL_REPLICATION, Replication
 from dynamo.core.retries.attempts import Attempt, RecordedAttempt
 from dynamo.core.retries.cancellations import earlier_attempts, may_have_taken_effect
 from dynamo.core.support.warning_codes import WarningCode
@@ -40,13 +43,14 @@ from dynamo.core.values import Value, value_bytes
 from dynamo.core.versioning.conditions import ALWAYS, Condition, find_mismatch, require_match
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import AttemptRejected, BadRequest, CodecError, DeadlineExceeded, ObjectTooLarge
-from dynamo.node.extensions.updates.coordinator import DeleteResult as DeleteResult
+from dynamo.node.extensions.updates.coordinator import TouchResult
 from dynamo.node.extensions.updates.object_requests import object_result
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.node import Node
 from dynamo.node.requests.key_request import AnyWriteRequest
 from dynamo.node.requests.scope import RequestScope as RequestScope
 from dynamo.node.requests.tracing import Trace as Trace
+from dynamo.node.requests.writes.delete import DeleteResult as DeleteResult
 
 _T = TypeVar("_T")
 
@@ -69,32 +73,14 @@ class PutResult(NamedTuple):
     Attributes:
         view: the object after the write, if the client asked for that.
         left_ms: the time until the value expires; None if it does not.
-        is_from_stand_ins: no primary has taken part, so the primaries may hold other values.
-        is_less_durable: fewer disks have stored it than the built-in `dw` waits for.
     """
 
     view: ObjectView | None = None
     left_ms: int | None = None
-    is_from_stand_ins: bool = False
-    is_less_durable: bool = False
+    replication: Replication = NORMAL_REPLICATION
 
 
 _STORED: Final = PutResult()
-
-
-class TouchResult(NamedTuple):
-    """The result of changing an object's expiry. Truthy if the key had a value.
-
-    The fields are as in `DeleteResult` and `PutResult`.
-    """
-
-    was_there: bool
-    is_from_stand_ins: bool
-    is_less_durable: bool
-    left_ms: int | None
-
-    def __bool__(self) -> bool:
-        return self.was_there
 
 
 class ObjectService:
@@ -410,7 +396,10 @@ class ObjectService:
             scope, seems_absent = await self._check_by_read(key, condition, asked, scope, attempt)
         if not is_at_one_node:
             stored = await self.put(key, value, context, asked, scope, return_object=returns)
-            return stored._replace(is_from_stand_ins=stored.is_from_stand_ins or seems_absent)
+            if seems_absent:
+                replication = structs.replace(stored.replication, is_from_stand_ins=True)
+                return stored._replace(replication=replication)
+            return stored
         read, write = properties.read_quorum(asked), properties.write_quorum(asked)
         request = self._object_requests.update(key, operation, read, write, scope, attempt)
         stored = await request.with_result(partial(self._replace_result, value.expires_at_ms))
@@ -435,8 +424,8 @@ class ObjectService:
             except CodecError as error:  # raising it would tell the client that nothing was stored
                 reason = "the write was stored, but the resulting state cannot be decoded"
                 raise request.unknown_outcome_error(reason) from error
-        by_stand_ins = result.is_from_stand_ins or request.is_at_stand_ins_only
-        return PutResult(view, self._ttl_left_ms(at_ms), by_stand_ins, request.is_less_durable)
+        replication = request.replication(is_read_from_stand_ins=result.is_from_stand_ins)
+        return PutResult(view, self._ttl_left_ms(at_ms), replication)
 
     def _put_result(
         self, at_ms: int | None, return_object: bool, request: AnyWriteRequest
@@ -447,9 +436,7 @@ class ObjectService:
             view = object_view_of(
                 request.state, request.conflicts, self._cluster_ms, key_hash=key_hash
             )
-        return PutResult(
-            view, self._ttl_left_ms(at_ms), request.is_at_stand_ins_only, request.is_less_durable
-        )
+        return PutResult(view, self._ttl_left_ms(at_ms), request.replication())
 
     async def touch(
         self,
@@ -480,11 +467,11 @@ class ObjectService:
             )
             if result.is_replay:
                 at_ms = result.expires_at_ms
-            return TouchResult(result.existed, False, False, self._ttl_left_ms(at_ms))
+            return TouchResult(result.existed, left_ms=self._ttl_left_ms(at_ms))
         touched = await self._coordinator.touch(
             key, at_ms, read, write, properties.conflicts, scope
         )
-        return TouchResult(*touched, self._ttl_left_ms(at_ms))
+        return touched._replace(left_ms=self._ttl_left_ms(at_ms))
 
     def _ttl_left_ms(self, at_ms: int | None) -> int | None:
         return None if at_ms is None else max(at_ms - self._cluster_ms(), 0)
@@ -526,13 +513,14 @@ class ObjectService:
             operation = with_attempt(operation, attempt, tombstone)
             request = self._object_requests.update(key, operation, read, write, scope, attempt)
             result = await request
-            return DeleteResult(
-                result.existed, result.is_from_stand_ins, is_less_durable=request.is_less_durable
+            replication = Replication(
+                is_from_stand_ins=result.is_from_stand_ins, is_less_durable=request.is_less_durable
             )
+            return DeleteResult(result.existed, replication)
         # The context was read from another key, so delete nothing. In a bucket without siblings, a
         # tombstone would still win against the key's value.
         if is_context_of_other_key(context, key):
-            return DeleteResult(was_there=False, is_from_stand_ins=False)
+            return DeleteResult(was_there=False)
         return await self._coordinator.delete(
             key,
             None if context is None else context_for_key(key, context),
@@ -547,5 +535,5 @@ class ObjectService:
 
 def _empty_put_result(request: AnyWriteRequest) -> PutResult:
     if request.is_at_stand_ins_only or request.write.preferred_acks:
-        return PutResult(None, None, request.is_at_stand_ins_only, request.is_less_durable)
+        return PutResult(replication=request.replication())
     return _STORED

@@ -34,6 +34,7 @@ from dynamo.core.bulk.bulk import (
 from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Bucket, Key, check_key
 from dynamo.core.objects.views import ObjectView
+from dynamo.core.quorums.replication import Replication
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import (
     BadRequest,
@@ -274,21 +275,26 @@ def _render_stored(result: BulkResult, stored: PutResult) -> None:
     result.status = 204
     if stored.left_ms is not None:
         result.ttl_s = stored.left_ms / 1000
-    if stored.is_less_durable:
-        _add_warning(result, REDUCED_DURABILITY)
-    if stored.is_from_stand_ins:
-        result.primaries = 0
+    _render_replication(result, stored.replication)
 
 
 def _render_deleted(request: HttpRequest, result: BulkResult, deleted: DeleteResult) -> None:
     result.status = 204 if deleted.was_there or result.warning else 404
     if deleted.is_precautionary:
         result.warning = NO_VALUE_FOUND
-        if deleted.is_from_stand_ins and result.status == 404 and may_be_older_client(request):
+        if (
+            deleted.replication.is_from_stand_ins
+            and result.status == 404
+            and may_be_older_client(request)
+        ):
             result.warning = ONLY_STAND_INS
-    if deleted.is_from_stand_ins and result.warning != ONLY_STAND_INS:
+    _render_replication(result, deleted.replication)
+
+
+def _render_replication(result: BulkResult, replication: Replication) -> None:
+    if replication.is_from_stand_ins and result.warning != ONLY_STAND_INS:
         result.primaries = 0
-    if deleted.is_less_durable:
+    if replication.is_less_durable:
         _add_warning(result, REDUCED_DURABILITY)
 
 

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dynamo.api.api import Api
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.datatypes import DatatypeView
-from dynamo.api.objects import REDUCED_DURABILITY, RequestScope, Trace
+from dynamo.api.objects import RequestScope, Trace
 from dynamo.core.buckets.property_rules import DATATYPES, HLL_PRECISION
 from dynamo.core.datatypes.as_objects import as_json_value, to_json
 from dynamo.core.datatypes.content import NUMBERS, Content, ContentNode, Kind, Shown
@@ -38,11 +38,11 @@ from dynamo.http.reply import (
     HttpReply,
     coded_reply,
     text_reply,
-    with_stand_in_header,
 )
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.members import continuation_of, parse_member_query, require_member_limit
 from dynamo.http.resources.objects import ObjectHandlers
+from dynamo.http.resources.replication import report_replication
 from dynamo.http.warning_texts import ignored_parameters
 
 OPERATIONS_BYTES_MAX: Final = 4 * 2**20
@@ -109,7 +109,7 @@ class DatatypeHandlers:
             request.warnings += ignored_parameters(names, parse_query(query), f"on a {kind.value}")
         require_member_limit(found := await self._fetch(target, wanted, trace, members))
         reply = self._json_reply(target, kind, found, wanted, is_part=members is not EVERY_MEMBER)
-        return with_stand_in_header(reply, found.is_from_stand_ins)
+        return report_replication(request, reply, found.replication)
 
     async def _update(
         self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
@@ -130,28 +130,27 @@ class DatatypeHandlers:
         if is_context_of_other_key(update.context, _key_of(made)):
             request.warnings += (FOREIGN_CONTEXT,)
         found = await self._change(made, update, wanted, trace, returns=wanted.return_body)
-        if found.is_less_durable:
-            request.warnings += (REDUCED_DURABILITY,)
         if wanted.return_body:
             if found.content is None and update.context:  # a removal from a missing key succeeds
                 found = found._replace(content=Content(kind, ContentNode(), 0, None))
             reply = self._json_reply(made, kind, found, wanted)
         else:
             reply = HttpReply(204, CHANGED.head + ttl_header_line(found.left_ms))
+        reply = report_replication(request, reply, found.replication, with_header=bool(target.key))
         if target.key:
-            return with_stand_in_header(reply, found.is_from_stand_ins)
+            return reply
         return reply._replace(status=201, head=f"Location: {object_path(made)}\r\n{reply.head}")
 
     async def _read_counter(
         self,
-        _request: HttpRequest,
+        request: HttpRequest,
         target: PathNames,
         wanted: ObjectParameters,
         trace: Trace | None,
     ) -> HttpReply:
         found = await self._fetch(target, wanted, trace)
         reply = NOT_FOUND if found.content is None else _number_reply(found)
-        return with_stand_in_header(reply, found.is_from_stand_ins)
+        return report_replication(request, reply, found.replication)
 
     async def _increment_counter(
         self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
@@ -166,11 +165,9 @@ class DatatypeHandlers:
             return _NO_AMOUNT
         update = Update((AddInteger(Kind.COUNTER, int(amount)),))
         found = await self._change(target, update, wanted, trace, returns=wanted.return_value)
-        if found.is_less_durable:
-            request.warnings += (REDUCED_DURABILITY,)
         done = HttpReply(204, PLAIN + ttl_header_line(found.left_ms))
         reply = _number_reply(found) if wanted.return_value else done
-        return with_stand_in_header(reply, found.is_from_stand_ins)
+        return report_replication(request, reply, found.replication)
 
     def _json_reply(
         self,

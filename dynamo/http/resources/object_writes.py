@@ -11,10 +11,11 @@ from dynamo.api.api import Api
 from dynamo.api.conditions import UNSERIALIZED_CONDITION
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.keys import KeyRequest
-from dynamo.api.objects import NO_VALUE_FOUND, REDUCED_DURABILITY, PutResult, RequestScope, Trace
+from dynamo.api.objects import NO_VALUE_FOUND, PutResult, RequestScope, Trace
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Key
 from dynamo.core.objects.views import ObjectView
+from dynamo.core.quorums.replication import NORMAL_REPLICATION
 from dynamo.core.versioning.conditions import Condition, ResourceState, find_mismatch, require_match
 from dynamo.core.versioning.siblings import Context
 from dynamo.http.flow.bodies import BodyReader
@@ -36,7 +37,6 @@ from dynamo.http.reply import (
     HttpReply,
     as_awaitable,
     text_reply,
-    with_stand_in_header,
 )
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.object_view import (
@@ -45,6 +45,7 @@ from dynamo.http.resources.object_view import (
     with_datatype_rendered,
 )
 from dynamo.http.resources.older_clients import ONLY_STAND_INS, may_be_older_client
+from dynamo.http.resources.replication import report_replication
 from dynamo.http.resources.retries import attempt_of
 from dynamo.http.value_headers import (
     IF_NOT_MODIFIED,
@@ -167,9 +168,7 @@ class ObjectWriteHandlers:
     def _answer(
         self, request: HttpRequest, target: PathNames, is_new: bool, stored: PutResult
     ) -> HttpReply:
-        view, left_ms, is_from_stand_ins, is_less_durable = stored
-        if is_less_durable:
-            request.warnings += (REDUCED_DURABILITY,)
+        view, left_ms, replication = stored
         reply = (
             request.derived[_parse_put_headers].stored
             if view is None
@@ -177,8 +176,8 @@ class ObjectWriteHandlers:
         )
         if left_ms is not None and "\nX-Dynamo-TTL:" not in reply.head:
             reply = reply._replace(head=reply.head + ttl_header_line(left_ms))
-        if is_from_stand_ins:
-            reply = with_stand_in_header(reply)
+        if replication != NORMAL_REPLICATION:  # saves a call in the usual put
+            reply = report_replication(request, reply, replication)
         if not is_new:
             return reply
         return reply._replace(status=201, head=f"Location: {object_path(target)}\r\n{reply.head}")
@@ -209,10 +208,8 @@ class ObjectWriteHandlers:
         touched = await api.objects.touch(
             key, wanted.asked, RequestScope(timeout_s, trace, wanted.session), attempt
         )
-        if touched.is_less_durable:
-            request.warnings += (REDUCED_DURABILITY,)
         reply = HttpReply(204, ttl_header_line(touched.left_ms)) if touched else NOT_FOUND
-        return with_stand_in_header(reply, touched.is_from_stand_ins)
+        return report_replication(request, reply, touched.replication)
 
     async def delete(
         self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
@@ -238,16 +235,19 @@ class ObjectWriteHandlers:
         )
         if condition is not None and not api.objects.serializes_conditions:
             request.warnings += (UNSERIALIZED_CONDITION,)
-        if deleted.is_less_durable:
-            request.warnings += (REDUCED_DURABILITY,)
-        if deleted.is_precautionary:
-            request.warnings += (NO_VALUE_FOUND,)
-            if deleted.is_from_stand_ins and context is None and may_be_older_client(request):
-                request.warnings += (ONLY_STAND_INS,)
-                return NOT_FOUND
         # A delete with a context never gets 404, which would claim that the key is absent.
         reply = DELETED if deleted.was_there or context is not None else NOT_FOUND
-        return with_stand_in_header(reply, deleted.is_from_stand_ins)
+        reply = report_replication(request, reply, deleted.replication)
+        if deleted.is_precautionary:
+            request.warnings += (NO_VALUE_FOUND,)
+            if (
+                deleted.replication.is_from_stand_ins
+                and context is None
+                and may_be_older_client(request)
+            ):
+                request.warnings += (ONLY_STAND_INS,)
+                return NOT_FOUND
+        return reply
 
     async def _read_body(
         self, request: HttpRequest, wanted: ObjectParameters, timeout_s: float

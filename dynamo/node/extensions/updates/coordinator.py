@@ -22,6 +22,7 @@ from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.objects.deletes import DeleteAction, DeletePolicy, choose_delete
 from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.replication import NORMAL_REPLICATION, Replication
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.cancellations import DATATYPE_RETRY
 from dynamo.core.versioning.siblings import Context
@@ -38,10 +39,10 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.coordinator import Coordinator
+from dynamo.node.requests.key_request import AnyKeyRequest, AnyWriteRequest
 from dynamo.node.requests.observers import RequestObservers
 from dynamo.node.requests.scope import RequestScope
-from dynamo.node.requests.writes.delete import DeleteResult as DeleteResult
-from dynamo.node.requests.writes.delete import DeleteSteps, Deletion
+from dynamo.node.requests.writes.delete import DeleteResult, DeleteSteps, Deletion
 from dynamo.node.requests.writes.put import PutSteps
 from dynamo.node.requests.writes.writer import Writer
 
@@ -63,6 +64,21 @@ class AppliedUpdate(NamedTuple):
     def version_vector(self) -> Context:
         """The version vector of the key after the update."""
         return {actor: counter for actor, (counter, _) in decode_clock(self.clock).entries.items()}
+
+
+class TouchResult(NamedTuple):
+    """The result of changing an object's expiry. Truthy if a value got the new expiry.
+
+    Attributes:
+        left_ms: the time until that expiry, which `api/` fills in; None for never.
+    """
+
+    was_there: bool
+    replication: Replication = NORMAL_REPLICATION
+    left_ms: int | None = None
+
+    def __bool__(self) -> bool:
+        return self.was_there
 
 
 class DataTypeCoordinator(Coordinator):
@@ -165,12 +181,10 @@ class DataTypeCoordinator(Coordinator):
         write: WriteQuorum,
         conflicts: Conflicts,
         scope: RequestScope,
-    ) -> tuple[bool, bool, bool]:
+    ) -> TouchResult:
         """Set the expiry of a key's values; None for never.
 
         The key is read, and then a primary writes the new expiry (`core/objects/touches.py`).
-        Returns whether a value got that expiry, whether only stand-ins answered the read, and
-        whether fewer disks have stored it than the built-in `dw` waits for.
 
         Raises:
             NotReady: no primary that can be reached holds the key's newest value. The request had
@@ -188,7 +202,8 @@ class DataTypeCoordinator(Coordinator):
             reading.decides_change = conflicts is not Conflicts.SIBLINGS
             state, now_ms = await reading, sure_ms()
             if not any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts)):
-                return False, not reading.primaries, False
+                replication = Replication(is_from_stand_ins=not reading.primaries)
+                return TouchResult(was_there=False, replication=replication)
             # A touch refers to values by their dots, and each update of a data type replaces those.
             # So the expiry of a data type is changed by an update.
             if holds_datatype(state):
@@ -196,7 +211,7 @@ class DataTypeCoordinator(Coordinator):
                 updating = self.update(key, update, read, write, scope)
                 _, [result], _ = await updating
                 if result.refusal is None:
-                    return bool(result.number), not reading.primaries, updating.is_less_durable
+                    return TouchResult(bool(result.number), _touch_replication(reading, updating))
             marker = make_touch_marker(expires_at_ms)
             try:
                 scope = scope.with_timeout(deadline_s - self._clock_s())
@@ -211,7 +226,7 @@ class DataTypeCoordinator(Coordinator):
             else:  # the values may have been deleted or have expired since the read
                 values = [value for _, value in visible_values(state, conflicts)]
                 is_set = any(not v.deleted and v.expires_at_ms == expires_at_ms for v in values)
-                return is_set, not reading.primaries, putting.is_less_durable
+                return TouchResult(is_set, _touch_replication(reading, putting))
 
     async def delete(
         self,
@@ -269,7 +284,8 @@ class DataTypeCoordinator(Coordinator):
         is_retry = attempt is not None and attempt.number > 1
         action = choose_delete(deletion.found, policy, is_retry=is_retry)
         if action is DeleteAction.NOTHING:
-            return DeleteResult(was_there=False, is_from_stand_ins=deletion.is_read_from_stand_ins)
+            replication = Replication(is_from_stand_ins=deletion.is_read_from_stand_ins)
+            return DeleteResult(was_there=False, replication=replication)
         if deletion.found.holds_datatype:
             content = content_of(decoded_siblings_of(deletion.state), self._time.now_ms())
             deletion.was_there = content is not None
@@ -312,6 +328,12 @@ class DataTypeCoordinator(Coordinator):
                 raise
             return None
         return deletion.result(updating) if result.refusal is None else None
+
+
+def _touch_replication(reading: AnyKeyRequest, written: AnyWriteRequest) -> Replication:
+    return Replication(
+        is_from_stand_ins=not reading.primaries, is_less_durable=written.is_less_durable
+    )
 
 
 def _applied_update(request: AnyUpdateRequest) -> AppliedUpdate:

@@ -20,6 +20,7 @@ from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.objects.deletes import DeleteFindings
 from dynamo.core.quorums.grace import primaries_needed
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, could_acknowledge
+from dynamo.core.quorums.replication import NORMAL_REPLICATION, Replication
 from dynamo.core.receipts import Receipt
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Value
@@ -43,17 +44,13 @@ class DeleteResult(NamedTuple):
 
     Attributes:
         was_there: False if no context was given and no value was found.
-        is_from_stand_ins: no primary has answered the read before the delete, or no primary has
-            stored the tombstone.
         is_precautionary: no value was found, but too few nodes answered to rule one out, so a
             tombstone was stored anyway.
-        is_less_durable: fewer disks have stored it than the built-in `dw` waits for.
     """
 
     was_there: bool
-    is_from_stand_ins: bool
+    replication: Replication = NORMAL_REPLICATION
     is_precautionary: bool = False
-    is_less_durable: bool = False
 
 
 class Deletion(Struct):
@@ -83,11 +80,9 @@ class Deletion(Struct):
 
     def result(self, written: AnyWriteRequest) -> DeleteResult:
         """The result of the delete, once its write has succeeded."""
-        is_from_stand_ins = written.is_at_stand_ins_only or self.is_read_from_stand_ins
+        replication = written.replication(is_read_from_stand_ins=self.is_read_from_stand_ins)
         is_precautionary = self.found.may_exist and not self.was_there
-        return DeleteResult(
-            self.was_there, is_from_stand_ins, is_precautionary, written.is_less_durable
-        )
+        return DeleteResult(self.was_there, replication, is_precautionary)
 
 
 class DeleteSteps:

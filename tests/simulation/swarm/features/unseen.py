@@ -101,7 +101,9 @@ class UnseenClients(FeatureClients):
         touched = await api.objects.touch(
             Key(*NEWEST, name), RequestOptions(ttl_s=0), RequestScope(3.0)
         )
-        self._check_presence("a touch", name, touched.was_there, touched.is_from_stand_ins)
+        self._check_presence(
+            "a touch", name, touched.was_there, touched.replication.is_from_stand_ins
+        )
 
     async def _add(self, api, name):
         update = Update((Add(Kind.SET, (b"more",)),))
@@ -109,7 +111,10 @@ class UnseenClients(FeatureClients):
             Key(*SETS, name), update, *USUAL, return_content=True
         )
         self._check_presence(
-            "an update", name, FIRST in view.content.root.children, view.is_from_stand_ins
+            "an update",
+            name,
+            FIRST in view.content.root.children,
+            view.replication.is_from_stand_ins,
         )
 
     async def _list(self, api, name):
