@@ -355,7 +355,7 @@ class _StateBefore:
 def _prepare_draft(found: _StateBefore, update: Update, actor: Actor, minted_count: int) -> Draft:
     """Choose the update's dot, and create the draft that its operations change."""
     update_context = found.update_context
-    context = update.context
+    context: Context | None = update.context
     if context and update.operations == (Delete(),):
         context = _resolve_delete_context(found, context)
     dot = Dot(actor, max(found.replaced.get(actor, 0), minted_count) + 1)
