@@ -105,7 +105,7 @@ class WriteRetrier:
                     reason = f"{answer.status}: {body_text(answer)}"
                     retry.unknown.add_note(f"The last retry failed: {reason}")
                     raise retry.unknown
-                answer = min(earlier, key=lambda one: one.status, default=answer)
+                answer = min(earlier, key=lambda response: response.status, default=answer)
             return replace(answer, may_be_resent=False)
         finally:
             if cluster_ms is None:  # a rejected lane may be ahead of the cluster time

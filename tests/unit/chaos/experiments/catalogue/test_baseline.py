@@ -32,7 +32,7 @@ def both(*, unanswered: int = 0) -> Recording:
     return recording(trial(MESH, 4.0, unanswered=unanswered), trial(DIRECT, 2.0))
 
 
-def concluded(run: Recording) -> Findings:
+def findings_for(run: Recording) -> Findings:
     return Baseline().conclude(run)
 
 
@@ -58,13 +58,13 @@ def test_availability_below_threshold_fails() -> None:
 
 
 def test_each_trial_has_separate_measurement() -> None:
-    figures = concluded(both(unanswered=1)).measurements
+    figures = findings_for(both(unanswered=1)).measurements
     assert [figure.trial for figure in figures] == [MESH, DIRECT]
     assert [figure.is_as_predicted for figure in figures] == [True, True]
 
 
 def test_table_compares_proxied_and_direct_latency() -> None:
-    [table] = concluded(both()).tables
+    [table] = findings_for(both()).tables
     assert [row[0] for row in rows(table)] == ["read, p50", "read, p99", "write, p50", "write, p99"]
     assert [row["with_proxies_ms"] for row in table.records] == pytest.approx([2, 2, 4, 4])
     assert [row["without_ms"] for row in table.records] == pytest.approx([1, 1, 2, 2])
@@ -79,4 +79,4 @@ def test_preload_is_excluded_from_latency() -> None:
     run = recording(
         msgspec.structs.replace(slow, operations=(*preloads, *slow.operations)), trial(DIRECT, 2.0)
     )
-    assert rows(concluded(run).tables[0])[-1][1:] == pytest.approx((4, 2))
+    assert rows(findings_for(run).tables[0])[-1][1:] == pytest.approx((4, 2))

@@ -25,7 +25,7 @@ def make_sets() -> Sets:
     return Sets(modes=(SLOPPY, STRICT, LAST))
 
 
-def concluded(sets: Sets) -> Findings:
+def findings_for(sets: Sets) -> Findings:
     return CartSplit().conclude(recording(sets.trial()))
 
 
@@ -45,7 +45,7 @@ def taken_out_on_one_side() -> Sets:
 
 
 def test_item_restored_by_concurrent_write_passes() -> None:
-    findings = concluded(taken_out_on_one_side())
+    findings = findings_for(taken_out_on_one_side())
     assert rule(findings, NO_ITEM_IS_LOST).verdict is Verdict.PASS
     assert rule(findings, ONLY_CONFLICTS_RESTORE_ITEMS).verdict is Verdict.PASS
     assert (
@@ -69,7 +69,7 @@ def test_resurrected_item_is_attributed_to_concurrent_write() -> None:
 
 
 def test_resurrected_item_has_request_diagram() -> None:
-    [lanes] = concluded(taken_out_on_one_side()).lanes
+    [lanes] = findings_for(taken_out_on_one_side()).lanes
     assert lanes.title == "How item 1 reappeared in cart k"
     assert set(lanes.highlight) < set(lanes.operations)
 
@@ -80,7 +80,7 @@ def test_item_resurrected_without_concurrent_write_fails() -> None:
     first = sets.adds(CART, "c1", 1, "1 2")
     sets.adds(CART, "c1", 11, "2", first)
     sets.ends(CART, first)
-    outcome = rule(concluded(sets), ONLY_CONFLICTS_RESTORE_ITEMS)
+    outcome = rule(findings_for(sets), ONLY_CONFLICTS_RESTORE_ITEMS)
     assert outcome.verdict is Verdict.FAIL
     assert len(outcome.breaches) == 1
     assert outcome.evidence == (3,)
@@ -114,7 +114,7 @@ def test_item_missing_without_removal_fails() -> None:
     one = sets.adds(CART, "c1", 11, "1 2", first)
     sets.adds(CART, "c4", 11, "1 3", first)
     sets.ends(CART, one)
-    outcome = rule(concluded(sets), NO_ITEM_IS_LOST)
+    outcome = rule(findings_for(sets), NO_ITEM_IS_LOST)
     assert outcome.verdict is Verdict.FAIL
     assert [one.place for one in outcome.breaches] == [("sloppy", "k")]
 
@@ -124,12 +124,12 @@ def test_lww_losses_are_counted_but_pass() -> None:
     first = sets.adds(cart, "c1", 1, "1")
     sets.adds(cart, "c1", 11, "1 2", first)
     sets.ends(cart, sets.adds(cart, "c4", 12, "1 3", first))
-    findings = concluded(sets)
+    findings = findings_for(sets)
     assert rule(findings, NO_ITEM_IS_LOST).verdict is Verdict.PASS
     assert observed(findings, "lost", "added")[1] == (1, 3)
 
 
 def test_trial_without_cart_operations_is_invalid() -> None:
-    findings = concluded(make_sets())
+    findings = findings_for(make_sets())
     assert rule(findings, NO_ITEM_IS_LOST).verdict is Verdict.INVALID
     assert rule(findings, ONLY_CONFLICTS_RESTORE_ITEMS).verdict is Verdict.INVALID

@@ -39,7 +39,7 @@ class Story:
             self.history.operations[-1] = read = _noted(read, note)
         return read
 
-    def concluded(self) -> Findings:
+    def findings(self) -> Findings:
         self.history.head = {
             "modes": (STRICT, SLOPPY, ONE),
             "faults": (fault("kill", 2.0, 5.0, "n1"),),
@@ -57,7 +57,7 @@ def test_permanent_delete_passes_all_rules() -> None:
     story = Story()
     story.read(at=(4.0, 4.1))
     story.read(at=(31.0, 31.1), note=FINAL_READ)
-    findings = story.concluded()
+    findings = story.findings()
     assert [one for one in findings.rules if one.verdict is not Verdict.PASS] == []
 
 
@@ -66,7 +66,7 @@ def test_permanent_delete_passes_all_rules() -> None:
 def test_strict_read_of_deleted_value_fails(at: tuple[float, float]) -> None:
     story = Story()
     back = story.read(story.value, at=at)
-    outcome = rule(story.concluded(), DELETED_VALUES_STAY_DELETED)
+    outcome = rule(story.findings(), DELETED_VALUES_STAY_DELETED)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (2, back.index)
 
@@ -75,15 +75,15 @@ def test_read_concurrent_with_delete_may_return_value() -> None:
     story = Story()
     story.read(story.value, at=(3.25, 3.4))
     story.read(at=(4.0, 4.1))
-    assert rule(story.concluded(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.PASS
+    assert rule(story.findings(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.PASS
 
 
 def test_sloppy_read_may_return_deleted_value_until_reaped() -> None:
     story = Story(SLOPPY)
     story.read(story.value, at=(4.0, 4.1))
-    assert rule(story.concluded(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.PASS
+    assert rule(story.findings(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.PASS
     story.read(story.value, at=(31.0, 31.1))
-    assert rule(story.concluded(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.FAIL
+    assert rule(story.findings(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.FAIL
 
 
 def test_value_concurrent_with_delete_may_be_read() -> None:
@@ -91,7 +91,7 @@ def test_value_concurrent_with_delete_may_be_read() -> None:
     beside = story.history.write("beside", at=(3.1, 3.15), by="c4")
     story.history.ends(beside)
     story.read(beside, at=(31.0, 31.1), note=FINAL_READ)
-    findings = story.concluded()
+    findings = story.findings()
     assert rule(findings, DELETED_VALUES_STAY_DELETED).verdict is Verdict.PASS
     assert rule(findings, READS_MATCH_PRIMARIES).verdict is Verdict.PASS
 
@@ -102,35 +102,35 @@ def test_final_read_missing_stored_value_fails() -> None:
     anew = story.history.write("anew", at=(31.0, 31.1))
     story.history.ends(anew)
     look = story.read(at=(31.5, 31.6), note=FINAL_READ)
-    outcome = rule(story.concluded(), READS_MATCH_PRIMARIES)
+    outcome = rule(story.findings(), READS_MATCH_PRIMARIES)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence == (look.index,)
 
 
 def test_deletes_without_reads_are_invalid() -> None:
-    assert rule(Story().concluded(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.INVALID
+    assert rule(Story().findings(), DELETED_VALUES_STAY_DELETED).verdict is Verdict.INVALID
 
 
 @pytest.mark.violates("tombstones.COLLECTION_WAITS_FOR_PRIMARIES")
 def test_tombstone_reaped_while_primary_is_down_fails() -> None:
     story = Story()
     story.figures = {BURIED: 0.0, MISSING: 1.0}
-    assert rule(story.concluded(), COLLECTION_WAITS_FOR_PRIMARIES).verdict is Verdict.FAIL
+    assert rule(story.findings(), COLLECTION_WAITS_FOR_PRIMARIES).verdict is Verdict.FAIL
     story.figures = {}
-    assert rule(story.concluded(), COLLECTION_WAITS_FOR_PRIMARIES).verdict is Verdict.INVALID
+    assert rule(story.findings(), COLLECTION_WAITS_FOR_PRIMARIES).verdict is Verdict.INVALID
 
 
 @pytest.mark.violates("tombstones.TOMBSTONES_ARE_COLLECTED")
 def test_tombstones_never_reaped_fail() -> None:
     story = Story()
     story.marks = marks(warm=0.5, healed=10.0, quiet=32.0)
-    assert rule(story.concluded(), TOMBSTONES_ARE_COLLECTED).verdict is Verdict.FAIL
+    assert rule(story.findings(), TOMBSTONES_ARE_COLLECTED).verdict is Verdict.FAIL
 
 
 def test_leftover_tombstone_on_one_node_fails() -> None:
     story = Story()
     story.history.ends(tombstones=1, on=["n2"])
-    outcome = rule(story.concluded(), TOMBSTONES_ARE_COLLECTED)
+    outcome = rule(story.findings(), TOMBSTONES_ARE_COLLECTED)
     assert outcome.verdict is Verdict.FAIL
     assert [(one.node, one.place) for one in outcome.breaches] == [("n2", ("b", "k"))]
 
@@ -139,4 +139,4 @@ def test_tombstone_with_live_sibling_need_not_be_reaped() -> None:
     story = Story()
     beside = story.history.write("beside", at=(3.1, 3.15), by="c4")
     story.history.ends(beside, tombstones=1)
-    assert rule(story.concluded(), TOMBSTONES_ARE_COLLECTED).verdict is Verdict.PASS
+    assert rule(story.findings(), TOMBSTONES_ARE_COLLECTED).verdict is Verdict.PASS

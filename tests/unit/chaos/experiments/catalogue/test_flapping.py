@@ -41,12 +41,14 @@ def run(counted: Mapping[str, float], *, afterwards: Outcome = Outcome.OK) -> Re
     return recording(named(history.trial(), "drop"), experiment="flapping")
 
 
-def concluded(**counted: float) -> Findings:
+def findings_for(**counted: float) -> Findings:
     return FlappingNetwork().conclude(run(counted))
 
 
 def test_activity_within_limits_passes() -> None:
-    findings = concluded(peer_dials_total=3.0, opinions_changed_total=2.0, hints_stored_total=1.0)
+    findings = findings_for(
+        peer_dials_total=3.0, opinions_changed_total=2.0, hints_stored_total=1.0
+    )
     outcome = rule(findings, FLAPPING_CAUSES_NO_STORM, "drop")
     assert outcome.verdict is Verdict.PASS
     assert outcome.numbers == {
@@ -70,13 +72,13 @@ def test_activity_within_limits_passes() -> None:
 @pytest.mark.violates("flapping.FLAPPING_CAUSES_NO_STORM")
 def test_any_counter_above_limit_fails(name: str, number: str) -> None:
     quiet = {"peer_dials_total": 3.0, "opinions_changed_total": 2.0}
-    outcome = rule(concluded(**{**quiet, name: 100.0}), FLAPPING_CAUSES_NO_STORM, "drop")
+    outcome = rule(findings_for(**{**quiet, name: 100.0}), FLAPPING_CAUSES_NO_STORM, "drop")
     assert outcome.verdict is Verdict.FAIL
     assert outcome.numbers[number] == 500
 
 
 def test_trial_without_reconnects_is_invalid() -> None:
-    outcome = rule(concluded(opinions_changed_total=2.0), FLAPPING_CAUSES_NO_STORM, "drop")
+    outcome = rule(findings_for(opinions_changed_total=2.0), FLAPPING_CAUSES_NO_STORM, "drop")
     assert outcome.verdict is Verdict.INVALID
     assert outcome.numbers["dials"] == 0
 

@@ -27,7 +27,7 @@ FROZEN = PRIMARIES[0]
 STRICT, _, ALL = MODES
 
 
-def concluded(
+def findings_for(
     *, history: HistoryBuilder | None = None, back_at_s: float | None = 11.0, **metrics: float
 ) -> Findings:
     """n1 stands still from 2 to 10 s; from `back_at_s` on all take it for up."""
@@ -46,7 +46,7 @@ def concluded(
 
 
 def test_timely_rejoin_passes() -> None:
-    findings = concluded()
+    findings = findings_for()
     assert rule(findings, RESUMED_NODE_IS_UP).verdict is Verdict.PASS
     assert measured(findings)["until_all_saw_all_as_up_s"] == pytest.approx(1.0)
 
@@ -54,7 +54,7 @@ def test_timely_rejoin_passes() -> None:
 @pytest.mark.parametrize("back_at_s", [None, 25.0])
 @pytest.mark.violates("frozen_node.RESUMED_NODE_IS_UP")
 def test_late_or_missing_rejoin_fails(back_at_s: float | None) -> None:
-    assert rule(concluded(back_at_s=back_at_s), RESUMED_NODE_IS_UP).verdict is Verdict.FAIL
+    assert rule(findings_for(back_at_s=back_at_s), RESUMED_NODE_IS_UP).verdict is Verdict.FAIL
 
 
 def test_first_second_availability_matches_prediction() -> None:
@@ -63,7 +63,7 @@ def test_first_second_availability_matches_prediction() -> None:
     history.write("handed to who stands still", node="n4", at=(2.1, 3.1), outcome=INFO)
     history.read(node="n2", at=(2.2, 2.3))
     history.write("later", node="n2", at=(3.5, 3.6), outcome=INFO)
-    found = {figure.name: figure for figure in concluded(history=history).measurements}
+    found = {figure.name: figure for figure in findings_for(history=history).measurements}
     writes = found["writes_answered_in_the_first_second_percent"]
     reads = found["reads_answered_in_the_first_second_percent"]
     assert (writes.measured, writes.predicted) == (50.0, 50.0)
@@ -73,7 +73,7 @@ def test_first_second_availability_matches_prediction() -> None:
 def test_successful_write_via_frozen_node_violates_prediction() -> None:
     history = HistoryBuilder(mode=STRICT)
     history.write("x", node="n4", at=(2.1, 2.2))
-    figures = concluded(history=history).measurements
+    figures = findings_for(history=history).measurements
     assert not all(figure.is_as_predicted for figure in figures)
 
 
@@ -81,7 +81,7 @@ def test_hedged_requests_are_predicted_to_succeed_in_the_first_second() -> None:
     history = HistoryBuilder(mode=ALL)
     history.write("forwarded", node="n4", at=(2.1, 3.1), outcome=INFO)
     history.read(node="n2", at=(2.2, 2.4))
-    reads, writes, *_ = concluded(history=history, writes_hedged_total=0).measurements
+    reads, writes, *_ = findings_for(history=history, writes_hedged_total=0).measurements
     assert (reads.predicted, writes.predicted) == (100, 100)
     assert not writes.is_as_predicted
 
@@ -93,7 +93,7 @@ def test_writes_first_seen_after_resume_are_counted() -> None:
     history.write("never", node="n1", at=(3.0, 4.2), outcome=INFO)
     history.read(early, node="n2", at=(5.0, 5.1))
     history.read(early, late, node="n2", at=(10.5, 10.6))
-    findings = concluded(history=history)
+    findings = findings_for(history=history)
     assert measured(findings)["writes_without_an_answer"] == 3
     assert measured(findings)["writes_seen_only_afterwards"] == 1
 

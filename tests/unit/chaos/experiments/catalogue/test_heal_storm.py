@@ -17,7 +17,7 @@ from tests.unit.chaos.experiments.findings import looked, measured, rule
 from tests.unit.chaos.experiments.recordings import recording
 
 
-def concluded(
+def findings_for(
     *, held: float = 100.0, left: float = 0.0, outcome: Outcome = Outcome.OK, took_s: float = 0.02
 ) -> Findings:
     """A cut from 2 to 12 s; n1 holds hints when it is healed, and delivers all but those left."""
@@ -42,7 +42,7 @@ def concluded(
 
 
 def test_recovery_under_load_passes() -> None:
-    findings = concluded()
+    findings = findings_for()
     assert [outcome.verdict for outcome in findings.rules] == [Verdict.PASS] * 2
     found = measured(findings)
     assert found["hints_held_at_the_healing"] == 100
@@ -50,29 +50,29 @@ def test_recovery_under_load_passes() -> None:
 
 
 def test_p99_is_compared_with_baseline_before_cut() -> None:
-    found = measured(concluded(took_s=0.05))
+    found = measured(findings_for(took_s=0.05))
     times = found["ratio_of_the_p99s"]
     assert times is not None
     assert round(times) == 5
 
 
 def test_peak_repair_rate_is_measured() -> None:
-    assert measured(concluded())["most_keys_repaired_in_a_second"] == 50
+    assert measured(findings_for())["most_keys_repaired_in_a_second"] == 50
 
 
 @pytest.mark.violates("heal_storm.HINTS_DRAIN_UNDER_LOAD")
 def test_hints_not_drained_under_load_fail() -> None:
-    outcome = rule(concluded(left=60.0), HINTS_DRAIN_UNDER_LOAD)
+    outcome = rule(findings_for(left=60.0), HINTS_DRAIN_UNDER_LOAD)
     assert outcome.verdict is Verdict.FAIL
     assert (outcome.checked, outcome.numbers["left"]) == (100, 60)
 
 
 def test_partition_without_hints_makes_trial_invalid() -> None:
-    assert rule(concluded(held=0.0), HINTS_DRAIN_UNDER_LOAD).verdict is Verdict.INVALID
+    assert rule(findings_for(held=0.0), HINTS_DRAIN_UNDER_LOAD).verdict is Verdict.INVALID
 
 
 @pytest.mark.violates("heal_storm.AVAILABLE_DURING_RECOVERY")
 def test_failed_requests_during_recovery_fail() -> None:
-    outcome = rule(concluded(outcome=Outcome.FAIL), AVAILABLE_DURING_RECOVERY)
+    outcome = rule(findings_for(outcome=Outcome.FAIL), AVAILABLE_DURING_RECOVERY)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence

@@ -19,7 +19,7 @@ from tests.unit.chaos.experiments.recordings import recording
 PRIMARY, HOLDER = PRIMARIES[0], "n4"
 
 
-def concluded(
+def findings_for(
     *, delivered: float = 2.0, left: float | None = 0.0, mended: float = 0.0, kept: float = 2.0
 ) -> Findings:
     """Two keys are written while n1 is dead; n4 keeps a hint of each, dies, and delivers some."""
@@ -61,7 +61,7 @@ def held(findings: Findings) -> Measurement:
 
 
 def test_predicts_one_hint_per_key_written_during_outage() -> None:
-    findings = concluded()
+    findings = findings_for()
     assert (held(findings).measured, held(findings).predicted) == (2.0, 2)
     others = {one.rule: one.verdict for one in findings.rules if one.verdict is not Verdict.PASS}
     assert others == {
@@ -71,32 +71,34 @@ def test_predicts_one_hint_per_key_written_during_outage() -> None:
 
 @pytest.mark.violates("hinted_handoff.HINTS_SURVIVE_CRASH")
 def test_fewer_hints_than_keys_violate_prediction() -> None:
-    assert not held(concluded(kept=-1.0)).is_as_predicted
+    assert not held(findings_for(kept=-1.0)).is_as_predicted
 
 
 def test_losing_hints_when_their_holder_crashes_fails() -> None:
-    outcome = rule(concluded(delivered=1.0), HINTS_SURVIVE_CRASH)
+    outcome = rule(findings_for(delivered=1.0), HINTS_SURVIVE_CRASH)
     assert outcome.verdict is Verdict.FAIL
     assert (outcome.checked, outcome.numbers) == (2, {"delivered": 1})
 
 
 def test_trial_is_invalid_if_crashed_node_held_no_hints() -> None:
-    assert rule(concluded(kept=0.0, delivered=0.0), HINTS_SURVIVE_CRASH).verdict is Verdict.INVALID
+    assert (
+        rule(findings_for(kept=0.0, delivered=0.0), HINTS_SURVIVE_CRASH).verdict is Verdict.INVALID
+    )
 
 
 @pytest.mark.violates("hinted_handoff.HOLDERS_DELIVER_INDEPENDENTLY")
 def test_handoff_blocked_by_another_dead_node_fails() -> None:
-    outcome = rule(concluded(left=3.0), HOLDERS_DELIVER_INDEPENDENTLY)
+    outcome = rule(findings_for(left=3.0), HOLDERS_DELIVER_INDEPENDENTLY)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.numbers == {"undelivered": 3}
 
 
 def test_missing_hint_count_is_invalid() -> None:
-    assert rule(concluded(left=None), HOLDERS_DELIVER_INDEPENDENTLY).verdict is Verdict.INVALID
+    assert rule(findings_for(left=None), HOLDERS_DELIVER_INDEPENDENTLY).verdict is Verdict.INVALID
 
 
 @pytest.mark.violates("hinted_handoff.REPAIRED_ONLY_BY_HINTS")
 def test_repair_by_anti_entropy_makes_trial_invalid() -> None:
-    outcome = rule(concluded(mended=1.0), REPAIRED_ONLY_BY_HINTS)
+    outcome = rule(findings_for(mended=1.0), REPAIRED_ONLY_BY_HINTS)
     assert outcome.verdict is Verdict.INVALID
     assert outcome.numbers["by_anti_entropy"] == 1

@@ -24,7 +24,7 @@ def kill(node: str, from_s: float, until_s: float, *, back_after_s: float = 1.0)
     return msgspec.structs.replace(known, ended=ended)
 
 
-def concluded(*, back_after_s: float = 1.0, answered: bool = True) -> Findings:
+def findings_for(*, back_after_s: float = 1.0, answered: bool = True) -> Findings:
     """Every node is killed, then n1 and n2, primaries of the key as n3 is, then all together."""
     history = HistoryBuilder(mode=STRICT)
     history.write("x", at=(1.0, 1.1), node="n3")
@@ -46,7 +46,7 @@ def concluded(*, back_after_s: float = 1.0, answered: bool = True) -> Findings:
 
 
 def test_slowest_restart_time_is_reported() -> None:
-    outcome = rule(concluded(back_after_s=1.5), KILLED_NODES_RECOVER)
+    outcome = rule(findings_for(back_after_s=1.5), KILLED_NODES_RECOVER)
     assert outcome.verdict is Verdict.PASS
     assert outcome.checked == 12
     assert outcome.numbers["slowest_start_s"] == 1.5
@@ -54,7 +54,7 @@ def test_slowest_restart_time_is_reported() -> None:
 
 @pytest.mark.violates("kill_storm.KILLED_NODES_RECOVER")
 def test_slow_restart_fails() -> None:
-    outcome = rule(concluded(back_after_s=RECOVERS_S_MAX + 1), KILLED_NODES_RECOVER)
+    outcome = rule(findings_for(back_after_s=RECOVERS_S_MAX + 1), KILLED_NODES_RECOVER)
     assert outcome.verdict is Verdict.FAIL
     assert (len(outcome.breaches), outcome.numbers["slowest_start_s"]) == (5, 21)
 
@@ -63,7 +63,7 @@ def test_slow_restart_fails() -> None:
 def test_strict_quorum_is_predicted_to_fail_with_two_primaries_down(
     answered: bool, measured: float
 ) -> None:
-    [row] = concluded(answered=answered).availability
+    [row] = findings_for(answered=answered).availability
     assert (row.action, row.requests) == ("read", 3), "who asks the dead is not counted"
     assert (round(row.measured, 1), row.predicted) == (measured, 0.0)
     assert row.is_as_predicted is not answered

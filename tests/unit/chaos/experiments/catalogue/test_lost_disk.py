@@ -20,7 +20,7 @@ NODE = PRIMARIES[0]
 KEYS = 10
 
 
-def concluded(
+def findings_for(
     *,
     wiped: bool = True,
     pulled: float = 10.0,
@@ -67,7 +67,7 @@ def concluded(
 
 
 def test_all_keys_are_copied_to_wiped_disk() -> None:
-    findings = concluded()
+    findings = findings_for()
     assert all(outcome.verdict is Verdict.PASS for outcome in findings.rules)
     moved, sent, _ = findings.measurements
     assert (moved.measured, moved.predicted) == (10.0, 10)
@@ -75,7 +75,7 @@ def test_all_keys_are_copied_to_wiped_disk() -> None:
 
 
 def test_only_missed_keys_are_copied_to_returning_node() -> None:
-    findings = concluded(wiped=False, pulled=2.0, sent_bytes=2500.0, missed=2)
+    findings = findings_for(wiped=False, pulled=2.0, sent_bytes=2500.0, missed=2)
     assert rule(findings, REPAIR_COPIES_ARE_BOUNDED).verdict is Verdict.PASS
     assert (
         rule(findings, REPAIR_COPIES_ARE_BOUNDED).checked,
@@ -86,35 +86,39 @@ def test_only_missed_keys_are_copied_to_returning_node() -> None:
 @pytest.mark.violates("lost_disk.REPAIR_COPIES_ARE_BOUNDED")
 @pytest.mark.violates("lost_disk.REPAIR_BYTES_ARE_BOUNDED")
 def test_copying_too_many_keys_fails() -> None:
-    outcome = rule(concluded(wiped=False, pulled=10.0, missed=2), REPAIR_COPIES_ARE_BOUNDED)
+    outcome = rule(findings_for(wiped=False, pulled=10.0, missed=2), REPAIR_COPIES_ARE_BOUNDED)
     assert outcome.verdict is Verdict.FAIL
     assert (outcome.checked, outcome.numbers) == (2, {"copies": 10})
 
 
 def test_sending_too_many_bytes_fails() -> None:
-    findings = concluded(wiped=False, pulled=1.0, sent_bytes=10.0 * VALUE_BYTES, missed=1)
+    findings = findings_for(wiped=False, pulled=1.0, sent_bytes=10.0 * VALUE_BYTES, missed=1)
     assert rule(findings, REPAIR_COPIES_ARE_BOUNDED).verdict is Verdict.PASS
     assert rule(findings, REPAIR_BYTES_ARE_BOUNDED).verdict is Verdict.FAIL
 
 
 def test_trial_without_divergence_is_invalid() -> None:
     assert (
-        rule(concluded(wiped=False, missed=0), REPAIR_COPIES_ARE_BOUNDED).verdict is Verdict.INVALID
+        rule(findings_for(wiped=False, missed=0), REPAIR_COPIES_ARE_BOUNDED).verdict
+        is Verdict.INVALID
     )
 
 
 def test_repair_by_other_means_makes_trial_invalid() -> None:
-    outcome = rule(concluded(pulled=3.0), REPAIR_COPIES_ARE_BOUNDED)
+    outcome = rule(findings_for(pulled=3.0), REPAIR_COPIES_ARE_BOUNDED)
     assert outcome.verdict is Verdict.INVALID
     assert (outcome.checked, outcome.numbers) == (10, {"copies": 3})
 
 
 def test_missing_repair_is_left_to_convergence_rule() -> None:
     assert (
-        rule(concluded(pulled=0.0, equal=False), REPAIR_COPIES_ARE_BOUNDED).verdict is Verdict.PASS
+        rule(findings_for(pulled=0.0, equal=False), REPAIR_COPIES_ARE_BOUNDED).verdict
+        is Verdict.PASS
     )
 
 
 @pytest.mark.violates("lost_disk.REPAIRED_ONLY_BY_ANTI_ENTROPY")
 def test_repair_by_hints_makes_trial_invalid() -> None:
-    assert rule(concluded(delivered=3.0), REPAIRED_ONLY_BY_ANTI_ENTROPY).verdict is Verdict.INVALID
+    assert (
+        rule(findings_for(delivered=3.0), REPAIRED_ONLY_BY_ANTI_ENTROPY).verdict is Verdict.INVALID
+    )

@@ -16,7 +16,7 @@ from tests.unit.chaos.experiments.findings import looked, rows, rule
 from tests.unit.chaos.experiments.recordings import named, recording
 
 
-def concluded(*, changes: float = 0.0, known: bool = True) -> Findings:
+def findings_for(*, changes: float = 0.0, known: bool = True) -> Findings:
     """Two cuts from 10 to 42 s; n1 changes its mind so often once all know of them."""
     history = HistoryBuilder()
     history.write("w", at=(15.0, 15.1))
@@ -41,22 +41,22 @@ def concluded(*, changes: float = 0.0, known: bool = True) -> Findings:
 
 @pytest.mark.parametrize("shape", [RING, BRIDGE])
 def test_stable_peer_status_passes(shape: str) -> None:
-    assert rule(concluded(changes=2.0), PEER_STATUS_IS_STABLE, shape).verdict is Verdict.PASS
+    assert rule(findings_for(changes=2.0), PEER_STATUS_IS_STABLE, shape).verdict is Verdict.PASS
 
 
 @pytest.mark.violates("no_global_majority.PEER_STATUS_IS_STABLE")
 def test_flapping_peer_status_fails() -> None:
-    outcome = rule(concluded(changes=60.0), PEER_STATUS_IS_STABLE, RING)
+    outcome = rule(findings_for(changes=60.0), PEER_STATUS_IS_STABLE, RING)
     assert outcome.verdict is Verdict.FAIL
     assert round(outcome.numbers["changes_per_node_and_minute"], 1) == 24.2
 
 
 def test_undetected_partition_makes_trial_invalid() -> None:
-    assert rule(concluded(known=False), PEER_STATUS_IS_STABLE, RING).verdict is Verdict.INVALID
+    assert rule(findings_for(known=False), PEER_STATUS_IS_STABLE, RING).verdict is Verdict.INVALID
 
 
 def test_tables_list_reachable_nodes_per_coordinator() -> None:
-    ring, bridge = concluded().tables
+    ring, bridge = findings_for().tables
     assert [row[:2] for row in rows(ring)[:2]] == [("n1", "n1 n2 n5"), ("n2", "n1 n2 n3")]
     assert [row[1] for row in rows(bridge)] == [
         "n1 n2 n3",

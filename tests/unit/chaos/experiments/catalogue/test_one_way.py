@@ -33,7 +33,7 @@ def trial(name: str, *, kept: bool = True, twice: bool = False, shown: bool = Fa
     return named(history.trial(), name)
 
 
-def concluded(replies: Trial) -> Findings:
+def findings_for(replies: Trial) -> Findings:
     return OneWay().conclude(recording(trial(ALL), replies, trial(REQUESTS)))
 
 
@@ -43,12 +43,12 @@ def done_percent(findings: Findings) -> float | None:
 
 
 def test_stored_unacknowledged_write_counts_as_applied() -> None:
-    findings = concluded(trial(REPLIES))
+    findings = findings_for(trial(REPLIES))
     assert done_percent(findings) == 100
 
 
 def test_write_that_was_read_and_later_overwritten_counts_as_applied() -> None:
-    assert done_percent(concluded(trial(REPLIES, kept=False, shown=True))) == 100
+    assert done_percent(findings_for(trial(REPLIES, kept=False, shown=True))) == 100
 
 
 def test_delivered_but_missing_write_violates_prediction() -> None:
@@ -71,5 +71,5 @@ def test_write_applied_twice_fails() -> None:
 
 
 def test_write_outcomes_are_tabulated_by_coordinator() -> None:
-    [table] = concluded(trial(REPLIES)).tables
+    [table] = findings_for(trial(REPLIES)).tables
     assert rows(table)[2:4] == [(REPLIES, "mute", 1, 1, 0, 0), (REPLIES, "others", 2, 0, 1, 1)]

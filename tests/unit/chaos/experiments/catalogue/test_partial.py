@@ -17,7 +17,7 @@ from tests.unit.chaos.experiments.recordings import recording
 STRICT = MODES[0]
 
 
-def concluded(*, equal: bool = True, asked: str = "n1") -> Findings:
+def findings_for(*, equal: bool = True, asked: str = "n1") -> Findings:
     """A cut from 10 to 25 s, one write while it was known, to an object of n1, n2 and n3."""
     history = HistoryBuilder(mode=STRICT)
     history.write("w", at=(15.0, 15.1), node=asked)
@@ -39,14 +39,14 @@ def concluded(*, equal: bool = True, asked: str = "n1") -> Findings:
 
 
 def test_convergence_through_other_nodes_passes() -> None:
-    findings = concluded()
+    findings = findings_for()
     assert rule(findings, REPLICAS_CONVERGE_DURING_CUT).verdict is Verdict.PASS
     assert observed(findings, "equal_s", "hints_delivered_meanwhile") == [(1.5, 10)]
 
 
 @pytest.mark.violates("partial.REPLICAS_CONVERGE_DURING_CUT")
 def test_failure_to_converge_during_partition_fails() -> None:
-    findings = concluded(equal=False)
+    findings = findings_for(equal=False)
     outcome = rule(findings, REPLICAS_CONVERGE_DURING_CUT)
     assert outcome.verdict is Verdict.FAIL
     late = [one.group for one in findings.measurements if one.measured is None]
@@ -54,4 +54,4 @@ def test_failure_to_converge_during_partition_fails() -> None:
 
 
 def test_trial_without_relayed_writes_is_invalid() -> None:
-    assert rule(concluded(asked="n3"), REPLICAS_CONVERGE_DURING_CUT).verdict is Verdict.INVALID
+    assert rule(findings_for(asked="n3"), REPLICAS_CONVERGE_DURING_CUT).verdict is Verdict.INVALID

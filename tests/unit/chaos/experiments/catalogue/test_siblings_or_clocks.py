@@ -47,7 +47,7 @@ def torn(*, without: SetVariant | None = None, loses: Conflicts = Conflicts.LWW)
     return sets
 
 
-def concluded(sets: Sets) -> Findings:
+def findings_for(sets: Sets) -> Findings:
     return SiblingsOrClocks().conclude(recording(sets.trial()))
 
 
@@ -56,7 +56,7 @@ def test_variants_use_distinct_keys() -> None:
 
 
 def test_lww_loses_additions_and_siblings_do_not() -> None:
-    findings = concluded(torn())
+    findings = findings_for(torn())
     assert rule(findings, NO_ADDITION_IS_LOST).verdict is Verdict.PASS
     assert rule(findings, LWW_LOSES_ADDITIONS).verdict is Verdict.PASS
     assert [figure.measured for figure in findings.measurements] == [
@@ -71,7 +71,7 @@ def test_lww_loses_additions_and_siblings_do_not() -> None:
 
 
 def test_addition_lost_with_siblings_fails() -> None:
-    outcome = rule(concluded(torn(loses=Conflicts.SIBLINGS)), NO_ADDITION_IS_LOST)
+    outcome = rule(findings_for(torn(loses=Conflicts.SIBLINGS)), NO_ADDITION_IS_LOST)
     assert outcome.verdict is Verdict.FAIL
     assert len(outcome.breaches) == 2
     assert outcome.evidence
@@ -79,7 +79,7 @@ def test_addition_lost_with_siblings_fails() -> None:
 
 @pytest.mark.violates("siblings_or_clocks.LWW_LOSES_ADDITIONS")
 def test_lww_without_losses_fails() -> None:
-    outcome = rule(concluded(torn(without=LOCKED)), LWW_LOSES_ADDITIONS)
+    outcome = rule(findings_for(torn(without=LOCKED)), LWW_LOSES_ADDITIONS)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.numbers[f"{LOCKED.quorum}, lost_percent"] == 0
 
@@ -88,7 +88,7 @@ def test_trial_is_invalid_unless_both_sides_of_partition_add_elements() -> None:
     sets = Sets(modes=tuple(dict.fromkeys(variant.mode for variant in VARIANTS)))
     for variant in VARIANTS:
         sets.ends(kept(variant), sets.adds(kept(variant), "c1", 11, "1"))
-    findings = concluded(sets)
+    findings = findings_for(sets)
     assert rule(findings, NO_ADDITION_IS_LOST).verdict is Verdict.INVALID
     assert rule(findings, LWW_LOSES_ADDITIONS).verdict is Verdict.INVALID
     assert all(" B " in reason for reason in rule(findings, NO_ADDITION_IS_LOST).unknown)
@@ -97,14 +97,14 @@ def test_trial_is_invalid_unless_both_sides_of_partition_add_elements() -> None:
 def test_table_counts_additions_per_variant() -> None:
     sets = torn()
     sets.refused(kept(RACED), "c5", 13)
-    [table] = concluded(sets).tables
+    [table] = findings_for(sets).tables
     assert rows(table)[0][1:] == (5, 4, 1, 0, 1)
     assert rows(table)[-1][1:] == (3, 3, 0, 0, 1)
 
 
 def test_diagram_of_loss_during_partition_shows_overwriting_write():
     sets = torn()
-    [lanes] = concluded(sets).lanes
+    [lanes] = findings_for(sets).lanes
     lost, rival = (sets.operations[index] for index in lanes.highlight)
     assert (lost.bucket_and_key, lost.client, rival.client) == (LOCKED.bucket_and_key, "c1", "c4")
     assert lanes.operations == (lost.based_on, lost.index, rival.based_on, rival.index)
@@ -115,5 +115,5 @@ def test_diagram_of_loss_in_race_shows_concurrent_write():
     first = sets.adds(of, "c1", 1, "1")
     loser, winner = sets.adds(of, "c1", 2, "1 2", first), sets.adds(of, "c2", 2.005, "1 3", first)
     sets.ends(of, sets.adds(of, "c1", 3, "1 3 4", winner))
-    [lanes] = concluded(sets).lanes
+    [lanes] = findings_for(sets).lanes
     assert lanes.highlight == (loser.index, winner.index)

@@ -34,7 +34,7 @@ MODES = (ONE, TWO, ALL)
 MS = 0.001
 
 
-def concluded(
+def findings_for(
     *, all_ms: float = 240, two_ms: float = 6, usual_ms: float = 5, up: float = 5, hints: float = 0
 ) -> Findings:
     """n3 is slow from 2 to 12 s; `near` has a primary there, `far` has none."""
@@ -65,45 +65,45 @@ def concluded(
 
 
 def test_only_requests_needing_all_replicas_are_delayed() -> None:
-    findings = concluded()
+    findings = findings_for()
     assert [outcome.verdict for outcome in findings.rules] == [Verdict.PASS] * 3
     assert all(figure.is_as_predicted for figure in findings.measurements)
 
 
 @pytest.mark.violates("slow_replica.FULL_QUORUM_WAITS")
 def test_full_quorum_response_faster_than_delay_fails() -> None:
-    outcome = rule(concluded(all_ms=60), FULL_QUORUM_WAITS)
+    outcome = rule(findings_for(all_ms=60), FULL_QUORUM_WAITS)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.evidence
 
 
 @pytest.mark.violates("slow_replica.SMALLER_QUORUM_DOES_NOT_WAIT")
 def test_waiting_for_extra_replica_fails() -> None:
-    assert rule(concluded(two_ms=220), SMALLER_QUORUM_DOES_NOT_WAIT).verdict is Verdict.FAIL
+    assert rule(findings_for(two_ms=220), SMALLER_QUORUM_DOES_NOT_WAIT).verdict is Verdict.FAIL
 
 
 def test_excessive_wait_violates_prediction() -> None:
-    assert not all(figure.is_as_predicted for figure in concluded(all_ms=900).measurements)
+    assert not all(figure.is_as_predicted for figure in findings_for(all_ms=900).measurements)
 
 
 def test_general_slowdown_is_not_attributed_to_slow_replica() -> None:
-    findings = concluded(two_ms=141, usual_ms=140, all_ms=375)
+    findings = findings_for(two_ms=141, usual_ms=140, all_ms=375)
     assert rule(findings, SMALLER_QUORUM_DOES_NOT_WAIT).verdict is Verdict.PASS
     assert all(figure.is_as_predicted for figure in findings.measurements)
 
 
 def test_overloaded_machine_makes_trial_invalid() -> None:
-    outcome = rule(concluded(two_ms=700, usual_ms=690, all_ms=900), SMALLER_QUORUM_DOES_NOT_WAIT)
+    outcome = rule(findings_for(two_ms=700, usual_ms=690, all_ms=900), SMALLER_QUORUM_DOES_NOT_WAIT)
     assert outcome.verdict is Verdict.INVALID
     assert is_unknown_for(outcome, "690")
 
 
 @pytest.mark.violates("slow_replica.SLOW_NODE_IS_NOT_SUSPECTED")
 def test_slow_node_marked_down_fails() -> None:
-    assert rule(concluded(up=4), SLOW_NODE_IS_NOT_SUSPECTED).verdict is Verdict.FAIL
+    assert rule(findings_for(up=4), SLOW_NODE_IS_NOT_SUSPECTED).verdict is Verdict.FAIL
 
 
 def test_hints_for_slow_node_fail() -> None:
-    outcome = rule(concluded(hints=20), SLOW_NODE_IS_NOT_SUSPECTED)
+    outcome = rule(findings_for(hints=20), SLOW_NODE_IS_NOT_SUSPECTED)
     assert outcome.verdict is Verdict.FAIL
     assert outcome.numbers["hints_stored"] == 20

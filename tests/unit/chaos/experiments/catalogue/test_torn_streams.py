@@ -28,7 +28,7 @@ from tests.unit.chaos.experiments.findings import looked, rows, rule
 from tests.unit.chaos.experiments.recordings import recording
 
 
-def concluded(
+def findings_for(
     *,
     error: str = "the connection ended",
     status: int | None = None,
@@ -61,7 +61,7 @@ def _explained(operation: Operation) -> Operation:
 
 
 def test_completed_requests_and_restored_connections_pass() -> None:
-    assert {outcome.verdict for outcome in concluded().rules} == {Verdict.PASS}
+    assert {outcome.verdict for outcome in findings_for().rules} == {Verdict.PASS}
 
 
 @pytest.mark.parametrize(
@@ -69,30 +69,30 @@ def test_completed_requests_and_restored_connections_pass() -> None:
 )
 @pytest.mark.violates("torn_streams.ERRORS_ARE_EXPLAINED")
 def test_unclassified_request_error_fails(error: str, status: int | None) -> None:
-    outcome = rule(concluded(error=error, status=status), ERRORS_ARE_EXPLAINED)
+    outcome = rule(findings_for(error=error, status=status), ERRORS_ARE_EXPLAINED)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (0,))
 
 
 @pytest.mark.violates("torn_streams.NODES_RECONNECT")
 def test_request_errors_after_healing_fail() -> None:
-    outcome = rule(concluded(after=FAIL), NODES_RECONNECT)
+    outcome = rule(findings_for(after=FAIL), NODES_RECONNECT)
     assert (outcome.verdict, outcome.evidence) == (Verdict.FAIL, (2,))
 
 
 def test_peer_not_reconnected_fails() -> None:
-    outcome = rule(concluded(peers=3.0), NODES_RECONNECT)
+    outcome = rule(findings_for(peers=3.0), NODES_RECONNECT)
     assert outcome.verdict is Verdict.FAIL
     assert [one.node for one in outcome.breaches] == ["n2"]
 
 
 @pytest.mark.violates("torn_streams.BROKEN_CONNECTIONS_ARE_CLOSED")
 def test_leaked_file_descriptors_fail() -> None:
-    assert rule(concluded(files=45.0), BROKEN_CONNECTIONS_ARE_CLOSED).verdict is Verdict.FAIL
+    assert rule(findings_for(files=45.0), BROKEN_CONNECTIONS_ARE_CLOSED).verdict is Verdict.FAIL
 
 
 def test_descriptor_rule_is_skipped_without_metric() -> None:
     assert BROKEN_CONNECTIONS_ARE_CLOSED.name not in {
-        outcome.rule for outcome in concluded(files=None).rules
+        outcome.rule for outcome in findings_for(files=None).rules
     }
 
 
@@ -130,5 +130,5 @@ def test_classify_error_ignores_node_names_and_numbers(error: str, kind: str | N
 
 
 def test_table_separates_failed_and_unknown_writes() -> None:
-    [table] = concluded().tables
+    [table] = findings_for().tables
     assert rows(table) == [("the connection ended", "none", 0, 0, 1)]

@@ -57,12 +57,12 @@ def connected(sets: Sets, *, last_stays: bool) -> None:
     sets.ends(of, other if last_stays else one)
 
 
-def concluded(sets: Sets) -> Findings:
+def findings_for(sets: Sets) -> Findings:
     return WrongClock().conclude(recording(sets.trial()))
 
 
 def as_predicted(sets: Sets) -> dict[str, bool]:
-    return {figure.group: figure.is_as_predicted for figure in concluded(sets).measurements}
+    return {figure.group: figure.is_as_predicted for figure in findings_for(sets).measurements}
 
 
 def test_write_with_slow_clock_loses_only_to_writes_its_node_has_not_seen() -> None:
@@ -71,7 +71,7 @@ def test_write_with_slow_clock_loses_only_to_writes_its_node_has_not_seen() -> N
     turns(sets, FAR, SLOW, key="k1", last_stays=False)
     turns(sets, FAR, NEAR, key="k2", last_stays=True)
     turns(sets, SLOW, FAR, key="k3", last_stays=True)
-    findings = concluded(sets)
+    findings = findings_for(sets)
     assert all(outcome.verdict is Verdict.PASS for outcome in findings.rules)
     assert all(as_predicted(sets).values())
     assert observed(findings, "stayed", "keys")[:2] == [(1, 1), (0, 1)]
@@ -95,28 +95,28 @@ def test_skew_without_effect_violates_prediction() -> None:
 def test_losing_to_a_value_the_coordinator_already_saw_is_violation() -> None:
     sets = make_sets()
     connected(sets, last_stays=False)
-    outcome = rule(concluded(sets), SLOW_CLOCK_WRITE_SUPERSEDES)
+    outcome = rule(findings_for(sets), SLOW_CLOCK_WRITE_SUPERSEDES)
     assert outcome.verdict is Verdict.FAIL
     assert len(outcome.evidence) == 2
 
 
 def test_trial_without_overwrite_through_skewed_node_is_invalid() -> None:
-    assert rule(concluded(make_sets()), SLOW_CLOCK_WRITE_SUPERSEDES).verdict is Verdict.INVALID
+    assert rule(findings_for(make_sets()), SLOW_CLOCK_WRITE_SUPERSEDES).verdict is Verdict.INVALID
 
 
 def test_addition_lost_with_siblings_fails() -> None:
     sets = make_sets()
-    assert rule(concluded(sets), NO_ADDITION_IS_LOST).verdict is Verdict.PASS
+    assert rule(findings_for(sets), NO_ADDITION_IS_LOST).verdict is Verdict.PASS
     sets.states.clear()
     sets.ends(SET, sets.operations[-1])
-    assert rule(concluded(sets), NO_ADDITION_IS_LOST).verdict is Verdict.FAIL
+    assert rule(findings_for(sets), NO_ADDITION_IS_LOST).verdict is Verdict.FAIL
 
 
 @pytest.mark.violates("wrong_clock.SKEWED_NODE_IS_NOT_SUSPECTED")
 def test_node_suspected_for_clock_skew_fails() -> None:
     sets = make_sets()
     sets.samples = (*WELL, looked(6.0, n4={"up": 4.0}))
-    outcome = rule(concluded(sets), SKEWED_NODE_IS_NOT_SUSPECTED)
+    outcome = rule(findings_for(sets), SKEWED_NODE_IS_NOT_SUSPECTED)
     assert outcome.verdict is Verdict.FAIL
     assert [one.node for one in outcome.breaches] == ["n4"]
 
@@ -124,15 +124,15 @@ def test_node_suspected_for_clock_skew_fails() -> None:
 def test_suspicion_during_restart_or_cut_is_allowed() -> None:
     sets = make_sets()
     sets.samples = (looked(1.5, n4={"up": 4.0}), *WELL, looked(12.0, n4={"up": 3.0}))
-    assert rule(concluded(sets), SKEWED_NODE_IS_NOT_SUSPECTED).verdict is Verdict.PASS
+    assert rule(findings_for(sets), SKEWED_NODE_IS_NOT_SUSPECTED).verdict is Verdict.PASS
     sets.samples = ()
-    assert rule(concluded(sets), SKEWED_NODE_IS_NOT_SUSPECTED).verdict is Verdict.INVALID
+    assert rule(findings_for(sets), SKEWED_NODE_IS_NOT_SUSPECTED).verdict is Verdict.INVALID
 
 
 def test_write_lost_to_earlier_write_has_request_diagram() -> None:
     sets = make_sets()
     turns(sets, FAR, SLOW, key="k1", last_stays=False)
-    [lanes] = concluded(sets).lanes
+    [lanes] = findings_for(sets).lanes
     assert "slow wrote #11 through n1 on side A, 2.0 s later" in lanes.description
     assert set(lanes.highlight) < set(lanes.operations)
 
@@ -143,4 +143,4 @@ def test_concurrent_writes_are_not_counted() -> None:
     one, other = sets.read(of, FAR, 12.0), sets.read(of, SLOW, 12.0)
     first = sets.write(of, FAR, 12.02, "1", after=one)
     sets.ends(of, first, sets.write(of, SLOW, 12.025, "2", after=other))
-    assert observed(concluded(sets), "stayed", "keys")[1] == (0, 0)
+    assert observed(findings_for(sets), "stayed", "keys")[1] == (0, 0)
