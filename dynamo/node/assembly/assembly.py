@@ -86,6 +86,7 @@ from dynamo.node.requests.batcher import Batcher
 from dynamo.node.requests.observers import RequestObservers
 from dynamo.node.requests.reads.get import Reader
 from dynamo.node.requests.reads.session_search import SessionSearch
+from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.writes.context_expansion import ContextExpander
 from dynamo.node.requests.writes.forwarded_writes import ForwardedWriteHandler
 from dynamo.node.requests.writes.put import PutSteps
@@ -332,7 +333,15 @@ class NodeAssembly(LowerLayers, ABC):
 
     def _build_listings_and_dumps(self) -> None:
         ctx, view, time, send = self.ctx, self.view, self.time, self._senders.send
-        self.key_lister = KeyLister(ctx, view, time, send, self.coordinator.get)
+        self.key_lister = KeyLister(
+            ctx,
+            view,
+            time,
+            send,
+            lambda key, quorum, *, timeout_s: self.coordinator.get(
+                key, quorum, RequestScope(timeout_s)
+            ),
+        )
         self.key_counter = KeyCounter(ctx, view, time, self.stores, send, self.key_lister)
         replicas = BulkReplicaClient(ctx.me, send, replica_timeout_s=ctx.config.replica_timeout_s)
         chunks = ChunkDumper(view, self.chunks)

@@ -46,7 +46,6 @@ from dynamo.node.extensions.coverage.term_encodings import find_in_both_encoding
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
-from dynamo.node.requests.scope import RequestScope
 from dynamo.rpc.messages.coverage import FindRows
 
 log = logging.getLogger(__name__)
@@ -83,7 +82,7 @@ class KeyRead(Protocol):
 class QuorumRead(Protocol):
     """Reads a key through a quorum."""
 
-    def __call__(self, key: Key, quorum: ReadQuorum, scope: RequestScope) -> KeyRead:
+    def __call__(self, key: Key, quorum: ReadQuorum, *, timeout_s: float) -> KeyRead:
         """The merged state of the replicas that answer."""
         ...
 
@@ -387,7 +386,7 @@ class KeyLister(Part):
         key, timeout_s = bucket + name, coverage.remaining_s
         if timeout_s <= 0:
             raise DeadlineExceeded(definite=True)
-        read = partial(self._get, decode_key(key), coverage.read_quorum(), RequestScope(timeout_s))
+        read = partial(self._get, decode_key(key), coverage.read_quorum(), timeout_s=timeout_s)
         try:
             if root_chunk_ids_in_siblings(state := await read()) and len(state) > 1:
                 # A large collection with siblings may turn out empty when they are merged. Only its

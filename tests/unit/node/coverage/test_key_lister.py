@@ -90,8 +90,8 @@ class Three:
         else:
             asyncio.get_running_loop().call_soon(on_reply, node, reply)
 
-    async def get(self, key, quorum, scope):
-        assert (quorum, scope.timeout_s) == (R2, 10.0)
+    async def get(self, key, quorum, *, timeout_s):
+        assert (quorum, timeout_s) == (R2, 10.0)
         self.read.append(key.key)
         known = EMPTY
         for objects in self._objects.values():
