@@ -176,7 +176,8 @@ class Cluster(ABC):
         with suppress(NodeLost):
             await self._start(node, waits=True)
         if self._reachable_peers(node):  # only a peer can tell it that its disk is old
-            self.counts[OLD_DISKS_REFUSED] += await wait_until(has_exited, within_s=_REFUSAL_S_MAX)
+            has_refused = await wait_until(has_exited, within_s=_REFUSAL_S_MAX)
+            self.counts[OLD_DISKS_REFUSED] += int(has_refused)
         await self._kill(node, loses_power=False)
         await self._wipe(node)
         self._wiped.add(node)
