@@ -91,9 +91,12 @@ def _next_change(
     if Access.WRITE not in access:
         return {}
     write = properties.delete_quorums(asked)[1] if is_delete else properties.write_quorum(asked)
-    return _first_excess(
+    change = _first_excess(
         bounds, w=write.w, pw=write.pw, node_confirms=write.node_confirms, dw=write.dw
     )
+    if "dw" in change:  # the higher of the two applies, so the advice names both
+        return {"w": write.w, **change}
+    return change
 
 
 def _first_excess(bounds: AttainableQuorum, **counts: int) -> dict[str, int]:
