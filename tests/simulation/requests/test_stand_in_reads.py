@@ -9,7 +9,9 @@ from chaos.simulation.world import World, WorldOptions
 from dynamo.api.databases import DATABASES
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
+from dynamo.core.quorums.replication import Replication
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.requests.writes.delete import DeleteResult
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import redis
@@ -30,7 +32,7 @@ async def read(world: World, at: str) -> tuple[bool, int]:
     return not state.is_empty, request.primaries
 
 
-async def delete(world: World, at: str) -> tuple[bool, bool]:
+async def delete(world: World, at: str) -> DeleteResult:
     """Whether a delete finds the key, and whether only stand-ins have answered."""
     return await world.call(
         at,
@@ -55,7 +57,9 @@ def test_read_without_reachable_primaries_misses_key_and_reports_zero_primaries(
                 world.network.cut(there, here, Cut.REFUSE)
         await asyncio.sleep(NOTICED_S)
         assert await read(world, small_side[0]) == (False, 0)
-        assert await delete(world, small_side[0]) == (False, True, False, False)
+        assert await delete(world, small_side[0]) == DeleteResult(
+            was_there=False, replication=Replication(is_from_stand_ins=True)
+        )
         found, reached = await read(world, holders[0])
         assert found
         assert reached >= 2
