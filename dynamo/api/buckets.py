@@ -86,7 +86,7 @@ class BucketService:
         self,
         bucket: Bucket,
         timeout_s: float,
-        asked: RequestOptions = NO_OPTIONS,
+        options: RequestOptions = NO_OPTIONS,
         prefix: bytes | None = None,
         unsure: set[int] | None = None,
     ) -> AsyncIterator[list[bytes]]:
@@ -98,7 +98,7 @@ class BucketService:
         """
         properties = self.properties(*bucket)
         self._regions.check_bucket_is_served(encode_bucket(bucket))
-        quorum = properties.read_quorum(asked)
+        quorum = properties.read_quorum(options)
         self._traffic.record_listing(bucket)
         return self._key_lister.list_keys(
             bucket, quorum, properties.conflicts, timeout_s=timeout_s, prefix=prefix, unsure=unsure

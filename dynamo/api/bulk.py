@@ -58,10 +58,10 @@ class BulkRequests:
         self._keys = keys
 
     async def get_many(
-        self, bucket: Bucket, names: Sequence[bytes], asked: RequestOptions, timeout_s: float
+        self, bucket: Bucket, names: Sequence[bytes], options: RequestOptions, timeout_s: float
     ) -> list[ObjectView | DynamoError]:
         """Read objects. A key fails if its value would take the answer beyond `BYTES_MAX`."""
-        self._checked_properties(bucket).read_quorum(asked)
+        self._checked_properties(bucket).read_quorum(options)
         left_bytes, sizes_bytes = BYTES_MAX, dict[bytes, int]()
 
         def take(size_bytes: int, beyond_bytes: int = 0) -> None:
@@ -83,7 +83,7 @@ class BulkRequests:
             take(0)
             return self._objects.read(
                 Key(*bucket, names[at]),
-                asked,
+                options,
                 RequestScope(left_s),
                 make_result,
                 queries=(EVERY_MEMBER,),
@@ -102,19 +102,19 @@ class BulkRequests:
         return views
 
     async def put_many(
-        self, bucket: Bucket, puts: Sequence[ObjectPut], asked: RequestOptions, timeout_s: float
+        self, bucket: Bucket, puts: Sequence[ObjectPut], options: RequestOptions, timeout_s: float
     ) -> list[PutResult | DynamoError]:
         """Store values, each of which replaces what its context covers."""
-        self._checked_properties(bucket).write_quorum(asked)
+        self._checked_properties(bucket).write_quorum(options)
 
         def put(at: int, left_s: float) -> Work[PutResult]:
             name, value, context, ttl_s = puts[at]
             if ttl_s is not None and (wrong := lifetime_errors({"ttl_s": ttl_s})):
                 raise BadRequest(f"ttl_s {wrong['ttl_s']}")
-            own = asked if ttl_s is None else structs.replace(asked, ttl_s=ttl_s)
+            own = options if ttl_s is None else structs.replace(options, ttl_s=ttl_s)
             return self._objects.put(Key(*bucket, name), value, context, own, RequestScope(left_s))
 
-        names = [one.key for one in puts]
+        names = [object_put.key for object_put in puts]
         return await self._keys.run_requests(
             names, put, timeout_s, admitted=1, at_once=BATCH_KEYS_MAX
         )
@@ -123,23 +123,23 @@ class BulkRequests:
         self,
         bucket: Bucket,
         deletes: Sequence[ObjectDelete],
-        asked: RequestOptions,
+        options: RequestOptions,
         timeout_s: float,
     ) -> list[DeleteResult | DynamoError]:
         """Delete several keys of a bucket, each as `ObjectService.delete` does."""
-        self._checked_properties(bucket).delete_quorums(asked)
+        self._checked_properties(bucket).delete_quorums(options)
         grace_start_s = self._keys.grace_start_s(len(deletes), timeout_s)
 
         def delete(at: int, left_s: float) -> Work[DeleteResult]:
             return self._objects.delete(
                 Key(*bucket, deletes[at].key),
                 deletes[at].context,
-                asked,
+                options,
                 RequestScope(left_s, grace_start_s=grace_start_s),
             )
 
         return await self._keys.run_requests(
-            [one.key for one in deletes], delete, timeout_s, admitted=1
+            [object_delete.key for object_delete in deletes], delete, timeout_s, admitted=1
         )
 
     def _checked_properties(self, bucket: Bucket) -> Properties:

@@ -36,11 +36,11 @@ class ClusterService:
             )
 
     def weaker_quorums(
-        self, error: QuorumError, key: Key, asked: RequestOptions, access: Access
+        self, error: QuorumError, key: Key, options: RequestOptions, access: Access
     ) -> dict[str, int]:
         """The parameters with which a failed request would succeed; see `quorum_advice.py`."""
         try:
-            return weaker_quorums(self._view, error, key, asked, access)
+            return weaker_quorums(self._view, error, key, options, access)
         except QuorumTooLarge:
             return {}
 

@@ -124,7 +124,7 @@ class DatabaseService:
                 seen = await self.run_key_operations(steps, deadline_s, memory)
             finally:
                 memory.release()
-            kinds = [one.found and one.found.kind for one in seen]
+            kinds = [result.found and result.found.kind for result in seen]
             found += [name for name, its in zip(some, kinds, strict=True) if its == kind]
         return found
 
@@ -171,7 +171,7 @@ class DatabaseService:
         except NotReady:
             if not (merging := [*filter(self._merges_concurrent_writes, databases)]):
                 raise
-            if strict := [one for one in databases if one not in merging]:
+            if strict := [database for database in databases if database not in merging]:
                 await node.flusher.flush(strict)
             try:
                 await self._delete_listed(merging)
@@ -239,4 +239,4 @@ class DatabaseService:
         done = await self._operations.run(steps, deadline_s - self._clock_s(), memory)
         if (failure := combined_error_of(steps, done)) is not None:
             raise failure
-        return [one[0] for one in done if not isinstance(one, DynamoError)]
+        return [outcome[0] for outcome in done if not isinstance(outcome, DynamoError)]

@@ -94,7 +94,7 @@ class DatatypeService:
     async def read(
         self,
         key: Key,
-        asked: RequestOptions,
+        options: RequestOptions,
         scope: RequestScope,
         query: MemberQuery = EVERY_MEMBER,
     ) -> DatatypeView:
@@ -103,7 +103,7 @@ class DatatypeService:
         For a key that holds only plain objects, the content has the kind `OBJECT`.
         """
         self._node.view.require_feature(Feature.DATA_TYPES)
-        view = await self._objects.get(key, asked, scope, query)
+        view = await self._objects.get(key, options, scope, query)
         content, selected = view.content, view.selected
         if content is not None and selected is None and query is not EVERY_MEMBER:
             selected = select_members(content.root, content.kind, query)
@@ -131,7 +131,7 @@ class DatatypeService:
             raise BadRequest(f"linearizable_reads {NEEDS_ORDER}; set that property to false")
 
     def update(
-        self, key: Key, update: Update, asked: RequestOptions, timeout_s: float
+        self, key: Key, update: Update, options: RequestOptions, timeout_s: float
     ) -> AnyUpdateRequest:
         """Make the request that applies an update. Its result is a list, one item per operation.
 
@@ -150,11 +150,11 @@ class DatatypeService:
                     view.require_feature(Feature.ORDERING, feature)
                 if feature := feature_needing_level_3(operation):
                     view.require_feature(Feature.SORTED_SETS, feature)
-        read, write = _update_quorums(self._properties(key.bucket_type, key.bucket), asked)
+        read, write = _update_quorums(self._properties(key.bucket_type, key.bucket), options)
         # In an ordered (linearizable) Redis database, the coordinator itself decides whether the
         # update must go through the key's first primary.
         needs_first_primary = False
-        if asked is not NO_OPTIONS or key[:2] not in self._node.modes.ordered:
+        if options is not NO_OPTIONS or key[:2] not in self._node.modes.ordered:
             overwrites = all(map(_only_overwrites, update.operations, repeat(view.level)))
             needs_first_primary = not (overwrites and do_quorums_overlap(read, write))
         request: AnyUpdateRequest = self._node.coordinator.update(
@@ -181,7 +181,7 @@ class DatatypeService:
         self,
         key: Key,
         update: Update,
-        asked: RequestOptions,
+        options: RequestOptions,
         scope: RequestScope,
         *,
         return_content: bool = False,
@@ -197,10 +197,10 @@ class DatatypeService:
         """
         node, properties = self._node, self._properties(key.bucket_type, key.bucket)
         node.view.require_feature(Feature.DATA_TYPES)
-        at_ms, operations = expires_at_ms(node, properties, asked), update.operations
+        at_ms, operations = expires_at_ms(node, properties, options), update.operations
         if return_content:
             operations += (ReadKey(EVERY_MEMBER),)
-        if is_touched := at_ms is not None or asked.ttl_s == 0:
+        if is_touched := at_ms is not None or options.ttl_s == 0:
             operations += (touch_with_remaining_ttl(at_ms, node.cluster_ms()),)
         known = (
             {}
@@ -212,7 +212,7 @@ class DatatypeService:
             Update(operations, context, is_atomic=True),
             node.ctx.clock_s() + scope.timeout_s,
         )
-        read, write = _update_quorums(properties, asked)
+        read, write = _update_quorums(properties, options)
         while True:
             request = node.coordinator.update(key, change, read, write, scope)
             # Assume that a primary answers. If this node coordinates the read, it replaces the 1
@@ -223,7 +223,7 @@ class DatatypeService:
                 break
             except QuorumError as error:
                 # The part of R that follows from the built-in `dw` must not cause a failure either.
-                is_optional = asked.r is None and read.r > write.required_acks
+                is_optional = options.r is None and read.r > write.required_acks
                 if not (is_optional and error.what == "R" and error.definite):
                     raise
             read = replace(read, r=read.r - 1)
@@ -242,7 +242,7 @@ class DatatypeService:
             return DatatypeView(content, seen, self._left_ms(at_ms), replication, selected)
         try:  # the session has seen writes that the coordinator lacks, so read the key again
             found = await self.read(
-                key, asked, RequestScope(scope.timeout_s, session=scope.session)
+                key, options, RequestScope(scope.timeout_s, session=scope.session)
             )
             replication = Replication(
                 is_from_stand_ins=found.replication.is_from_stand_ins,
@@ -259,7 +259,7 @@ class DatatypeService:
 
 
 def _update_quorums(
-    properties: Properties, asked: RequestOptions
+    properties: Properties, options: RequestOptions
 ) -> tuple[ReadQuorum, WriteQuorum]:
     """The quorums of an update. Unless the request sets them, R and PR are capped at W and PW.
 
@@ -271,10 +271,10 @@ def _update_quorums(
             "this bucket does not keep siblings, so it cannot merge updates: set allow_mult to true"
             " and last_write_wins to false"
         )
-    read, write = properties.read_quorum(asked), properties.write_quorum(asked)
-    if asked.r is None and read.r > write.awaited_acks:
+    read, write = properties.read_quorum(options), properties.write_quorum(options)
+    if options.r is None and read.r > write.awaited_acks:
         read = replace(read, r=write.awaited_acks)
-    if asked.pr is None and read.pr > write.pw:
+    if options.pr is None and read.pr > write.pw:
         read = replace(read, pr=write.pw)
     return read, write
 

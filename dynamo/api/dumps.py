@@ -68,10 +68,10 @@ class DumpService:
         Raises:
             BadRequest: the selection is not valid, or its type is not active.
         """
-        wanted = selection.encoded_key_prefix()
+        selected_prefix = selection.encoded_key_prefix()
         for prefix in self._view.regions.region_config.not_yet_served_prefixes:
             # If this region does not serve the bucket now, its dump would be incomplete.
-            if prefixes_overlap(prefix, wanted):
+            if prefixes_overlap(prefix, selected_prefix):
                 self._view.regions.check_bucket_is_served(prefix)
         if not (entries := bucket_entries_of(self._view.properties, selection, self._view.level)):
             raise UnknownBucketType(selection.bucket_type)
@@ -87,23 +87,23 @@ class DumpService:
         with self._limit_concurrency():
             return DumpStart(header, await self._node.dump_reader.wait_for_hints())
 
-    async def read_page(self, wanted: DumpPageRequest) -> DumpPage:
+    async def read_page(self, request: DumpPageRequest) -> DumpPage:
         """The next page of a dump; for errors see `DumpReader.read_page`."""
-        if wanted.origin != self._origin:
+        if request.origin != self._origin:
             raise BadRequest("the dump was started on a different cluster")
         with self._limit_concurrency():
-            return await self._node.dump_reader.read_page(wanted)
+            return await self._node.dump_reader.read_page(request)
 
-    async def prepare_restore(self, asked: RestorePreparation) -> RestoreNotes:
+    async def prepare_restore(self, preparation: RestorePreparation) -> RestoreNotes:
         """Create the bucket types and set the bucket properties that the keys of a dump need.
 
         Raises:
             LevelTooLow: the dump may hold what this cluster cannot store.
             BadRequest: a type cannot be created or activated, or a property cannot be set.
         """
-        node, header = self._node, asked.header
+        node, header = self._node, preparation.header
         self._view.require_level(header.level, "this dump")
-        for bucket in asked.buckets or ():
+        for bucket in preparation.buckets or ():
             encode_bucket(bucket)  # validates the names
         plan = partial(
             plan_restore,
@@ -111,15 +111,17 @@ class DumpService:
             node.properties,
             nodes=len(self._view.placement.staying_members),
             n_val=self._n_val,
-            keep_properties=asked.keep_properties,
+            keep_properties=preparation.keep_properties,
             is_own=header.origin == self._origin,
-            keep_resets=not asked.apply_properties,
-            with_keys=asked.buckets,
+            keep_resets=not preparation.apply_properties,
+            with_keys=preparation.buckets,
         )
         missing, notes, conflicts, per_bucket = plan()
         existing = set(filter(node.properties.properties_even_if_inactive, missing))
-        if existing and not (conflicts or asked.apply_properties):
-            names = existing.union(asked.buckets or (), (entry.name for entry in header.buckets))
+        if existing and not (conflicts or preparation.apply_properties):
+            names = existing.union(
+                preparation.buckets or (), (entry.name for entry in header.buckets)
+            )
             inheritors = {name for name in names if Bucket(name.bucket_type, b"") in existing}
             with self._limit_concurrency():
                 empty = await node.dump_reader.find_empty(existing | inheritors)

@@ -9,7 +9,7 @@ from dynamo.node.node import Node
 WARNINGS_MAX = 20
 
 
-def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> int | None:
+def expires_at_ms(node: Node, properties: Properties, options: RequestOptions) -> int | None:
     """The expiry time for a write that begins now; None if its value does not expire.
 
     At feature level 1 the TTL of a bucket has no effect, because releases of that level store it
@@ -21,9 +21,9 @@ def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> 
         NotReady: there is a TTL, and the clock is not synchronised.
     """
     ttl_s, jitter = properties.default_lifetime
-    if asked.ttl_s is not None:
-        ttl_s = asked.ttl_s
-    elif asked.ttl_jitter is None:
+    if options.ttl_s is not None:
+        ttl_s = options.ttl_s
+    elif options.ttl_jitter is None:
         if not ttl_s or node.view.level < Feature.EXPIRY.level:
             return None
     elif not ttl_s:
@@ -31,7 +31,7 @@ def expires_at_ms(node: Node, properties: Properties, asked: RequestOptions) -> 
     if not ttl_s:
         return None
     node.view.require_feature(Feature.EXPIRY)
-    lifetime = Lifetime(ttl_s, jitter if asked.ttl_jitter is None else asked.ttl_jitter)
+    lifetime = Lifetime(ttl_s, jitter if options.ttl_jitter is None else options.ttl_jitter)
     return lifetime.expires_at_ms(node.time.synchronised_now_ms(), node.rng.random())
 
 

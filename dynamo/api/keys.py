@@ -172,15 +172,15 @@ class _MultiKeyRun(Generic[_T]):
             self._wakeup = self._loop.create_future()
             await self._wakeup
         while self._ended_requests and not work_counter.is_pause_due:
-            one = self._ended_requests.popleft()
-            if isinstance(one, KeyRequest):
-                work_counter.steps += one.size_bytes // DECODED_BYTES_PER_STEP
-            lane = self._running.pop(one)
-            if type(one) is UpdateRequest and one.members:
-                count += self._finish_group(lane, one)
+            request = self._ended_requests.popleft()
+            if isinstance(request, KeyRequest):
+                work_counter.steps += request.size_bytes // DECODED_BYTES_PER_STEP
+            lane = self._running.pop(request)
+            if type(request) is UpdateRequest and request.members:
+                count += self._finish_group(lane, request)
                 continue
             try:
-                count += self._finish(lane, one.result())
+                count += self._finish(lane, request.result())
             except PipelineOrderViolation:
                 count += self._hold_lane(lane)
             except DynamoError as error:
@@ -207,8 +207,8 @@ class _MultiKeyRun(Generic[_T]):
             task.add_done_callback(self._on_done)
             self._running[task] = lane
 
-    def _on_done(self, one: KeyRequest[_T] | asyncio.Task[_T]) -> None:
-        self._ended_requests.append(one)
+    def _on_done(self, request: KeyRequest[_T] | asyncio.Task[_T]) -> None:
+        self._ended_requests.append(request)
         if not self._wakeup.done():
             self._wakeup.set_result(None)
 
@@ -265,5 +265,5 @@ class _MultiKeyRun(Generic[_T]):
 
     def cancel(self) -> None:
         """Cancel the requests that are still running."""
-        for one in self._running:
-            one.cancel()
+        for request in self._running:
+            request.cancel()

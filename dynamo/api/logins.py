@@ -214,14 +214,19 @@ class LoginChecker:
         return user is not None and not user.has_permission(permission, ANY)
 
     def granted_permissions(
-        self, credentials: LoginCredentials | None, asked: tuple[Permission, ...], scope: Scope
+        self,
+        credentials: LoginCredentials | None,
+        permissions: tuple[Permission, ...],
+        scope: Scope,
     ) -> tuple[Permission, ...]:
-        """The permissions in `asked` that a logged-in caller has on a scope."""
+        """Those of `permissions` that a logged-in caller has on a scope."""
         if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
-            return asked
+            return permissions
         user = credentials and self._recognised_user(credentials)
         return tuple(
-            permission for permission in asked if user and user.has_permission(permission, scope)
+            permission
+            for permission in permissions
+            if user and user.has_permission(permission, scope)
         )
 
     def allowed_channels(self, credentials: LoginCredentials | None) -> ChannelGrants:

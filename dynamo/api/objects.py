@@ -124,7 +124,7 @@ class ObjectService:
     def get(
         self,
         key: Key,
-        asked: RequestOptions,
+        options: RequestOptions,
         scope: RequestScope,
         query: MemberQuery = EVERY_MEMBER,
     ) -> Work[ObjectView]:
@@ -133,13 +133,13 @@ class ObjectService:
         If the key holds a large collection, `query` selects the members to read.
         """
         return self.read(
-            key, asked, scope, self.view_of_finished_read, self._read_in_steps, (query,)
+            key, options, scope, self.view_of_finished_read, self._read_in_steps, (query,)
         )
 
     def read(
         self,
         key: Key,
-        asked: RequestOptions,
+        options: RequestOptions,
         scope: RequestScope,
         make_result: Callable[[KeyRequest[Any]], _T],
         make_result_in_steps: Callable[[KeyRequest[Any]], Coroutine[Any, Any, _T]] | None = None,
@@ -151,7 +151,9 @@ class ObjectService:
             Overloaded: too many large values are being read.
         """
         properties = self._properties(key.bucket_type, key.bucket)
-        request: KeyRequest[Any] = self._coordinator.get(key, properties.read_quorum(asked), scope)
+        request: KeyRequest[Any] = self._coordinator.get(
+            key, properties.read_quorum(options), scope
+        )
         request.conflicts, request.make_result, request.make_result_in_steps = (
             properties.conflicts,
             make_result,
@@ -225,7 +227,7 @@ class ObjectService:
         return content
 
     async def require_condition(
-        self, key: Key, condition: Condition, asked: RequestOptions, scope: RequestScope
+        self, key: Key, condition: Condition, options: RequestOptions, scope: RequestScope
     ) -> float:
         """Read the key and check a write's condition. Returns the seconds left for the write.
 
@@ -236,14 +238,14 @@ class ObjectService:
             ConditionFailed: the condition does not hold.
             QuorumError: only stand-ins say that the key is absent, and its bucket has no siblings.
         """
-        remaining, _ = await self._check_by_read(key, condition, asked, scope)
+        remaining, _ = await self._check_by_read(key, condition, options, scope)
         return remaining.timeout_s
 
     async def _check_by_read(
         self,
         key: Key,
         condition: Condition,
-        asked: RequestOptions,
+        options: RequestOptions,
         scope: RequestScope,
         attempt: Attempt | None = None,
     ) -> tuple[RequestScope, bool]:
@@ -253,7 +255,9 @@ class ObjectService:
         """
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + scope.timeout_s
-        view = await self.read(key, asked, scope, self.view_of_finished_read, self._read_uncounted)
+        view = await self.read(
+            key, options, scope, self.view_of_finished_read, self._read_uncounted
+        )
         remaining_s = deadline_s - clock_s()
         if remaining_s <= 0:
             raise DeadlineExceeded(definite=True)
@@ -274,7 +278,7 @@ class ObjectService:
         key: Key,
         value: Value,
         context: Context | None,
-        asked: RequestOptions,
+        options: RequestOptions,
         scope: RequestScope,
         *,
         return_object: bool = False,
@@ -293,25 +297,25 @@ class ObjectService:
             ObjectTooLarge: the value with its metadata exceeds `object_bytes_max`.
         """
         properties = self._properties(key.bucket_type, key.bucket)
-        quorum = properties.write_quorum(asked)
+        quorum = properties.write_quorum(options)
         if attempt is not None and self._needs_record(attempt, properties):
             put = partial(
                 self.put,
                 key,
                 value,
                 context,
-                asked,
+                options,
                 return_object=return_object,
                 condition=condition,
             )
-            return self._retry_if_recorded(put, key, attempt, asked, scope)
+            return self._retry_if_recorded(put, key, attempt, options, scope)
         if (size_bytes := value_bytes(value)) > self._bytes_max:
             raise ObjectTooLarge(
                 f"object size must be at most {self._bytes_max} bytes, got {size_bytes}"
             )
         if len(value.body) > VALUE_BYTES:
             self._large_reads.remember_large(key)
-        if (at_ms := expires_at_ms(self._node, properties, asked)) is not None:
+        if (at_ms := expires_at_ms(self._node, properties, options)) is not None:
             value = replace(value, expires_at_ms=at_ms)
         compress = properties.compression and self._node.view.level >= Feature.COMPRESSION.level
         alias = None if attempt is None or properties.consistent else attempt.alias
@@ -319,13 +323,13 @@ class ObjectService:
             encoded = encode_value(
                 value, compress=compress, policy=properties.conflicts, alias=alias
             )
-            read = properties.read_quorum(asked)
+            read = properties.read_quorum(options)
             operation = make_replace_operation(
                 key, encoded, context, condition, properties, read, returns_state=return_object
             )
             if not operation.is_ordered:
-                return self._put_if(key, value, context, operation, asked, scope, attempt)
-            operation = with_attempt(operation, attempt, value, asked.ttl_s)
+                return self._put_if(key, value, context, operation, options, scope, attempt)
+            operation = with_attempt(operation, attempt, value, options.ttl_s)
             return self._object_requests.update(
                 key, operation, read, quorum, scope, attempt
             ).with_result(partial(self._replace_result, at_ms))
@@ -354,7 +358,7 @@ class ObjectService:
         write: Callable[..., Work[_T]],
         key: Key,
         attempt: Attempt,
-        asked: RequestOptions,
+        options: RequestOptions,
         scope: RequestScope,
     ) -> _T:
         """Run a retry after its window has ended, if the key still shows an earlier attempt."""
@@ -362,7 +366,7 @@ class ObjectService:
         deadline_s = clock_s() + scope.timeout_s
         view = await self.read(
             key,
-            asked,
+            options,
             RequestScope(scope.timeout_s),
             self.view_of_finished_read,
             self._read_uncounted,
@@ -382,7 +386,7 @@ class ObjectService:
         value: Value,
         context: Context | None,
         operation: ReplaceObject,
-        asked: RequestOptions,
+        options: RequestOptions,
         scope: RequestScope,
         attempt: Attempt | None,
     ) -> PutResult:
@@ -393,14 +397,14 @@ class ObjectService:
         # Check the condition by a read first if the coordinator cannot check it (low feature
         # level), or if there is a session token: only a read searches for the session's writes.
         if scope.session is not None or not is_at_one_node:
-            scope, seems_absent = await self._check_by_read(key, condition, asked, scope, attempt)
+            scope, seems_absent = await self._check_by_read(key, condition, options, scope, attempt)
         if not is_at_one_node:
-            stored = await self.put(key, value, context, asked, scope, return_object=returns)
+            stored = await self.put(key, value, context, options, scope, return_object=returns)
             if seems_absent:
                 replication = structs.replace(stored.replication, is_from_stand_ins=True)
                 return stored._replace(replication=replication)
             return stored
-        read, write = properties.read_quorum(asked), properties.write_quorum(asked)
+        read, write = properties.read_quorum(options), properties.write_quorum(options)
         request = self._object_requests.update(key, operation, read, write, scope, attempt)
         stored = await request.with_result(partial(self._replace_result, value.expires_at_ms))
         if returns and stored.view is None:
@@ -441,7 +445,7 @@ class ObjectService:
     async def touch(
         self,
         key: Key,
-        asked: RequestOptions,
+        options: RequestOptions,
         scope: RequestScope,
         attempt: Attempt | None = None,
     ) -> TouchResult:
@@ -452,16 +456,16 @@ class ObjectService:
             LevelTooLow: the cluster is at feature level 1.
         """
         properties = self._properties(key.bucket_type, key.bucket)
-        read, write = properties.read_quorum(asked), properties.write_quorum(asked)
-        if asked.ttl_s is None and not properties.default_lifetime.ttl_s:
+        read, write = properties.read_quorum(options), properties.write_quorum(options)
+        if options.ttl_s is None and not properties.default_lifetime.ttl_s:
             raise BadRequest(
                 "a touch requires ttl_s, either in the request or as a bucket property"
             )
         self._node.view.require_feature(Feature.EXPIRY)
-        at_ms = expires_at_ms(self._node, properties, asked)
+        at_ms = expires_at_ms(self._node, properties, options)
         if properties.consistent:
             if attempt is not None:
-                attempt = attempt.with_fingerprint(make_touch_marker(None), ALWAYS, asked.ttl_s)
+                attempt = attempt.with_fingerprint(make_touch_marker(None), ALWAYS, options.ttl_s)
             result = await self._object_requests.update(
                 key, TouchObject(at_ms, attempt), read, write, scope, attempt
             )
@@ -480,7 +484,7 @@ class ObjectService:
         self,
         key: Key,
         context: Context | None,
-        asked: RequestOptions,
+        options: RequestOptions,
         scope: RequestScope,
         *,
         condition: Condition | None = None,
@@ -493,17 +497,17 @@ class ObjectService:
                 not the current one.
         """
         properties = self._properties(key.bucket_type, key.bucket)
-        read, write = properties.delete_quorums(asked)
+        read, write = properties.delete_quorums(options)
         if attempt is not None and self._needs_record(attempt, properties):
-            delete = partial(self.delete, key, context, asked, condition=condition)
-            return await self._retry_if_recorded(delete, key, attempt, asked, scope)
+            delete = partial(self.delete, key, context, options, condition=condition)
+            return await self._retry_if_recorded(delete, key, attempt, options, scope)
         is_decided = properties.consistent
         alias = None if attempt is None or properties.consistent else attempt.alias
         if condition is not None and not is_decided:
             is_decided = self.serializes_conditions and not is_context_of_other_key(context, key)
             if scope.session is not None or not is_decided:
                 scope, _ = await self._check_by_read(
-                    key, condition, asked, scope, attempt if is_decided else None
+                    key, condition, options, scope, attempt if is_decided else None
                 )
         if is_decided:
             now_ms = self._node.wall_ms()

@@ -120,10 +120,10 @@ class OperationRunner:
         except Overloaded as error:
             return [error.with_traceback(None)] * len(steps)
         return [
-            self._count_lookups(one, len(operations))
-            if is_seen and not isinstance(one, DynamoError)
-            else one
-            for (_, operations), is_seen, one in zip(steps, reads, done, strict=True)
+            self._count_lookups(outcome, len(operations))
+            if is_seen and not isinstance(outcome, DynamoError)
+            else outcome
+            for (_, operations), is_seen, outcome in zip(steps, reads, done, strict=True)
         ]
 
     def begin(
@@ -238,7 +238,7 @@ def _may_change(operations: Sequence[Operation]) -> bool:
 
 
 def _queries_of(looks: Sequence[Operation]) -> list[MemberQuery]:
-    return [one.query for one in looks if type(one) is ReadKey and one.query is not None]
+    return [look.query for look in looks if type(look) is ReadKey and look.query is not None]
 
 
 def _merge_consecutive_reads(
@@ -261,7 +261,10 @@ def _merge_consecutive_reads(
 def _defer_announcements(operations: Sequence[Operation]) -> Sequence[Operation]:
     if any(map(is_list_push, operations)):
         raise PipelineOrderViolation
-    return [replace(one, is_early=True) if type(one) is Script else one for one in operations]
+    return [
+        replace(operation, is_early=True) if type(operation) is Script else operation
+        for operation in operations
+    ]
 
 
 def combined_error_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoError | None:
@@ -269,14 +272,16 @@ def combined_error_of(steps: Sequence[Step], done: Sequence[Done]) -> DynamoErro
 
     The error is `definite` only if none of them can have had an effect.
     """
-    errors = [one for one in done if isinstance(one, DynamoError)]
+    errors = [outcome for outcome in done if isinstance(outcome, DynamoError)]
     if not errors:
         return None
-    updates = [one for step, one in zip(steps, done, strict=True) if _may_change(step[1])]
-    indefinite = [one for one in updates if isinstance(one, DynamoError) and not one.definite]
+    updates = [outcome for step, outcome in zip(steps, done, strict=True) if _may_change(step[1])]
+    indefinite = [
+        outcome for outcome in updates if isinstance(outcome, DynamoError) and not outcome.definite
+    ]
     if indefinite:
         return indefinite[0]
-    if not all(isinstance(one, DynamoError) for one in updates):
+    if not all(isinstance(outcome, DynamoError) for outcome in updates):
         return OutcomeUnknown(f"some keys were written, but {len(errors)} failed: {errors[0]}")
     errors[0].definite = True
     return errors[0]

@@ -125,7 +125,7 @@ class PopRunner:
             seen = await self._databases.run_key_operations(steps, deadline_s, client.memory)
         finally:
             client.memory.release()
-        return [key for key, one in zip(keys, seen, strict=True) if one.found is not None]
+        return [key for key, result in zip(keys, seen, strict=True) if result.found is not None]
 
     async def _pop_when_woken(self, request: PopRequest, client: PopClient) -> PopResult | None:
         """Try to pop from the keys for which the blocked client was woken.

@@ -54,20 +54,20 @@ class QueryService:
         bucket: Bucket,
         query: RangeQuery,
         timeout_s: float,
-        wanted: int | None = None,
+        max_rows: int | None = None,
         term_regex: bytes | None = None,
         *,
-        asked: RequestOptions = NO_OPTIONS,
+        options: RequestOptions = NO_OPTIONS,
         completeness: Completeness | None = None,
         is_exact: bool = False,
     ) -> AsyncGenerator[list[bytes], None]:
-        """The query's first `wanted` rows, or all, in order and in pages (`KeyLister.find_rows`).
+        """The query's first `max_rows` rows, or all, in order and in pages (`KeyLister.find_rows`).
 
         Raises:
             LevelTooLow: the feature level is below 3. All errors here precede the first page.
             UnknownBucketType: the bucket's type is not active.
             BadRequest: `term_regex` is not valid, or the terms are integers.
-            QuorumTooLarge: `asked` requires more than N replicas.
+            QuorumTooLarge: `options` requires more than N replicas.
         """
         self._view.require_feature(Feature.QUERIES)
         properties = self._buckets.properties(*bucket)
@@ -78,25 +78,25 @@ class QueryService:
         self._traffic.record_listing(bucket)
         pages = self._key_lister.find_rows(
             query,
-            properties.read_quorum(asked),
+            properties.read_quorum(options),
             properties.conflicts,
             timeout_s=timeout_s,
-            wanted=None if terms else wanted,
+            max_rows=None if terms else max_rows,
             completeness=completeness,
             is_exact=is_exact,
         )
-        return _filter_pages(pages, terms, query.field, wanted) if terms else pages
+        return _filter_pages(pages, terms, query.field, max_rows) if terms else pages
 
 
 async def _filter_pages(
     pages: AsyncGenerator[list[bytes], None],
     terms: IndexTermFilter,
     field: bytes,
-    wanted: int | None,
+    max_rows: int | None,
 ) -> AsyncGenerator[list[bytes], None]:
     async with aclosing(pages):
         async for page in pages:
-            if rows := (await terms.select(field, page))[:wanted]:
+            if rows := (await terms.select(field, page))[:max_rows]:
                 yield rows
-                if (wanted := wanted and wanted - len(rows)) == 0:
+                if (max_rows := max_rows and max_rows - len(rows)) == 0:
                     return

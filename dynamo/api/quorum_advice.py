@@ -32,7 +32,7 @@ class Access(enum.Flag):
 
 
 def weaker_quorums(
-    view: ClusterView, error: QuorumError, key: Key, asked: RequestOptions, access: Access
+    view: ClusterView, error: QuorumError, key: Key, options: RequestOptions, access: Access
 ) -> dict[str, int]:
     """The parameters to override; empty if none are known to work.
 
@@ -44,8 +44,8 @@ def weaker_quorums(
     properties = view.properties.properties_of(Bucket(key.bucket_type, key.bucket))
     if properties is None or properties.consistent:
         return {}
-    n = min(properties.n_val, asked.n_val or properties.n_val)
-    sloppy = properties.sloppy_quorum if asked.sloppy_quorum is None else asked.sloppy_quorum
+    n = min(properties.n_val, options.n_val or properties.n_val)
+    sloppy = properties.sloppy_quorum if options.sloppy_quorum is None else options.sloppy_quorum
     sloppy = sloppy and Access.QUERY not in access
     bounds = _attainable(view, key, n, sloppy=sloppy)
     missed = error.what.lower()
@@ -62,7 +62,7 @@ def weaker_quorums(
         return {}
     # Lower one at a time, because setting `r` or `w` changes the effect of `rw` and of `dw`.
     lowered: dict[str, int] = {}
-    while change := _next_change(properties, replace(asked, **lowered), access, bounds):
+    while change := _next_change(properties, replace(options, **lowered), access, bounds):
         lowered.update(change)
     return lowered
 
@@ -78,19 +78,21 @@ def _attainable(view: ClusterView, key: Key, n: int, *, sloppy: bool) -> Attaina
 
 
 def _next_change(
-    properties: Properties, asked: RequestOptions, access: Access, bounds: AttainableQuorum
+    properties: Properties, options: RequestOptions, access: Access, bounds: AttainableQuorum
 ) -> dict[str, int]:
     """The first parameter that exceeds its bound, with that bound; empty if there is none."""
     is_delete = Access.DELETE in access
     if Access.READ in access:
-        read = properties.delete_quorums(asked)[0] if is_delete else properties.read_quorum(asked)
+        read = (
+            properties.delete_quorums(options)[0] if is_delete else properties.read_quorum(options)
+        )
         # Without `notfound_ok`, only replicas that have the key count, and there may be just one.
         limits = bounds if read.notfound_ok else AttainableQuorum(1, 0, 1)
         if change := _first_excess(limits, r=read.r, pr=read.pr, node_confirms=read.node_confirms):
             return change
     if Access.WRITE not in access:
         return {}
-    write = properties.delete_quorums(asked)[1] if is_delete else properties.write_quorum(asked)
+    write = properties.delete_quorums(options)[1] if is_delete else properties.write_quorum(options)
     change = _first_excess(
         bounds, w=write.w, pw=write.pw, node_confirms=write.node_confirms, dw=write.dw
     )

@@ -68,10 +68,10 @@ class ScriptStore:
     async def fetch_into_cache(self, shas: Collection[bytes], timeout_s: float) -> None:
         """Load these scripts from the cluster into the cache. Unknown scripts are skipped."""
         deadline_s = self._clock_s() + timeout_s
-        wanted = {sha for sha in shas if _SHA.fullmatch(sha) and sha not in self._cache}
-        for key in sorted(set(map(script_storage_key, wanted))):
+        uncached = {sha for sha in shas if _SHA.fullmatch(sha) and sha not in self._cache}
+        for key in sorted(set(map(script_storage_key, uncached))):
             for sha, field in (await self._read(key, deadline_s)).items():
-                if sha in wanted and sha not in self._cache and script_sha1(field.text) == sha:
+                if sha in uncached and sha not in self._cache and script_sha1(field.text) == sha:
                     self._cache_source(sha, field.text)
 
     async def store(self, source: bytes, timeout_s: float) -> None:

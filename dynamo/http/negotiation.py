@@ -80,9 +80,9 @@ def choose_media_type(accept: str | None, offers: tuple[str, ...]) -> str | None
 
 
 def _choose(accept: str, offers: tuple[str, ...]) -> str | None:
-    for wanted in _by_quality(accept):
+    for media_range in _by_quality(accept):
         for offer in offers:
-            if _matches(wanted, offer.partition(";")[0].strip().lower()):
+            if _matches(media_range, offer.partition(";")[0].strip().lower()):
                 return offer
     return None
 
@@ -90,12 +90,12 @@ def _choose(accept: str, offers: tuple[str, ...]) -> str | None:
 _choose_cached = lru_cache(maxsize=256)(_choose)
 
 
-def _matches(wanted: str, offer: str) -> bool:
-    if wanted in (ANYTHING, "*"):
+def _matches(media_range: str, offer: str) -> bool:
+    if media_range in (ANYTHING, "*"):
         return True
-    if wanted.endswith("/*"):
-        return offer.startswith(wanted[:-1])
-    return wanted == offer
+    if media_range.endswith("/*"):
+        return offer.startswith(media_range[:-1])
+    return media_range == offer
 
 
 def _by_quality(listed: str) -> list[str]:
@@ -245,7 +245,9 @@ def has_quoted_etag(header: str) -> bool:
 def matching_etag(headers: Headers, tag: str) -> str | None:
     """The plain or gzip form of `tag` that `If-None-Match` lists; None if it lists neither."""
     listed = _TAG.findall(headers.get("If-None-Match", ""))
-    return next((one for _, one in listed if one.removesuffix(GZIP_TAG) == tag), None)
+    return next(
+        (listed_tag for _, listed_tag in listed if listed_tag.removesuffix(GZIP_TAG) == tag), None
+    )
 
 
 def parse_http_date_s(date: str | None) -> int | None:
@@ -277,12 +279,12 @@ def applicable_range_header(headers: Headers, tag: str) -> str | None:
     return headers.get("Range") if headers.get("If-Range", f'"{tag}"') == f'"{tag}"' else None
 
 
-def byte_range(wanted: str | None, size: int) -> tuple[int, int] | None:
+def byte_range(range_header: str | None, size: int) -> tuple[int, int] | None:
     """Start and end (exclusive) of the requested part of a body; None for the whole body.
 
     Several parts, malformed ones, and parts that begin beyond the end are ignored, as HTTP allows.
     """
-    match = None if wanted is None else _RANGE.fullmatch(wanted.strip())
+    match = None if range_header is None else _RANGE.fullmatch(range_header.strip())
     if match is None:
         return None
     first, last = match.groups()

@@ -49,7 +49,7 @@ class ObjectParameters(msgspec.Struct, frozen=True):
     """The query of a request for an object.
 
     Attributes:
-        asked: the quorum and TTL options that the query gives.
+        options: the quorum and TTL options that the query gives.
         timeout_ms: for the whole request; None if it is not given.
         vtag: the tag of the one sibling to show.
         return_body: whether a write answers with what a read would show.
@@ -59,7 +59,7 @@ class ObjectParameters(msgspec.Struct, frozen=True):
         session: from the `X-Dynamo-Session` header; `parse_parameters` never sets it.
     """
 
-    asked: RequestOptions = NO_OPTIONS
+    options: RequestOptions = NO_OPTIONS
     timeout_ms: int | None = None
     vtag: str | None = None
     return_body: bool = False
@@ -74,7 +74,7 @@ class ObjectParameters(msgspec.Struct, frozen=True):
         Raises:
             BadRequest: one of them was given.
         """
-        if self.asked.ttl_s is not None or self.asked.ttl_jitter is not None:
+        if self.options.ttl_s is not None or self.options.ttl_jitter is not None:
             raise BadRequest("ttl_s and ttl_jitter are supported only on writes and POST .../touch")
 
     def request_timeout_s(self, otherwise_s: float) -> float:
@@ -138,7 +138,7 @@ def _parameters(query: str) -> ObjectParameters:
     lifetime = _parse_lifetime(given, wrong)
     if wrong:
         raise BadRequest("\n".join(wrong))
-    asked = RequestOptions(
+    options = RequestOptions(
         n_val=parse_n_val(given),
         **counts,
         basic_quorum=flags["basic_quorum"],
@@ -148,7 +148,7 @@ def _parameters(query: str) -> ObjectParameters:
         ttl_jitter=lifetime.get("ttl_jitter"),
     )
     return ObjectParameters(
-        asked=NO_OPTIONS if asked == NO_OPTIONS else asked,
+        options=NO_OPTIONS if options == NO_OPTIONS else options,
         timeout_ms=timeout_ms,
         vtag=given.get("vtag"),
         return_body=given.get("returnbody") == "true",

@@ -141,7 +141,9 @@ class Router:
     def accepts_parameter(self, request: HttpRequest, parameter: str) -> bool:
         """Whether any route at a request's path accepts this query parameter or header."""
         found = self._paths.resolve(split_query(request.raw_path)[0])
-        return bool(found and any(parameter in one.route.parameters for one in found[0].values()))
+        return bool(
+            found and any(parameter in endpoint.route.parameters for endpoint in found[0].values())
+        )
 
 
 async def _reject(reason: str, _request: HttpRequest, _target: PathNames, _query: str) -> HttpReply:

@@ -306,7 +306,7 @@ class Node(NodeAssembly):
         # 4. Finish the requests coordinated here. Peers forward new writes to the next primary.
         self._serves, stats = False, self.ctx.stats
         await self._until(
-            lambda: not (self.forwarded.at_work or stats.puts_at_work or stats.gets_at_work),
+            lambda: not (self.forwarded.in_flight or stats.puts_at_work or stats.gets_at_work),
             DRAIN_S_MAX,
         )
 

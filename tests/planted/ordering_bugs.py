@@ -341,8 +341,8 @@ def write_back_passes_the_promise():
 
     def apply(right, it, key_request, *rest):
         state = right(it, key_request, *rest)
-        key_request.attempt.write_condition = (
-            key_request.attempt.write_condition if key_request.attempt.updated.is_changed else b""
+        key_request.attempt.stamp = (
+            key_request.attempt.stamp if key_request.attempt.updated.is_changed else b""
         )
         return state
 

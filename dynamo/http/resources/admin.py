@@ -105,13 +105,20 @@ class AdminHandlers:
         return report_reply(report.with_permitted_buckets(may_list))
 
     async def read_key_clocks(
-        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        trace: Trace | None,
     ) -> HttpReply:
         """GET of a key's dots and vector clock, which an ordinary quorum read finds."""
-        key, timeout_s = _key(target), wanted.request_timeout_s(self._api.config.request_timeout_s)
+        key, timeout_s = (
+            _key(target),
+            parameters.request_timeout_s(self._api.config.request_timeout_s),
+        )
         no_members = ByName(None, ())  # of a large collection, read only the member count
         read = await self._api.objects.get(
-            key, wanted.asked, RequestScope(timeout_s, trace, wanted.session), no_members
+            key, parameters.options, RequestScope(timeout_s, trace, parameters.session), no_members
         )
         return report_reply(self._admin.key_clocks_report(key, read))
 

@@ -196,8 +196,8 @@ class BucketHandlers:
         given = parse_query(query)
         # A prefix implies a listing, except in the old path, where `keys` selects the permission.
         is_implied = "prefix" in given and target.style is not PathStyle.OLD
-        wanted = given.get("keys", "true" if is_implied else None)
-        lists = wanted in ("true", "stream")
+        keys_mode = given.get("keys", "true" if is_implied else None)
+        lists = keys_mode in ("true", "stream")
         # `/riak/BUCKET` without `keys` reads only properties, so `timeout` is ignored.
         asks_keys = lists or target.style is not PathStyle.OLD
         timeout_s = _timeout_s(given, KEYS_TIMEOUT_MS) if asks_keys else 0.0
@@ -212,14 +212,14 @@ class BucketHandlers:
         if not lists:
             names = ("prefix", "sloppy_quorum", "timeout")
             request.warnings += ignored_parameters(names, given, "without keys=true")
-            if wanted is None and asks_keys:
+            if keys_mode is None and asks_keys:
                 request.warnings += (missing_listing_parameter("keys"),)
             lists_nothing = target.style is PathStyle.OLD and not first
             return NO_PATH if lists_nothing else json_reply(first)
-        asked = RequestOptions(sloppy_quorum=sloppy_quorum_of(given))
+        options = RequestOptions(sloppy_quorum=sloppy_quorum_of(given))
         prefix = given["prefix"].encode("utf-8", "surrogateescape") if "prefix" in given else None
-        pages = self._buckets.list_keys(bucket, timeout_s, asked, prefix, unsure := set[int]())
-        if wanted == "true":
+        pages = self._buckets.list_keys(bucket, timeout_s, options, prefix, unsure := set[int]())
+        if keys_mode == "true":
             return await self._buffered_reply("keys", pages, unsure, first)
         return StreamedReply(
             JSON + VARY,
@@ -236,14 +236,14 @@ class BucketHandlers:
             return NOT_ACCEPTABLE
         if not self._buckets.is_type_active(Bucket(target.bucket_type, b"")):
             return NO_BUCKET_TYPE
-        wanted = given.get("buckets")
-        if wanted not in ("true", "stream"):
+        buckets_mode = given.get("buckets")
+        if buckets_mode not in ("true", "stream"):
             request.warnings += ignored_parameters(("timeout",), given, "without buckets=true")
-            if wanted is None:
+            if buckets_mode is None:
                 request.warnings += (missing_listing_parameter("buckets"),)
             return json_reply({"buckets": []})
         pages = self._buckets.list_buckets(target.bucket_type, timeout_s, unsure := set[int]())
-        if wanted == "true":
+        if buckets_mode == "true":
             return await self._buffered_reply("buckets", pages, unsure, {})
         return StreamedReply(JSON + VARY, _stream_pages("buckets", pages, unsure, {}, old=False))
 

@@ -125,20 +125,21 @@ class BulkHandlers:
         kind: _BulkKind[_Item, _Argument, _Done],
         request: HttpRequest,
         target: PathNames,
-        wanted: ObjectParameters,
+        parameters: ObjectParameters,
     ) -> HttpReply:
         if kind.method != "PUT":
-            wanted.reject_ttl_parameters()
-        if _is_for_one_key(request, wanted):
+            parameters.reject_ttl_parameters()
+        if _is_for_one_key(request, parameters):
             return _ONLY_FOR_ONE_KEY
-        warn_if_n_val_is_ignored(self._api, request, target, wanted)
-        timeout_s = wanted.request_timeout_s(self._api.config.request_timeout_s)
+        warn_if_n_val_is_ignored(self._api, request, target, parameters)
+        timeout_s = parameters.request_timeout_s(self._api.config.request_timeout_s)
         deadline_s = self._clock_s() + timeout_s
         body = await self._bodies.read(request, within_s=timeout_s)
         if isinstance(body, HttpReply):
             return body
         items = [
-            kind.of_name(one) if isinstance(one, str) else one for one in _parse_items(body, kind)
+            kind.of_name(entry) if isinstance(entry, str) else entry
+            for entry in _parse_items(body, kind)
         ]
         results = [BulkResult(item.key, item.key_base64) for item in items]
         allowed, refusal = self._api.logins.charge_keys_up_to_rate_limit(
@@ -155,12 +156,12 @@ class BulkHandlers:
             except BadRequest as error:
                 failures.append((result, error.with_traceback(None)))
         bucket, left_s = Bucket(target.bucket_type, target.bucket), deadline_s - self._clock_s()
-        outcomes = await kind.run(bucket, arguments, wanted.asked, left_s)
-        for result, one, done in zip(begun, arguments, outcomes, strict=True):
+        outcomes = await kind.run(bucket, arguments, parameters.options, left_s)
+        for result, argument, done in zip(begun, arguments, outcomes, strict=True):
             if (
-                isinstance(one, _WRITES)
-                and one.context
-                and is_context_of_other_key(one.context, Key(*bucket, one.key))
+                isinstance(argument, _WRITES)
+                and argument.context
+                and is_context_of_other_key(argument.context, Key(*bucket, argument.key))
             ):
                 result.warning = FOREIGN_CONTEXT
             if isinstance(done, DynamoError):
@@ -172,7 +173,7 @@ class BulkHandlers:
             if isinstance(failure, QuorumError):
                 key = Key(*bucket, KeyItem(key=result.key, key_base64=result.key_base64).name())
                 access = _ACCESS[kind.method]
-                weaker = self._api.cluster.weaker_quorums(failure, key, wanted.asked, access)
+                weaker = self._api.cluster.weaker_quorums(failure, key, parameters.options, access)
             render_failure(
                 self._api, target, result, failure, is_read=kind.method == "GET", weaker=weaker
             )
@@ -214,13 +215,13 @@ _PUTS: Final = Decoder(BulkRequestBody[PutItem | str])
 _DELETES: Final = Decoder(BulkRequestBody[DeleteItem | str])
 
 
-def _is_for_one_key(request: HttpRequest, wanted: ObjectParameters) -> bool:
+def _is_for_one_key(request: HttpRequest, parameters: ObjectParameters) -> bool:
     headers = request.headers
     return (
         any(name in headers for name in (SESSION, VCLOCK))
-        or wanted.trace
-        or wanted.return_body
-        or wanted.vtag is not None
+        or parameters.trace
+        or parameters.return_body
+        or parameters.vtag is not None
     )
 
 
@@ -228,9 +229,9 @@ def _parse_items(body: bytes, kind: _BulkKind[_Item, _Argument, _Done]) -> list[
     try:
         items = from_json(body, kind.decoder).keys
     except ValueError as error:
-        one = '{"key":"a","value":"text"}' if kind.method == "PUT" else '"a"'
+        example = '{"key":"a","value":"text"}' if kind.method == "PUT" else '"a"'
         raise BadRequest(
-            f'request body must be JSON of the form {{"keys":[{one}]}}: {error!s:.300}'
+            f'request body must be JSON of the form {{"keys":[{example}]}}: {error!s:.300}'
         ) from None
     if len(items) > KEYS_MAX:
         raise BadRequest(f"a bulk request can contain at most {KEYS_MAX} keys, got {len(items)}")

@@ -61,10 +61,10 @@ class ClusterChangeHandlers:
         return _reply(await self._cluster.upgrade())
 
 
-def decode_json_body(body: bytes, wanted: type[_T]) -> _T:
+def decode_json_body(body: bytes, body_type: type[_T]) -> _T:
     """Decode a JSON body into a struct. Raises `BadRequest` if it does not match."""
     try:
-        return msgspec.json.decode(body, type=wanted)
+        return msgspec.json.decode(body, type=body_type)
     except (msgspec.DecodeError, RecursionError, UnicodeError) as error:
         raise BadRequest(
             f"request body does not match the schema in /openapi.json: {error!s:.200}"

@@ -93,7 +93,7 @@ class DatatypeHandlers:
         query: str,
         request: HttpRequest,
         target: PathNames,
-        wanted: ObjectParameters,
+        parameters: ObjectParameters,
         trace: Trace | None,
     ) -> HttpReply:
         kind = _kind_in(target, self._bucket_property(target, "datatype"))
@@ -107,12 +107,18 @@ class DatatypeHandlers:
         elif query:
             names = ("member", "max_results", "continuation")
             request.warnings += ignored_parameters(names, parse_query(query), f"on a {kind.value}")
-        require_member_limit(found := await self._fetch(target, wanted, trace, members))
-        reply = self._json_reply(target, kind, found, wanted, is_part=members is not EVERY_MEMBER)
+        require_member_limit(found := await self._fetch(target, parameters, trace, members))
+        reply = self._json_reply(
+            target, kind, found, parameters, is_part=members is not EVERY_MEMBER
+        )
         return report_replication(request, reply, found.replication)
 
     async def _update(
-        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        trace: Trace | None,
     ) -> HttpReply:
         kind = _kind_in(target, self._bucket_property(target, "datatype"))
         if isinstance(kind, HttpReply):
@@ -129,11 +135,11 @@ class DatatypeHandlers:
             made = replace(target, key=random_name(self._api.random_bits(DRAWN_BITS)).encode())
         if is_context_of_other_key(update.context, _key_of(made)):
             request.warnings += (FOREIGN_CONTEXT,)
-        found = await self._change(made, update, wanted, trace, returns=wanted.return_body)
-        if wanted.return_body:
+        found = await self._change(made, update, parameters, trace, returns=parameters.return_body)
+        if parameters.return_body:
             if found.content is None and update.context:  # a removal from a missing key succeeds
                 found = found._replace(content=Content(kind, ContentNode(), 0, None))
-            reply = self._json_reply(made, kind, found, wanted)
+            reply = self._json_reply(made, kind, found, parameters)
         else:
             reply = HttpReply(204, CHANGED.head + ttl_header_line(found.left_ms))
         reply = report_replication(request, reply, found.replication, with_header=bool(target.key))
@@ -145,15 +151,19 @@ class DatatypeHandlers:
         self,
         request: HttpRequest,
         target: PathNames,
-        wanted: ObjectParameters,
+        parameters: ObjectParameters,
         trace: Trace | None,
     ) -> HttpReply:
-        found = await self._fetch(target, wanted, trace)
+        found = await self._fetch(target, parameters, trace)
         reply = NOT_FOUND if found.content is None else _number_reply(found)
         return report_replication(request, reply, found.replication)
 
     async def _increment_counter(
-        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        trace: Trace | None,
     ) -> HttpReply:
         if not self._bucket_property(target, "allow_mult"):
             return _NO_SIBLINGS
@@ -164,9 +174,11 @@ class DatatypeHandlers:
         if not WHOLE_NUMBER.fullmatch(amount) or int(amount) not in NUMBERS:
             return _NO_AMOUNT
         update = Update((AddInteger(Kind.COUNTER, int(amount)),))
-        found = await self._change(target, update, wanted, trace, returns=wanted.return_value)
+        found = await self._change(
+            target, update, parameters, trace, returns=parameters.return_value
+        )
         done = HttpReply(204, PLAIN + ttl_header_line(found.left_ms))
-        reply = _number_reply(found) if wanted.return_value else done
+        reply = _number_reply(found) if parameters.return_value else done
         return report_replication(request, reply, found.replication)
 
     def _json_reply(
@@ -174,7 +186,7 @@ class DatatypeHandlers:
         target: PathNames,
         kind: Kind,
         found: DatatypeView,
-        wanted: ObjectParameters,
+        parameters: ObjectParameters,
         *,
         is_part: bool = False,
     ) -> HttpReply:
@@ -190,7 +202,7 @@ class DatatypeHandlers:
             document["count"] = selected.size if selected else 0
         if selected and (continuation := continuation_of(found)):
             document["continuation"] = continuation
-        if wanted.include_context and kind in (Kind.SET, Kind.MAP):
+        if parameters.include_context and kind in (Kind.SET, Kind.MAP):
             context = self._api.datatypes.encoded_context(_key_of(target), found)
             document["context"] = b2a_base64(context, newline=False).decode()
         return HttpReply(200, JSON + VARY + ttl_header_line(found.left_ms), to_json(document))
@@ -201,37 +213,37 @@ class DatatypeHandlers:
     def _fetch(
         self,
         target: PathNames,
-        wanted: ObjectParameters,
+        parameters: ObjectParameters,
         trace: Trace | None,
         members: MemberQuery = EVERY_MEMBER,
     ) -> Awaitable[DatatypeView]:
-        key, timeout_s = _key_of(target), self._timeout_s(wanted)
+        key, timeout_s = _key_of(target), self._timeout_s(parameters)
         return self._api.datatypes.read(
-            key, wanted.asked, RequestScope(timeout_s, trace, wanted.session), members
+            key, parameters.options, RequestScope(timeout_s, trace, parameters.session), members
         )
 
     def _change(
         self,
         target: PathNames,
         update: Update,
-        wanted: ObjectParameters,
+        parameters: ObjectParameters,
         trace: Trace | None,
         *,
         returns: bool,
     ) -> Awaitable[DatatypeView]:
-        key, timeout_s = _key_of(target), self._timeout_s(wanted)
+        key, timeout_s = _key_of(target), self._timeout_s(parameters)
         return self._api.datatypes.apply_operations(
             key,
             update,
-            wanted.asked,
-            RequestScope(timeout_s, trace, wanted.session),
+            parameters.options,
+            RequestScope(timeout_s, trace, parameters.session),
             return_content=returns,
         )
 
-    def _timeout_s(self, wanted: ObjectParameters) -> float:
+    def _timeout_s(self, parameters: ObjectParameters) -> float:
         """The timeout. For data types, unlike objects, Riak treats 0 as "use the default"."""
         usual_s = self._api.config.request_timeout_s
-        return wanted.request_timeout_s(usual_s) if wanted.timeout_ms else usual_s
+        return parameters.request_timeout_s(usual_s) if parameters.timeout_ms else usual_s
 
 
 def _kind_in(target: PathNames, datatype: object) -> Kind | HttpReply:

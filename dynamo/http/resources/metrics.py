@@ -132,8 +132,8 @@ def _cluster_metrics(health: Health | None) -> Iterator[MetricFamily]:
     ):
         yield GaugeMetricFamily(PREFIX + name, description, value=value)
     versions = InfoMetricFamily(PREFIX + "member", "the version that each member runs")
-    for one in health.nodes:
-        versions.add_metric([], {"member": one.node, "version": one.version or "unknown"})
+    for member in health.nodes:
+        versions.add_metric([], {"member": member.node, "version": member.version or "unknown"})
     yield versions
 
 

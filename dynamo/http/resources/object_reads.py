@@ -56,25 +56,41 @@ class ObjectReadHandlers:
         self._api = api
 
     def read(
-        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        trace: Trace | None,
     ) -> Awaitable[HttpReply]:
         """GET or HEAD of an object."""
         api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
         # As in Riak, an unknown bucket type or invalid quorum takes precedence over `timeout=0`.
-        if wanted.timeout_ms == 0:
-            api.buckets.properties(target.bucket_type, target.bucket).read_quorum(wanted.asked)
-        timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
-        work = api.objects.get(key, wanted.asked, RequestScope(timeout_s, trace, wanted.session))
-        return render_when_done(work, partial(self._answer, request, target, wanted))
+        if parameters.timeout_ms == 0:
+            api.buckets.properties(target.bucket_type, target.bucket).read_quorum(
+                parameters.options
+            )
+        timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
+        work = api.objects.get(
+            key, parameters.options, RequestScope(timeout_s, trace, parameters.session)
+        )
+        return render_when_done(work, partial(self._answer, request, target, parameters))
 
     def _answer(
-        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, view: ObjectView
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        view: ObjectView,
     ) -> HttpReply:
-        reply = self._render(request, target, wanted, view)
+        reply = self._render(request, target, parameters, view)
         return with_stand_in_header(reply) if view.is_from_stand_ins else reply
 
     def _render(
-        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, view: ObjectView
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        view: ObjectView,
     ) -> HttpReply:
         if not view.values:
             return NOT_FOUND
@@ -82,9 +98,9 @@ class ObjectReadHandlers:
             return _deleted_reply(view)
         if view.content is not None:
             view = with_datatype_rendered(view)
-        if wanted.vtag is not None:
+        if parameters.vtag is not None:
             # A vtag copied from an ETag may have the gzip suffix.
-            tag = wanted.vtag.removesuffix(GZIP_TAG)
+            tag = parameters.vtag.removesuffix(GZIP_TAG)
             chosen = [entry for entry in view.values if etag_of_dot(entry[0]) == tag]
             if not chosen:
                 return NO_SIBLING

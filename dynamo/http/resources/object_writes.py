@@ -101,7 +101,11 @@ class ObjectWriteHandlers:
         self._bodies = bodies
 
     def store(
-        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        trace: Trace | None,
     ) -> Awaitable[HttpReply]:
         """PUT or POST of an object. If the path has no key, a random one is made."""
         api, storing = self._api, request.derived[_parse_put_headers]
@@ -110,8 +114,8 @@ class ObjectWriteHandlers:
         context = _context_for(request, target)
         # Riak refuses a wrong type or quorum before it looks at anything else.
         properties = api.buckets.properties(target.bucket_type, target.bucket)
-        if wanted is not NO_PARAMETERS:
-            properties.write_quorum(wanted.asked)
+        if parameters is not NO_PARAMETERS:
+            properties.write_quorum(parameters.options)
         if not storing.is_acceptable:
             return as_awaitable(NOT_ACCEPTABLE)
         attempt = attempt_of(api, request, target)
@@ -126,9 +130,9 @@ class ObjectWriteHandlers:
                 Key(at.bucket_type, at.bucket, at.key),
                 described.to_value(body, links, api.wall_ms()),
                 context,
-                wanted.asked,
-                RequestScope(timeout_s, trace, wanted.session),
-                return_object=wanted.return_body,
+                parameters.options,
+                RequestScope(timeout_s, trace, parameters.session),
+                return_object=parameters.return_body,
                 condition=condition,
                 attempt=attempt,
             )
@@ -137,14 +141,14 @@ class ObjectWriteHandlers:
                 return PendingReply(work, answer)
             return render_when_done(work, answer)
 
-        timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
+        timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
         condition = _condition_for(request) if request.derived[_has_conditions] else None
         if condition is not None and not target.key:  # a generated key does not exist yet
             mismatch = find_mismatch(condition, _ABSENT)
             require_match(mismatch, is_from_stand_ins=False, is_consistent=False)
             condition = None
-        if wanted is not NO_PARAMETERS and condition is None and not properties.consistent:
-            request.warnings += _read_option_warnings(wanted.asked)
+        if parameters is not NO_PARAMETERS and condition is None and not properties.consistent:
+            request.warnings += _read_option_warnings(parameters.options)
         if storing.has_media_type and (body := self._bodies.read_if_complete(request)) is not None:
             return put(body, timeout_s)
 
@@ -154,14 +158,17 @@ class ObjectWriteHandlers:
             if condition is not None and attempt is None:
                 key = Key(target.bucket_type, target.bucket, target.key)
                 timeout_s = await api.objects.require_condition(
-                    key, condition, wanted.asked, RequestScope(timeout_s, trace, wanted.session)
+                    key,
+                    condition,
+                    parameters.options,
+                    RequestScope(timeout_s, trace, parameters.session),
                 )
             if not storing.has_media_type:
                 media_type = request.headers["Content-Type"].partition(";")[0]
                 return text_reply(
                     415, f'"{media_type}" is not a valid media type for the Content-type header.\n'
                 )
-            return await put(*await self._read_body(request, wanted, timeout_s))
+            return await put(*await self._read_body(request, parameters, timeout_s))
 
         return later(timeout_s)
 
@@ -195,7 +202,11 @@ class ObjectWriteHandlers:
         return HttpReply(200 if value.body else 204, head, value.body)
 
     async def touch(
-        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        trace: Trace | None,
     ) -> HttpReply:
         """POST to the path `touch` of an object."""
         if request.content_length:
@@ -203,16 +214,20 @@ class ObjectWriteHandlers:
         api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
         if VCLOCK in request.headers and api.buckets.properties(*key[:2]).consistent:
             return text_reply(400, _TOUCH_WITH_CONTEXT)
-        timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
+        timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
         attempt = attempt_of(api, request, target, is_touch=True)
         touched = await api.objects.touch(
-            key, wanted.asked, RequestScope(timeout_s, trace, wanted.session), attempt
+            key, parameters.options, RequestScope(timeout_s, trace, parameters.session), attempt
         )
         reply = HttpReply(204, ttl_header_line(touched.left_ms)) if touched else NOT_FOUND
         return report_replication(request, reply, touched.replication)
 
     async def delete(
-        self, request: HttpRequest, target: PathNames, wanted: ObjectParameters, trace: Trace | None
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        trace: Trace | None,
     ) -> HttpReply:
         """DELETE of an object, or POST to its path `delete`."""
         has_body = request.content_length or "Transfer-Encoding" in request.headers
@@ -221,15 +236,15 @@ class ObjectWriteHandlers:
         context = _context_for(request, target)
         api = self._api
         properties = api.buckets.properties(target.bucket_type, target.bucket)
-        properties.delete_quorums(wanted.asked)
-        timeout_s = wanted.request_timeout_s(api.config.request_timeout_s)
+        properties.delete_quorums(parameters.options)
+        timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
         condition = _condition_for(request) if request.derived[_has_conditions] else None
         key = Key(target.bucket_type, target.bucket, target.key)
         deleted = await api.objects.delete(
             key,
             context,
-            wanted.asked,
-            RequestScope(timeout_s, trace, wanted.session),
+            parameters.options,
+            RequestScope(timeout_s, trace, parameters.session),
             condition=condition,
             attempt=attempt_of(api, request, target),
         )
@@ -250,13 +265,13 @@ class ObjectWriteHandlers:
         return reply
 
     async def _read_body(
-        self, request: HttpRequest, wanted: ObjectParameters, timeout_s: float
+        self, request: HttpRequest, parameters: ObjectParameters, timeout_s: float
     ) -> tuple[bytes | HttpReply, float]:
         """Read the body. Returns it or an error reply, and the seconds left for the write.
 
         A timeout that the client has given also runs while the body arrives.
         """
-        if wanted.timeout_ms is None:
+        if parameters.timeout_ms is None:
             return await self._bodies.read(request), timeout_s
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + timeout_s
@@ -289,10 +304,10 @@ def _condition_for(request: HttpRequest) -> Condition:
 
 
 @lru_cache(maxsize=256)
-def _read_option_warnings(asked: RequestOptions) -> tuple[str, ...]:
+def _read_option_warnings(options: RequestOptions) -> tuple[str, ...]:
     """Warnings for the read options of a write that does not read the key."""
     return tuple(
         ignored_parameter(name, "on an unconditional write")
         for name in ("r", "pr", "basic_quorum", "notfound_ok")
-        if getattr(asked, name) is not None
+        if getattr(options, name) is not None
     )

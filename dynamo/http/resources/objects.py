@@ -40,15 +40,15 @@ Handle = Callable[[HttpRequest, PathNames, ObjectParameters, Trace | None], Awai
 
 
 def warn_if_n_val_is_ignored(
-    api: Api, request: HttpRequest, target: PathNames, wanted: ObjectParameters
+    api: Api, request: HttpRequest, target: PathNames, parameters: ObjectParameters
 ) -> None:
     """Add a warning if a request asks for more replicas than its bucket has."""
-    if wanted.asked.n_val is None:
+    if parameters.options.n_val is None:
         return
     bucket = Bucket(target.bucket_type, target.bucket)
     if api.buckets.is_type_active(bucket):
         n_val = api.buckets.properties(*bucket).n_val
-        if wanted.asked.n_val > n_val:
+        if parameters.options.n_val > n_val:
             request.warnings += (
                 ignored_parameter("n_val", f"above the bucket's n_val of {n_val}"),
             )
@@ -89,32 +89,32 @@ class ObjectHandlers:
         takes_ttl: bool = True,
     ) -> Awaitable[HttpReply]:
         """Call `handle` with the parsed query, trace and session. Not a coroutine, for speed."""
-        wanted = NO_PARAMETERS
+        parameters = NO_PARAMETERS
         if query:
-            wanted = parse_parameters(query)
+            parameters = parse_parameters(query)
             if not takes_ttl:
-                wanted.reject_ttl_parameters()
-            warn_if_n_val_is_ignored(self._api, request, target, wanted)
+                parameters.reject_ttl_parameters()
+            warn_if_n_val_is_ignored(self._api, request, target, parameters)
         if SESSION in request.headers:
             handle = partial(self._run_in_session, handle)
         if REQUEST_ID in request.headers:
             handle = partial(self._run_with_request_id, handle)
-        if wanted.trace:
-            return self._run_traced(handle, request, target, wanted)
-        return handle(request, target, wanted, None)
+        if parameters.trace:
+            return self._run_traced(handle, request, target, parameters)
+        return handle(request, target, parameters, None)
 
     async def _run_in_session(
         self,
         handle: Handle,
         request: HttpRequest,
         target: PathNames,
-        wanted: ObjectParameters,
+        parameters: ObjectParameters,
         trace: Trace | None,
     ) -> HttpReply:
         """Call `handle` with the request's session, and add the updated token to the reply."""
         session = self._api.objects.decode_session_token(request.headers[SESSION])
         try:
-            reply = await handle(request, target, replace(wanted, session=session), trace)
+            reply = await handle(request, target, replace(parameters, session=session), trace)
         except ConditionFailed as failed:  # the check has read the key, so the token is still due
             reply = reply_for_error(failed, request.method)
         return reply._replace(head=f"{reply.head}{SESSION}: {session.to_token()}\r\n")
@@ -124,25 +124,25 @@ class ObjectHandlers:
         handle: Handle,
         request: HttpRequest,
         target: PathNames,
-        wanted: ObjectParameters,
+        parameters: ObjectParameters,
         trace: Trace | None,
     ) -> Awaitable[HttpReply]:
         """Call `handle`, and log the request under its id."""
         key = Key(target.bucket_type, target.bucket, target.key)
-        answer = partial(handle, request, target, wanted, trace)
+        answer = partial(handle, request, target, parameters, trace)
         return self._api.run_with_request_id(
             request.headers[REQUEST_ID], request.method, key, answer
         )
 
     async def _run_traced(
-        self, handle: Handle, request: HttpRequest, target: PathNames, wanted: ObjectParameters
+        self, handle: Handle, request: HttpRequest, target: PathNames, parameters: ObjectParameters
     ) -> HttpReply:
         """Call `handle`, wait for all replicas, and add their trace to the answer or the error."""
         clock_s = asyncio.get_running_loop().time
         trace = self._api.objects.new_trace()
-        until_s = clock_s() + wanted.request_timeout_s(self._api.config.request_timeout_s)
+        until_s = clock_s() + parameters.request_timeout_s(self._api.config.request_timeout_s)
         try:
-            reply = await handle(request, target, wanted, trace)
+            reply = await handle(request, target, parameters, trace)
         except DynamoError as error:
             await trace.wait_for_all_answers(until_s)
             trace.attach_to(error)

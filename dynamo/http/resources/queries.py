@@ -53,14 +53,14 @@ class _ResultRenderer:
     def __init__(
         self,
         query: RangeQuery,
-        wanted: int | None,
+        max_rows: int | None,
         completeness: Completeness | None,
         *,
         with_terms: bool,
     ) -> None:
         self.name = "results" if with_terms else "keys"
         self._query = query
-        self._rows_left = wanted
+        self._rows_left = max_rows
         self._completeness = completeness
         self._last_row = b""
 
@@ -104,31 +104,31 @@ class QueryHandlers:
         if not self._api.buckets.is_type_active(bucket):
             return NO_BUCKET_TYPE
         try:
-            wanted, with_terms = _parse_max_results(given), _parse_flag("return_terms", given)
+            max_rows, with_terms = _parse_max_results(given), _parse_flag("return_terms", given)
             _parse_flag("pagination_sort", given)  # only validated: results are always sorted
             completeness = Completeness() if _parse_flag("allow_partial", given) else None
         except BadRequest as error:
             return text_reply(400, str(error))  # Riak ends these texts without a line break
-        asked = term_query(bucket, target.field, target.key, target.last or target.key)
+        range_query = term_query(bucket, target.field, target.key, target.last or target.key)
         if continuation := given.get("continuation"):
-            asked = asked.resume_after(continuation)
+            range_query = range_query.resume_after(continuation)
         regex = given.get("term_regex")
         pattern = None if regex is None else regex.encode("utf-8", "surrogateescape")
         pages = self._api.queries.find_rows(
             bucket,
-            asked,
+            range_query,
             _timeout_s(given),
-            wanted,
+            max_rows,
             pattern,
-            asked=self._quorum_options(request, bucket, given),
+            options=self._quorum_options(request, bucket, given),
             completeness=completeness,
             is_exact=target.key == (target.last or target.key),
         )
-        with_terms = with_terms and asked.field != KEYS  # there, each key is its own term
+        with_terms = with_terms and range_query.field != KEYS  # there, each key is its own term
         if with_terms and not target.last:
             with_terms = False
             request.warnings += (ignored_parameter("return_terms", "except in range queries"),)
-        results = _ResultRenderer(asked, wanted, completeness, with_terms=with_terms)
+        results = _ResultRenderer(range_query, max_rows, completeness, with_terms=with_terms)
         if given.get("stream") == "true":
             return StreamedReply(_MULTIPART + VARY, _stream_pages(pages, results))
         if negotiate_media_type(request.headers, ("application/json",)) is None:
@@ -150,14 +150,14 @@ class QueryHandlers:
         """The query's `r`. An invalid one only warns, because releases before 0.8 ignored it."""
         properties = self._api.buckets.properties(*bucket)
         try:
-            asked = RequestOptions(r=parse_r(given))
-            if asked.r is not None:
-                properties.read_quorum(asked)
+            options = RequestOptions(r=parse_r(given))
+            if options.r is not None:
+                properties.read_quorum(options)
         except BadRequest:
             reason = "unless it is a quorum name or a number up to the bucket's n_val"
             request.warnings += (ignored_parameter("r", reason),)
             return NO_OPTIONS
-        return asked
+        return options
 
 
 async def _stream_pages(

@@ -50,14 +50,14 @@ def weaker_quorums_for(
         return {}
     query = split_query(request.raw_path)[1]
     is_query = Access.QUERY in access
-    asked = NO_OPTIONS
+    options = NO_OPTIONS
     with suppress(BadRequest):  # the handler has ignored the invalid parameter too
         if is_query:
-            asked = RequestOptions(r=parse_r(parse_query(query)))
+            options = RequestOptions(r=parse_r(parse_query(query)))
         else:
-            asked = parse_parameters(query).asked
+            options = parse_parameters(query).options
     key = Key(target.bucket_type, target.bucket, b"" if is_query else target.key)
-    return api.cluster.weaker_quorums(error, key, asked, access)
+    return api.cluster.weaker_quorums(error, key, options, access)
 
 
 def access_of(request: HttpRequest, path: str, parameters: Container[str]) -> Access:

@@ -76,10 +76,10 @@ class ImportExportHandlers:
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply:
         """GET of a Redis key's exact value and its expiry, in MessagePack, for an export."""
-        wanted, timeout_s = self._parse_query(request, target, query)
+        parameters, timeout_s = self._parse_query(request, target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
         found = await self._api.datatypes.read(
-            key, wanted.asked, RequestScope(timeout_s), query=parse_member_query(query)
+            key, parameters.options, RequestScope(timeout_s), query=parse_member_query(query)
         )
         require_member_limit(found)
         value = None if found.content is None else redis_value_of(found.content)
@@ -99,7 +99,7 @@ class ImportExportHandlers:
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply:
         """POST of a page of Redis keys. Each key's value and expiry are written atomically."""
-        api, (wanted, timeout_s) = self._api, self._parse_query(request, target, query)
+        api, (parameters, timeout_s) = self._api, self._parse_query(request, target, query)
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
@@ -115,7 +115,7 @@ class ImportExportHandlers:
             A timeout in the middle of a write would leave its outcome unknown.
             """
             update = Update(writes[at].operations(now_ms), is_atomic=True, confirms=False)
-            return api.datatypes.update(keys[at], update, wanted.asked, timeout_s)
+            return api.datatypes.update(keys[at], update, parameters.options, timeout_s)
 
         allowed, refusal = api.logins.charge_keys_up_to_rate_limit(
             request.derived[credentials_in], len(keys)
@@ -127,7 +127,9 @@ class ImportExportHandlers:
             if isinstance(outcome, DynamoError):
                 render_failure(api, target, result, outcome, is_read=False)
             else:
-                result.status = 204 if write.replaces or any(one.number for one in outcome) else 412
+                result.status = (
+                    204 if write.replaces or any(applied.number for applied in outcome) else 412
+                )
         failed = sum(result.error is not None for result in results)
         return HttpReply(200, JSON + VARY, bulk.to_json(bulk.BulkResponseBody(failed, results)))
 
@@ -135,7 +137,7 @@ class ImportExportHandlers:
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply:
         """POST of one change to a Redis key."""
-        wanted, timeout_s = self._parse_query(request, target, query)
+        parameters, timeout_s = self._parse_query(request, target, query)
         key = Key(target.bucket_type, target.bucket, target.key)
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
@@ -145,7 +147,7 @@ class ImportExportHandlers:
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
             raise BadRequest(f"invalid edit operation: {error!s:.200}") from error
         update = Update((operation,))
-        [result] = await self._api.datatypes.update(key, update, wanted.asked, timeout_s)
+        [result] = await self._api.datatypes.update(key, update, parameters.options, timeout_s)
         if result.refusal is not None:
             raise BadRequest(result.reason)
         if not result.number and isinstance(operation, Remove | RemoveElements | SetText):
@@ -155,14 +157,14 @@ class ImportExportHandlers:
     def _parse_query(
         self, request: HttpRequest, target: PathNames, query: str
     ) -> tuple[ObjectParameters, float]:
-        wanted = parse_parameters(query)
-        wanted.reject_ttl_parameters()
-        warn_if_n_val_is_ignored(self._api, request, target, wanted)
+        parameters = parse_parameters(query)
+        parameters.reject_ttl_parameters()
+        warn_if_n_val_is_ignored(self._api, request, target, parameters)
         if not self._is_database(target):
             raise BadRequest(
                 "not a Redis database: expected bucket type redis and a bucket from 0 to 15"
             )
-        return wanted, wanted.request_timeout_s(self._api.config.request_timeout_s)
+        return parameters, parameters.request_timeout_s(self._api.config.request_timeout_s)
 
     def _is_database(self, target: PathNames) -> bool:
         try:

@@ -163,7 +163,7 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
 
 
 def _type_routes(types: str) -> Iterator[HttpRoute]:
-    one, unknown = f"{types}/{{bucket_type}}", {"404": response_ref("UnknownType")}
+    type_path, unknown = f"{types}/{{bucket_type}}", {"404": response_ref("UnknownType")}
     yield HttpRoute(
         "GET",
         types,
@@ -175,7 +175,7 @@ def _type_routes(types: str) -> Iterator[HttpRoute]:
     )
     yield HttpRoute(
         "GET",
-        one,
+        type_path,
         lambda on: on.types.status,
         "readTypeStatus",
         "Get a bucket type's status and properties.",
@@ -184,7 +184,7 @@ def _type_routes(types: str) -> Iterator[HttpRoute]:
     )
     yield HttpRoute(
         "PUT",
-        one,
+        type_path,
         lambda on: on.types.create,
         "createType",
         "Create a bucket type. This replaces an inactive type of the same name.",
@@ -197,7 +197,7 @@ def _type_routes(types: str) -> Iterator[HttpRoute]:
     )
     yield HttpRoute(
         "POST",
-        f"{one}/activate",
+        f"{type_path}/activate",
         lambda on: on.types.activate,
         "activateType",
         "Activate a bucket type. The request fails until every node has received the type.",

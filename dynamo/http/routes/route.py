@@ -136,7 +136,9 @@ class HttpRoute:
         """The OpenAPI operation for one of the route's methods."""
         name, description, answers = self.name, self.description, {**_REFUSED, **self.answers}
         answers |= {
-            status: with_error_headers(one) for status, one in answers.items() if status >= "400"
+            status: with_error_headers(response)
+            for status, response in answers.items()
+            if status >= "400"
         }
         if method == "HEAD":
             name, description = f"{name}Head", f"{description} Returns only the headers."

@@ -49,8 +49,8 @@ def _retry(generations: GenerationRegistry, on_done: _OnDone, first: AnyKeyReque
         first.error = rejection
         on_done(first)
         return
-    asked = {*first.__struct_fields__}.difference(_PROGRESS_FIELDS, first.RESULT_FIELDS)
-    again = type(first)(**{name: getattr(first, name) for name in asked})
+    input_fields = {*first.__struct_fields__}.difference(_PROGRESS_FIELDS, first.RESULT_FIELDS)
+    again = type(first)(**{name: getattr(first, name) for name in input_fields})
     again.encoded, again.owner = generations.encode_key(first.key), first.owner
     if isinstance(again, WriteRequest):
         again.steps.rekey_after_flush(again)

@@ -75,20 +75,19 @@ class WriteAttempt(Struct, eq=False):
         route: the replicas that were chosen.
         sends_until_s: loop time after which the new state must not be sent, because the key may
             have been deleted and its tombstone collected since.
-        read_condition: the Paxos ballot sent with the read, which replicas may reject. Empty for a
-            put.
-        write_condition: the ordering stamp sent with the new state, which replicas may reject.
+        ballot: the Paxos ballot sent with the read, which replicas may reject. Empty for a put.
+        stamp: the ordering stamp sent with the new state, which replicas may reject.
         written: the encoded state with its dot; empty if the key did not exist and was not created.
-        is_forgotten: this node keeps no copy of `written`, so no later write can resend it.
+        has_no_local_copy: this node keeps no copy of `written`, so no later write can resend it.
         has_bypassed_primary: its preferred coordinator was skipped as unresponsive.
         waives_preferred_acks: no primary reaches as many nodes as the built-in `dw` waits for.
     """
 
     route: Route | None = None
     sends_until_s: float = 0.0
-    read_condition: bytes = b""
-    write_condition: bytes = b""
+    ballot: bytes = b""
+    stamp: bytes = b""
     written: bytes = b""
-    is_forgotten: bool = False
+    has_no_local_copy: bool = False
     has_bypassed_primary: bool = False
     waives_preferred_acks: bool = False

@@ -153,8 +153,10 @@ class Trace:
         self.stragglers.update(theirs.stragglers)
         self._is_abridged |= theirs.is_abridged
         self._forwards.extend(
-            replace(one, asked_ms=shift(one.asked_ms) or 0.0, took_ms=shift(one.took_ms))
-            for one in theirs.forwards
+            replace(
+                forward, asked_ms=shift(forward.asked_ms) or 0.0, took_ms=shift(forward.took_ms)
+            )
+            for forward in theirs.forwards
         )
         if theirs.read is not None:
             self._reads.extend(map(adopt, (*theirs.earlier_reads, theirs.read)))
@@ -186,7 +188,10 @@ class Trace:
     def receipt(self) -> Receipt:
         """Build the receipt from what has been recorded so far."""
         reads, writes = (
-            [one.reply_trace() if isinstance(one, TraceRecorder) else one for one in attempts]
+            [
+                attempt.reply_trace() if isinstance(attempt, TraceRecorder) else attempt
+                for attempt in attempts
+            ]
             for attempts in (self._reads, self._writes)
         )
         if self._unreported_write is not None:
@@ -310,8 +315,8 @@ class TraceRecorder:
 
     def record_route(self, route: Route, needed: int) -> None:
         """Record the key's primaries, those that the route omits, and the size of the quorum."""
-        primaries, asked = tuple(route.preference.primaries), {node for node, _ in route.slots}
-        skipped = tuple(node for node in primaries if node not in asked)
+        primaries, contacted = tuple(route.preference.primaries), {node for node, _ in route.slots}
+        skipped = tuple(node for node in primaries if node not in contacted)
         self._summary = replace(self._summary, primaries=primaries, skipped=skipped, needed=needed)
 
     def record_quorum_met(self) -> None:

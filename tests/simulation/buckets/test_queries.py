@@ -88,7 +88,7 @@ def test_partial_query_omits_key_whose_replicas_disagree_and_lack_a_quorum():
         await world.start_all()
         await world.stop("n2")
         completeness = Completeness()
-        keys = await found(world, "ann", asked=RequestOptions(r=3), completeness=completeness)
+        keys = await found(world, "ann", options=RequestOptions(r=3), completeness=completeness)
         assert (keys, completeness.is_partial) == (["same"], True)
 
     in_world(1, UNREPAIRED, scenario)

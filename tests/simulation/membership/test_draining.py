@@ -71,10 +71,10 @@ def test_forwarded_writes_succeed_while_their_coordinator_stops():
         owners = primaries(world.node("n1"), KEY)
         outsider = next(name for name in world.names if name not in owners)
         write = asyncio.create_task(put(world, outsider, KEY, "x", WriteQuorum(n=3, w=2)))
-        while not world.node(owners[0]).forwarded.at_work:  # noqa: ASYNC110
+        while not world.node(owners[0]).forwarded.in_flight:  # noqa: ASYNC110
             await asyncio.sleep(0.0001)
         await world.call(owners[0], lambda node: node.drain())
-        assert not world.node(owners[0]).forwarded.at_work
+        assert not world.node(owners[0]).forwarded.in_flight
         assert (await put(world, outsider, KEY, "y", WriteQuorum(n=3, w=2))).acks >= 2
         await world.stop(owners[0])
         assert (await write).acks >= 2

@@ -21,12 +21,12 @@ A_FLAG = " query parameter must be true or false"
 
 def test_empty_query_returns_shared_defaults():
     assert parse_parameters("") is NO_PARAMETERS
-    assert parse_parameters("").asked is NO_OPTIONS
+    assert parse_parameters("").options is NO_OPTIONS
 
 
 @pytest.mark.parametrize("query", ["nosuch=1", "returnbody=yes", "r=default&pw=default", "&&;;="])
 def test_query_without_quorum_options_returns_shared_defaults(query):
-    assert parse_parameters(query).asked is NO_OPTIONS
+    assert parse_parameters(query).options is NO_OPTIONS
 
 
 @pytest.mark.parametrize(

@@ -58,7 +58,9 @@ def _struct_schema(struct: type, description: str, *required: str, **narrower: J
     fields = {}
     made = struct_schemas([struct])[struct.__name__]
     for name, schema in made["properties"].items():
-        [field] = [one for one in schema.get("anyOf", [schema]) if one.get("type") != "null"]
+        [field] = [
+            variant for variant in schema.get("anyOf", [schema]) if variant.get("type") != "null"
+        ]
         field.pop("default", None)
         if field["type"] in ("integer", "number"):
             field["minimum"] = 0

@@ -63,7 +63,7 @@ _SHOWN: Final[Mapping[str, Json]] = {
     "sync_on_write": {"type": "string", "enum": ["backend", "one", "all"]},
     "hll_precision": _whole_number(4, 16),
     "compression": {"type": "boolean"},
-    "eviction": {"type": "string", "enum": [one.value for one in EvictionPolicy]},
+    "eviction": {"type": "string", "enum": [policy.value for policy in EvictionPolicy]},
     "linearizable_reads": {"type": "boolean"},
     "ttl_s": TTL_S,
     "ttl_jitter": TTL_JITTER,

@@ -101,7 +101,7 @@ class DumpReader:
             awaited = {pair for pair in awaited if pair in held or reports.get(pair[0]) is None}
         return sorted(silent.union(target for _, target in awaited))
 
-    async def read_page(self, wanted: DumpPageRequest) -> DumpPage:
+    async def read_page(self, request: DumpPageRequest) -> DumpPage:
         """The live keys after a cursor, from one partition or several.
 
         Raises:
@@ -110,18 +110,18 @@ class DumpReader:
             StaleEpoch: the replicas have changed; ask again.
         """
         until_s = self._clock_s() + PAGE_S
-        limits = self._absence_limits(wanted.selection, strict=wanted.strict)
+        limits = self._absence_limits(request.selection, strict=request.strict)
         gaps = DumpGaps()
-        page, size_bytes = DumpPage([], [], wanted.cursor), 0
+        page, size_bytes = DumpPage([], [], request.cursor), 0
         while page.cursor.partition < self._view.ring.partitions:
             try:
                 more = page.cursor.page_of_partly_dumped_key() or await self._read_partition(
-                    wanted, page.cursor, limits
+                    request, page.cursor, limits
                 )
                 gaps = gaps.union(more.gaps)
-                more = await self.chunks.add_chunks_to_page(more, page.cursor, wanted)
+                more = await self.chunks.add_chunks_to_page(more, page.cursor, request)
             except RequestError:
-                if page.cursor == wanted.cursor:
+                if page.cursor == request.cursor:
                     raise
                 break
             page = page.concatenate(more)
@@ -217,7 +217,7 @@ class DumpReader:
         )
 
     async def _read_partition(
-        self, wanted: DumpPageRequest, cursor: DumpCursor, limits: AbsenceLimits
+        self, request: DumpPageRequest, cursor: DumpCursor, limits: AbsenceLimits
     ) -> DumpPage:
         """Read the next keys and states of one partition for a dump.
 
@@ -227,10 +227,10 @@ class DumpReader:
         placement = self._view.placement  # a later one says nothing about these listings
         ring = self._view.ring
         generations = self._view.generations
-        prefix = generations.add_generation_tag(wanted.selection.encoded_key_prefix())
+        prefix = generations.add_generation_tag(request.selection.encoded_key_prefix())
         listings = await self._listings(cursor, prefix)
         # This node has learned of a flush while the keys were listed, so list them again.
-        if prefix != generations.add_generation_tag(wanted.selection.encoded_key_prefix()):
+        if prefix != generations.add_generation_tag(request.selection.encoded_key_prefix()):
             return DumpPage([], [], cursor)
         if cursor.after and cursor.after < self._generation_start(cursor.after):
             # The cursor's bucket was flushed during the dump. Skip its new keys in this partition:
@@ -239,13 +239,13 @@ class DumpReader:
             return DumpPage(
                 [], [], DumpCursor(cursor.partition, prefix_range_end(tagged_keys) or b"")
             )
-        keys, holders, until = self._merge_listings(listings, prefix, set(wanted.bucket_types))
+        keys, holders, until = self._merge_listings(listings, prefix, set(request.bucket_types))
         found = await self._replica_client.read(
             keys[: scans.PAGE_KEYS], lambda _: holders, ring.epoch
         )
         if len(found) < len(keys):
             until = found[-1].key
-        absent = {*wanted.behind, *self._keepers().difference(listings)}
+        absent = {*request.behind, *self._keepers().difference(listings)}
         # Count the missing answers per key: different keys may be damaged on different nodes.
         unread = [
             set(holders) - set(copies.clocks)
@@ -253,7 +253,7 @@ class DumpReader:
             if len(copies.clocks) < len(holders)
         ]
         hidden_copies = _count_hidden_copies(
-            absent, unread, placement, limits, best_effort=wanted.best_effort
+            absent, unread, placement, limits, best_effort=request.best_effort
         )
         at_risk = limits.buckets_at_risk(hidden_copies)
         gaps = DumpGaps(tuple(absent.union(*unread)), tuple(at_risk))

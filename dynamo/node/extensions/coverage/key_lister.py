@@ -161,11 +161,11 @@ class KeyLister(Part):
         conflicts: Conflicts,
         *,
         timeout_s: float,
-        wanted: int | None = None,
+        max_rows: int | None = None,
         completeness: Completeness | None = None,
         is_exact: bool = False,
     ) -> AsyncGenerator[list[bytes], None]:
-        """A query's first `wanted` rows, or all, in order and in pages. Needs feature level 3.
+        """A query's first `max_rows` rows, or all, in order and in pages. Needs feature level 3.
 
         A query that `is_exact` asks for one term, and matches it in both UTF-8 and Latin-1.
 
@@ -183,11 +183,11 @@ class KeyLister(Part):
         def find(range_query: RangeQuery, context: ListingContext) -> _Pages:
             def search(part: RangeQuery) -> _Pages:
                 return self._search(
-                    part, context, partitions=None, wanted=wanted, completeness=completeness
+                    part, context, partitions=None, max_rows=max_rows, completeness=completeness
                 )
 
             return (
-                find_in_both_encodings(range_query, search, wanted)
+                find_in_both_encodings(range_query, search, max_rows)
                 if is_exact
                 else search(range_query)
             )
@@ -229,7 +229,7 @@ class KeyLister(Part):
         query: RangeQuery,
         coverage: ListingContext,
         partitions: range | None,
-        wanted: int | None = None,
+        max_rows: int | None = None,
         completeness: Completeness | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         searched_partitions = (
@@ -238,7 +238,7 @@ class KeyLister(Part):
         read = partial(
             self._read_starts, coverage, query.field, query.bucket, logs=completeness is None
         )
-        return IndexSearch(query, coverage, searched_partitions, read, completeness).pages(wanted)
+        return IndexSearch(query, coverage, searched_partitions, read, completeness).pages(max_rows)
 
     async def _scanned_keys(
         self, coverage: ListingContext, partitions: range | None

@@ -65,23 +65,23 @@ class IndexSearch:
         self._read_starts = read_starts
         self._completeness = completeness
 
-    async def pages(self, wanted: int | None) -> AsyncGenerator[list[bytes], None]:
-        """Yield the query's first `wanted` rows, or all, in order and in pages.
+    async def pages(self, max_rows: int | None) -> AsyncGenerator[list[bytes], None]:
+        """Yield the query's first `max_rows` rows, or all, in order and in pages.
 
         Raises:
             QuorumError: too few primaries of some partition answer.
             DeadlineExceeded: the query did not finish in time.
             BadRequest: too many rows cannot be put in order (`query_answers.py`).
         """
-        limit = min(wanted or ROWS_MAX, ROWS_MAX)
+        limit = min(max_rows or ROWS_MAX, ROWS_MAX)
         while True:
             replicas, pages = await self._ask(limit)
             until = min((page.until for page in pages if page.until), default=b"")
-            rows = (await self._decide(replicas, pages, until))[:wanted]
+            rows = (await self._decide(replicas, pages, until))[:max_rows]
             if rows:
                 yield rows
-            wanted = wanted and wanted - len(rows)
-            if not until or wanted == 0:
+            max_rows = max_rows and max_rows - len(rows)
+            if not until or max_rows == 0:
                 return
             self._query = self._query._replace(start=until)
 

@@ -15,7 +15,7 @@ _Pages = AsyncGenerator[list[bytes], None]
 
 
 def find_in_both_encodings(
-    query: RangeQuery, find: Callable[[RangeQuery], _Pages], wanted: int | None
+    query: RangeQuery, find: Callable[[RangeQuery], _Pages], max_rows: int | None
 ) -> _Pages:
     """Run a query for one term. All rows carry the queried term, so continuations work as usual."""
     if not query.field.endswith(b"_bin") or query.start >= query.stop:
@@ -27,7 +27,7 @@ def find_in_both_encodings(
     if other == term or term_as_text(other) != text:
         return find(query)
     second = query._replace(start=other + query.start[len(term) :], stop=other[:-1] + b"\1")
-    return _merge(find(query), _with_term(find(second), other, term), wanted)
+    return _merge(find(query), _with_term(find(second), other, term), max_rows)
 
 
 async def _with_term(pages: _Pages, old: bytes, new: bytes) -> _Pages:
@@ -36,16 +36,18 @@ async def _with_term(pages: _Pages, old: bytes, new: bytes) -> _Pages:
             yield [new + row.removeprefix(old) for row in page]
 
 
-async def _merge(first: _Pages, second: _Pages, wanted: int | None) -> _Pages:
+async def _merge(first: _Pages, second: _Pages, max_rows: int | None) -> _Pages:
     """Merge two sorted streams of non-empty pages, without duplicates."""
     pending: dict[_Pages, list[bytes]] = {first: [], second: []}
     async with aclosing(first), aclosing(second):
-        while wanted != 0:
+        while max_rows != 0:
             pages = {source: rows or await anext(source, []) for source, rows in pending.items()}
             if not any(pages.values()):
                 return
             last = min(rows[-1] for rows in pages.values() if rows)
-            ready = sorted({row for rows in pages.values() for row in rows if row <= last})[:wanted]
+            ready = sorted({row for rows in pages.values() for row in rows if row <= last})[
+                :max_rows
+            ]
             pending = {source: [row for row in pages[source] if row > last] for source in pages}
-            wanted = wanted and wanted - len(ready)
+            max_rows = max_rows and max_rows - len(ready)
             yield ready

@@ -140,7 +140,7 @@ class DataTypeCoordinator(Coordinator):
             self._view.require_feature(Feature.DATA_TYPES)
         encoded, until_s = self._encode_key(key), self._clock_s() + scope.timeout_s
         if self._regions.region_config.prefixes and any(
-            is_single_winner_write(one, level) for one in update.operations
+            is_single_winner_write(operation, level) for operation in update.operations
         ):
             self._regions.check_conditional_writes(encoded)
         modes = self._modes

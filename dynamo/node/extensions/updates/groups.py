@@ -213,7 +213,7 @@ class UpdateGrouper:
 
     def _group_of(self, members: Sequence[AnyUpdateRequest]) -> AnyUpdateRequest:
         first = members[0]
-        operations = [one for member in members for one in member.change.operations]
+        operations = [operation for member in members for operation in member.change.operations]
         update = GroupUpdate(tuple(operations))
         read, write = quorums_for_update(update, first.read, first.write)
         senders = filter(None, map(attrgetter("forwarded"), members))

@@ -55,15 +55,15 @@ def take_ballot(terms: TermRegistry, request: AnyUpdateRequest) -> bool:
             return False
         operations = request.change.operations
         may_delete = not NEVER_DELETING.issuperset(map(type, operations))
-        attempt.read_condition = terms.ballot_for_update(term, may_delete=may_delete)
+        attempt.ballot = terms.ballot_for_update(term, may_delete=may_delete)
         if operations and type(operations[0]) is RenameLock:
             attempt.hold = operations[0]
-        if not attempt.read_condition or (term.holds.by_key and _is_locked_by_other(request, term)):
+        if not attempt.ballot or (term.holds.by_key and _is_locked_by_other(request, term)):
             return False
         attempt.term = term
         term.record_update_started(request.encoded)
     elif request.mode.is_stamped:
-        attempt.read_condition = terms.ballot_of_plain_set()
+        attempt.ballot = terms.ballot_of_plain_set()
     return True
 
 
@@ -89,9 +89,9 @@ def assign_stamp(
     `found` is what it read, merged with the local copy. In `UpdateMode.CLAIM` this returns None:
     the replicas check the stamp, but it is not stored with the value.
     """
-    attempt, ballot = request.attempt, request.attempt.read_condition
+    attempt, ballot = request.attempt, request.attempt.ballot
     base, unstamped = _base_of(found, cluster_of(ballot))
-    attempt.write_condition = stamp = terms.new_stamp(base, ballot)
+    attempt.stamp = stamp = terms.new_stamp(base, ballot)
     if attempt.term is not None:
         _check_term(terms, request, attempt.term, base)
     elif not terms.acceptor.admits_read(request.encoded, stamp):
@@ -112,7 +112,7 @@ def would_restamp(request: AnyUpdateRequest) -> bool:
     """Whether an update would rewrite the stamped value that it has read even without a change."""
     if request.attempt.term is None or not request.mode.is_stamped:
         return False
-    ballot = request.attempt.read_condition
+    ballot = request.attempt.ballot
     base, unstamped = _base_of(request.state, cluster_of(ballot))
     position = OrderPosition(stamp_after(base, ballot, 0), base, _is_agreed(request, request.state))
     return bool(base) and not unstamped and not position.can_skip_restamping(deletes=False)
@@ -175,8 +175,8 @@ def _is_replicated(request: AnyUpdateRequest, dots: Context) -> bool:
     if attempt.replicated_version is None:
         return False
     stamp, clock = attempt.replicated_version
-    is_as_high = term_of(stamp) == term_of(attempt.write_condition) and (
-        attempt.term or stamp <= attempt.write_condition
+    is_as_high = term_of(stamp) == term_of(attempt.stamp) and (
+        attempt.term or stamp <= attempt.stamp
     )
     return bool(is_as_high) and clock.has_seen(dots)
 
@@ -188,7 +188,7 @@ def record_outcome(request: AnyUpdateRequest, term: Term) -> None:
     """
     attempt, key = request.attempt, request.encoded
     answered = attempt.updated if request.error is None and request.on_done else None
-    if (term.failed_keys or not answered) and term.last_stamps.get(key) == attempt.write_condition:
+    if (term.failed_keys or not answered) and term.last_stamps.get(key) == attempt.stamp:
         (term.failed_keys.discard if answered else term.failed_keys.add)(key)
     if attempt.hold and not (answered and answered.results[-1].packed):
         term.holds.release(key, attempt.hold.holder)

@@ -40,8 +40,7 @@ class UpdateAttempt(WriteAttempt):
         last_claim_serial: the key's last granted claim when the attempt began (`rivals.py`).
         settled_ms: data that expired by this time can no longer have its TTL extended
             (`UpdateContext`).
-        term: the Paxos term of this attempt. The inherited `read_condition` holds its ballot, and
-            `write_condition` holds its ordering stamp.
+        term: the Paxos term of this attempt, from which the inherited `ballot` and `stamp` come.
         hold: the operation that locks or unlocks the key, if the update is part of a RENAME.
         round_trip_s: how long a majority takes to answer (`Updater._estimate_round_trip`).
         is_read_timed: the duration of this attempt's read is already included in `round_trip_s`.

@@ -78,13 +78,15 @@ class RivalCoordinators(Part):
     def handlers(self) -> Handlers:
         return {ReadLastWinner: self._reply_with_last_winner}
 
-    def _reply_with_last_winner(self, request: ReadLastWinner, asked: IncomingCall) -> None:
+    def _reply_with_last_winner(self, request: ReadLastWinner, incoming: IncomingCall) -> None:
         if request.epoch == ANY_EPOCH:
-            if any(asked.node in nodes for nodes in self._bypassed_by_reads.get(request.key, ())):
-                asked.respond(BallotTooLow(_CONTESTED))
+            if any(
+                incoming.node in nodes for nodes in self._bypassed_by_reads.get(request.key, ())
+            ):
+                incoming.respond(BallotTooLow(_CONTESTED))
                 return
-            self._grant_claim(request.key, asked.node)
-        asked.respond(self._winners.last_winner_of(request.key))
+            self._grant_claim(request.key, incoming.node)
+        incoming.respond(self._winners.last_winner_of(request.key))
 
     def _grant_claim(self, key: bytes, node: NodeId) -> None:
         granted, nodes = self._granted_by_key_hash, self._granted_claims(key).nodes | {node}

@@ -211,14 +211,16 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
     to_message = staticmethod(to_message)
 
     def from_message(
-        self, message: ForwardUpdate, key: Key, quorum: WriteQuorum, asked: IncomingCall
+        self, message: ForwardUpdate, key: Key, quorum: WriteQuorum, incoming: IncomingCall
     ) -> UpdateRequest[UpdateDone]:
         is_group = message.update.startswith(_GROUP_FIRST_BYTE)
         update: Update = (_unpack_group if is_group else _unpack_update)(message.update)
         request = UpdateRequest(
-            self._begin, _reply, key, message.key, asked.deadline_s, steps=self, change=update
+            self._begin, _reply, key, message.key, incoming.deadline_s, steps=self, change=update
         )
-        request.forwarded = ForwardingPeer(asked.node, message, asked.sent_s, message.is_relay)
+        request.forwarded = ForwardingPeer(
+            incoming.node, message, incoming.sent_s, message.is_relay
+        )
         request.known = decode_context(message.known) if message.known else None
         read = _read_quorum(quorum.n, message.r, message.pr, quorum.sloppy)
         request.read, request.write = quorums_for_update(update, read, quorum)
@@ -315,7 +317,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         return next(islice(large, LARGE_UPDATES_MAX, None), len(requests))
 
     def own_copy_counts(self, request: AnyUpdateRequest) -> bool:
-        ballot = request.attempt.read_condition
+        ballot = request.attempt.ballot
         return not ballot or self._terms.acceptor.knows_promises(request.encoded)
 
     def make_state_function(self, request: AnyUpdateRequest) -> MakeState:
@@ -329,7 +331,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         # Start from an empty state in two cases. An ordered update may build only on what a
         # majority has returned under its ballot. And a large collection's chunks may be missing on
         # this node.
-        if request.attempt.read_condition or root_chunk_ids_in_siblings(known):
+        if request.attempt.ballot or root_chunk_ids_in_siblings(known):
             known = EMPTY
         return versions.change_without_local_copy(
             request.encoded, known, self.make_state_function(request), check
@@ -340,7 +342,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         assert updated is not None, "it has been applied"
         # Record the stamp, because the key's next update must build on this write.
         if attempt.term is not None and updated.is_stamped:
-            attempt.term.last_stamps[request.encoded] = attempt.write_condition
+            attempt.term.last_stamps[request.encoded] = attempt.stamp
         if request.is_ordinary_conditional_write:
             self._winners.record(request, updated.state)
         if not attempt.written or attempt.is_final:

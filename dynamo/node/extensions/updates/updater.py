@@ -195,10 +195,12 @@ class Updater:
         update = request.change
         share = self._view.regions.region_config.share_of(request.encoded)
         sparing = (Remove,) if share and share.deletes_win else (Remove, Delete)
-        removes = update.context and any(type(one) in sparing for one in update.operations)
+        removes = update.context and any(
+            type(operation) in sparing for operation in update.operations
+        )
         needed = (update.context or {}) if removes else {}
-        wanted = join_contexts(request.known or {}, needed)
-        if not wanted or request.state.clock().has_seen(wanted):
+        required_context = join_contexts(request.known or {}, needed)
+        if not required_context or request.state.clock().has_seen(required_context):
             return
         reachable = len(
             self._view.route(request.encoded, request.write.n, sloppy=request.write.sloppy).slots
@@ -297,7 +299,7 @@ class Updater:
         workspace = self._workspace_for(request, update, held, before)
         stamping = (
             paxos_steps.assign_stamp(self._terms, request, before)
-            if request.attempt.read_condition
+            if request.attempt.ballot
             else None
         )
         if stamping is not None:
@@ -416,23 +418,21 @@ class Updater:
         def check_alone(state: Siblings) -> None:
             known = won.state.version_vector()
             unseen = (
-                one
-                for one, counter in state.version_vector().items()
-                if counter > known.get(one, 0)
+                actor
+                for actor, counter in state.version_vector().items()
+                if counter > known.get(actor, 0)
             )
             if any(
-                one != request.attempt.minted_by
-                and not self._view.regions.is_actor_of_other_region(one)
-                for one in unseen
+                actor != request.attempt.minted_by
+                and not self._view.regions.is_actor_of_other_region(actor)
+                for actor in unseen
             ):
                 raise OutcomeUnknown("another node wrote the key concurrently")
 
         try:
             check_alone(found := await make_extra_read(request, request.read, request.deadline_s))
             # If the cluster began to order updates during this write, check again with a ballot.
-            if not request.attempt.read_condition and self._modes.conditional_writes_need_term(
-                request.key
-            ):
+            if not request.attempt.ballot and self._modes.conditional_writes_need_term(request.key):
                 fenced = request.make_follow_up_update(Update(()))
                 fenced.mode = UpdateMode.CLAIM
                 check_alone(await fenced)

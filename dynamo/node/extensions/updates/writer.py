@@ -92,7 +92,7 @@ class UpdateWriter:
                     )
                 if not attempt.is_settled and would_restamp(request):
                     attempt.is_settled = await self._settled_keys.is_settled(
-                        request.encoded, attempt.read_condition, request.state.clock(), until_s
+                        request.encoded, attempt.ballot, request.state.clock(), until_s
                     )
                 spaces = await self.space.ask_free_space(request.encoded, request.write)
                 attempt.check_space = partial(self._check_space, request, spaces)
@@ -120,7 +120,7 @@ class UpdateWriter:
         """The new replicas that may lack the key's chunks; [] if the quorum can do without them."""
         if not (route.preference.newcomers and root_chunk_ids_in_siblings(request.state)):
             return []
-        if all(type(one) is Delete for one in request.change.operations):
+        if all(type(operation) is Delete for operation in request.change.operations):
             return []
         nodes = [
             node
@@ -194,7 +194,7 @@ class UpdateWriter:
                 if not error.acks:  # no replica stored it, so later updates must not build on it
                     writer.versions.forget_detached_writes(request.encoded)
                 raise
-            attempt.is_forgotten = was_definite = error.definite
+            attempt.has_no_local_copy = was_definite = error.definite
             await self.space.allow_disk_reserves(request.encoded)
             if self._ctx.loop.time() >= min(request.deadline_s, attempt.sends_until_s):
                 raise
@@ -243,7 +243,7 @@ class UpdateWriter:
         write = self._writer.new_write(request, self._writer.route_of(request))
         self._writer.start(request, write, None)
         await self._wait_for_quorum(request)
-        attempt.replicated_version = attempt.write_condition, found.clock()
+        attempt.replicated_version = attempt.stamp, found.clock()
 
 
 def _has_quorum_without(request: AnyUpdateRequest, route: Route, nodes: Container[NodeId]) -> bool:
@@ -257,7 +257,7 @@ def _group_may_contain_removal(request: AnyUpdateRequest) -> bool:
     """Whether this is a group with a command that, run alone, might count as a removal."""
     update = request.change
     return type(update) is GroupUpdate and any(
-        adds_no_data(one) or type(one) is Script for one in update.operations
+        adds_no_data(operation) or type(operation) is Script for operation in update.operations
     )
 
 

@@ -90,7 +90,7 @@ class Reader:
                 route = router.next_route()
                 # 2. Ask them all for their versions.
                 trace_recorder = None if request.trace is None else request.trace.begin_read(ctx.me)
-                condition = request.attempt.read_condition
+                condition = request.attempt.ballot
                 read = SlowPathRead(
                     ctx,
                     self._time,

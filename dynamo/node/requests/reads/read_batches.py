@@ -154,7 +154,7 @@ class ReadBatches:
             request = question.read.request
             keys.append(request.encoded)
             version_only.append(not question.wants_object)
-            ballots.append(request.attempt.read_condition)
+            ballots.append(request.attempt.ballot)
             deadline_s = min(deadline_s, request.deadline_s)
             is_sloppy |= request.read.sloppy
         message = ReplicaGets(
@@ -238,7 +238,7 @@ class ReadBatches:
         A peer is often behind while a key is being written. The merge of the two answers is then
         this node's copy, and the write that follows repairs the peer. Returns whether it did.
         """
-        if not read.request.attempt.read_condition or read.sources != (read.me,) or not read.state:
+        if not read.request.attempt.ballot or read.sources != (read.me,) or not read.state:
             return False
         fetcher = self._replica.fetcher
         if fetcher.is_cold and fetcher.uncached_keys([read.request.encoded], ()):
@@ -294,14 +294,22 @@ class ReadBatches:
     def _hand_over_if_stalled(self, questions: list[_Question]) -> bool:
         """Move reads to the slow path if their peer is a straggler. Returns whether any is left."""
         node = questions[0].node
-        reads = [one.read for one in questions if one.read.is_open and node not in one.read.answers]
+        reads = [
+            question.read
+            for question in questions
+            if question.read.is_open and node not in question.read.answers
+        ]
         if not reads:
             return False
         awaited, preference = {node: reads[0].request.began_s}, reads[0].route.preference
-        needed = min(one.request.read_witnesses for one in reads)
+        needed = min(batched_read.request.read_witnesses for batched_read in reads)
         stragglers, _ = self._senders.stragglers.find(awaited, needed, preference)
         now_s = self._ctx.stopwatch_s()
-        for read in [one for one in reads if stragglers or one.leaves_at_s <= now_s]:
+        for read in [
+            batched_read
+            for batched_read in reads
+            if stragglers or batched_read.leaves_at_s <= now_s
+        ]:
             self.hand_over_to_slow_path(read, FallbackReason.LATE, needs_object=read.state is None)
         return not stragglers
 
@@ -350,7 +358,7 @@ class ReadBatches:
         """Move a read to the slow path, which asks all replicas and reuses its answers."""
         request, unasked = read.request, read.choice.spares[read.hedges :]
         unasked += [node for node, _ in read.route.slots if node not in read.choice.bits]
-        key, ballot = request.encoded, request.attempt.read_condition
+        key, ballot = request.encoded, request.attempt.ballot
         read.fallback_read = of_all = SlowPathRead(
             self._ctx,
             self._time,

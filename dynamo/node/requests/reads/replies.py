@@ -41,8 +41,8 @@ class ReadReplies:
 
     def replicas_with_same_clock(self, nodes: list[NodeId]) -> list[NodeId]:
         """All replicas that have reported the same clock as one of `nodes`."""
-        wanted = {self.clocks[node] for node in nodes}
-        return [node for node, clock in self.clocks.items() if clock in wanted]
+        their_clocks = {self.clocks[node] for node in nodes}
+        return [node for node, clock in self.clocks.items() if clock in their_clocks]
 
     def merge_copies(self) -> Siblings | list[NodeId]:
         """The merged state of all replicas, or else the nodes whose values must be fetched first.

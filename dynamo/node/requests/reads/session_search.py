@@ -142,7 +142,11 @@ class SessionSearch(Part):
         return state
 
     def _regions_to_search(self, key: bytes, entry: SessionEntry) -> Abroad:
-        return {name: search for one in self.abroad for name, search in one(key, entry).items()}
+        return {
+            name: search
+            for searches_for in self.abroad
+            for name, search in searches_for(key, entry).items()
+        }
 
     async def search_this_region(self, key: bytes, entry: SessionEntry, until_s: float) -> Siblings:
         """Search this cluster on behalf of another region. Raises as `add_session_writes`."""
@@ -236,7 +240,9 @@ class _Search:
 
         found_late: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self.regions = {*abroad}
-        searches = [asyncio.ensure_future(one) for one in (at_home, *map(search, abroad))]
+        searches = [
+            asyncio.ensure_future(coroutine) for coroutine in (at_home, *map(search, abroad))
+        ]
         try:
             for read in rerouted:
                 read.report_late_replies(merge_late_reply)
@@ -246,13 +252,13 @@ class _Search:
                     [*running, found_late], return_when=asyncio.FIRST_COMPLETED
                 )
                 running -= ended
-                for one in ended:
-                    one.result()
+                for task in ended:
+                    task.result()
         finally:
             for read in rerouted:
                 read.report_late_replies(None)
-            for one in searches:
-                one.cancel()
+            for task in searches:
+                task.cancel()
 
     def _has_all(self) -> bool:
         return self.known.clock().has_seen(self._entry.context)

@@ -72,7 +72,7 @@ class BatchedWrite(Struct, eq=False):
         if (wait := self.primary_wait) is None:
             return False
         attempt, (stored, awaited) = self.request.attempt, self.stored_and_awaited()
-        if not (attempt.write_condition or hooks.is_collection_root(attempt.written)):
+        if not (attempt.stamp or hooks.is_collection_root(attempt.written)):
             wait.track_delivery(awaited)  # replicas can serve such a write before it is durable
         return not wait.poll(stored, awaited)
 
@@ -99,7 +99,7 @@ class BatchedWrite(Struct, eq=False):
             attempt.written,
             sent_s,
             self._replies(replied_s),
-            attempt.write_condition,
+            attempt.stamp,
             hints_in_flight=self.hint_count,
         )
         if self.is_pending:

@@ -157,6 +157,6 @@ class _Selection:
         on_selected(node)
 
     def _record_bypassed(self, trace: Trace, selected: NodeId | None) -> None:
-        for node in takewhile(lambda one: one != selected, self._nodes):
+        for node in takewhile(lambda candidate: candidate != selected, self._nodes):
             if node not in self._unprobed:
                 trace.record_bypass(node, self._selector.ctx.me, self._began_s)

@@ -32,7 +32,7 @@ class ForwardedWriteHandler(Part):
     """Coordinates the writes that peers forward to this node.
 
     Attributes:
-        at_work: the writes that have not been answered yet.
+        in_flight: the writes that have not been answered yet.
     """
 
     def __init__(
@@ -48,18 +48,18 @@ class ForwardedWriteHandler(Part):
         self._writer = writer
         self._kinds = kinds
         self._is_serving = is_serving
-        self.at_work = 0
+        self.in_flight = 0
 
     def handlers(self) -> Handlers:
         return {steps.message_type: partial(self._begin, steps) for steps in self._kinds}
 
-    def _begin(self, steps: AnyWriteSteps, message: ForwardWrite, asked: IncomingCall) -> None:
+    def _begin(self, steps: AnyWriteSteps, message: ForwardWrite, incoming: IncomingCall) -> None:
         if not self._is_serving():
             raise NotReady(f"{self._ctx.me} has not joined the cluster yet")
-        if self.at_work >= AT_WORK_MAX:
-            raise Overloaded(f"too many forwarded writes are in progress (limit: {self.at_work})")
+        if self.in_flight >= AT_WORK_MAX:
+            raise Overloaded(f"too many forwarded writes are in progress (limit: {self.in_flight})")
         try:
-            self._ctx.freezes.require_fresh(asked.sent_s)
+            self._ctx.freezes.require_fresh(incoming.sent_s)
         except DroppedAfterFreeze as error:
             raise _error_for_sender(steps, error) from None
         numbers = message.quorum
@@ -68,28 +68,32 @@ class ForwardedWriteHandler(Part):
         quorum = _write(*numbers)
         if quorum.preferred_acks:  # another primary may reach more disks, so let the sender try it
             self._writer.check_reaches_preferred_acks(message.key, quorum)
-        request = steps.from_message(message, decode_key(message.key), quorum, asked)
+        request = steps.from_message(message, decode_key(message.key), quorum, incoming)
         request.trace = Trace(self._ctx.stopwatch_s, self._stragglers) if message.trace else None
         request.is_counted = False
         if message.waited_ms > 0:
             request.first_step_began_s = self._ctx.stopwatch_s() - message.waited_ms / 1000
-        request.begin(partial(self._respond, steps, asked))
-        self.at_work += 1
+        request.begin(partial(self._respond, steps, incoming))
+        self.in_flight += 1
 
-    def _respond(self, steps: AnyWriteSteps, asked: IncomingCall, request: AnyKeyRequest) -> None:
-        self.at_work -= 1
+    def _respond(
+        self, steps: AnyWriteSteps, incoming: IncomingCall, request: AnyKeyRequest
+    ) -> None:
+        self.in_flight -= 1
         try:
             reply: WriteDone = request.result()
             if request.trace is not None:
                 reply.receipt = encode_receipt(request.trace.receipt())
-            asked.respond(reply)
+            incoming.respond(reply)
         except DynamoError as error:
             failure = _error_for_sender(steps, error)
             if request.trace is not None:
                 request.trace.attach_to(failure)
-            asked.respond(failure.with_traceback(None))  # the traceback would keep the value alive
+            incoming.respond(
+                failure.with_traceback(None)
+            )  # the traceback would keep the value alive
         except Exception:
-            asked.respond(OutcomeUnknown(f"{self._ctx.me} failed to coordinate the write"))
+            incoming.respond(OutcomeUnknown(f"{self._ctx.me} failed to coordinate the write"))
             raise
 
 

@@ -162,7 +162,7 @@ class WriteForwarder:
             except OutOfSpace:
                 raise
             except (Overloaded, QuorumError) as error:
-                if error.definite and self._may_do_better(request, route, error):
+                if error.definite and self._should_coordinate_locally(request, route, error):
                     return False
                 if not _waive_preferred_acks(request, error):
                     raise
@@ -173,7 +173,9 @@ class WriteForwarder:
             if route.can_coordinate(ctx.me) and not request.needs_first_primary:
                 return False
 
-    def _may_do_better(self, request: AnyWriteRequest, route: Route, refusal: DynamoError) -> bool:
+    def _should_coordinate_locally(
+        self, request: AnyWriteRequest, route: Route, refusal: DynamoError
+    ) -> bool:
         """Whether this node should coordinate a write that the primaries before it have refused."""
         is_primary, quorum = route.can_coordinate(self._ctx.me), request.write
         if isinstance(refusal, QuorumError):  # this node may reach more replicas

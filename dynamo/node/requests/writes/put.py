@@ -152,7 +152,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         )
 
     def from_message(
-        self, message: ForwardPut, key: Key, quorum: WriteQuorum, asked: IncomingCall
+        self, message: ForwardPut, key: Key, quorum: WriteQuorum, incoming: IncomingCall
     ) -> PutRequest[PutDone]:
         decode_value(message.value)
         context = decode_context(message.context) if message.context else {}
@@ -160,11 +160,11 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
             message.key, message.value, context, _conflicts(message.policy), message.is_blind
         )
         request = PutRequest(
-            self._begin, self._reply, key, put.key, asked.deadline_s, steps=self, change=put
+            self._begin, self._reply, key, put.key, incoming.deadline_s, steps=self, change=put
         )
         request.write, request.return_state = quorum, message.return_state
         request.conflicts = put.conflicts
-        request.forwarded = ForwardingPeer(asked.node, message, asked.sent_s)
+        request.forwarded = ForwardingPeer(incoming.node, message, incoming.sent_s)
         return request
 
     # -- 2. the new version, and what it replaces --------------------------------------------------
@@ -199,7 +199,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         return partial(self._writer.versions.state_after_put, request.change)
 
     def state_without_local_copy(self, request: _Put, check: Callable[[bytes], None]) -> bytes:
-        request.attempt.is_forgotten = request.change.replaces_all_values
+        request.attempt.has_no_local_copy = request.change.replaces_all_values
         return self._writer.versions.state_without_local_copy(request.change, check)
 
     # -- 3. sending --------------------------------------------------------------------------------

@@ -512,8 +512,8 @@ class SlowPathWrite:
         }
         busy = [node for node in places.values() if node != failed]
         free = (node for node in self._stand_ins_left if among is None or node in among)
-        asked = self._stands_in_for.items()
-        eligible = self._preference.eligible_stand_ins(self._primary_of(failed), free, asked)
+        assignments = self._stands_in_for.items()
+        eligible = self._preference.eligible_stand_ins(self._primary_of(failed), free, assignments)
         if among is not None and (machines := self._preference.machines):
             # A primary gets only one hedge, so wait for a node that helps to meet `node_confirms`.
             used = {machines[node] for node in busy}

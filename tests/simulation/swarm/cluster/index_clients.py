@@ -148,7 +148,7 @@ class Seekers:
             properties = node.properties.properties_of(bucket)
             quorum = properties.read_quorum(RequestOptions(**STRICT))
             pages = node.key_lister.find_rows(
-                rest, quorum, properties.conflicts, timeout_s=TIMEOUT_S, wanted=wanted
+                rest, quorum, properties.conflicts, timeout_s=TIMEOUT_S, max_rows=wanted
             )
             return [row async for some in pages for row in some]
 

@@ -48,7 +48,7 @@ def test_malformed_quorum_is_rejected(quorum):
     primary = Primary()
     with pytest.raises(ProtocolError):
         primary.receive(quorum)
-    assert (primary.quorums, primary.handler.at_work) == ([], 0)
+    assert (primary.quorums, primary.handler.in_flight) == ([], 0)
 
 
 def test_write_is_rejected_before_the_node_has_joined():
@@ -78,4 +78,4 @@ def test_unexpected_exception_is_reported_as_an_unknown_outcome():
         primary.finish(RuntimeError("a bug in the coordinator"))
     [reply] = primary.replies
     assert isinstance(reply, OutcomeUnknown)
-    assert primary.handler.at_work == 0
+    assert primary.handler.in_flight == 0

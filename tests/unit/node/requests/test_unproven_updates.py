@@ -50,7 +50,7 @@ async def test_merging_a_write_that_arrives_after_write_back_requires_another():
     replicated = EMPTY.write(b"a" * 8, value, {}, 0)
     async with running() as node:
         await paxos_steps.await_ballot(node.terms, request := increment(node))
-        request.attempt.replicated_version = request.attempt.read_condition, replicated.clock()
+        request.attempt.replicated_version = request.attempt.ballot, replicated.clock()
         assert paxos_steps.assign_stamp(node.terms, request, replicated)
         with pytest.raises(paxos_steps.NeedsWriteBack):
             paxos_steps.assign_stamp(node.terms, request, replicated.write(b"b" * 8, value, {}, 0))
