@@ -197,7 +197,8 @@ class ObjectService:
             self._counters.read_hits += 1
         else:
             self._counters.read_misses += 1
-            self._counters.read_expired += view.expired > 0
+            if view.expired > 0:
+                self._counters.read_expired += 1
         return view
 
     async def _read_in_steps(self, request: KeyRequest[Any]) -> ObjectView:
@@ -223,7 +224,8 @@ class ObjectService:
             self._counters.read_hits += 1
         else:
             self._counters.read_misses += 1
-            self._counters.read_expired += not all(value.deleted for value in values)
+            if not all(value.deleted for value in values):
+                self._counters.read_expired += 1
         return content
 
     async def require_condition(

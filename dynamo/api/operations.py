@@ -214,8 +214,10 @@ class OperationRunner:
                 operation, "returns_old", type(operation) is GetAndDelete
             ):
                 is_hit = bool(result.packed or result.refusal)
-                self.hits += is_hit
-                self.misses += not is_hit
+                if is_hit:
+                    self.hits += 1
+                else:
+                    self.misses += 1
             if result.packed and memory is not None:
                 try:
                     memory.add(len(result.packed))

@@ -168,8 +168,10 @@ class RequestObservers:
     def _report_request(self, request: AnyKeyRequest, took_s: float) -> None:
         error = request.error if isinstance(request.error, DynamoError) else None
         if error is not None and request.is_counted and not isinstance(error, CLIENT_ERRORS):
-            self._stats.counters.reads_unmet += not isinstance(request, WriteRequest)
-            self._stats.counters.writes_unmet += isinstance(request, WriteRequest)
+            if isinstance(request, WriteRequest):
+                self._stats.counters.writes_unmet += 1
+            else:
+                self._stats.counters.reads_unmet += 1
         if not (
             request.is_counted or (request.forwarded and request.reply_trace)
         ) or not self.count_and_check_report_limit(error):
@@ -196,13 +198,13 @@ class RequestObservers:
         self.report(
             SlowOrFailedRequest(
                 request.key,
-                _kind_of(request),
-                took_s,
-                error,
-                receipt,
-                request.owner,
-                client,
-                size_bytes,
+                kind=_kind_of(request),
+                duration_s=took_s,
+                error=error,
+                receipt=receipt,
+                owner=request.owner,
+                client=client,
+                size_bytes=size_bytes,
             )
         )
 

@@ -218,7 +218,8 @@ class UpdateWriter:
             root_chunk_ids_in_siblings(request.state),
         )
         if isinstance(obstacle, WorkSliceExceeded):
-            request.attempt.pauses_left -= obstacle.workspace.has_paused
+            if obstacle.workspace.has_paused:
+                request.attempt.pauses_left -= 1
             await workspaces.await_background_work(key, obstacle, until_s)
             return False
         if request.restore_operation is not None:

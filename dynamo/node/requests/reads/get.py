@@ -97,9 +97,9 @@ class Reader:
                     self._senders,
                     key,
                     route,
-                    quorum,
-                    trace_recorder,
-                    condition,
+                    quorum=quorum,
+                    trace_recorder=trace_recorder,
+                    condition=condition,
                     has_session=request.session is not None,
                     primary_wait=request.new_primary_wait(
                         ctx, stragglers, quorum, route.preference

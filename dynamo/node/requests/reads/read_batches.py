@@ -321,7 +321,8 @@ class ReadBatches:
         If they cannot take its place, the slow path asks all nodes as soon as that could help.
         """
         ctx = self._ctx
-        ctx.counters.reads_hedged += bool(read.choice.spares) and not read.hedges
+        if read.choice.spares and not read.hedges:
+            ctx.counters.reads_hedged += 1
         if spares := read.spares_to_replace(late):
             read.hedges += len(spares)
             if late in read.sources:
@@ -365,9 +366,9 @@ class ReadBatches:
             self._senders,
             key,
             read.route,
-            request.read,
-            None,
-            ballot,
+            quorum=request.read,
+            trace_recorder=None,
+            condition=ballot,
             has_session=request.session is not None,
             primary_wait=request.new_primary_wait(
                 self._ctx, self._senders.stragglers, request.read, read.route.preference

@@ -367,10 +367,10 @@ class SlowPathRead:
                 self._ctx,
                 self._senders.send_batched,
                 self._key,
-                known,
-                slots,
-                clocks,
-                self._trace_recorder,
+                known=known,
+                slots=slots,
+                clocks=clocks,
+                trace_recorder=self._trace_recorder,
             )
 
     def answered_primary_count(self) -> int:

@@ -150,7 +150,8 @@ class _Selection:
         for awaited in self._awaited.difference(self._unprobed):
             selector.prober.unsubscribe(awaited, self._on_probed)
         if node != self._nodes[0]:
-            selector.ctx.counters.coordinators_bypassed += not request.attempt.has_bypassed_primary
+            if not request.attempt.has_bypassed_primary:
+                selector.ctx.counters.coordinators_bypassed += 1
             request.attempt.has_bypassed_primary = True
             if request.trace is not None:
                 self._record_bypassed(request.trace, node)

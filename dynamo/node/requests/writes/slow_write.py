@@ -416,7 +416,8 @@ class SlowPathWrite:
             is_sent = action is Action.HEDGE and self._ask_stand_in(
                 self._primary_of(node), node, responsive
             )
-            self._ctx.counters.writes_hedged += is_sent
+            if is_sent:
+                self._ctx.counters.writes_hedged += 1
             # A relay makes any failure indefinite, so a sloppy write first meets its quorum.
             if action is Action.RELAY or (is_met and node in required):
                 is_sent |= self._relay(node, responsive)
