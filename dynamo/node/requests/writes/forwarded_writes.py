@@ -25,7 +25,7 @@ from dynamo.node.requests.writes.steps import AnyWriteSteps
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.rpc.messages.replicas import ForwardUpdate, ForwardWrite, WriteDone
 
-AT_WORK_MAX: Final = 10_000
+IN_FLIGHT_MAX: Final = 10_000
 
 
 class ForwardedWriteHandler(Part):
@@ -56,7 +56,7 @@ class ForwardedWriteHandler(Part):
     def _begin(self, steps: AnyWriteSteps, message: ForwardWrite, incoming: IncomingCall) -> None:
         if not self._is_serving():
             raise NotReady(f"{self._ctx.me} has not joined the cluster yet")
-        if self.in_flight >= AT_WORK_MAX:
+        if self.in_flight >= IN_FLIGHT_MAX:
             raise Overloaded(f"too many forwarded writes are in progress (limit: {self.in_flight})")
         try:
             self._ctx.freezes.require_fresh(incoming.sent_s)

@@ -60,7 +60,7 @@ def test_write_is_rejected_before_the_node_has_joined():
 
 @pytest.mark.parametrize("outcome", ["done", BadRequest("invalid")], ids=["success", "error"])
 def test_overloaded_node_accepts_writes_again_after_one_finishes(outcome, monkeypatch):
-    monkeypatch.setattr(forwarded_writes, "AT_WORK_MAX", 1)
+    monkeypatch.setattr(forwarded_writes, "IN_FLIGHT_MAX", 1)
     primary = Primary()
     primary.receive()
     with pytest.raises(Overloaded) as rejected:
