@@ -58,10 +58,16 @@ VALUES = [
 ]
 
 
+def draw_preferred_acks(rng, write):
+    """Let some writes wait for more disks than they require, as the built-in `dw` does."""
+    preferred = rng.choice([0, 2, 3])
+    return replace(write, preferred_acks=preferred) if preferred > write.required_acks else write
+
+
 def drawn_request(rng, at, key, context):
     """Each read quorum includes one of any two replicas, so no answer is left to chance."""
     read = ReadQuorum(n=3, r=rng.choice([2, 3]), notfound_ok=rng.random() < 0.8)
-    write = WriteQuorum(n=3, w=rng.randint(1, 3))
+    write = draw_preferred_acks(rng, WriteQuorum(n=3, w=rng.randint(1, 3)))
     if (kind := rng.random()) < 0.3:
         return at.get(key, replace(read, notfound_ok=True), RequestScope(5))
     if KEYS.index(key) % 2 and kind < 0.95:
@@ -100,6 +106,14 @@ def choose_path(world, *, falls_back):
             ]
 
 
+def with_instant_read(make_context):
+    def make(*arguments, **options):
+        context = make_context(*arguments, **options)
+        return context._replace(read_at_ms=context.now_ms)
+
+    return make
+
+
 def history(seed, *, falls_back):
     """All answers and stored states of some waves of key requests, and the metrics of the nodes."""
     rng, results, metrics = Random(seed), [], Counter()
@@ -136,9 +150,7 @@ def history(seed, *, falls_back):
     # A latency spike would send a write to a different coordinator in only one of the two runs.
     options = WorldOptions(nodes=4, settings=settings, weather=LatencyProfile(spike_share=0))
     # A claim dates from its read, whose length differs too.
-    with replaced(
-        updater, "UpdateContext", lambda right: lambda now, _, *a, **k: right(now, now, *a, **k)
-    ):
+    with replaced(updater, "UpdateContext", with_instant_read):
         in_world(seed, options, scenario)
     return results, metrics
 
@@ -195,6 +207,7 @@ SECOND_FAILURES = {
 def drawn_write(rng, at, key):
     how = {"sloppy": rng.random() < 0.7, "node_confirms": rng.choice([0, 2])}
     write = WriteQuorum(n=3, w=rng.choice([1, 2, 2, 3]), pw=rng.choice([0, 0, 2]), **how)
+    write = draw_preferred_acks(rng, write)
     if key in COUNTERS:
         read = ReadQuorum(n=3, r=2, **how)
         return at.update(key, Update((OPERATIONS[0],)), read, write, RequestScope(5))
@@ -208,7 +221,10 @@ def drawn_read(rng, at, key):
 
 
 def degraded_history(seed, state, failure, *, falls_back):
-    """The responses, copies and hints before and after a second failure interrupts a batch."""
+    """The responses, copies and hints before and after a second failure interrupts a batch.
+
+    Also returns the number of requests that took the fast path before that failure.
+    """
     rng, results, (enter, shape) = Random(seed), [], STATES[state]
 
     async def wave(world, name, draw, keys):
@@ -226,14 +242,19 @@ def degraded_history(seed, state, failure, *, falls_back):
         choose_path(world, falls_back=falls_back)
         for draw in (drawn_write, drawn_read) * 2:
             await wave(world, rng.choice(names), draw, OBJECTS + COUNTERS)
+        fast_path_count = sum(
+            values_by_name(node.coordinator.batcher.metrics())["keys_paged_total"]
+            for node in world.running_nodes()
+        )
         own = [key for key in OBJECTS if "n1" in primaries(world.node("n1"), key)]
         world.loop.call_later(0.0002, SECOND_FAILURES[failure], world)  # the batch is in flight
         await wave(world, "n1", drawn_write, own)
+        return fast_path_count
 
     settings = replace(WorldOptions().settings, anti_entropy=False)
     options = WorldOptions(settings=settings, weather=STILL, commit_s=(0.002, 0.002), **shape)
-    in_world(seed, options, scenario)
-    return results
+    fast_path_count = in_world(seed, options, scenario)
+    return results, fast_path_count
 
 
 @pytest.mark.slow
@@ -241,5 +262,8 @@ def degraded_history(seed, state, failure, *, falls_back):
 @pytest.mark.parametrize("failure", SECOND_FAILURES)
 @pytest.mark.parametrize("state", STATES)
 def test_paths_return_and_store_same_results_during_lasting_fault(state, failure, seed):
-    batched = degraded_history(seed, state, failure, falls_back=False)
-    assert batched == degraded_history(seed, state, failure, falls_back=True)
+    batched, fast_path_count = degraded_history(seed, state, failure, falls_back=False)
+    slow_path, count_when_disabled = degraded_history(seed, state, failure, falls_back=True)
+    assert batched == slow_path
+    assert fast_path_count > 30
+    assert count_when_disabled == 0
