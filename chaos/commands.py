@@ -31,7 +31,9 @@ from dynamo.local.cluster_directory import NODES_DEFAULT
 SEED_MAX: Final = 10**6
 
 # The same exit codes as `env` and `docker run` use, which the user's command is unlikely to return.
-_CANNOT_WORK, _CANNOT_START, _NOT_FOUND = 125, 126, 127
+_CANNOT_WORK = 125
+_CANNOT_START = 126
+_NOT_FOUND = 127
 
 _SEARCH_DEFAULTS: Final = settings.SearchSettings()
 _PROGRESS_INTERVAL_S: Final = 5.0

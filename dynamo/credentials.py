@@ -69,7 +69,8 @@ class CaFile:
         with suppress(OSError, ConfigError):
             # Reading a pipe for a second time could block.
             if self._path.is_file() and (content := self._path.read_bytes()) != self._reloaded:
-                self.context, self._reloaded = _tls_context_for(self._path), content
+                self.context = _tls_context_for(self._path)
+                self._reloaded = content
 
 
 @dataclass(frozen=True, slots=True)
@@ -118,7 +119,8 @@ def find_credentials(
     """
     variable = os.environ.get
     if user is None and password is None and login_file is None:
-        user, login_file = variable(USER_VARIABLE), variable(LOGIN_FILE_VARIABLE) or None
+        user = variable(USER_VARIABLE)
+        login_file = variable(LOGIN_FILE_VARIABLE) or None
         user = user and user.rstrip("\r\n")
         password = None if login_file else _password_from_variable()
     if login_file is not None:

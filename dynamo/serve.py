@@ -237,7 +237,8 @@ async def _run(
         call_at_end_of_input(orphaned)
     try:
         async with _serving(settings, directory, certificates, repairs) as node:
-            config, scheme = settings.node, "https" if certificates else "http"
+            config = settings.node
+            scheme = "https" if certificates else "http"
             print_line(
                 f"node {config.node_id} serves HTTP on {scheme}://{config.http_address},"
                 f" peers on {config.rpc_address}"

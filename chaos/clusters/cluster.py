@@ -141,7 +141,8 @@ class Cluster(ABC):
 
     async def _apply_to_node(self, node: str, *, revives: bool) -> None:
         async with self._node_locks[node]:
-            before, wanted = self._applied.get(node, {}), self.faults.faults_of_node(node)
+            before = self._applied.get(node, {})
+            wanted = self.faults.faults_of_node(node)
             if self.state_of(node) is ProcessState.DIED and not (revives or _are_deadly(wanted)):
                 return  # a restart would hide the crash
             self._applied[node] = wanted

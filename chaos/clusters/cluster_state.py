@@ -60,7 +60,8 @@ class ClusterState(Struct, frozen=True, kw_only=True):
     @classmethod
     def of(cls, nodes: Mapping[str, tuple[str, str]], faults: ActiveFaults) -> Self:
         """Build the state from the active faults, and each node's address and `ProcessState`."""
-        cuts, delays = faults.cut_directions(), faults.faults_by_direction(["delay"])
+        cuts = faults.cut_directions()
+        delays = faults.faults_by_direction(["delay"])
         unsteady = {
             (link.source, link.target)
             for kind in kinds_in(FaultScope.TRAFFIC)
@@ -100,7 +101,8 @@ class ClusterState(Struct, frozen=True, kw_only=True):
     @property
     def split_sides(self) -> list[list[str]]:
         """The sides of a network partition: mutually unreachable groups of serving nodes."""
-        sides, left = [], self.serving_nodes
+        sides = []
+        left = self.serving_nodes
         while left:
             side = left[:1]
             for node in side:
@@ -273,7 +275,8 @@ def _group_pairs(pairs: Collection[tuple[str, str]]) -> list[tuple[str, str]]:
 
     Sources with the same targets form one group. A pair and its reverse are listed only once.
     """
-    left, bundles = sorted(pairs, key=lambda pair: [(len(name), name) for name in pair]), []
+    left = sorted(pairs, key=lambda pair: [(len(name), name) for name in pair])
+    bundles = []
     while left:
         by_source = _grouped(left)
         targets = by_source[left[0][0]]

@@ -235,7 +235,8 @@ class ClusterControl:
     async def recover(self) -> str:
         """End all faults, start all nodes, and wait until the replicas have converged."""
         async with self._one_at_a_time():
-            faults, state = self._cluster.faults, self.current_state()
+            faults = self._cluster.faults
+            state = self.current_state()
             before = await self.observer.read_stats(state.serving_nodes)
             # Some nodes are left out of the count of repairs: rebuilding a wiped disk also raises
             # the anti-entropy counters, and a paused node cannot report its counters.
@@ -304,7 +305,8 @@ class ClusterControl:
         """
         assert self._for_tests
         async with self._one_at_a_time(asks_nodes=False):
-            self._cluster, self._added = self._proxied.make_cluster(), 0
+            self._cluster = self._proxied.make_cluster()
+            self._added = 0
             self._cluster.switch_repairs({})  # clears the switches of the previous test
             self._disabled_repairs = disabled_repairs
             await self._mesh.reset()
@@ -327,7 +329,8 @@ class ClusterControl:
                 raise SettingError(
                     f"at most {ADDED_NODES_MAX} nodes can be added in one run; restart to add more"
                 )
-            before, old_primaries = len(self.nodes), await self._read_primaries()
+            before = len(self.nodes)
+            old_primaries = await self._read_primaries()
             try:
                 [node] = await self._local.add_nodes()
             finally:
@@ -435,7 +438,8 @@ class ClusterControl:
             await self._cluster.apply_faults(also)
         ON_CHANGE_APPLIED.get()()
         hints = await self._wait_for_hints()
-        state, disabled = self.current_state(), self.describe_disabled_repairs()
+        state = self.current_state()
+        disabled = self.describe_disabled_repairs()
         links = (
             await self.describe() if state.describe_faults() else "All nodes can reach each other."
         )

@@ -84,7 +84,8 @@ class SimulatedCluster(Cluster):
         self._world.switch_repairs(switches)
 
     async def _set_links(self, effect: LinkEffect, dead: Collection[str]) -> None:
-        before, self._effect = self._effect, effect
+        before = self._effect
+        self._effect = effect
         for link in sorted(before.links | effect.links):
             state = links.link_state_under_effects(link, [effect])
             if state == links.link_state_under_effects(link, [before]):
@@ -144,10 +145,12 @@ class SimulatedCluster(Cluster):
 
     async def _take_snapshot(self, node: str) -> None:
         machine = self._machine(node)
-        disk, lineage = machine.disk.copy(), machine.lineage.copy()
+        disk = machine.disk.copy()
+        lineage = machine.lineage.copy()
 
         def restore() -> None:
-            machine.disk, machine.lineage = disk, lineage
+            machine.disk = disk
+            machine.lineage = lineage
 
         self._snapshots[node] = restore
 

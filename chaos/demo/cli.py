@@ -151,7 +151,8 @@ def demo(
     from chaos.demo.server import start_demo
     from dynamo.local.cluster import BASE_PORT_DEFAULT
 
-    data_dir, base_port = data_dir or _DATA_DIR_DEFAULT, base_port or BASE_PORT_DEFAULT
+    data_dir = data_dir or _DATA_DIR_DEFAULT
+    base_port = base_port or BASE_PORT_DEFAULT
     starting = start_demo(
         data_dir, nodes=nodes, base_port=base_port, fresh=fresh, settings_file=config, say=_say
     )
@@ -170,7 +171,9 @@ def _make_fault_command(name: str, kind: FaultKind) -> click.Command:
         names = ["nodes"] if kind.groups[0] == 1 else ["source", "target"]
         params = [click.Argument([name]) for name in names]
     for field, default in kind.options.items():
-        flag, value_type, rule = OPTIONS[field].flag, OPTIONS[field].value_type, OPTIONS[field].rule
+        flag = OPTIONS[field].flag
+        value_type = OPTIONS[field].value_type
+        rule = OPTIONS[field].rule
         text = _OPTION_HELP.get(field) or f"{rule[0].upper()}{rule[1:]}."
         text += f"  [default: {default}]" if default else ""
         params.append(

@@ -290,7 +290,8 @@ def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
 def _validate_switches(file: ExperimentFile) -> None:
     seen = set()
     for number, table in enumerate(file.switches, start=1):
-        where, (at_s, switches) = f"[[switches]] number {number}", table.scheduled
+        where = f"[[switches]] number {number}"
+        at_s, switches = table.scheduled
         if not switches:
             raise SettingError(f"{where}: set at least one of {', '.join(MECHANISMS)}")
         for name in switches:
@@ -300,7 +301,8 @@ def _validate_switches(file: ExperimentFile) -> None:
 
 
 def _mistake_in(quorum: Quorum, file: ExperimentFile, nodes: int) -> str:
-    loads, conflicts = quorum.load or (file.load,), f'with conflicts = "{quorum.conflicts}"'
+    loads = quorum.load or (file.load,)
+    conflicts = f'with conflicts = "{quorum.conflicts}"'
     if quorum.n > nodes:
         return f"n is {quorum.n}, but there are only {nodes} nodes"
     if quorum.conflicts != "siblings" and (quorum.n != N or quorum.token):
@@ -324,7 +326,8 @@ def _mistake_in(quorum: Quorum, file: ExperimentFile, nodes: int) -> str:
 
 
 def _mistake_in_load(load: Load, quorum: Quorum) -> str:
-    name, allowed = f'the workload "{load.workload}"', WORKLOADS[load.workload]
+    name = f'the workload "{load.workload}"'
+    allowed = WORKLOADS[load.workload]
     if quorum.conflicts not in allowed:
         return f"{name} requires conflicts = {_either(allowed)}"
     # These requests cannot specify a quorum, so they use their bucket type's.

@@ -98,13 +98,15 @@ class FileExperiment(Experiment):
     def conclude(self, recording: Recording) -> Findings:
         trials = [trial for trial in recording.trials if trial.name != BASELINE]
         baseline = next((trial for trial in recording.trials if trial.name == BASELINE), None)
-        quorums, found = self.file.quorums, []
+        quorums = self.file.quorums
+        found = []
         if "costs" in self.file.report or any(quorum.expect.ranges() for quorum in quorums):
             found = [collect_findings(measure_costs(t, quorums, baseline), t.name) for t in trials]
         return collect_findings([*found, *(expectation(trials) for expectation in self.expect)])
 
     def _plan(self, name: str, title: str, how: str) -> TrialPlan:
-        file, members = self.file, self.file.members
+        file = self.file
+        members = self.file.members
         specs = [file.make_fault(timed) for timed in file.faults]
         splits = [fault.groups for fault in specs if fault.kind == "split"] or [(file.names,)]
         groups = [*map(tuple, parse_groups(file.clients, file.names) or splits[0])]

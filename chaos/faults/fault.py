@@ -84,7 +84,9 @@ class Fault:
     def parse(cls, text: str) -> Self:
         """Parse text such as "cut n1 n2 --one-way", as `str` writes it. Raises `SettingError`."""
         kind, *words = re.sub(r"(--[\w-]+)=", r"\1 ", re.sub(r"\s*,\s*", ",", text)).split() or [""]
-        row, groups, options = find_kind(kind), list[str](), dict[str, Any]()
+        row = find_kind(kind)
+        groups = list[str]()
+        options = dict[str, Any]()
         try:
             if _FLAGS[""] in row.options:
                 options[_FLAGS[""]] = float(words.pop())
@@ -228,7 +230,8 @@ def _phrases(fault: Fault) -> dict[str, str]:
     first, *others = fault.groups
     second = list_nodes(others[0]) if others else "the other nodes"
     sides = " | ".join(map(", ".join, fault.groups))
-    are, messages = subject_and_verb(first, "is", "are"), fault.only or "messages"
+    are = subject_and_verb(first, "is", "are")
+    messages = fault.only or "messages"
     plural, verb = ("s", "are") if len(first) > 1 else ("", "is")
     if fault.one_way:
         messages += f" from {list_nodes(first)} to {second}"

@@ -108,7 +108,8 @@ def _cut_pair(aim: FaultTarget) -> Fault:
 
 def _isolate(aim: FaultTarget) -> Fault:
     """Generate a cut of one node's inbound traffic, outbound traffic, or both."""
-    node, lost = aim.rng.choice(aim.nodes), aim.rng.choice(["in", "out", "both"])
+    node = aim.rng.choice(aim.nodes)
+    lost = aim.rng.choice(["in", "out", "both"])
     sides = [aim.nodes_except(node), [node]] if lost == "in" else [[node], aim.nodes_except(node)]
     return Fault.of("cut", *sides, one_way=lost != "both")
 

@@ -353,7 +353,8 @@ def toxics_effect(name: str, toxics: Mapping[Link, Collection[Toxic]]) -> LinkEf
 
 def link_state_under_effects(link: Link, effects: Iterable[LinkEffect]) -> LinkState:
     """The state of a link under all these effects."""
-    enabled, toxics = True, dict[str, Toxic]()
+    enabled = True
+    toxics = dict[str, Toxic]()
     for effect in effects:
         enabled = enabled and link not in effect.refused
         toxics.update(effect.toxics.get(link, {}))
@@ -474,7 +475,8 @@ def stall_without_delay(stall: Toxic) -> Toxic:
 
 def link_state_after(actual: LinkState, done: Iterable[Step]) -> LinkState:
     """The state of a link after these steps."""
-    enabled, toxics = actual.enabled, dict(actual.toxics)
+    enabled = actual.enabled
+    toxics = dict(actual.toxics)
     for step in done:
         match step:
             case EnableProxy(flag):

@@ -114,7 +114,8 @@ def describe_cap_map(dots: Sequence[CapMapPoint]) -> str:
 def describe_sample(dots: Sequence[CapMapPoint]) -> str:
     """A sentence that gives the sample size: how many requests and keys each row is based on."""
     asked = [dot for dot in dots if dot.requests] or dots
-    keys, requests = fmean(dot.keys for dot in asked), fmean(dot.requests for dot in asked)
+    keys = fmean(dot.keys for dot in asked)
+    requests = fmean(dot.requests for dot in asked)
     return (
         f"Every row received the same load: about {requests:,.0f} reads and writes on {keys:.0f}"
         " keys, plus set additions."
@@ -154,7 +155,8 @@ def _table(dots: Sequence[CapMapPoint], rows: Sequence[str]) -> TextTable:
     by_mode = {dot.mode: dot for dot in dots}
 
     def row(quorum: str) -> dict[str, str]:
-        own, last = by_mode.get(quorum), by_mode.get(quorum + LWW)
+        own = by_mode.get(quorum)
+        last = by_mode.get(quorum + LWW)
         cells = {column.name: _cell(own, column) for column in COLUMNS}
         return {"R/W": quorum, **cells, "lost with lww": _cell(last, COLUMNS[-1])}
 

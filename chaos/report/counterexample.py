@@ -91,7 +91,9 @@ class _Case:
     """
 
     def __init__(self, trial: Trial, breaches: Sequence[Breach]) -> None:
-        self.trial, self.breaches, self.breach = trial, breaches, breaches[0]
+        self.trial = trial
+        self.breaches = breaches
+        self.breach = breaches[0]
         self._by_index = {operation.index: operation for operation in trial.operations}
         self.named = self._requests(self.breach)
         self.place = self.breach.place or self.named[-1].bucket_and_key
@@ -142,7 +144,9 @@ class _Case:
         return ", ".join(text)
 
     def _around(self) -> dict[str, str]:
-        last, found_s, end_s = self.last, self.breach.at_s, self.trial.head.duration_s
+        last = self.last
+        found_s = self.breach.at_s
+        end_s = self.trial.head.duration_s
         then = Window(found_s or end_s, found_s or end_s) if last is None else _span(last)
         facts = {"request": last.label, "response": self._answer(last)} if last else {}
         before = [acked for acked in self.acked if acked.returned_s < then.from_s]
@@ -203,7 +207,8 @@ class _Case:
         text = [f"Active: {'; '.join(active)}." if active else "No fault was active."]
         changes = self._changes()
         if earlier := [change for change in changes if change.at_s < then.from_s]:
-            ago, what = _duration(then.from_s - earlier[-1].at_s), earlier[-1].description
+            ago = _duration(then.from_s - earlier[-1].at_s)
+            what = earlier[-1].description
             is_told = set(what.split("; ")) == set(active)
             text.append(f"Started {ago} earlier." if is_told else f"{ago} earlier: {what}.")
         if self._is_moving(then.until_s):
@@ -293,7 +298,8 @@ class _Case:
         ]
         if len(gaps_s) < len(writes):
             return []
-        least, most = _duration(min(gaps_s)), _duration(max(gaps_s))
+        least = _duration(min(gaps_s))
+        most = _duration(max(gaps_s))
         return [f"each completed between {least} and {most} before the next fault began"]
 
     def _events(self) -> Iterator[TimelineEntry]:

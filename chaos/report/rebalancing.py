@@ -21,7 +21,8 @@ PARTITIONS: Final = 256
 REPLICAS: Final = 3
 SIZES: Final = (4, 5, 6, 8, 10, 12, 16, 20, 24, 32)
 
-ADDED, LOST = "one node is added", "one node is lost"
+ADDED = "one node is added"
+LOST = "one node is lost"
 
 _CURVES: Final = (
     ("hash mod N", "●", style.FAIL),
@@ -78,12 +79,11 @@ def _percent_new(before: Sequence[Replicas], after: Sequence[Replicas]) -> float
 def draw_rebalancing() -> tuple[Chart, list[TextTable]]:
     """The picture for all `SIZES`, and a table for each change."""
     found = [compute_moved_percentages(size) for size in SIZES]
-    figure, tables = style.make_figure(3.7), []
+    figure = style.make_figure(3.7)
+    tables = []
     for place, change in enumerate((ADDED, LOST)):
-        title, shares = (
-            f"Replicas that move when {change}",
-            [by_change[change] for by_change in found],
-        )
+        title = f"Replicas that move when {change}"
+        shares = [by_change[change] for by_change in found]
         axes = style.add_panel(
             figure, top_in=0.4, height_in=2.75, left_in=0.7 + 4.4 * place, width_in=3.8
         )

@@ -38,7 +38,8 @@ def describe_outcome(outcome: RuleOutcome) -> str:
     """
     named = ((*split_unit(name), value) for name, value in outcome.numbers.items())
     numbers = ", ".join(f"{label}: {format_number(value, unit)}" for label, unit, value in named)
-    cases, count = pluralize(outcome.checked, outcome.subject), len(outcome.breaches)
+    cases = pluralize(outcome.checked, outcome.subject)
+    count = len(outcome.breaches)
     head = (
         f"{cases} checked" if outcome.subject and (outcome.checked or not outcome.unknown) else ""
     )
@@ -58,7 +59,9 @@ def _join_few(clauses: Sequence[str]) -> str:
 def describe_comparison(comparison: Measurement | Availability) -> tuple[str, str]:
     """The name of a measurement that has a prediction, and a text that compares the two."""
     if isinstance(comparison, Measurement):
-        name, unit, sample = label_of(comparison), unit_of(comparison), ""
+        name = label_of(comparison)
+        unit = unit_of(comparison)
+        sample = ""
     else:
         name = f"availability of {comparison.mode}, side {comparison.side}, {comparison.action}s"
         unit = "%"

@@ -91,7 +91,8 @@ def show_overview(
 
 
 def _verdict(judgement: RunJudgement) -> Text:
-    sign, colour = SIGNS[judgement.verdict], _COLOURS[judgement.verdict]
+    sign = SIGNS[judgement.verdict]
+    colour = _COLOURS[judgement.verdict]
     text = Text(f"{sign} {judgement.verdict.upper()} ", style=f"bold {colour}")
     return text.append(make_printable(judgement.title), style="bold")
 
@@ -287,10 +288,8 @@ def _prediction_cell(cell: Availability) -> Text:
 
 
 def _sparklines(trial: Trial) -> Table:
-    load, bins = (
-        times.requests_under_load(trial),
-        times.make_bins(times.trial_end_s(trial), _BINS_MAX),
-    )
+    load = times.requests_under_load(trial)
+    bins = times.make_bins(times.trial_end_s(trial), _BINS_MAX)
     table = _plain_table()
     table.add_column(no_wrap=True)
     table.add_column(no_wrap=True)

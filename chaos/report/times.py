@@ -131,7 +131,8 @@ def percent_answered(
 
 def percent_answered_by_bin(operations: Iterable[Operation], bins: TimeBins) -> list[float | None]:
     """The percentage of requests that were answered, for each bin."""
-    asked, answered = [0] * bins.count, [0] * bins.count
+    asked = [0] * bins.count
+    answered = [0] * bins.count
     for operation in operations:
         index = bins.index(operation.invoked_s)
         asked[index] += 1

@@ -112,7 +112,8 @@ class Application:
         if sock is not None:
             host, port = self._addresses.get(sock, ("an open socket", 0))
             sock.close()
-        port, tap = int(port or 0), None
+        port = int(port or 0)
+        tap = None
         if host in _LOCAL_HOST_NAMES and port in self.node_ports:
             host, port = self.node_ports[port]
         if host in _LOCAL_HOST_NAMES and port in self._servers and not ssl:

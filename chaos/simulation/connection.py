@@ -209,7 +209,8 @@ class Endpoint(asyncio.Transport):
         self._closing = self._is_loss_told = False
         self._has_sent_eof = False
         self._writing_paused = False
-        self._low_bytes, self._high_bytes = DEFAULT_HIGH_BYTES // 4, DEFAULT_HIGH_BYTES
+        self._low_bytes = DEFAULT_HIGH_BYTES // 4
+        self._high_bytes = DEFAULT_HIGH_BYTES
 
     def attach_protocol(self, pipe: Pipe, protocol: asyncio.Protocol) -> None:
         """Call the protocol's `connection_made`, and start passing it the bytes from `pipe`."""

@@ -36,7 +36,8 @@ def redis_url(node: str) -> str:
 
 
 async def _open_ports(machine: Machine, wire: Wire) -> None:
-    node, api = machine.node, machine.api
+    node = machine.node
+    api = machine.api
     assert node is not None
     assert api is not None
     listener = partial(_SimulatedListener, wire)

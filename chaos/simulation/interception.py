@@ -59,7 +59,8 @@ def intercept_functions(
 
 
 def _make_replacement(site: InterceptedFunction, *, is_guard: bool) -> Callable[..., Any]:
-    original, key = _unwrap(getattr(site.owner, site.name)), site.key
+    original = _unwrap(getattr(site.owner, site.name))
+    key = site.key
 
     def call(*args: object, **options: object) -> object:
         handler = _handlers.simulated.get(key) or (is_guard and _handlers.guards.get(key))

@@ -124,7 +124,8 @@ class Link:
 
     def draw_latency_s(self) -> float:
         """Sample the latency of the next chunk of bytes."""
-        rng, weather = self._rng, self._weather
+        rng = self._rng
+        weather = self._weather
         latency_s = self.base_s + rng.expovariate(1.0) * weather.jitter_s
         if rng.random() < weather.spike_share:
             latency_s += rng.random() * weather.spike_s

@@ -145,7 +145,9 @@ class VirtualLoop(ProcessLoop):
         return handle
 
     def _run_once(self) -> None:
-        ready, held, timers = self._ready, self.held, self._timers
+        ready = self._ready
+        held = self.held
+        timers = self._timers
         if not ready and not self._stopping:
             self._jump()
         if self._callbacks - self._callbacks_at_jump > CALLBACKS_PER_INSTANT_MAX:
@@ -189,7 +191,8 @@ class VirtualLoop(ProcessLoop):
                 f"simulation did not finish within {self.limit_s} s:\n{self._waiting()}"
             )
         if when_s > self._now_s:
-            self._now_s, self._callbacks_at_jump = when_s, self._callbacks
+            self._now_s = when_s
+            self._callbacks_at_jump = self._callbacks
 
     def _waiting(self) -> str:
         lines = []

@@ -128,7 +128,8 @@ class Network:
 
         As with Toxiproxy, ending a `DROP` cut resets the stream's connections.
         """
-        before, stream.cut = stream.cut, mode
+        before = stream.cut
+        stream.cut = mode
         if before is mode:
             return
         if mode is Cut.REFUSE or before is Cut.DROP:
@@ -151,7 +152,8 @@ class Network:
         self._release(link)
 
     def _release(self, link: Link) -> None:
-        stalled, link.stalled = link.stalled, []
+        stalled = link.stalled
+        link.stalled = []
         for arrive in stalled:
             self.loop.call_later(link.draw_latency_s(), arrive)
 
@@ -164,7 +166,8 @@ class Network:
         """
         process = source.process
         assert process is not None
-        there, back = self.link(source.name, address.host), self.link(address.host, source.name)
+        there = self.link(source.name, address.host)
+        back = self.link(address.host, source.name)
         await self._pass((there, back), self.host(address.host))
         target = self.host(address.host)
         accept = target.listening.get(address.port)
@@ -183,8 +186,10 @@ class Network:
         server = Endpoint(
             self.loop, target.process, target, back_in, here=address, there=near, trace=self.trace
         )
-        out.sender, out.receiver = client, server
-        back_in.sender, back_in.receiver = server, client
+        out.sender = client
+        out.receiver = server
+        back_in.sender = server
+        back_in.receiver = client
         source.track_connection(client)
         target.track_connection(server)
         self.trace.add_to_digest(f"{name} connected")

@@ -42,7 +42,8 @@ _TEST_RUNNERS: Final = ("_pytest", "pytest", "xdist", "execnet")
 def replace_attribute(owner: object, name: str, value: object) -> Iterator[None]:
     """Set an attribute until the block ends. Modules and classes need `intercept_functions`."""
     own = vars(owner)
-    was_own, before = name in own, own.get(name)
+    was_own = name in own
+    before = own.get(name)
     setattr(owner, name, value)
     try:
         yield

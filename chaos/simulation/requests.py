@@ -115,7 +115,9 @@ class RequestTap:
     """Reads the requests of one connection."""
 
     def __init__(self, log: RequestLog, node: str, beside: str) -> None:
-        self._log, self._node, self._beside = log, node, beside
+        self._log = log
+        self._node = node
+        self._beside = beside
         self._dialled_s = log.now_s()
         # Requests that await their replies. None stands for an unlogged request, e.g. a handshake.
         self._waiting: deque[SeenRequest | None] = deque()
@@ -163,7 +165,8 @@ class RequestTap:
         self._has_received_reply = True
         if self._waiting and (request := self._waiting.popleft()):
             request.ended_s = self._log.now_s()
-            request.answer, request.is_answered = answer, is_answered
+            request.answer = answer
+            request.is_answered = is_answered
             self._log.on_ended(request)
 
 
@@ -221,8 +224,10 @@ class _HttpTap(RequestTap):
             self._waiting.append(None)
             return
         if method == "POST" and (write := _WRITE_BY_POST.fullmatch(path)):
-            method, path = "DELETE" if write[2] else "PUT", write[1]
-        key, name = None, path
+            method = "DELETE" if write[2] else "PUT"
+            path = write[1]
+        key = None
+        name = path
         if found := _KEY_PATH.fullmatch(path):
             bucket_type, bucket, last = (unquote_to_bytes(part) for part in found.groups(""))
             key = Key(bucket_type or DEFAULT_BUCKET_TYPE, bucket, last)
@@ -270,7 +275,8 @@ class _RedisTap(RequestTap):
             self._database = words[-1] if name == b"select" else self._database
             self._waiting.append(None)
             return
-        keys, is_write = list[bytes](), False
+        keys = list[bytes]()
+        is_write = False
         with suppress(Failure, IndexError):
             row = find_command(words)
             keys, is_write = (
@@ -310,7 +316,9 @@ def _reply_at(data: bytes, at: int) -> tuple[bytes, int]:
     Raises `ValueError` if the reply is incomplete.
     """
     end = data.index(b"\r\n", at)
-    kind, line, at = data[at : at + 1], data[at + 1 : end], end + 2
+    kind = data[at : at + 1]
+    line = data[at + 1 : end]
+    at = end + 2
     if kind == b"_" or (kind in b"$*" and line == b"-1"):
         return b"nil", at
     if kind in b"$=":

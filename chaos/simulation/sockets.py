@@ -19,7 +19,8 @@ class SocketInfo:
         self, here: tuple[str, int], there: tuple[str, int] = ("", 0), end: Endpoint | None = None
     ) -> None:
         self._end = end
-        self._here, self._there = tuple(here), tuple(there)
+        self._here = tuple(here)
+        self._there = tuple(there)
 
     def getsockname(self) -> tuple[object, ...]:
         return self._here
@@ -41,7 +42,8 @@ class SimulatedServer(asyncio.AbstractServer):
 
     def __init__(self, host: Host, address: Address, factory: ProtocolFactory) -> None:
         self.sockets = [SocketInfo(address)]
-        self._host, self._port = host, address.port
+        self._host = host
+        self._port = address.port
         self._loop = asyncio.get_running_loop()
         self._closed = asyncio.Event()
         self._factory = factory

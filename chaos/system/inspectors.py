@@ -43,7 +43,8 @@ class _TreeInspector(ABC):
     def list_children(self, pid: int) -> list[int]: ...
 
     def read_activity(self, root: int) -> Hashable | None:
-        found, pids = [], [root]
+        found = []
+        pids = [root]
         for pid in pids:
             pids += self.list_children(pid)
             if pid != os.getpid():
@@ -100,7 +101,8 @@ class LibprocInspector(_TreeInspector):
 
     def __init__(self, library: ctypes.CDLL) -> None:
         """Raises `AttributeError` if the library does not have libproc's functions."""
-        self._list_child_pids, self._read_info = library.proc_listchildpids, library.proc_pidinfo
+        self._list_child_pids = library.proc_listchildpids
+        self._read_info = library.proc_pidinfo
 
     def sees_own_thread_running(self) -> bool:
         """Whether libproc's results are plausible, and so have the expected layout."""

@@ -107,7 +107,9 @@ class BreakableCluster(FaultMethods[ActiveFault]):
         """
         if type(nodes) is not int or nodes < 1:
             raise SettingError(f"`nodes` must be a positive integer, got {nodes!r:.40}")
-        self._count, self._data_dir, self._say = nodes, data_dir, say
+        self._count = nodes
+        self._data_dir = data_dir
+        self._say = say
         self._running: ControlClient | None = None
         self._fault_numbers = itertools.count()
 
@@ -121,7 +123,8 @@ class BreakableCluster(FaultMethods[ActiveFault]):
         return self
 
     def __exit__(self, *_: object) -> None:
-        control, self._running = self._running, None
+        control = self._running
+        self._running = None
         if control is not None:
             control.stop()
 
@@ -164,7 +167,8 @@ class BreakableCluster(FaultMethods[ActiveFault]):
 
     def fault(self, words: faults.Fault | str) -> ActiveFault:
         """Inject the fault described by a string, such as "split n1,n2 n3,n4,n5"."""
-        fault, number = faults.Fault.parse(str(words)), next(self._fault_numbers)
+        fault = faults.Fault.parse(str(words))
+        number = next(self._fault_numbers)
         # The key includes the process id, so a forked child that exits `with` cannot end the fault.
         request = self._change("inject", f"{os.getpid()}-{number}", str(fault))
         return ActiveFault(request, lambda: self._send("undo", f"{os.getpid()}-{number}"))

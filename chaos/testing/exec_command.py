@@ -48,7 +48,8 @@ def draw_schedule(
 
     Each `at_s` is measured from the end of the previous fault.
     """
-    rng, shapes = Random(seed), select_fault_shapes(DEFAULT_KINDS)
+    rng = Random(seed)
+    shapes = select_fault_shapes(DEFAULT_KINDS)
     for given in itertools.cycle(faults or [None]):
         at_s = rng.uniform(*_FAULT_FREE_S)
         fault = given or choose_shape(rng, shapes).draw(FaultTarget.draw_at_random(rng, nodes))
@@ -63,7 +64,9 @@ class CommandRun:
     def __init__(
         self, command: Sequence[str], schedule: Iterator[ScheduledFault], say: LinePrinter
     ) -> None:
-        self._command, self._schedule, self._say = command, schedule, say
+        self._command = command
+        self._schedule = schedule
+        self._say = say
         self._process: asyncio.subprocess.Process | None = None
         self._signal = 0
         self._begun_s = 0.0
@@ -176,7 +179,8 @@ async def _serve_callback(work: Callable[[], Awaitable[str]]) -> AsyncIterator[s
         except (LabError, DynamoError) as error:
             return web.Response(text=f"{error}\n", status=503)
 
-    app, path = web.Application(), f"/{secrets.token_hex(8)}"
+    app = web.Application()
+    path = f"/{secrets.token_hex(8)}"
     app.router.add_route("*", path, handle)
     runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.2)
     await runner.setup()

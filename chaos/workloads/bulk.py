@@ -31,7 +31,8 @@ class PreloadedSiblings(Workload):
             await self._preload(assign_writers(keys, clients), returning=False)
 
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        key, replaces = rng.choice(self.keys), rng.random() < 0.5
+        key = rng.choice(self.keys)
+        replaces = rng.random() < 0.5
         reply = await self._get(client, key, rng, intended_s)
         if reply.is_ok and replaces:
             await self._put(client, key, rng, based_on=reply)

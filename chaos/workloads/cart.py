@@ -31,7 +31,8 @@ class ShoppingCarts(Workload):
         self._items = count(1)
 
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        key, wants_less = rng.choice(self.keys), rng.random() < self._remove_fraction
+        key = rng.choice(self.keys)
+        wants_less = rng.random() < self._remove_fraction
         reply = await self._get(client, key, rng, intended_s)
         if reply.shown is None:
             return

@@ -24,7 +24,8 @@ class NameClaims(Workload):
         super().__init__("claims", mode, keys=keys)
 
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        key, releases = rng.choice(self.keys), rng.random() < _RELEASE_FRACTION
+        key = rng.choice(self.keys)
+        releases = rng.random() < _RELEASE_FRACTION
         if not releases:
             target = self.target(key, client.draw_node(rng))
             await client.put(target, if_none_match=True, intended_s=intended_s)

@@ -45,7 +45,8 @@ class RedisIntegerCommands(Workload):
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         # Uses `rng` exactly as `Registers` does, so that with the same seed, GET and SET match its
         # reads and writes.
-        key, verb = rng.choice(self.keys), self._verbs[int(rng.random() * len(self._verbs))]
+        key = rng.choice(self.keys)
+        verb = self._verbs[int(rng.random() * len(self._verbs))]
         number = next(self._numbers)
         words: Mapping[RedisCommand, Sequence[Word]] = {
             RedisCommand.SET: ("SET", key, number),
@@ -53,7 +54,8 @@ class RedisIntegerCommands(Workload):
             RedisCommand.SWAP: ("EVAL", _SWAP, 1, key, number),
             RedisCommand.TAKE: ("EVAL", _TAKE, 1, key),
         }
-        action, target = _ACTIONS.get(verb, Action.PUT), self.target(key, client.draw_node(rng))
+        action = _ACTIONS.get(verb, Action.PUT)
+        target = self.target(key, client.draw_node(rng))
         written = None if verb is RedisCommand.GET else str(number)
         asked = client.history.invoke(
             client, action, target, intended_s, written=written, note=verb.value

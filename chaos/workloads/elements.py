@@ -182,7 +182,9 @@ class CartOutcome:
 
 def cart_outcome(operations: Iterable[Operation], values: Iterable[str]) -> CartOutcome:
     """Find a cart's lost and returned items, from its operations (by index) and final `values`."""
-    added, removed, perhaps_removed = set[str](), set[str](), set[str]()
+    added = set[str]()
+    removed = set[str]()
+    perhaps_removed = set[str]()
     for change in find_element_changes(operations):
         if change.write.outcome is Outcome.OK:
             added |= change.added

@@ -23,7 +23,8 @@ class _KeyAfterKey(Workload):
     def __init__(self, name: str, mode: ConsistencyMode, keys: int, lasts_s: float) -> None:
         super().__init__(name, mode, keys=keys)
         self._left = list(self.keys)
-        self._lasts_s, self._until_s = lasts_s, math.inf
+        self._lasts_s = lasts_s
+        self._until_s = math.inf
 
     def _next(self, intended_s: float) -> str | None:
         self._until_s = min(self._until_s, intended_s + self._lasts_s)
@@ -91,11 +92,9 @@ class ExpiringValues(_KeyAfterKey):
         )
         if new.outcome is Outcome.FAIL:
             return
-        lane, name, basis = (
-            client.copy_for_lane(-new.index),
-            f"{key} expired",
-            new if new.is_ok else old,
-        )
+        lane = client.copy_for_lane(-new.index)
+        name = f"{key} expired"
+        basis = new if new.is_ok else old
         expiry = client.history.invoke(
             lane, Action.DELETE, target, written=name, based_on=basis.index, note="expiry"
         )

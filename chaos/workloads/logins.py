@@ -39,7 +39,8 @@ async def send_to_master(
     client: LabClient, action: Action, target: LabRequestTarget, intended_s: float | None = None
 ) -> bool:
     """Send and record a GET, SET or DEL, through the master. Returns whether it succeeded."""
-    key, target = target.key, target._replace(node=await client.redis.master())
+    key = target.key
+    target = target._replace(node=await client.redis.master())
     words = {Action.GET: ("GET", key), Action.PUT: ("SET", key, key), Action.DELETE: ("DEL", key)}
     written = None if action is Action.GET else key
     asked = client.history.invoke(client, action, target, intended_s, written=written)

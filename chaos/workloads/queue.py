@@ -50,7 +50,9 @@ class JobQueue(Workload):
         self, client: LabClient, action: Action, intended_s: float | None = None
     ) -> tuple[str, ...] | None:
         self._sent += 1
-        key, job, is_push = self.keys[0], f"job {self._sent}", action is Action.PUT
+        key = self.keys[0]
+        job = f"job {self._sent}"
+        is_push = action is Action.PUT
         target = self.target(key, await client.redis.master())
         written = job if is_push else f"no {job}"
         asked = client.history.invoke(client, action, target, intended_s, written=written)

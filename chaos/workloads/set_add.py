@@ -35,7 +35,8 @@ class SetAdd(Workload):
         self._elements = count(1)
 
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
-        key, element = rng.choice(self.keys), str(next(self._elements))
+        key = rng.choice(self.keys)
+        element = str(next(self._elements))
         async with self._lock or nullcontext():
             await self._add(client, key, element, rng, intended_s)
 

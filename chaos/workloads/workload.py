@@ -129,7 +129,8 @@ class Workload(ABC):
         room = asyncio.Semaphore(_PRELOADS_AT_ONCE)
 
         async def of(number: int, key: str) -> Reply:
-            client, turns = writers[key], count(number)
+            client = writers[key]
+            turns = count(number)
 
             async def write_through_next_node() -> Reply:
                 return await client.put(

@@ -75,7 +75,8 @@ class AdminReports:
         self._view = node.view
         self._buckets = buckets
         self._bind_context = ContextBinder(node).bind_to_key
-        reports, ask = node.reports, node.reports.report_requests.collect_reports
+        reports = node.reports
+        ask = node.reports.report_requests.collect_reports
         self.statistics = node.statistics
         self.resident_bytes = resident_bytes
         self.gossip = reports.gossip_report
@@ -138,7 +139,8 @@ class AdminReports:
 
     def members(self) -> MemberList:
         """All members that this node knows, and whether it considers each up or down."""
-        view, links = self._view, self._node.links
+        view = self._view
+        links = self._node.links
         owned = Counter(view.ring.owners())
         seats = placement.members if (placement := view.ring.placement) else {}
         duplicates = self._node.reports.own.duplicate_node_ids()
@@ -227,7 +229,8 @@ class AdminReports:
     def serving_nodes(self, key: Key) -> tuple[int, Sequence[Slot]]:
         """The partition of a key, its primaries that are up, and the stand-ins for the others."""
         properties = self._buckets.properties(key.bucket_type, key.bucket)
-        ring, encoded = self._view.ring, encode_key(key)
+        ring = self._view.ring
+        encoded = encode_key(key)
         up = {node for node in ring.nodes if self._liveness_of(node) == "up"}
         slots = self._view.preference_list(encoded, properties.n_val).sloppy_slots_among(up)
         usable = [slot for slot in slots if properties.sloppy_quorum or not slot.stands_in_for]
@@ -259,7 +262,8 @@ class AdminReports:
     def key_clocks_report(self, key: Key, read: ObjectView) -> KeyClocks:
         """The dots and the vector clock that a read of a key has seen."""
         conflicts = self._buckets.properties(key.bucket_type, key.bucket).conflicts
-        origins, now_ms = self._node.reports.actor_owners(), read.now_ms or self._node.cluster_ms()
+        origins = self._node.reports.actor_owners()
+        now_ms = read.now_ms or self._node.cluster_ms()
         siblings, hidden, clock = siblings_and_clock_of(read.state, conflicts, origins, now_ms)
         return KeyClocks(
             siblings=siblings,

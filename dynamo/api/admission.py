@@ -107,8 +107,10 @@ class AdmissionControl:
 
     def update_limit(self, elapsed_s: float) -> None:
         """Recompute the limit. `elapsed_s` is the time since the last call, ideally `BEAT_S`."""
-        done, self._finished_count = self._finished_count, 0
-        peak, self._peak_in_flight = self._peak_in_flight, self.in_flight
+        done = self._finished_count
+        self._finished_count = 0
+        peak = self._peak_in_flight
+        self._peak_in_flight = self.in_flight
         if elapsed_s > STOOD_STILL_S:
             return
         late_s = min(max(elapsed_s - BEAT_S, 0.0), _LATE_S_MAX)

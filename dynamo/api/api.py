@@ -205,7 +205,8 @@ class Api:
 
     def _schedule_idle_tick(self) -> None:
         """Take samples at a slow rate until the next client request."""
-        loop, self.admission.on_request = asyncio.get_running_loop(), self.start
+        loop = asyncio.get_running_loop()
+        self.admission.on_request = self.start
         delay_s = time_to_next_tick_s(_IDLE_TICK_S)
         self._tick_timer = loop.call_later(delay_s, self._on_idle_tick, loop.time() + delay_s)
 

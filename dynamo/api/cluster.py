@@ -50,7 +50,8 @@ class ClusterService:
 
     async def check_upgrade(self) -> UpgradeStatus:
         """Report the obstacles to an upgrade, without changing anything."""
-        level, level_max = self._view.level, self._upgrade.level_max
+        level = self._view.level
+        level_max = self._upgrade.level_max
         obstacles = await self._upgrade.upgrade_blockers() if level < level_max else {}
         named = {str(node): reason for node, reason in obstacles.items()}
         return UpgradeStatus(

@@ -50,11 +50,13 @@ def make_replace_operation(
         ConditionFailed: a delete in a consistent bucket has a context that names no version.
     """
     seen = None if context is None else dict(context_for_key(key, context))
-    condition, deletes = condition_for_key(key, condition or ALWAYS), is_tombstone(value)
+    condition = condition_for_key(key, condition or ALWAYS)
+    deletes = is_tombstone(value)
     if properties.consistent:
         if deletes and seen == {}:
             raise ConditionFailed(is_consistent=True)
-        condition, seen = condition_in_consistent_bucket(condition, seen, deletes=deletes), None
+        condition = condition_in_consistent_bucket(condition, seen, deletes=deletes)
+        seen = None
     return ReplaceObject(
         value,
         condition,

@@ -97,9 +97,11 @@ class DatabaseService:
         keys that begin with `prefix` count, so a scan with a prefix covers more partitions.
         """
         self._node.traffic.record_listing(database)
-        partitions, deadline_s = self._node.view.ring.partitions, self._clock_s() + self._timeout_s
+        partitions = self._node.view.ring.partitions
+        deadline_s = self._clock_s() + self._timeout_s
         found: list[bytes] = []
-        looked_at, step = 0, partitions if count is None else 1
+        looked_at = 0
+        step = partitions if count is None else 1
         while cursor < partitions and (count is None or looked_at < count):
             some = range(cursor, min(cursor + step, partitions))
             async with aclosing(self._key_pages(database, deadline_s, some, prefix)) as pages:
@@ -108,14 +110,16 @@ class DatabaseService:
                     names = await select(page)
                     memory.add(sum(map(len, names)) + _NAME_BYTES * len(names))
                     found += names
-            cursor, step = some.stop, (8 if prefix else 2) * step
+            cursor = some.stop
+            step = (8 if prefix else 2) * step
         return (cursor if cursor < partitions else 0), found
 
     async def filter_by_kind(
         self, database: Bucket, names: Sequence[bytes], kind: str
     ) -> list[bytes]:
         """The names whose keys hold a value of this kind. Each key is read."""
-        deadline_s, memory = self._clock_s() + self._timeout_s, self._new_memory()
+        deadline_s = self._clock_s() + self._timeout_s
+        memory = self._new_memory()
         found = []
         for start in range(0, len(names), AT_ONCE_MAX):
             some = names[start : start + AT_ONCE_MAX]
@@ -195,7 +199,8 @@ class DatabaseService:
         return properties
 
     async def _delete_listed(self, databases: Sequence[Bucket]) -> None:
-        deadline_s, deleted = self._clock_s() + self._timeout_s, 0
+        deadline_s = self._clock_s() + self._timeout_s
+        deleted = 0
         try:
             for database in databases:
                 async with aclosing(self._key_pages(database, deadline_s)) as pages:

@@ -104,7 +104,8 @@ class DatatypeService:
         """
         self._node.view.require_feature(Feature.DATA_TYPES)
         view = await self._objects.get(key, options, scope, query)
-        content, selected = view.content, view.selected
+        content = view.content
+        selected = view.selected
         if content is not None and selected is None and query is not EVERY_MEMBER:
             selected = select_members(content.root, content.kind, query)
             content = selected.content_with_selected(content)
@@ -195,9 +196,11 @@ class DatatypeService:
             BadRequest: an operation is refused for another reason, or the key would grow beyond a
                 limit.
         """
-        node, properties = self._node, self._properties(key.bucket_type, key.bucket)
+        node = self._node
+        properties = self._properties(key.bucket_type, key.bucket)
         node.view.require_feature(Feature.DATA_TYPES)
-        at_ms, operations = expires_at_ms(node, properties, options), update.operations
+        at_ms = expires_at_ms(node, properties, options)
+        operations = update.operations
         if return_content:
             operations += (ReadKey(EVERY_MEMBER),)
         if is_touched := at_ms is not None or options.ttl_s == 0:
@@ -208,10 +211,8 @@ class DatatypeService:
             else scope.session.context_with_session_dots(node.view.generations.encode_key(key), {})
         )
         context = None if update.context is None else dict(context_for_key(key, update.context))
-        change, deadline_s = (
-            Update(operations, context, is_atomic=True),
-            node.ctx.clock_s() + scope.timeout_s,
-        )
+        change = Update(operations, context, is_atomic=True)
+        deadline_s = node.ctx.clock_s() + scope.timeout_s
         read, write = _update_quorums(properties, options)
         while True:
             request = node.coordinator.update(key, change, read, write, scope)
@@ -232,8 +233,10 @@ class DatatypeService:
         _raise_refusal(applied, by_stand_ins=replication.is_from_stand_ins)
         if not return_content:
             return DatatypeView(None, {}, self._left_ms(at_ms), replication)
-        looked, seen = applied.results[len(update.operations)], applied.version_vector()
-        content, selected = looked.found, looked.selected_members(EVERY_MEMBER)
+        looked = applied.results[len(update.operations)]
+        seen = applied.version_vector()
+        content = looked.found
+        selected = looked.selected_members(EVERY_MEMBER)
         if content is not None and selected is not None:
             content = selected.content_with_selected(content)
         if content is not None and not is_touched:
@@ -271,7 +274,8 @@ def _update_quorums(
             "this bucket does not keep siblings, so it cannot merge updates: set allow_mult to true"
             " and last_write_wins to false"
         )
-    read, write = properties.read_quorum(options), properties.write_quorum(options)
+    read = properties.read_quorum(options)
+    write = properties.write_quorum(options)
     if options.r is None and read.r > write.awaited_acks:
         read = replace(read, r=write.awaited_acks)
     if options.pr is None and read.pr > write.pw:

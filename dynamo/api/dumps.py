@@ -101,7 +101,8 @@ class DumpService:
             LevelTooLow: the dump may hold what this cluster cannot store.
             BadRequest: a type cannot be created or activated, or a property cannot be set.
         """
-        node, header = self._node, preparation.header
+        node = self._node
+        header = preparation.header
         self._view.require_level(header.level, "this dump")
         for bucket in preparation.buckets or ():
             encode_bucket(bucket)  # validates the names
@@ -149,7 +150,8 @@ class DumpService:
             RequestError: as for `DumpRestorer.restore_page`.
         """
         with self._limit_concurrency():
-            states, work_counter = [], WorkBudget()
+            states = []
+            work_counter = WorkBudget()
             checked = iter_validated_states(given.keys, given.states, self._view.level)
             for state, encoded in zip(checked, given.states, strict=True):
                 states.append(state)

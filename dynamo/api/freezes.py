@@ -116,7 +116,8 @@ class FreezeGuard:
         self._ports.pop(port, None)
         if not self._ports and self._timer is not None:
             self._timer.cancel()
-            self._timer, self._active_at_s = None, math.inf
+            self._timer = None
+            self._active_at_s = math.inf
 
     def add(self, connection: WatchedConnection, transport: asyncio.BaseTransport) -> None:
         """Watch a new connection, which may have waited to be accepted during a freeze."""
@@ -147,10 +148,12 @@ class FreezeGuard:
             return
         used_cpu_s = self._cpu_s()
         stopped_s = gap_s - (used_cpu_s - self._used_cpu_s)
-        self._active_at_s, self._used_cpu_s = now_s, used_cpu_s
+        self._active_at_s = now_s
+        self._used_cpu_s = used_cpu_s
         if stopped_s <= FREEZE_S_MIN and gap_s <= self._limit_s:
             return
-        self._frozen_s, self._resumed_at_s = gap_s, now_s
+        self._frozen_s = gap_s
+        self._resumed_at_s = now_s
         self._fence.record_freeze()
         for port in self._ports:
             port.mark_waiting()

@@ -103,7 +103,8 @@ class MultiKeyRunner:
             raise Overloaded("this node has too many requests in flight")
         grace_start_s = self.grace_start_s(len(keys), timeout_s)
         run = _MultiKeyRun(keys, work, is_read, order, join, timeout_s, grace_start_s)
-        left, counted = len(keys), 0
+        left = len(keys)
+        counted = 0
         try:
             while left:
                 more = max(min(left, at_once) - admitted, 0) - counted
@@ -159,7 +160,8 @@ class _MultiKeyRun(Generic[_T]):
 
     async def step(self, at_once: int) -> int:
         """Start ready requests and collect results. Returns how many requests have ended."""
-        count, work_counter = 0, self._work_budget
+        count = 0
+        work_counter = self._work_budget
         while self._ready_lanes and len(self._running) < at_once and not work_counter.is_pause_due:
             work_counter.steps += _KEY_REQUEST_STEPS
             try:
@@ -190,15 +192,18 @@ class _MultiKeyRun(Generic[_T]):
         return count
 
     def _begin(self, lane: list[int]) -> None:
-        at, left_s = lane[-1], self._deadline_s - self._loop.time()
+        at = lane[-1]
+        left_s = self._deadline_s - self._loop.time()
         if left_s <= (0 if self._is_read(at) else self._no_new_writes_s):
             raise DeadlineExceeded(definite=True)
         work = self._work(at, left_s)
         if isinstance(work, KeyRequest):
-            work.is_timed, work.read_semaphore = at % AT_ONCE_MAX == 0, self._slow_read_slots
+            work.is_timed = at % AT_ONCE_MAX == 0
+            work.read_semaphore = self._slow_read_slots
             if len(lane) > 1 and self._join is not None and type(work) is UpdateRequest:
                 work = self._join(work, reversed(lane), left_s)
-            work.owner, work.first_step_began_s = asyncio.current_task(), self._grace_start_s
+            work.owner = asyncio.current_task()
+            work.first_step_began_s = self._grace_start_s
             work.source = TASK_SOURCE.get()
             work.begin(self._on_done)
             self._running[work] = lane

@@ -181,7 +181,8 @@ class LoginChecker:
         It is too late to refuse that request, so this never raises.
         """
         if user := self._rate_limited_user(credentials):
-            name, limit = user.info.name, user.info.requests_per_s
+            name = user.info.name
+            limit = user.info.requests_per_s
             self._requests.charge(name, limit, self._clock_s(), 1)
 
     def charge_keys_up_to_rate_limit(
@@ -327,7 +328,8 @@ class LoginChecker:
 
     def _charge_keys(self, user: User, keys: int) -> TooManyRequests | None:
         """Charge a user's rate limit one request per key. Returns the error if it is exceeded."""
-        name, limit = user.info.name, user.info.requests_per_s
+        name = user.info.name
+        limit = user.info.requests_per_s
         if keys and (
             wait_s := self._requests.acquire_or_get_wait_s(name, limit, self._clock_s(), keys)
         ):

@@ -154,11 +154,9 @@ class ObjectService:
         request: KeyRequest[Any] = self._coordinator.get(
             key, properties.read_quorum(options), scope
         )
-        request.conflicts, request.make_result, request.make_result_in_steps = (
-            properties.conflicts,
-            make_result,
-            make_result_in_steps,
-        )
+        request.conflicts = properties.conflicts
+        request.make_result = make_result
+        request.make_result_in_steps = make_result_in_steps
         request.queries = queries
         if properties.consistent:
             self._object_requests.make_linearizable(request)
@@ -185,7 +183,8 @@ class ObjectService:
             # The key's coordinator found the value unexpired, and in a consistent bucket only its
             # clock counts. So show the value as it was just before its expiry.
             [(_, value)] = visible_values(request.state, request.conflicts)
-            last_ms, key_hash = (value.expires_at_ms or 0) - 1, self._key_hash_for(request.key)
+            last_ms = (value.expires_at_ms or 0) - 1
+            key_hash = self._key_hash_for(request.key)
             view = object_view_of(
                 request.state, request.conflicts, lambda: last_ms, key_hash=key_hash
             )
@@ -393,9 +392,11 @@ class ObjectService:
         attempt: Attempt | None,
     ) -> PutResult:
         """Store a value if a condition holds, in a bucket without the property `consistent`."""
-        properties, condition = self._properties(*key[:2]), operation.condition
+        properties = self._properties(*key[:2])
+        condition = operation.condition
         is_at_one_node = self.serializes_conditions
-        seems_absent, returns = False, operation.returns_state
+        seems_absent = False
+        returns = operation.returns_state
         # Check the condition by a read first if the coordinator cannot check it (low feature
         # level), or if there is a session token: only a read searches for the session's writes.
         if scope.session is not None or not is_at_one_node:
@@ -406,7 +407,8 @@ class ObjectService:
                 replication = structs.replace(stored.replication, is_from_stand_ins=True)
                 return stored._replace(replication=replication)
             return stored
-        read, write = properties.read_quorum(options), properties.write_quorum(options)
+        read = properties.read_quorum(options)
+        write = properties.write_quorum(options)
         request = self._object_requests.update(key, operation, read, write, scope, attempt)
         stored = await request.with_result(partial(self._replace_result, value.expires_at_ms))
         if returns and stored.view is None:
@@ -416,14 +418,13 @@ class ObjectService:
         return stored
 
     def _replace_result(self, at_ms: int | None, request: AnyUpdateRequest) -> PutResult:
-        result, view = object_result(request), None
+        result = object_result(request)
+        view = None
         if result.is_replay:
             at_ms = result.expires_at_ms
         if result.state:
-            conflicts, key_hash = (
-                self._properties(*request.key[:2]).conflicts,
-                self._key_hash_for(request.key),
-            )
+            conflicts = self._properties(*request.key[:2]).conflicts
+            key_hash = self._key_hash_for(request.key)
             try:
                 state = decode_siblings(result.state)
                 view = object_view_of(state, conflicts, self._cluster_ms, key_hash=key_hash)
@@ -458,7 +459,8 @@ class ObjectService:
             LevelTooLow: the cluster is at feature level 1.
         """
         properties = self._properties(key.bucket_type, key.bucket)
-        read, write = properties.read_quorum(options), properties.write_quorum(options)
+        read = properties.read_quorum(options)
+        write = properties.write_quorum(options)
         if options.ttl_s is None and not properties.default_lifetime.ttl_s:
             raise BadRequest(
                 "a touch requires ttl_s, either in the request or as a bucket property"

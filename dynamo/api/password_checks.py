@@ -71,7 +71,8 @@ class PasswordChecker:
             TooManyRequests: this address has tried too many passwords for this user.
             Overloaded: too many hashes wait.
         """
-        keyed, subject = self._keyed_hash(password), (user, _network_of(host))
+        keyed = self._keyed_hash(password)
+        subject = (user, _network_of(host))
         # Repeats of one password count as one attempt: they come from a connection pool, or from a
         # worker with an outdated password.
         attempt = subject, keyed

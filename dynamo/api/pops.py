@@ -74,7 +74,8 @@ class PopRunner:
         if not request.wait_s:
             return await self._pop_first_available(request, client)
         self._node.view.require_feature(Feature.BLOCKING_POPS)
-        until_s, waiter = self._clock_s() + request.wait_s, client.waiter
+        until_s = self._clock_s() + request.wait_s
+        waiter = client.waiter
         if popped := await self._with_retries(self._pop_first_available, request, client, until_s):
             return popped
         with self._node.waiters.register_waiter(waiter, request.keys, request.kind):
@@ -120,7 +121,8 @@ class PopRunner:
 
         Reading them first saves time: reads run concurrently, whereas pops must run one by one.
         """
-        steps, deadline_s = [(key, [READ_KEY]) for key in keys], self._clock_s() + client.timeout_s
+        steps = [(key, [READ_KEY]) for key in keys]
+        deadline_s = self._clock_s() + client.timeout_s
         try:
             seen = await self._databases.run_key_operations(steps, deadline_s, client.memory)
         finally:
@@ -150,7 +152,8 @@ class PopRunner:
         if request.wait_s:
             client.probe()
         _require_present(client.waiter)
-        steps, deadline_s = [(key, [request.operation])], self._clock_s() + client.timeout_s
+        steps = [(key, [request.operation])]
+        deadline_s = self._clock_s() + client.timeout_s
         (outcome,) = await self._databases.run_key_operations(steps, deadline_s, client.memory)
         return PopResult(key, outcome) if outcome.number or outcome.refusal else None
 

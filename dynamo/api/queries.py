@@ -30,7 +30,8 @@ class IndexTermFilter:
 
     async def select(self, field: bytes, rows: list[bytes]) -> list[bytes]:
         """The rows in whose terms the pattern is found."""
-        found, work_counter = [], self._work_budget
+        found = []
+        work_counter = self._work_budget
         for row in rows:
             if self._pattern.is_found_in(decode_row_term(field, row)):
                 found.append(row)

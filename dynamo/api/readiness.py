@@ -138,7 +138,8 @@ class ReadinessCheck:
 
         If no node is fully ready but this one can still serve, the result has only this node.
         """
-        addresses, avoided = self._redis_addresses, self._view.lagging_nodes_to_avoid()
+        addresses = self._redis_addresses
+        avoided = self._view.lagging_nodes_to_avoid()
         ready = {
             node: at for node, at in addresses.ready_addresses().items() if node not in avoided
         }

@@ -86,7 +86,8 @@ class RenameCommand:
                 # A FLUSHDB has run, and the read may be from before or after it: read again.
                 encoded = generations.encode_key(old)
                 continue
-            found, release = _require_found(seen), RenameLock(version.number, holder)
+            found = _require_found(seen)
+            release = RenameLock(version.number, holder)
             try:
                 await self._copy(new, _content_to_copy(seen), encoded)
             except DynamoError:
@@ -114,7 +115,8 @@ class RenameCommand:
         self._copy_version = after.number
 
     async def _apply(self, key: Key, *operations: Operation) -> Sequence[Outcome]:
-        steps, left_s = [(key, operations)], self._deadline_s - self._clock_s()
+        steps = [(key, operations)]
+        left_s = self._deadline_s - self._clock_s()
         [done] = await self._operations.run(steps, left_s, self._memory)
         if isinstance(done, DynamoError):
             raise combined_error_of(steps, [done]) or done
@@ -128,7 +130,8 @@ def _require_found(seen: Outcome) -> Content:
 
 
 def _content_to_copy(seen: Outcome) -> Content:
-    found, selected = _require_found(seen), seen.selected_members(EVERY_MEMBER)
+    found = _require_found(seen)
+    selected = seen.selected_members(EVERY_MEMBER)
     if found.kind is Kind.OBJECT:
         raise BadRequest("the key holds a plain object, which cannot be renamed")
     if selected is not None and selected.is_too_large:

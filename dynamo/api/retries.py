@@ -39,7 +39,8 @@ class RetryService:
 
     def was_never_valid(self, attempt: Attempt) -> bool:
         """Whether an idempotency key has been outside the retry window since the cluster began."""
-        node, placement = self._node, self._node.view.ring.placement
+        node = self._node
+        placement = self._node.view.ring.placement
         margin_ms = 2 * retry_window_ms(node.cluster.stragglers_s_max)  # allows for clock skew
         founded_ms = (
             placement.born_ms if placement and placement.born_ms <= node.cluster_ms() else 0
@@ -52,7 +53,8 @@ class RetryService:
         If this node ignored the key of a first attempt, another node would apply the retry too.
         All nodes prepare for a level before any node uses it (`node/membership/upgrade.py`).
         """
-        node, level = self._node, Feature.RETRYABLE_WRITES.level
+        node = self._node
+        level = Feature.RETRYABLE_WRITES.level
         if node.view.level < level <= node.upgrade.own_release().at:
             raise NotReady(
                 "the feature level is being raised; try again, and run `dynamo cluster upgrade` if"
@@ -61,7 +63,8 @@ class RetryService:
 
     def why_unsupported(self, bucket: Bucket) -> str:
         """The reason why a bucket's writes cannot be retried, or an empty string if they can."""
-        view, properties = self._node.view, self._properties(*bucket)
+        view = self._node.view
+        properties = self._properties(*bucket)
         if view.level < (level := Feature.RETRYABLE_WRITES.level):
             return f"retries require feature level {level} (run `dynamo cluster upgrade`)"
         if properties.consistent:

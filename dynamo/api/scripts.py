@@ -76,10 +76,12 @@ class ScriptStore:
 
     async def store(self, source: bytes, timeout_s: float) -> None:
         """Store a script in the cluster. Raises a `Failure` if it does not compile."""
-        sha, deadline_s = _checked_sha(source), self._clock_s() + timeout_s
+        sha = _checked_sha(source)
+        deadline_s = self._clock_s() + timeout_s
         self._node.script_runner.compile(source)
         fields = await self._read(key := script_storage_key(sha), deadline_s)
-        size_bytes, dropped = len(source) + _ENTRY_BYTES, [sha]
+        size_bytes = len(source) + _ENTRY_BYTES
+        dropped = [sha]
         for name in reversed(fields):  # newest first, since a hash keeps insertion order
             size_bytes += 0 if name == sha else len(fields[name].text) + _ENTRY_BYTES
             if size_bytes > HASH_BYTES_MAX:
@@ -102,7 +104,9 @@ class ScriptStore:
 
         Raises `Overloaded` if the node is busy with scripts, or cannot take the script's messages.
         """
-        node, own, now_ms = self._node, WorkCounter(), self._node.cluster_ms()
+        node = self._node
+        own = WorkCounter()
+        now_ms = self._node.cluster_ms()
         dot = Dot(Actor(b""), node.rng.getrandbits(32))  # seeds `math.random`
         result = node.script_runner.run(
             script, Draft(None, [], dot, UpdateContext(now_ms, now_ms, 0, 3)), own

@@ -34,4 +34,5 @@ class WorkBudget(WorkCounter):
             await asyncio.sleep(0)
 
     def _begin_turn(self) -> None:
-        self._due_at, self._is_pausing = self.steps + TURN_STEPS, False
+        self._due_at = self.steps + TURN_STEPS
+        self._is_pausing = False

@@ -290,19 +290,23 @@ def _progress_display() -> Iterator[Callable[[str, float, int], None]]:
         *columns, console=console, auto_refresh=False, disable=not console.is_terminal
     ) as progress:
         task = progress.add_task("", total=1.0, ok_per_s=0.0)
-        shown_s, shown_ok, shown_phase = time.perf_counter(), 0, ""
+        shown_s = time.perf_counter()
+        shown_ok = 0
+        shown_phase = ""
 
         def show(phase: str, part: float, ok: int) -> None:
             nonlocal shown_s, shown_ok, shown_phase
             now_s = time.perf_counter()
             if phase != shown_phase:
                 progress.reset(task, description=phase)
-                shown_ok, shown_phase = 0, phase
+                shown_ok = 0
+                shown_phase = phase
             elif now_s - shown_s < _REDRAW_S:
                 return
             ok_per_s = (ok - shown_ok) / max(now_s - shown_s, 1e-9)
             progress.update(task, completed=part, ok_per_s=ok_per_s, refresh=True)
-            shown_s, shown_ok = now_s, ok
+            shown_s = now_s
+            shown_ok = ok
 
         yield show
 

@@ -169,7 +169,8 @@ class PreloadConnection(BenchConnection):
         self._body = (self._body + body)[:_REFUSAL_BYTES_MAX]
 
     def on_message_complete(self) -> None:
-        status, reply_text = self._parser.get_status_code(), self._body.decode(errors="replace")
+        status = self._parser.get_status_code()
+        reply_text = self._body.decode(errors="replace")
         self._body = b""
         if 400 <= status < 500 and not self._phase.refusal:
             self._phase.refusal = f"{status}: {' '.join(reply_text.split())}"
@@ -194,7 +195,8 @@ class ContextConnection(BenchConnection):
         super()._start_request(PlannedRequest(False, choice.key), began_s, now_s)
 
     def _after_answer(self, ok: bool, now_s: float) -> None:
-        choice, self._pending_write = self._pending_write, None
+        choice = self._pending_write
+        self._pending_write = None
         if choice is None or not ok:
             self._next_request(now_s)
             return

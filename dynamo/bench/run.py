@@ -70,7 +70,8 @@ async def run_benchmark(
     shares = [keys]
     if plan.direct:
         by_primary = await keys_by_primary(plan, keys)
-        plan, shares = replace(plan, nodes=tuple(by_primary)), list(by_primary.values())
+        plan = replace(plan, nodes=tuple(by_primary))
+        shares = list(by_primary.values())
     if plan.preload:
         await _preload(plan, env, shares)
     processes = NodeProcesses(pids=pids) if pids else await find_node_processes(plan)
@@ -88,7 +89,8 @@ async def _preload(plan: BenchPlan, env: BenchEnvironment, shares: list[list[byt
         for keys in shares
     ]
     load = PhaseConnectionRunner(plan, phases, PreloadConnection)
-    stored, stored_at_s = 0, env.now_s()
+    stored = 0
+    stored_at_s = env.now_s()
     async with asyncio.TaskGroup() as group:
         carrying = group.create_task(load.run())
         while (
@@ -127,7 +129,8 @@ async def _measure(
         if plan.rate is None
         else OpenLoop(rate=plan.rate, start_s=begin_s, end_s=end_s)
     )
-    rng, idle = Random(plan.seed), IdleConnectionPool[BenchConnection]()
+    rng = Random(plan.seed)
+    idle = IdleConnectionPool[BenchConnection]()
     phases = [
         PhaseState(
             pace=pace,
@@ -168,10 +171,13 @@ async def _cpu_between(
     start_s: float, end_s: float, env: BenchEnvironment, processes: NodeProcesses
 ) -> CpuUse:
     await asyncio.sleep(start_s - env.now_s())
-    nodes_before_s, own_before_s = cpu_s(processes.pids), env.own_cpu_s()
+    nodes_before_s = cpu_s(processes.pids)
+    own_before_s = env.own_cpu_s()
     await asyncio.sleep(end_s - env.now_s())
-    nodes_after_s, own_after_s = cpu_s(processes.pids), env.own_cpu_s()
-    nodes_s, unknown = None, processes.unknown
+    nodes_after_s = cpu_s(processes.pids)
+    own_after_s = env.own_cpu_s()
+    nodes_s = None
+    unknown = processes.unknown
     if nodes_before_s is None or nodes_after_s is None:
         unknown = "a node's process ended during the run"
     elif not unknown:

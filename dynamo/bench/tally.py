@@ -61,7 +61,8 @@ class LatenciesBySecond:
         """Add a sample. `second` must never decrease."""
         if second != self._second:
             self.summaries()
-            self._second, self._samples_us = second, []
+            self._second = second
+            self._samples_us = []
         self._samples_us.append(latency_us)
 
     def summaries(self) -> dict[int, SecondLatencies]:
@@ -111,7 +112,8 @@ class BenchResults:
         if ok and now_s - began_s > self.deadline_s:
             operation.late += 1
         elif ok:
-            second, latency_us = int(now_s - self.start_s), int((now_s - began_s) * 1e6)
+            second = int(now_s - self.start_s)
+            latency_us = int((now_s - began_s) * 1e6)
             operation.latencies_us.append(latency_us)
             self.ok_by_second[second] += 1
             self.latencies_by_second.record(second, latency_us)

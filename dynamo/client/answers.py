@@ -127,7 +127,8 @@ def error_of_5xx_answer(answer: HttpAnswer, *, read: bool) -> ClientError | Requ
     """The error for an answer with a status of 500 or more; None for others."""
     if answer.status < 500:
         return None
-    code, text = error_code(answer), body_text(answer)
+    code = error_code(answer)
+    text = body_text(answer)
     is_trusted = answer.status not in GATEWAY_STATUSES and not answer.may_be_resent
     definite = read or (
         is_trusted and answer.headers.get("x-dynamo-definite", "").lower() == "true"

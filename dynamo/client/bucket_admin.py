@@ -190,7 +190,8 @@ class BucketAdmin:
 
         Each client checks a bucket only once.
         """
-        bucket, checked = self._requests.bucket, self._client_parts.checked
+        bucket = self._requests.bucket
+        checked = self._client_parts.checked
         if bucket in checked or len(checked) >= _CHECKED_MAX:
             return
         checked.add(bucket)
@@ -204,7 +205,8 @@ class BucketAdmin:
             warn_of_unused_resolver(bucket.bucket.decode(errors="replace"), properties)
 
     def _warn_of_dropped_expiry(self) -> None:
-        bucket, warned = self._requests.bucket, self._client_parts.warned
+        bucket = self._requests.bucket
+        warned = self._client_parts.warned
         if bucket not in warned and len(warned) < _CHECKED_MAX:
             warned.add(bucket)
             warn_of_dropped_expiry(bucket.bucket.decode(errors="replace"))

@@ -33,7 +33,8 @@ def condition_headers(
             " than 0.8.0; use get instead"
         )
     if if_match == "":
-        if_match, if_none_match = None, True
+        if_match = None
+        if_none_match = True
     if if_match is not None and if_none_match:
         raise BadRequest("if_match and if_none_match are mutually exclusive; pass only one of them")
     headers = {} if context is None else {VCLOCK: str(context)}

@@ -95,7 +95,8 @@ class Inheritance(Generic[T]):
                 if not (found := list(differences(changed, read))):
                     return True
                 try:
-                    expected, again = decode_with(plain, codec), decode_with(plain, codec)
+                    expected = decode_with(plain, codec)
+                    again = decode_with(plain, codec)
                 except Undecodable:  # the decoder needs an inherited attribute
                     return True
                 is_comparable = all(difference.path for difference in differences(expected, again))

@@ -52,6 +52,7 @@ def _part(part: bytes) -> Part:
         name, colon, text = line.partition(":")
         if not colon:
             raise BadAnswer(f"malformed sibling header: {line[:80]!r}")
-        name, text = name.strip().lower(), text.strip()
+        name = name.strip().lower()
+        text = text.strip()
         headers[name] = f"{headers[name]}, {text}" if name in headers else text
     return headers, body

@@ -93,7 +93,8 @@ class _KeyQueue:
             count -= 1
 
     def record_progress(self, now_s: float) -> None:
-        self.checked_at_s, self.stalled_checks = now_s, 0
+        self.checked_at_s = now_s
+        self.stalled_checks = 0
 
     def check_progress(self, now_s: float) -> None:
         if now_s - self.checked_at_s < _CHECK_INTERVAL_S - _WAIT_S_MIN:  # timers can fire early
@@ -184,7 +185,8 @@ class UpdateTurn:
         """Wait until the next attempt may start, but not beyond `deadline_s`."""
         if not self._queues.is_enabled:
             return
-        process, now_s = self._queues.of_this_process(), time.monotonic()
+        process = self._queues.of_this_process()
+        now_s = time.monotonic()
         with process.lock:
             queue = process.by_key.setdefault(self._key, _KeyQueue(self, now_s))
             if self._was_admitted:  # its previous attempt has completed

@@ -113,7 +113,9 @@ def warn_of_stand_ins(consequence: str) -> None:
 
 def warn_at_caller(text: str, category: type[Warning] = UsageWarning) -> None:
     """Issue a warning, attributed to the line of the application that called the client."""
-    frame, level = inspect.currentframe(), 1
+    frame = inspect.currentframe()
+    level = 1
     while frame is not None and frame.f_globals.get("__name__", "").startswith("dynamo.client."):
-        frame, level = frame.f_back, level + 1
+        frame = frame.f_back
+        level = level + 1
     warnings.warn(text, category, stacklevel=level)

@@ -47,7 +47,8 @@ async def get_clocks(
 
 
 def _print(seen: KeyClocks) -> None:
-    console, table = plain_console(), new_table("value", "dot", "")
+    console = plain_console()
+    table = new_table("value", "dot", "")
     for sibling in seen.siblings:
         is_part = sibling.datatype and len(seen.siblings) > 1
         note = f"merged into one {sibling.datatype}" if is_part else ""

@@ -232,13 +232,15 @@ def _resume_partial_file(out: BinaryIO, written: _DumpProgress) -> None:
     with suppress(CodecError):
         reader = FrameReader(out.read)
         written.header = reader.header
-        written.frames, end = FrameWriter(reader.checksum), reader.offset
+        written.frames = FrameWriter(reader.checksum)
+        end = reader.offset
         for page in reader.read_pages():
             if written.verifier:
                 written.verifier.verify_page(page)
             print_omitted_keys(page, {})
             written.count(page)
-            written.frames, end = FrameWriter(reader.checksum), reader.offset
+            written.frames = FrameWriter(reader.checksum)
+            end = reader.offset
     out.seek(end)
 
 
@@ -273,7 +275,8 @@ async def _dump(
 
     async with DumpClient(await urls_supporting_route(urls, "/admin/dump")) as client:
         begun = await client.post("/admin/dump", selection, DumpStart)
-        header, behind = written.header or begun.header, begun.behind
+        header = written.header or begun.header
+        behind = begun.behind
         if (header.origin, header.selection) != (begun.header.origin, selection):
             raise BadRequest(
                 "the partial dump is from a different cluster, or was started with a different"

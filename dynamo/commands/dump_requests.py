@@ -164,7 +164,9 @@ async def retry_request(attempt: Callable[[bool], Awaitable[_T]], retry_s: float
     Raises:
         DynamoError: a node rejected the request, or attempts kept failing for `retry_s` seconds.
     """
-    until_s, failures, last_report = time.monotonic() + retry_s, 0, ""
+    until_s = time.monotonic() + retry_s
+    failures = 0
+    last_report = ""
     while True:
         try:
             return await attempt(failures > 0)

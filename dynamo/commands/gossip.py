@@ -64,7 +64,8 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
     if as_json:
         print_json(msgspec.to_builtins({node: reports.get(node) for node in nodes}))
         return
-    console, reports = plain_console(), {node: reports[node] for node in _in_order(reports)}
+    console = plain_console()
+    reports = {node: reports[node] for node in _in_order(reports)}
     is_small = len(nodes) <= _COLUMNS_MAX
     console.print(_opinion_table(nodes, reports) if is_small else _opinion_summary(reports))
     if (changes := _changes(nodes if is_small else [], reports, last)).row_count:

@@ -107,11 +107,14 @@ def put(
     if if_absent and if_match is not None:
         raise click.UsageError("--if-match cannot be combined with --if-absent")
     if value == "-" and file is None:
-        body, guessed = read_value(sys.stdin.buffer), None
+        body = read_value(sys.stdin.buffer)
+        guessed = None
     elif value is not None and file is None:
-        body, guessed = value.encode("utf-8", "surrogateescape"), "text/plain; charset=utf-8"
+        body = value.encode("utf-8", "surrogateescape")
+        guessed = "text/plain; charset=utf-8"
     elif value is None and file is not None:
-        body, guessed = read_value(file), guess_content_type(file.name)
+        body = read_value(file)
+        guessed = guess_content_type(file.name)
     else:
         raise click.UsageError("specify either VALUE (`-` for standard input) or --file")
     work = key_requests.put(

@@ -44,7 +44,8 @@ def print_move_status(status: MoveStatus) -> None:
     if any(wait.reason == "does not answer" for wait in status.waits):
         dead = suggested_command_line("cluster", "change", "--dead", "NODE")
         notes.append(("", f"if a node will never return: {dead}"))
-    needed, reached = status.majority.needed, status.majority.reached
+    needed = status.majority.needed
+    reached = status.majority.reached
     if reached < needed:
         notes.append(
             ("no majority", f"changes require {needed} members, but only {reached} responded")

@@ -78,7 +78,8 @@ def _notes(report: Regions) -> Iterator[str]:
 
 def _describe_slow_key(slow: SlowKey) -> str:
     name = f"the key {slow.key!r:.200}" if slow.key else "a key"
-    size_mb, waited_s = slow.size_bytes / 1e6, slow.waited_ms / 1000
+    size_mb = slow.size_bytes / 1e6
+    waited_s = slow.waited_ms / 1000
     return f"{name} in {slow.bucket} ({size_mb:,.1f} MB, waiting for {waited_s:,.0f} s)"
 
 

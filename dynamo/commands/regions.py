@@ -102,7 +102,8 @@ def _confirm_change(
     if not (sys.stdin and sys.stdin.isatty()):
         return set()
     report = _ask(urls, RegionAdmin.status)
-    here, risks = report.name, {}
+    here = report.name
+    risks = {}
     for before in (share for share in report.shares if share.name == name):
         if left := [region for region in before.among if region not in (here, *among)]:
             risk = unshare_warning(name, here, left, is_ended=not among)

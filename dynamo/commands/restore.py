@@ -203,8 +203,12 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> tuple[str, int
     Raises:
         CodecError: it is truncated or altered, or has a key whose state a node would refuse.
     """
-    header, keys, prefix, may_lack = reader.header, 0, selection.encoded_key_prefix(), False
-    progress, verifier = ProgressLine("checking", header.partitions), DumpVerifier()
+    header = reader.header
+    keys = 0
+    prefix = selection.encoded_key_prefix()
+    may_lack = False
+    progress = ProgressLine("checking", header.partitions)
+    verifier = DumpVerifier()
     omitted = 0
     gaps = DumpGaps()
     buckets: set[Bucket] = set()
@@ -280,7 +284,8 @@ async def _restore(
                     if outcome == "conflict":
                         name = b"/".join(decode_key(key)).decode(errors="surrogateescape")
                         ProgressLine.print_message(f"conflict: {as_one_line(name)}", err=False)
-                left, pieces = dict(list(left.items())[len(done) :]), []
+                left = dict(list(left.items())[len(done) :])
+                pieces = []
             may_lack |= page.may_lack
             progress.update(page.cursor.partition, outcomes.total())
     if prefix and not outcomes:

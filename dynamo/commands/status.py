@@ -206,7 +206,8 @@ async def _ask_hidden_writes(client: Client, health: Health) -> HiddenWrites:
 
 
 def _print_json(seen: _StatusReports) -> None:
-    health, vitals = seen.health, seen.vitals
+    health = seen.health
+    vitals = seen.vitals
     nodes = (
         {} if health is None else {node_health.node: node_health for node_health in health.nodes}
     )
@@ -246,7 +247,8 @@ def _duplicate_address(member: Member, seen: _StatusReports) -> list[str]:
 
 
 def _print(seen: _StatusReports) -> None:
-    members, health = seen.members, seen.health
+    members = seen.members
+    health = seen.health
     console = plain_console()
     machines = {member.machine or member.node for member in members.present_members}
     has_machines = any(member.machine for member in members.present_members)

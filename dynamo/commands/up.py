@@ -219,7 +219,8 @@ async def _ask(node: NodeProcess) -> _NodeSelfReport | None:
     try:
         # A new client each time, since a node gets a new `local-admin` password when it restarts.
         async with node.client(ASK_S_MAX) as client:
-            members, stats = await fetch_member_list(client), await client.stats()
+            members = await fetch_member_list(client)
+            stats = await client.stats()
         pid = stats.get("os_pid")
         return _NodeSelfReport(
             members, parse_report(stats, RequestLoad), pid if isinstance(pid, int) else 0

@@ -23,8 +23,10 @@ class MoveReporter:
     def take_new_progress_lines(self, report: MoveStatus, now_s: float) -> list[str]:
         """The lines to print for what has changed since the previous call's report."""
         aim = {share.node: share.copies_then for share in report.nodes if share.copies_then}
-        before, self._target = self._target, aim
-        was_moving, self._was_moving = self._was_moving, bool(report.moves)
+        before = self._target
+        self._target = aim
+        was_moving = self._was_moving
+        self._was_moving = bool(report.moves)
         if not report.moves:
             # A move of little data may begin and end between two reports.
             has_ended = was_moving or before not in (None, aim)
@@ -35,7 +37,8 @@ class MoveReporter:
         lines = _plan_lines(report) if is_new else []
         line = _progress(report)
         if is_new or (line != self._progress and now_s - self._progress_s >= PROGRESS_S):
-            self._progress, self._progress_s = line, now_s
+            self._progress = line
+            self._progress_s = now_s
             lines.append(line)
         return lines
 

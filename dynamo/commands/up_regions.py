@@ -50,7 +50,8 @@ async def _run(
     console: Console,
 ) -> int:
     """Start the regions, and report nodes that die. Stops and returns like `run_up`."""
-    stopping, regions = make_stop_signal_event(), dict[str, LocalCluster]()
+    stopping = make_stop_signal_event()
+    regions = dict[str, LocalCluster]()
     console.print(f"starting regions {', '.join(names)} in {data_dir}")
     async with AsyncExitStack() as running:
 

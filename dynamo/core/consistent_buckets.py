@@ -132,7 +132,8 @@ class _KeyInOrder:
 
     def replace(self, operation: ReplaceObject) -> UpdateOutcome:
         """Write a value or a tombstone, if its condition holds."""
-        live, attempt = self.live, operation.attempt
+        live = self.live
+        attempt = operation.attempt
         if attempt and (recorded := self._find_result(attempt)):
             _, expires_at_ms = write_and_expiry_times(operation.value)
             shown = operation.value if operation.returns_state else None
@@ -151,7 +152,8 @@ class _KeyInOrder:
 
     def touch(self, operation: TouchObject) -> UpdateOutcome:
         """Change the expiry, and keep the version."""
-        expires_at_ms, attempt = operation.expires_at_ms, operation.attempt
+        expires_at_ms = operation.expires_at_ms
+        attempt = operation.attempt
         if attempt and (recorded := self._find_result(attempt)):
             return self._replay(recorded, None, has_ttl=expires_at_ms is not None)
         if (live := self.live) is None:
@@ -168,7 +170,8 @@ class _KeyInOrder:
 
     def restore(self, given: RestoreObject) -> UpdateOutcome:
         """Write the value of a dump as a new version, if `restore_key` decides so."""
-        dumped, now_ms = decode_siblings(given.state), self._now_ms
+        dumped = decode_siblings(given.state)
+        now_ms = self._now_ms
         found = _object_in(dumped, now_ms, _REMEDY_FOR_DUMPED)
         outcome, _ = restore_key(
             dumped,
@@ -252,7 +255,8 @@ class _KeyInOrder:
     def _as_resource(self) -> ResourceState:
         # Also accept the key's whole vector clock as a context. The web console writes with that
         # one, which it takes from the report on the key.
-        found, clock = self._found, self._state.context()
+        found = self._found
+        clock = self._state.context()
         if found is None or self.live is None:
             is_deleted = found is not None and is_tombstone(found.value)
             return ResourceState(False, "", 0, [clock] if is_deleted else [])
@@ -266,7 +270,8 @@ class _KeyInOrder:
 
         The value keeps `version` if one is given. Otherwise its new dot becomes its version.
         """
-        actor, replaced = self._actor, join_contexts(self._state.version_vector(), covered or {})
+        actor = self._actor
+        replaced = join_contexts(self._state.version_vector(), covered or {})
         version = version or self._next_dot(replaced)
         ledger = self._ledger and trim_ledger(self._ledger, self._now_ms - self._window_ms)
         stamped = with_stamp_and_version(value, self._position.stamp, version, ledger)
@@ -303,7 +308,8 @@ def _object_in(state: Siblings, now_ms: int, remedy: str = _REMEDY_FOR_STORED) -
                 f"this key has siblings, but a consistent bucket would keep only one: {remedy},"
                 " then resolve the siblings by writing with their context"
             )
-        value, times = dict(siblings)[dot], (shown.modified_at_ms, shown.expires_at_ms)
+        value = dict(siblings)[dot]
+        times = (shown.modified_at_ms, shown.expires_at_ms)
         return _Object(
             with_write_and_expiry_times(value, *times), consistent_version_of(value) or dot, *times
         )

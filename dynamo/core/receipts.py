@@ -301,7 +301,8 @@ def decode_receipt(text: str) -> Receipt:
         document = _parse_fields(json.loads(text))
     except (ValueError, RecursionError) as error:
         raise CodecError(f"receipt is not valid JSON: {error!s:.80}") from error
-    read, write = document.get("read"), document.get("write")
+    read = document.get("read")
+    write = document.get("write")
     return Receipt(
         read=None if read is None else _parse_trace(read),
         write=None if write is None else _parse_trace(write),

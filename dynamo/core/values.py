@@ -123,10 +123,17 @@ def make_value(
 ) -> Value:
     """Construct a `Value` five times as fast, by bypassing the frozen dataclass's `__init__`."""
     value: Any = _Unfrozen()
-    value.body, value.content_type, value.content_encoding = body, content_type, content_encoding
-    value.meta, value.links, value.indexes = meta, links, indexes
-    value.modified_at_ms, value.expires_at_ms = modified_at_ms, expires_at_ms
-    value.datatype_state, value.deleted, value.policy = datatype_state, deleted, policy
+    value.body = body
+    value.content_type = content_type
+    value.content_encoding = content_encoding
+    value.meta = meta
+    value.links = links
+    value.indexes = indexes
+    value.modified_at_ms = modified_at_ms
+    value.expires_at_ms = expires_at_ms
+    value.datatype_state = datatype_state
+    value.deleted = deleted
+    value.policy = policy
     value.__class__ = Value
     return value  # type: ignore[no-any-return]
 

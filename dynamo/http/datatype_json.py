@@ -154,7 +154,8 @@ class _UpdateParser:
             raise ValueError
         if len(path) >= DEPTH_MAX:
             raise BadRequest(f"maps cannot be nested more than {DEPTH_MAX} levels deep")
-        updates, removed = json_value.get("update", {}), json_value.get("remove", [])
+        updates = json_value.get("update", {})
+        removed = json_value.get("remove", [])
         if not isinstance(updates, dict):
             raise ValueError
         names = self._encode_names(removed if isinstance(removed, list) else [removed])
@@ -185,7 +186,8 @@ def _parse_amount(json_value: object) -> int:
     sign = 1
     if isinstance(json_value, dict):
         word = "decrement" if "decrement" in json_value else "increment"
-        sign, json_value = _SIGNS[word], _only_field(json_value, word)
+        sign = _SIGNS[word]
+        json_value = _only_field(json_value, word)
     if not _is_integer(json_value) or sign * json_value not in NUMBERS:
         raise ValueError
     return sign * json_value

@@ -309,7 +309,8 @@ class Dispatcher:
             self._date_lines = f"Date: {http_date(now_s * 1000)}\r\nServer: dynamo\r\n"
         if request is None:
             return self._date_lines
-        lines, known = self._date_lines + request.cache_line, request.derived[known_epoch]
+        lines = self._date_lines + request.cache_line
+        known = request.derived[known_epoch]
         if self.cors.origins:
             lines += self.cors.header_lines(request.headers.get("Origin", ""), request.raw_path)
         if request.deadline_text is not None:
@@ -333,7 +334,8 @@ class Dispatcher:
 
         An admitted request must be finished with `admission.count_ended`.
         """
-        admission, method = self.admission, request.method
+        admission = self.admission
+        method = request.method
         if method == "OPTIONS" and (
             reply := self.cors.preflight_reply(
                 method, request.headers.get("Origin"), request.raw_path

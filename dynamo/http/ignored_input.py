@@ -94,7 +94,8 @@ class InputChecker:
         if query:
             find = _check_query if len(query) > _CACHED_CHARS_MAX else _check_query_cached
             found = find(query, self._deletes, self._parameters)
-            warnings, rejection = warnings + found.warnings, rejection or found.rejection
+            warnings = warnings + found.warnings
+            rejection = rejection or found.rejection
         request.warnings = warnings
         return rejection
 

@@ -48,7 +48,8 @@ class PropertyChanges(NamedTuple):
         if DW_REQUIRED in self.given and self.given[DW_REQUIRED] != before.get(DW_REQUIRED):
             yield DW_REQUIRED, "it is read-only, so set dw instead"
         changes = intended_property_changes(coerce_properties(self.given)[0], before)
-        after, typed = {**before, **changes}, bucket.bucket_type != DEFAULT_BUCKET_TYPE
+        after = {**before, **changes}
+        typed = bucket.bucket_type != DEFAULT_BUCKET_TYPE
         for name, value in changes.items():
             if name == "name":  # a client may write back the name that it has read
                 if value != bucket.bucket.decode("utf-8", "surrogateescape"):

@@ -84,7 +84,8 @@ class ValueHeaders(msgspec.Struct, frozen=True):
 
     def to_value(self, body: bytes, links: tuple[Link, ...], modified_at_ms: int) -> Value:
         """Build the value to store from these headers, its body, and its links (`links_of`)."""
-        kind, encoding = self.content_type, self.content_encoding
+        kind = self.content_type
+        encoding = self.content_encoding
         return make_value(body, kind, encoding, self.meta, links, self.indexes, modified_at_ms)
 
 

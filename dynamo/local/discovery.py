@@ -62,7 +62,8 @@ def _runs(marker: Path) -> bool:
 
 def node_urls(directory: Path) -> dict[str, str]:
     """The URLs of a local cluster's nodes by name, in order, without removed nodes."""
-    removed, urls = set(), {}
+    removed = set()
+    urls = {}
     with suppress(*_UNREADABLE):
         removed = set(json.loads((directory / HISTORY).read_bytes())["removed"])
     names = {path.parent.name for path in directory.glob("n*/node.toml")} - removed

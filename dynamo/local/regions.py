@@ -139,7 +139,8 @@ async def run_local_regions(
     """
     _make_directory(data_dir)
     async with AsyncExitStack() as running:
-        regions, cards = {}, {}
+        regions = {}
+        cards = {}
         for index, name in enumerate(names):
             port = base_port + index * PORTS_APART
             region_cluster = cluster(data_dir / name, base_port=port, adjust=with_link_port)

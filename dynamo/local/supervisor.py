@@ -115,7 +115,8 @@ class Supervisor:
             raise StartupError("all processes failed to start; see the errors above")
 
     async def _keep_running(self, node: NodeId) -> None:
-        clock_s, pause_s = asyncio.get_running_loop().time, 0.0
+        clock_s = asyncio.get_running_loop().time
+        pause_s = 0.0
         while not self._stopping.is_set():
             started_s = clock_s()
             try:

@@ -105,15 +105,21 @@ class Sandbox:
         with self._charge_cpu_time(work):
             self._require_compiled(script.source)
             self._given_bytes = 0
-            keys, arguments = self._lua_table(script.keys), self._lua_table(script.arguments)
-            left_s, self._call = self._left_s(), call
+            keys = self._lua_table(script.keys)
+            arguments = self._lua_table(script.arguments)
+            left_s = self._left_s()
+            self._call = call
             try:
                 failure, reply = self._run(
                     script.source, keys, arguments, script.protocol, seed, left_s
                 )
             except lua51.LuaError:  # Lua ran out of memory while handling an error
-                failure, reply, self._runtime = _TOO_LARGE.encode(), None, None
-        self._call, bug, self._internal_error = None, self._internal_error, None
+                failure = _TOO_LARGE.encode()
+                reply = None
+                self._runtime = None
+        self._call = None
+        bug = self._internal_error
+        self._internal_error = None
         if bug is not None:
             raise bug
         if failure is None:
@@ -137,7 +143,8 @@ class Sandbox:
         if self._runtime is None or self._runtime.get_memory_used() > _KEPT_BYTES_MAX:
             self._renew_runtime()
             work.steps += _NEW_RUNTIME_STEPS
-        collects, began_s = gc.isenabled(), thread_time()
+        collects = gc.isenabled()
+        began_s = thread_time()
         self._deadline_s = began_s + (STEPS_MAX - work.steps) / _STEPS_PER_S
         gc.disable()
         try:
@@ -179,10 +186,8 @@ class Sandbox:
             unpack_returned_tuples=True,
             max_memory=_ALLOCATED_BYTES_MAX,
         )
-        sandbox, chunks = (
-            runtime.compile(_library_source("sandbox"), name="=library"),
-            runtime.table(),
-        )
+        sandbox = runtime.compile(_library_source("sandbox"), name="=library")
+        chunks = runtime.table()
         for name in _LIBRARIES.split():
             chunks[name.encode()] = runtime.compile(_library_source(name), name="=library")
         limits = BYTES_MAX, _HEAP_BYTES_MAX, _TOO_LARGE.encode()

@@ -41,7 +41,8 @@ class Deadlines:
             self._timers.pop(request).cancel()
 
     def _set_timers(self) -> None:
-        self._earliest, self._earliest_s = None, math.inf
+        self._earliest = None
+        self._earliest_s = math.inf
         for request, until_s in self._until_s.items():
             self._timers[request] = self._loop.call_at(until_s, request.expire)
         self._until_s.clear()

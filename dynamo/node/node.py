@@ -283,7 +283,8 @@ class Node(NodeAssembly):
                 await self.drain()
                 leaving.is_closed = True
             elif leaving.is_closed and not leaving.should_close:  # this node is needed again
-                leaving.is_closed, self._serves = False, True
+                leaving.is_closed = False
+                self._serves = True
                 for server in self.servers:
                     await server.start()
                 self.is_withdrawn = False
@@ -304,7 +305,8 @@ class Node(NodeAssembly):
         for server in reversed(self.servers):
             await server.stop()
         # 4. Finish the requests coordinated here. Peers forward new writes to the next primary.
-        self._serves, stats = False, self.ctx.stats
+        self._serves = False
+        stats = self.ctx.stats
         await self._until(
             lambda: not (self.forwarded.in_flight or stats.puts_at_work or stats.gets_at_work),
             DRAIN_S_MAX,

@@ -277,7 +277,8 @@ class Pacer(Part):
         next_window = round(wall_s / WINDOW_S) + 1
         await asyncio.sleep(next_window * WINDOW_S - wall_s)
         lull_windows = max(LULL_WINDOWS - next_window % CYCLE_WINDOWS, 0)
-        units, self._units_before = self.units - self._units_before, self.units
+        units = self.units - self._units_before
+        self._units_before = self.units
         self._recent_requests.append(self._requests)
         self._requests = 0
         recent = self._recent_requests
@@ -366,9 +367,11 @@ class EventDrivenMinimumRate:
     @property
     def rate(self) -> float:
         """The permitted units per second now."""
-        now_s, events = self._clock_s(), self._events()
+        now_s = self._clock_s()
+        events = self._events()
         passed = (now_s - self._counted_s) / self._spread_s
         self._units *= math.exp(-passed)
         self._units += self._units_each * (events - self._counted)
-        self._counted, self._counted_s = events, now_s
+        self._counted = events
+        self._counted_s = now_s
         return self._units / self._spread_s

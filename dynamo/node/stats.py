@@ -288,7 +288,8 @@ class Stats:
 
     def record_read_sizes(self, states: Iterable[Siblings]) -> tuple[list[int], list[int]]:
         """Record and return the sibling counts and sizes of states that were read."""
-        counts, sizes_bytes = [], []
+        counts = []
+        sizes_bytes = []
         for state in states:
             count = size_bytes = 0
             for _, values in state.entries.values():

@@ -32,7 +32,8 @@ def install_command_for_extra(extra: str) -> str:
     try:
         installed = metadata.distribution(_DISTRIBUTION)
     except metadata.PackageNotFoundError:  # it runs from a checkout
-        wanted, installer = ["-e", f"{Path(__file__).parents[2]}[{extra}]"], ""
+        wanted = ["-e", f"{Path(__file__).parents[2]}[{extra}]"]
+        installer = ""
     else:
         wanted = _requirement(installed.read_text("direct_url.json") or "", extra)
         installer = (installed.read_text("INSTALLER") or "").strip()

@@ -82,7 +82,8 @@ class BackgroundWriter(io.RawIOBase):
             elif not self._write_whole(line):
                 self._dropped_count += 1
             elif self._dropped_count and self._lines.qsize() < LINES_MAX // 2:
-                dropped, self._dropped_count = self._dropped_count, 0
+                dropped = self._dropped_count
+                self._dropped_count = 0
                 log.error(
                     "log lines dropped while log output was blocked", extra={"lines": dropped}
                 )
@@ -104,7 +105,8 @@ def install_background_writers() -> Callable[[], None]:
     Returns:
         A function that drains standard error, for an exit that skips `atexit`.
     """
-    output, error = BackgroundWriter(1), BackgroundWriter(2)
+    output = BackgroundWriter(1)
+    error = BackgroundWriter(2)
     for name, writer in (("stdout", output), ("stderr", error)):
         text = io.TextIOWrapper(writer, "utf-8", "backslashreplace", write_through=True)
         setattr(sys, name, text)

@@ -141,7 +141,8 @@ class RedisConnection(asyncio.Protocol):
 
         Its reply is sent at once if possible. Otherwise that task is woken to send it.
         """
-        session, self._has_key_request = self._session, False
+        session = self._session
+        self._has_key_request = False
         assert session is not None, "otherwise the key request is cancelled"
         try:
             is_next = not (self.client.mailbox or self._transport.get_write_buffer_size())
@@ -149,7 +150,8 @@ class RedisConnection(asyncio.Protocol):
         except Exception:
             log.exception("Redis command failed")
             self._send_error(_BROKEN)
-            reply, self._is_broken = None, True
+            reply = None
+            self._is_broken = True
         if reply is not None:
             self._totals.commands += 1
             if self._freezes.stale:
@@ -167,7 +169,8 @@ class RedisConnection(asyncio.Protocol):
         return self._session is not None and self._transport.can_write_eof()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        self._has_ended, self._is_blocked = True, False
+        self._has_ended = True
+        self._is_blocked = False
         self._set_timer(None)
         self._clients.remove(self)
         self._wake()
@@ -348,7 +351,8 @@ class RedisConnection(asyncio.Protocol):
 
     def _wake(self) -> None:
         self._cancel_pop_if_closing()
-        self._is_idle, self._is_wake_due = False, self._has_key_request
+        self._is_idle = False
+        self._is_wake_due = self._has_key_request
         if not self._has_key_request and self._wakeup is not None and not self._wakeup.done():
             self._wakeup.set_result(None)
 

@@ -57,7 +57,9 @@ class SentinelFailover:
     def _announce_master(self) -> None:
         self._checks_since_change += 1
         if (nodes := self._readiness.redis_nodes()) != self._nodes:
-            self._nodes_before, self._nodes, self._checks_since_change = self._nodes, nodes, 0
+            self._nodes_before = self._nodes
+            self._nodes = nodes
+            self._checks_since_change = 0
         if self._checks_since_change not in (0, REPEAT_LOOKS):
             return
         for connection in self._connections():
@@ -74,8 +76,10 @@ class SentinelFailover:
         A database must be in `ReadinessCheck.databases_to_redirect` at two checks in a row.
         """
         lacking = self._readiness.databases_to_redirect()
-        given_up, self._lacking_quorum = lacking & self._lacking_quorum, lacking
-        new, self._disconnected_databases = given_up - self._disconnected_databases, given_up
+        given_up = lacking & self._lacking_quorum
+        self._lacking_quorum = lacking
+        new = given_up - self._disconnected_databases
+        self._disconnected_databases = given_up
         if not new:
             return
         log.warning(

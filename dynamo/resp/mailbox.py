@@ -114,7 +114,8 @@ class SubscriberBuffer:
 
     def flush(self) -> None:
         """Write as much as the connection takes."""
-        new, self._new_pieces = self._new_pieces, []
+        new = self._new_pieces
+        self._new_pieces = []
         if self._is_closed or not (new or self._waiting_pieces):
             return
         size_bytes = sum(map(len, new))
@@ -136,7 +137,9 @@ class SubscriberBuffer:
         while self._waiting_pieces:
             self._memory.remove(self._waiting_pieces.pop())
         self._memory.behind.pop(self, None)
-        self.size_bytes, self._due_bytes, self._is_closed = 0, 0, True
+        self.size_bytes = 0
+        self._due_bytes = 0
+        self._is_closed = True
 
     def _queue(self, pieces: Sequence[bytes], size_bytes: int) -> None:
         for piece in pieces:

@@ -33,10 +33,13 @@ async def encode_replies(
     called for each error reply, also inside an EXEC's reply, with the index of its command in the
     batch.
     """
-    output, memory, work_counter = bytearray(), client.memory, client.work_counter
+    output = bytearray()
+    memory = client.memory
+    work_counter = client.work_counter
     published = client.published
     for at, (plan, reply) in enumerate(zip(batch, replies, strict=True)):
-        start, steps_max = len(output), work_counter.steps + REPLY_STEPS_MAX
+        start = len(output)
+        steps_max = work_counter.steps + REPLY_STEPS_MAX
         try:
             for pieces in encode(reply, client.protocol):
                 if pieces[0][:1] == b"-":

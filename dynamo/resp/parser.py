@@ -95,12 +95,15 @@ class Parser:
         """
         while (joined := len(self._data) - self._offset) + self._chunks_bytes >= self._wanted_bytes:
             if joined < self._wanted_bytes:
-                self._data, self._offset = b"".join([self._data[self._offset :], *self._chunks]), 0
-                self._chunks, self._chunks_bytes = [], 0
+                self._data = b"".join([self._data[self._offset :], *self._chunks])
+                self._offset = 0
+                self._chunks = []
+                self._chunks_bytes = 0
             self._wanted_bytes = 1
             words = self._parse_short(limits) or self._parse(limits)
             if words is None or self._offset == len(self._data):
-                self._data, self._offset = self._data[self._offset :], 0
+                self._data = self._data[self._offset :]
+                self._offset = 0
             if words is not None:
                 return words
         return None
@@ -113,14 +116,16 @@ class Parser:
         if count is None or count > limits.words_max or self._words_left:
             return None
         lines = rest.split(b"\r\n", 2 * count)
-        unread, words = lines.pop(), lines[1::2]
+        unread = lines.pop()
+        words = lines[1::2]
         lengths = [*map(len, words)]
         size_bytes = sum(lengths) + count * WORD_BYTES
         if len(words) < count or [*map(_HEADERS.get, lines[::2])] != lengths:
             return None
         if size_bytes > limits.bytes_max:
             return None
-        self._offset, self.command_bytes = at + len(head) + 2 + len(rest) - len(unread), size_bytes
+        self._offset = at + len(head) + 2 + len(rest) - len(unread)
+        self.command_bytes = size_bytes
         return words
 
     def _parse(self, limits: CommandLimits) -> list[bytes] | None:
@@ -145,7 +150,8 @@ class Parser:
             length, start = self._parse_header("bulk")
             if not start:
                 return None
-            size_bytes, end = self.command_bytes + length + WORD_BYTES, start + length
+            size_bytes = self.command_bytes + length + WORD_BYTES
+            end = start + length
             if length < 0:
                 raise MalformedCommand("invalid bulk length")
             if size_bytes > limits.bytes_max:
@@ -158,14 +164,17 @@ class Parser:
             if data[end : end + 2] != b"\r\n":
                 raise MalformedCommand("bulk string is longer than its declared length")
             self._words.append(data[start:end])
-            self._offset, self.command_bytes = end + 2, size_bytes
+            self._offset = end + 2
+            self.command_bytes = size_bytes
             self._words_left -= 1
-        words, self._words = self._words, []
+        words = self._words
+        self._words = []
         return words
 
     def _parse_header(self, what: str) -> tuple[int, int]:
         """The number in the next line, and the offset after that line; (0, 0) if incomplete."""
-        data, at = self._data, self._offset
+        data = self._data
+        at = self._offset
         end = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
         if end < 0 and len(data) - at < _HEADER_BYTES_MAX:
             self._wanted_bytes = len(data) - at + 1
@@ -177,7 +186,8 @@ class Parser:
         return number, end + 2
 
     def _parse_inline(self, limits: CommandLimits) -> list[bytes] | None:
-        data, at = self._data, self._offset
+        data = self._data
+        at = self._offset
         # A node's RPC handshake, sent to the wrong port; no newline would follow.
         if data.startswith(b"\0\0", at):
             raise MalformedCommand("this port is for Redis clients, not for node-to-node traffic")
@@ -196,7 +206,8 @@ class Parser:
 
 def _split_inline(line: bytes) -> list[bytes]:
     """The words of an inline command, with the quotes and escapes of `redis-cli`."""
-    words, at = [], 0
+    words = []
+    at = 0
     while at < len(line):
         found = _INLINE_WORD.match(line, at)
         if found is None:

@@ -140,7 +140,8 @@ class RedisSession:
         Returns whether it was started. If so, the caller must call `end_single_operation`, and
         otherwise `answer_next_batch`.
         """
-        client, batch = self._client, self._batch
+        client = self._client
+        batch = self._batch
         self._collect_batch()
         if len(batch) == 1 == len(batch[0].steps) and not (
             self._waiting_command or client.work_counter.is_pause_due or self._is_stale()
@@ -159,10 +160,13 @@ class RedisSession:
         Returns None if the reply is large or may not be sent yet; the caller then calls
         `answer_next_batch`.
         """
-        client, key_request, self._key_request = self._client, self._key_request, None
+        client = self._client
+        key_request = self._key_request
+        self._key_request = None
         if key_request is None:
             return None
-        plan, done = self._batch[0], self._operations.end(key_request)
+        plan = self._batch[0]
+        done = self._operations.end(key_request)
         if isinstance(done, DynamoError):
             ((key, operation),) = plan.steps
             reply = plans.render_plan_reply(client, plan, [(key, [operation])], [done])
@@ -180,10 +184,12 @@ class RedisSession:
 
     async def answer_next_batch(self) -> bytearray:
         """Run the next batch, and return its encoded replies, charged to `RedisClient.memory`."""
-        client, batch = self._client, self._batch
+        client = self._client
+        batch = self._batch
         if not self.has_unanswered_commands:
             self._collect_batch()
-        replies, self._replies = self._replies, None
+        replies = self._replies
+        self._replies = None
         if self._waiting_command is not None:
             (command, words, check), self._waiting_command = self._waiting_command, None
             try:
@@ -216,12 +222,14 @@ class RedisSession:
             name = names.get(id(plan), "")
             if plans.may_write(plan) or name == "publish":
                 failure = plans.failure_reply(client, client.api.freezes.reject_write())
-                self._batch[at], self._refused[at] = constant_reply_plan(failure), name
+                self._batch[at] = constant_reply_plan(failure)
+                self._refused[at] = name
                 client.has_failed_write = True
 
     def _end_batch(self) -> None:
         """Record statistics and clear the batch. Each command counts with the batch's duration."""
-        client, calls = self._client, self._calls
+        client = self._client
+        calls = self._calls
         if calls:
             # As in Redis, the time for which a pop has waited does not count.
             took_s = 0.0 if client.waiter else self._stopwatch_s() - self._began_s
@@ -230,10 +238,12 @@ class RedisSession:
                 slowlog.add(client, calls, took_s)
             calls.clear()
         self._batch.clear()
-        self._batch_bytes, self._refused = 0, {}
+        self._batch_bytes = 0
+        self._refused = {}
 
     def _count_error(self, at: int, reply: bytes) -> None:
-        client, plan = self._client, self._batch[at]
+        client = self._client
+        plan = self._batch[at]
         names = (command.name for command, _, planned in self._calls if planned is plan)
         name = self._refused.get(at) or next(names, client.last_command)
         code = client.totals.errors.count(reply, name, client.socket.peer)
@@ -266,7 +276,8 @@ class RedisSession:
                 return
 
     def _add(self, command: Command, words: Words) -> None:
-        transaction, plan = self._transaction, self._plan(command, words)
+        transaction = self._transaction
+        plan = self._plan(command, words)
         if self._checks_logins:
             run = [(command, words)] if transaction is None else []
             if transaction is not None and command.name == "exec":
@@ -309,7 +320,8 @@ class RedisSession:
         If part of the check has to wait, it is returned as an awaitable, which may raise too.
         """
         client = self._client
-        client.last_command, client.last_active_at_s = command.name, self._began_s
+        client.last_command = command.name
+        client.last_active_at_s = self._began_s
         if client.subscriptions:
             subscriptions.require_allowed_for_subscriber(client, command.name)
         if command.needs is None:
@@ -348,7 +360,8 @@ class RedisSession:
     # -- MULTI -----------------------------------------------------------------------------------
 
     def _plan(self, command: Command, words: Words) -> CommandPlan:
-        transaction, watched = self._transaction, self._client.watched
+        transaction = self._transaction
+        watched = self._client.watched
         if command.plan is not None and transaction is None:
             plan = command.plan(self._client, words)
             return plan if watched is None else watching.with_ordered_reads(plan, watched)

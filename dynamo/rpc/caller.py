@@ -149,7 +149,8 @@ class OutgoingConnection(PeerConnection):
         self.flush()
 
     def handle_hello(self, body: Body) -> None:
-        now_s, identity = self._loop.time(), self._caller_owner.identity
+        now_s = self._loop.time()
+        identity = self._caller_owner.identity
         try:
             self._admit(identity.check_answer(body, self.node, self.proven), now_s)
         except PeerError as error:
@@ -345,7 +346,8 @@ class OutgoingConnection(PeerConnection):
             )
         )
         self._caller_owner.on_connection_lost(self)
-        calls, self._calls = self._calls, {}
+        calls = self._calls
+        self._calls = {}
         if calls:
             self._caller_owner.on_outcome(self.node, False)
         for call_id, (on_reply, _, _) in calls.items():

@@ -229,7 +229,8 @@ def judge_hello(me: ClusterHandshakeParty, body: Body, proven: str | None = None
         )
     if refusal := certificate_refusal(me, dialler, proven):
         return HelloVerdict(None, refusal, incompatible=True)
-    node, theirs = NodeId(dialler), _statement_in(more)
+    node = NodeId(dialler)
+    theirs = _statement_in(more)
     if cluster != me.cluster:
         refusal = (
             f"{me.node_id} belongs to cluster {_quote(me.cluster)}, but {node} belongs to"

@@ -82,7 +82,8 @@ class PeerLink:
             self._has_restarted.set()
 
     async def _run(self) -> None:
-        redial_s, was_silent = REDIAL_S_MIN, False
+        redial_s = REDIAL_S_MIN
+        was_silent = False
         while True:
             takes_turn = was_silent and self._node not in self._peers.urgent
             async with self._peers.redials if takes_turn else nullcontext():
@@ -97,7 +98,8 @@ class PeerLink:
                 async with asyncio.timeout(self._peers.redial_backoff_s(redial_s)):
                     await self._has_restarted.wait()
                 self._has_restarted.clear()
-                redial_s, was_silent = REDIAL_S_MIN, False
+                redial_s = REDIAL_S_MIN
+                was_silent = False
             redial_s_max = self._peers.silent_redial_s_max if takes_turn else REDIAL_S_MAX
             redial_s = next_backoff_s(redial_s, REDIAL_S_MIN, redial_s_max)
 

@@ -69,7 +69,8 @@ class HostNameResolver:
 
     def _record_lookup(self, outcome: list[str] | Exception) -> None:
         if isinstance(outcome, list):
-            self._addresses, self._failure = outcome, ""
+            self._addresses = outcome
+            self._failure = ""
             return
         failure = getattr(outcome, "strerror", None) or str(outcome)
         if not self._failure:

@@ -199,12 +199,14 @@ class _PeerConnection(PeerConnection):
             claim = NodeIdClaim(node=node, process=process, heard_s=now_s, end=self.abort)
             rival = self._server.instances.register_connection(claim)
             if rival is None:
-                self._id_holder, self._node = claim, node
+                self._id_holder = claim
+                self._node = node
                 self._send_times = SendTimeEstimator(now_s)
                 self.write(identity.encode_welcome(node, statement))
                 self._server.on_hello(node, process.start)
                 return
-            taken_at, statement = rival.process.address, None
+            taken_at = rival.process.address
+            statement = None
             refusal = f"{node} is already running at {taken_at}"
         if not is_probe:
             self._server.refused += 1
@@ -241,7 +243,9 @@ class _PeerConnection(PeerConnection):
 
     def _handle_backlog(self) -> None:
         """Handle waiting requests, as far as the limits allow."""
-        backlog, in_flight, most = self._backlog, self._in_flight, self._in_flight_max
+        backlog = self._backlog
+        in_flight = self._in_flight
+        most = self._in_flight_max
         try:
             while (
                 backlog

@@ -89,7 +89,8 @@ def load(path: Path, environment: Mapping[str, str] | None = None) -> Settings:
     Raises:
         ConfigError: the file cannot be read, or a setting is wrong.
     """
-    tables, environment = _read(path), environment or {}
+    tables = _read(path)
+    environment = environment or {}
     given = {
         variable: variables.VARIABLES[variable]
         for variable in variables.setting_variables_in(environment)

@@ -48,11 +48,13 @@ class BucketReplicaCounts:
 
         Returns whether each of them still has the replica count that `known` gives.
         """
-        self.by_bucket, self._last = {}, (b"", 0)
+        self.by_bucket = {}
+        self._last = (b"", 0)
         return all(self.n_of(bucket) == n for bucket, n in known.items())
 
     def clear(self) -> None:
         """Forget all buckets."""
-        self.by_bucket, self._last = {}, (b"", 0)
+        self.by_bucket = {}
+        self._last = (b"", 0)
         self.is_partial = False
         self.seen = set()

@@ -66,7 +66,8 @@ def find_candidates(
     start, stop = _bounds(query, query.bucket, CUT_BYTES - PARTITION_BYTES)
     ranges = [(prefix + start, prefix + stop) for prefix in map(partition_prefix, partitions)]
     ranges = [*compress(ranges, engine.may_hold(Table.OBJECTS, ranges))]
-    row_at, each = PARTITION_BYTES + len(query.bucket), expected // max(len(ranges), 1)
+    row_at = PARTITION_BYTES + len(query.bucket)
+    each = expected // max(len(ranges), 1)
     count = min(each + 2, _STORAGE_KEYS_AT_ONCE_MAX)
     engine.steps.require_ranges_cached(
         *[KeyRange(Table.OBJECTS, *key_range, count, values=False) for key_range in ranges]
@@ -101,4 +102,5 @@ def _within(
         # A corrupt storage key may be out of order, and must not move the scan backwards.
         if len(storage_keys) < count or storage_keys[-1] < start:
             return
-        start, count = next_storage_key(storage_keys[-1]), min(2 * count, _STORAGE_KEYS_AT_ONCE_MAX)
+        start = next_storage_key(storage_keys[-1])
+        count = min(2 * count, _STORAGE_KEYS_AT_ONCE_MAX)

@@ -136,7 +136,8 @@ class CommitQueue:
 
         The group ends with the first commit that brings its size above `bytes_max`.
         """
-        group, self._next_group = self._next_group, []
+        group = self._next_group
+        self._next_group = []
         if self.queued_bytes > bytes_max:
             for taken, commit in enumerate(group, 1):
                 bytes_max -= commit.size
@@ -153,10 +154,8 @@ class CommitQueue:
             self._groups += 1
         if group:
             now_s = self._clock_s()
-            self._last_commit_duration_s, self._commit_started_at_s = (
-                now_s - self._commit_started_at_s,
-                now_s,
-            )
+            self._last_commit_duration_s = now_s - self._commit_started_at_s
+            self._commit_started_at_s = now_s
             if self._last_commit_duration_s > SLOW_COMMIT_S:
                 self.slow_group_count += 1
         for commit, error in zip(group, errors, strict=True):

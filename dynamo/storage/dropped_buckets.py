@@ -41,7 +41,8 @@ class DroppedBuckets:
             TAG_START, len(self._last[0])
         ):
             return
-        partition, bucket = storage_key[:PARTITION_BYTES], generation_prefix(key)
+        partition = storage_key[:PARTITION_BYTES]
+        bucket = generation_prefix(key)
         self._last = (partition + bucket,)
         if bucket not in (buckets := self._by_partition.setdefault(partition, set())):
             buckets.add(bucket)

@@ -48,7 +48,8 @@ class _Fetch:
 
     def end(self, *, is_in_time: bool = False) -> None:
         """Call `on_done`, at most once."""
-        on_done, self._on_done = self._on_done, None
+        on_done = self._on_done
+        self._on_done = None
         self._timer.cancel()
         try:
             if on_done is not None:

@@ -74,7 +74,8 @@ class FreeSpaceTracker:
         self._waiting: dict[object, _WaitingWrite] = {}
         self._waiting_bytes = self._admitted_bytes = 0
         self._waits_below_bytes = math.inf
-        self._scattered_bytes, self._scattered_until_s = 0, 0.0
+        self._scattered_bytes = 0
+        self._scattered_until_s = 0.0
         self._reserve_access_until_s: dict[bytes, float] = {}
 
     def _measured(self) -> tuple[int, int]:

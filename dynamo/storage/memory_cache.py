@@ -27,7 +27,8 @@ class SimulatedPageCache:
 
     def uncached_keys(self, table: Table, keys: Iterable[bytes]) -> list[bytes]:
         """The keys whose pages are not in memory. The pages of the others count as used."""
-        now_s, stored = asyncio.get_running_loop().time(), self._sorted_keys[table]
+        now_s = asyncio.get_running_loop().time()
+        stored = self._sorted_keys[table]
         missing = []
         if stored:
             for key in keys:
@@ -40,7 +41,8 @@ class SimulatedPageCache:
 
     def load(self, table: Table, keys: Iterable[bytes]) -> None:
         """Bring the pages of some keys into memory."""
-        now_s, stored = asyncio.get_running_loop().time(), self._sorted_keys[table]
+        now_s = asyncio.get_running_loop().time()
+        stored = self._sorted_keys[table]
         if stored:
             for key in keys:
                 self._used_at_s[table, stored[max(bisect_right(stored, key) - 1, 0)]] = now_s

@@ -111,7 +111,8 @@ class SimulatedDisk:
         bytes_max: int | None = None,
     ) -> list[tuple[bytes, bytes]]:
         """As `Engine.scan`."""
-        keys, values = self.sorted_keys[table], self._values[table]
+        keys = self.sorted_keys[table]
+        values = self._values[table]
         first = bisect_left(keys, start)
         end = len(keys) if stop is None else bisect_left(keys, stop)
         rows = [(key, values[key]) for key in keys[first : min(end, first + limit)]]
@@ -137,7 +138,8 @@ class SimulatedDisk:
 
     def apply(self, operation: Operation) -> None:
         """Apply one operation, even if the disk is full."""
-        keys, values = self.sorted_keys[operation.table], self._values[operation.table]
+        keys = self.sorted_keys[operation.table]
+        values = self._values[operation.table]
         key = operation.key
         self.held_bytes -= len(values.get(key, b""))
         if isinstance(operation, PutRow):

@@ -265,7 +265,8 @@ class ObjectStore(ObjectReader):
         for key, incoming in states:
             if held_bytes > _BATCH_BYTES_MAX:
                 self._queue(batch.values(), awaited)
-                batch, held_bytes = {}, 0
+                batch = {}
+                held_bytes = 0
             change = self._change_of(key, batch)
             held = change.after
             is_newer = held and supersedes(incoming, held)
@@ -335,7 +336,8 @@ class ObjectStore(ObjectReader):
             return self._first(key, incoming)
         if clock_of(held) == clock_of(incoming):
             return held
-        theirs, ours = decode_siblings(incoming), decode_siblings(held)
+        theirs = decode_siblings(incoming)
+        ours = decode_siblings(held)
         self._check_own_dots(theirs, ours)
         merged = theirs if theirs.merge(ours) is theirs else ours.merge(theirs)
         if merged is ours:
@@ -445,7 +447,9 @@ class ObjectStore(ObjectReader):
         """
         batch: list[ObjectChange] = []
         awaited: _Awaited = {}
-        kept, held_bytes, storage_keys = [], 0, self.storage_keys_of(keys)
+        kept = []
+        held_bytes = 0
+        storage_keys = self.storage_keys_of(keys)
         # Deleting needs free space too, and on a full disk only a small batch may fit.
         bytes_max = _BATCH_BYTES_MAX if self.has_free_space else 0
         for table in (_TABLE, Table.TOMBSTONES, Table.EXPIRIES):  # there may be several commits
@@ -455,12 +459,14 @@ class ObjectStore(ObjectReader):
             if state and not is_agreed(key, state):
                 kept.append(key)
                 continue
-            digest, is_durable = state_digest(key, state), storage_key not in self._pending
+            digest = state_digest(key, state)
+            is_durable = storage_key not in self._pending
             batch.append(ObjectChange(storage_key, key, state, b"", digest, is_durable))
             held_bytes += len(state)
             if held_bytes > bytes_max:
                 self._queue_collected(batch, awaited)
-                batch, held_bytes = [], 0
+                batch = []
+                held_bytes = 0
         self._queue_collected(batch, awaited)
         self._commit((), on_done, awaited)
         return kept
@@ -530,7 +536,9 @@ class ObjectStore(ObjectReader):
         changes: list[ObjectChange] = []
         operations = [*self.extra_operations]
         for change in batch:
-            storage_key, before, after = change.storage_key, change.before, change.after
+            storage_key = change.storage_key
+            before = change.before
+            after = change.after
             if after is not before:
                 change.is_plain = is_single_plain_value(after) and (
                     not before or is_single_plain_value(before)

@@ -131,7 +131,8 @@ def unseal_large_record(
             return unseal(storage_key, prefix_bytes, bytes(record))
         except Corrupted:
             return None
-    key, start = storage_key[prefix_bytes:], _CHECKSUM_BYTES
+    key = storage_key[prefix_bytes:]
+    start = _CHECKSUM_BYTES
     if len(storage_key) == KEY_BYTES_MAX:
         key_start = start + _LENGTH_BYTES
         start = key_start + int.from_bytes(record[start:key_start], "big")

@@ -64,7 +64,8 @@ class ShortForm(NamedTuple):
 
 def _form(tag: bytes, template: bytes) -> ShortForm:
     parts = re.split(rb"{(\w+)}", template)
-    constants, uses = parts[::2], parts[1::2]
+    constants = parts[::2]
+    uses = parts[1::2]
     groups = {name: b"(?P<%b>%b)" % (name, _FIELDS[name]) for name in uses}
     state = re.escape(constants[0])
     for at, name in enumerate(uses):

@@ -98,7 +98,8 @@ class _Restart:
         self._timer = None if until_s is None else self._loop.call_at(until_s, self.soon)
 
     def soon(self) -> None:
-        start, self._start = self._start, None
+        start = self._start
+        self._start = None
         if self._timer is not None:
             self._timer.cancel()
         if start is not None:
@@ -186,7 +187,8 @@ class RestartableReadRunner:
 
     def run_without_restart(self, step: Callable[[], _T]) -> _T:
         """Run a function once, letting its reads raise `PageMiss` instead of blocking."""
-        may_outer_restart, self.may_restart = self.may_restart, True
+        may_outer_restart = self.may_restart
+        self.may_restart = True
         try:
             return step()
         finally:

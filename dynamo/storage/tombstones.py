@@ -284,7 +284,8 @@ class TombstoneStore(DeadKeyList):
         for change in changes:
             if change.is_plain:
                 continue
-            storage_key, after = change.storage_key, change.after
+            storage_key = change.storage_key
+            after = change.after
             if change.is_collected or change.before is UNREAD:
                 removed.append(storage_key)
                 if not change.is_collected:
@@ -300,9 +301,11 @@ class TombstoneStore(DeadKeyList):
                 if at_ms:
                     self.expiring.earliest_ms = min(at_ms, self.expiring.earliest_ms)
                     size_bytes = min(bytes_with_chunks(after), 256**_SIZE_BYTES - 1)
-                    entered, facts = self.expiring, _time(at_ms) + size_bytes.to_bytes(_SIZE_BYTES)
+                    entered = self.expiring
+                    facts = _time(at_ms) + size_bytes.to_bytes(_SIZE_BYTES)
                 else:
-                    entered, facts = self, _time(self._wall_ms())
+                    entered = self
+                    facts = _time(self._wall_ms())
                 # Store the entry even if the old state needed one too: that commit may have failed.
                 batch.append(entered.put_operation(storage_key, change.key, facts))
             if left is not None and left is not entered:

@@ -182,7 +182,8 @@ class TreeJournal:
 
     def records_between(self, start: bytes, stop: bytes | None) -> dict[bytes, bytes | None]:
         """The entries in memory from `start` to before `stop`, in the partition of `start`."""
-        partition, first = start[:PARTITION_BYTES], start[PARTITION_BYTES:_SECTION_BYTES]
+        partition = start[:PARTITION_BYTES]
+        first = start[PARTITION_BYTES:_SECTION_BYTES]
         ends_here = stop is not None and stop.startswith(partition)
         last = stop[PARTITION_BYTES:_SECTION_BYTES] if stop and ends_here else b"\xff"
         return {

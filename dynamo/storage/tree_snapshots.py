@@ -118,8 +118,13 @@ class TreeSnapshotTracker:
 
         Only the first call yields anything.
         """
-        header, found, lacking, journal = self._header, self._found, self._lacking, self._journal
-        self._header, self._found, self._lacking = None, [], {}
+        header = self._header
+        found = self._found
+        lacking = self._lacking
+        journal = self._journal
+        self._header = None
+        self._found = []
+        self._lacking = {}
         if (
             header is None
             or journal.next_number != self._number_at_start

@@ -125,8 +125,10 @@ class MerkleTrees:
         journaled: list[IndexChange] = []
         is_journaled = self._journal.is_on
         for change in changes:
-            key, storage_key = change.key, change.storage_key
-            partition, position = storage_key[0] << 8 | storage_key[1], key_position_in_tree(key)
+            key = change.key
+            storage_key = change.storage_key
+            partition = storage_key[0] << 8 | storage_key[1]
+            position = key_position_in_tree(key)
             digest = state_digest(key, change.after)
             toggled = digest
             if change.before:
@@ -316,7 +318,8 @@ class MerkleTrees:
 
     def take_suspect_keys(self) -> dict[int, list[bytes] | None]:
         """Take the keys whose index entries need a recheck, by partition; None for all its keys."""
-        suspects, self._suspects = self._suspects, {}
+        suspects = self._suspects
+        self._suspects = {}
         return {partition: _keys_at(storage_keys) for partition, storage_keys in suspects.items()}
 
     def recheck_entry_if_stale(self, key: bytes, state: bytes | None) -> None:

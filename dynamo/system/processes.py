@@ -45,7 +45,8 @@ def parse_proc_stat_cpu_s(text: str, ticks_per_s: int) -> float:
     fields = text.rpartition(")")[2].split()
     if len(fields) < 13:
         raise ValueError(f"not a process's stat line: {text[:80]!r}")
-    user, system = int(fields[11]), int(fields[12])
+    user = int(fields[11])
+    system = int(fields[12])
     return (user + system) / ticks_per_s
 
 

@@ -34,7 +34,9 @@ _START_CLUSTER_ADVICE = "To start a local cluster, run `dynamo demo` or `dynamo 
 
 # Keys of `Context.meta`.
 _ARGUMENTS_META_KEY = "dynamo.arguments"
-_CREDENTIALS, _LOCAL_URL, _TYPED = "dynamo.credentials", "dynamo.local_url", "dynamo.typed"
+_CREDENTIALS = "dynamo.credentials"
+_LOCAL_URL = "dynamo.local_url"
+_TYPED = "dynamo.typed"
 
 _QUOTED_COMMAND = re.compile(
     r"`(dynamo (?:bucket|cluster|dump|gossip|hints|region|restore|status|user)\b"

@@ -100,7 +100,8 @@ class NodeCertificates:
             stamps != self._seen_file_stamps or self._are_files_refused
         ):  # retry refused files: a certificate may have become valid since
             try:
-                self.contexts, self._are_files_refused = self._read_new_contexts(), False
+                self.contexts = self._read_new_contexts()
+                self._are_files_refused = False
                 log.info("certificates reloaded")
             except ConfigError as error:
                 self._are_files_refused = True
@@ -129,7 +130,8 @@ class NodeCertificates:
     def _warn_of_expiry(self) -> None:
         now_s = self._now_s
         for setting, shown in self.contexts.shown.items():
-            left_s, lapse = shown.valid_until_s - now_s, shown.why_invalid(now_s)
+            left_s = shown.valid_until_s - now_s
+            lapse = shown.why_invalid(now_s)
             is_due = now_s - self._warned_at_s.get((setting, lapse), -math.inf) >= 86_400
             if is_due and (lapse or left_s < WARNING_S):
                 self._warned_at_s[setting, lapse] = now_s

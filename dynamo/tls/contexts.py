@@ -155,8 +155,10 @@ def _presented_in_handshake(client: ssl.SSLContext, server: ssl.SSLContext) -> M
     Raises:
         ssl.SSLError: one side refuses the other.
     """
-    there, back = ssl.MemoryBIO(), ssl.MemoryBIO()
-    asking, answering = client.wrap_bio(back, there), server.wrap_bio(there, back, server_side=True)
+    there = ssl.MemoryBIO()
+    back = ssl.MemoryBIO()
+    asking = client.wrap_bio(back, there)
+    answering = server.wrap_bio(there, back, server_side=True)
     for side in (asking, answering) * 3:
         with suppress(ssl.SSLWantReadError):
             side.do_handshake()

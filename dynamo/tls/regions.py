@@ -38,7 +38,8 @@ class RegionTrust:
         """The TLS context for the next connection: current certificate, all regions' CAs."""
         contexts = self._certificates.contexts
         if contexts is not self._contexts:
-            self._contexts, self._trusted = contexts, set()
+            self._contexts = contexts
+            self._trusted = set()
         for authority in {card.authority for card in self.cards()} - self._trusted:
             self._trusted.add(authority)
             for context in contexts.of_regions:

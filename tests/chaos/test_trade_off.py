@@ -77,6 +77,7 @@ def format_table(results):
     ]
     for mode, tallies in results.items():
         for side, tally in tallies.items():
-            writes, reads = f"{tally.writes}/{KEYS}", f"{tally.reads}/{KEYS}"
+            writes = f"{tally.writes}/{KEYS}"
+            reads = f"{tally.reads}/{KEYS}"
             lines.append(row(mode, side, writes, reads, tally.stale_reads))
     return "\n".join(lines)

@@ -33,7 +33,8 @@ FIVE = WorldOptions(nodes=5, settings=SETTINGS)
 
 K = key_of("k")
 NOTICED_S = 3.0
-WRITE, READ = WriteQuorum(n=3, w=2), ReadQuorum(n=3, r=2)
+WRITE = WriteQuorum(n=3, w=2)
+READ = ReadQuorum(n=3, r=2)
 
 
 class Names(NamedTuple):

@@ -63,10 +63,8 @@ def test_removed_node_load_is_spread_evenly():
 
 
 def test_new_node_takes_equal_load_from_all_others():
-    before, after = (
-        cluster(8).partition_counts(3),
-        with_seats(cluster(8), t=PlacementMember()).partition_counts(3),
-    )
+    before = cluster(8).partition_counts(3)
+    after = with_seats(cluster(8), t=PlacementMember()).partition_counts(3)
     assert {before[node] - after[node] for node in before} == {10, 11}
 
 
@@ -100,7 +98,8 @@ def test_preference_list_includes_stand_ins_beyond_n() -> None:
 
 
 def test_all_nodes_compute_the_same_preference_list() -> None:
-    ring, elsewhere = cluster(5), Ring(Q, decode_placement(cluster(5).placement.to_fact()))
+    ring = cluster(5)
+    elsewhere = Ring(Q, decode_placement(cluster(5).placement.to_fact()))
     for i in range(100):
         partition = ring.partition_of(b"key %d" % i)
         assert elsewhere.partition_of(b"key %d" % i) == partition
@@ -124,7 +123,9 @@ def test_next_node_on_ring_stands_in_for_unreachable_primary() -> None:
 
 
 def test_key_partition_is_independent_of_membership() -> None:
-    nobody, few, many = Ring(Q), cluster(3), cluster(12)
+    nobody = Ring(Q)
+    few = cluster(3)
+    many = cluster(12)
     for i in range(100):
         key = b"key %d" % i
         assert nobody.partition_of(key) == few.partition_of(key) == many.partition_of(key)

@@ -49,11 +49,15 @@ def parse_entries(content: bytes) -> Iterator[JsonEntry]:
         RecordingError: the file is too large, or contains something other than JSON objects.
     """
     text = _text(content)
-    line, in_line, counted_to = 1, 0, 0
+    line = 1
+    in_line = 0
+    counted_to = 0
     at = _end_of_gap(text, 0)
     while at < len(text):
         passed = text.count("\n", counted_to, at)
-        line, in_line, counted_to = line + passed, 1 if passed else in_line + 1, at
+        line = line + passed
+        in_line = 1 if passed else in_line + 1
+        counted_to = at
         position = f"line {line}" if in_line == 1 else f"line {line}, object {in_line}"
         if text[at] != "{":
             raise RecordingError(f"{position}: expected a JSON object, got {_shown(text, at)}")

@@ -90,7 +90,8 @@ def judge_history(history: History) -> HistoryRuleOutcomes:
                 _order(check_keys_linearizable(history, invented)),
             )
         )
-    reads, pasts = StaleAndLostResults(history), SessionResults(history)
+    reads = StaleAndLostResults(history)
+    pasts = SessionResults(history)
     suspects = [*invented, *reads.stale, *pasts.broken[Guarantee.MONOTONIC_READS]]
     order = _order(check_keys_linearizable(history, suspects))
     return HistoryRuleOutcomes(
@@ -133,19 +134,23 @@ def _losses(reads: StaleAndLostResults) -> RuleOutcome:
 
 def _sessions(pasts: SessionResults) -> Iterator[RuleOutcome]:
     for guarantee, past in zip(Guarantee, ("written", "seen"), strict=True):
-        rule, count = HistoryRule(guarantee).to_safety_rule("read"), pasts.reads[guarantee]
+        rule = HistoryRule(guarantee).to_safety_rule("read")
+        count = pasts.reads[guarantee]
         unknown = "" if count else f"no client read a key after having {past} one of its values"
         yield rule.judge(None, count, breaches=pasts.broken[guarantee], unknown=unknown)
 
 
 def _staleness(reads: StaleAndLostResults) -> RuleOutcome:
-    rule, count = HistoryRule.NO_STALE_READS.to_safety_rule("read"), reads.after_writes
+    rule = HistoryRule.NO_STALE_READS.to_safety_rule("read")
+    count = reads.after_writes
     depths = {"most_writes_missed": reads.versions_max, "oldest_s": reads.behind_s_max}
-    numbers, unknown = depths if reads.stale else {}, "" if count else _NOT_READ
+    numbers = depths if reads.stale else {}
+    unknown = "" if count else _NOT_READ
     return rule.judge(None, count, numbers, breaches=reads.stale, unknown=unknown)
 
 
 def _order(orders: LinearizabilityResults) -> RuleOutcome:
-    rule, given_up = HistoryRule.LINEARIZABLE.to_safety_rule("key"), len(orders.undecided)
+    rule = HistoryRule.LINEARIZABLE.to_safety_rule("key")
+    given_up = len(orders.undecided)
     unknown = f"the search was abandoned for {pluralize(given_up, 'key')}" if given_up else ""
     return rule.judge(None, orders.keys, breaches=orders.refuted, unknown=unknown)

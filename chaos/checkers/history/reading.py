@@ -113,8 +113,10 @@ class _Reader:
 
     def add(self, entry: JsonEntry) -> None:
         self._note_id(entry)
-        client, key = self._text(entry, "client"), self._text(entry, "key")
-        action, outcome = _word(entry, "op", _ACTIONS), _word(entry, "result", _OUTCOMES)
+        client = self._text(entry, "client")
+        key = self._text(entry, "key")
+        action = _word(entry, "op", _ACTIONS)
+        outcome = _word(entry, "result", _OUTCOMES)
         self.of_keys[key] += 1
         if len(self.operations) == OPERATIONS_MAX:
             raise _refused(

@@ -106,13 +106,16 @@ class _Search(OrderSearch[KeyRequest, _State]):
         calls = [request for request in history if request.is_answered or request.verb != "get"]
         calls.sort(key=attrgetter("began_s"))
         super().__init__(calls, _GONE, attrgetter("began_s", "ended_s"))
-        self._error_s, self._shown_by = clock_error_s, defaultdict[str, int](int)
+        self._error_s = clock_error_s
+        self._shown_by = defaultdict[str, int](int)
         for number, request in enumerate(self.calls):
             for token in request.shown.tokens:
                 self._shown_by[token] |= 1 << number
 
     def possible_moves(self, state: _State, ready: list[int]) -> list[Move[_State]]:
-        expiring, vanishes_from_s, expired_by_s = state[1], math.inf, math.inf
+        expiring = state[1]
+        vanishes_from_s = math.inf
+        expired_by_s = math.inf
         if expiring:
             vanishes_from_s = expiring.began_s + expiring.ttl_s - self._error_s
             expired_by_s = expiring.ended_s + expiring.ttl_s + self._error_s
@@ -155,8 +158,10 @@ class _Search(OrderSearch[KeyRequest, _State]):
 
 def _results(request: KeyRequest, state: _State) -> list[tuple[int, _State]]:
     """Each status that a request may receive in a state, with the resulting state."""
-    version, expiring = state[0], request if request.ttl_s else None
-    exists, written = version.value is not None, (Version(request.value), expiring)
+    version = state[0]
+    expiring = request if request.ttl_s else None
+    exists = version.value is not None
+    written = (Version(request.value), expiring)
     holds = request.expects in version.tokens or (exists and request.expects == ANY_VALUE)
     match request.verb:
         case "get":

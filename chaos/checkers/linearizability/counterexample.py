@@ -200,7 +200,8 @@ def _came_back(old: _Zone, between: Sequence[RegisterCall]) -> str:
 
 def _both_at_once(first: _Zone, second: _Zone) -> str:
     """Explain that the register would have had to hold two values at the same time."""
-    from_s, until_s = second.known_s, min(first.last.from_s, second.last.from_s)
+    from_s = second.known_s
+    until_s = min(first.last.from_s, second.last.from_s)
     return " ".join(
         f"{_known(zone)}, and a read that {zone.last.client} began at {_at(zone.last.from_s)}"
         " still returned it."
@@ -223,7 +224,8 @@ def _known(zone: _Zone) -> str:
 
 def _told(call: RegisterCall) -> str:
     """Describe one call."""
-    value, began = _name(call.state), _at(call.from_s)
+    value = _name(call.state)
+    began = _at(call.from_s)
     if not call.is_write:
         return f"{call.client} began a read at {began} and got {value} by {_at(call.until_s)}"
     ended = (

@@ -61,9 +61,11 @@ class OrderSearch(ABC, Generic[_Call, _State]):
         times_s = [span[side] for side in (0, 1) for span in spans]
         self._head = len(times_s)
         line = [self._head, *sorted(range(self._head), key=times_s.__getitem__), self._head + 1]
-        self._next, self._previous = [0] * len(line), [0] * len(line)
+        self._next = [0] * len(line)
+        self._previous = [0] * len(line)
         for event, after in pairwise(line):
-            self._next[event], self._previous[after] = after, event
+            self._next[event] = after
+            self._previous[after] = event
 
     @abstractmethod
     def possible_moves(self, state: _State, ready: list[int]) -> Iterable[Move[_State]]:
@@ -111,8 +113,10 @@ class OrderSearch(ABC, Generic[_Call, _State]):
         for number in numbers:
             self.placed ^= 1 << number
             for event in (number, number + len(self.calls)):
-                before, after = self._previous[event], self._next[event]
-                self._next[before], self._previous[after] = after, before
+                before = self._previous[event]
+                after = self._next[event]
+                self._next[before] = after
+                self._previous[after] = before
 
     def undo_move(self, numbers: Sequence[int]) -> None:
         """Undo the last `place_next`."""
@@ -125,7 +129,9 @@ class OrderSearch(ABC, Generic[_Call, _State]):
         return (self.placed ^ (self.placed + 1)).bit_length() - 1
 
     def _moves_from(self, state: _State) -> Iterator[Move[_State]]:
-        ready, event, count = [], self._head, len(self.calls)
+        ready = []
+        event = self._head
+        count = len(self.calls)
         while (event := self._next[event]) < count:
             ready.append(event)
         return iter(self.possible_moves(state, ready))

@@ -117,14 +117,16 @@ def reachability_without_nodes(nodes: Collection[str]) -> Reaches:
 
 def reachability_in_trial(trial: Trial) -> Reaches:
     """The `Reaches` of a trial whose faults were all active at the same time."""
-    down, cut = set[str](), set[tuple[str, str]]()
+    down = set[str]()
+    cut = set[tuple[str, str]]()
     for fault in trial.head.faults:
         if fault.kind in ("kill", "pause"):
             down |= {*fault.targets}
         elif fault.kind == "cut":
             kind = CutKind(trial.head.cut or CutKind.DROP)
             cut |= unanswered_pairs(map(Direction.parse, fault.targets), kind)
-    connected, alive = reachability_with_cuts(cut), reachability_without_nodes(down)
+    connected = reachability_with_cuts(cut)
+    alive = reachability_without_nodes(down)
     return lambda coordinator, node: connected(coordinator, node) and alive(coordinator, node)
 
 

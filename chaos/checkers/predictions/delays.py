@@ -15,7 +15,8 @@ def percent_within_delay(
     late_ms: float, latency_ms: float, jitter_ms: float, rate_hz: float
 ) -> float:
     """The percentage of chunks that are delayed by at most `late_ms`."""
-    lowest_ms, highest_ms = latency_ms - jitter_ms, latency_ms + jitter_ms
+    lowest_ms = latency_ms - jitter_ms
+    highest_ms = latency_ms + jitter_ms
     if late_ms >= highest_ms:
         return 100.0
     if late_ms < lowest_ms:
@@ -28,7 +29,8 @@ def percent_within_delay(
 
 def median_delay_ms(latency_ms: float, jitter_ms: float, rate_hz: float) -> float:
     """The median delay of a chunk, including the time that earlier chunks hold it up."""
-    low_ms, high_ms = latency_ms - jitter_ms, latency_ms + jitter_ms
+    low_ms = latency_ms - jitter_ms
+    high_ms = latency_ms + jitter_ms
     while high_ms - low_ms > 0.1:
         middle_ms = (low_ms + high_ms) / 2
         if percent_within_delay(middle_ms, latency_ms, jitter_ms, rate_hz) < 50:

@@ -62,7 +62,8 @@ def whole_fault_window(trial: Trial, tail_s: float = TAIL_S) -> Window | None:
 
 def detected_fault_window(trial: Trial) -> Window | None:
     """The part of the fault window after all nodes had noticed the fault."""
-    whole, settled_s = fault_window(trial), trial.head.event_time_s("settled")
+    whole = fault_window(trial)
+    settled_s = trial.head.event_time_s("settled")
     return None if whole is None or settled_s is None else Window(settled_s, whole.until_s)
 
 
@@ -74,7 +75,8 @@ def steady_fault_window(trial: Trial, tail_s: float = TAIL_S) -> Window | None:
 
 def undetected_fault_window(trial: Trial) -> Window | None:
     """The part of the fault window before all nodes had noticed the fault."""
-    whole, known = fault_window(trial), detected_fault_window(trial)
+    whole = fault_window(trial)
+    known = detected_fault_window(trial)
     return None if whole is None or known is None else Window(whole.from_s, known.from_s)
 
 

@@ -202,7 +202,8 @@ def _bridge(held: int, wanted: int, unknown: dict[int, Operation]) -> list[int] 
         for call, command in unknown.items()
         if command.note not in INCREMENTS
     }
-    base, calls = wanted - wanted % STRIDE, []
+    base = wanted - wanted % STRIDE
+    calls = []
     if not base <= held < wanted:
         if base not in writers:
             return None

@@ -33,7 +33,9 @@ def check(trial: Trial) -> RuleOutcome:
     """Check that each key's requests, including the final reads, are linearizable."""
     last_reads = group_by_key(trial.last_reads)
     contexts: _Contexts = {op.index: " ".join(op.shown) for op in trial.operations if op.shown}
-    checked, breaches, unknown = 0, list[Breach](), list[str]()
+    checked = 0
+    breaches = list[Breach]()
+    unknown = list[str]()
     for place, own in group_by_key(trial.operations).items():
         final = last_reads.get(place, ())
         history = [op for op in (*own, *final) if op.is_answered or op.outcome is Outcome.INFO]

@@ -19,7 +19,8 @@ RULE: Final = Rule("replicas converge after the load stops", "key")
 
 def check(trial: Trial) -> RuleOutcome:
     """Check that every key's replicas converged, and did so within the time limit."""
-    placed, states = objects.placements_by_key(trial), objects.states_by_key(trial)
+    placed = objects.placements_by_key(trial)
+    states = objects.states_by_key(trial)
     n = max((mode.n for mode in trial.head.modes), default=1)
     asked = {operation.bucket_and_key for operation in trial.operations}
     endings = {
@@ -51,7 +52,8 @@ def _unknown(trial: Trial, endings: Iterable[FinalState]) -> Iterator[str]:
 
 
 def _too_late(trial: Trial) -> Iterator[Breach]:
-    after_s, most_s = trial.head.converged_after_s, trial.head.convergence_s_max
+    after_s = trial.head.converged_after_s
+    most_s = trial.head.convergence_s_max
     if after_s is None or after_s > most_s:
         yield Breach("replicas did not converge within the time limit", kind="late")
 

@@ -33,7 +33,8 @@ def check(trial: Trial) -> RuleOutcome:
     acknowledged = sum(
         update.outcome is Outcome.OK for key_updates in updates.values() for update in key_updates
     )
-    numbers, unknown = {"acknowledged_updates": acknowledged}, describe_unread_keys(trial, updates)
+    numbers = {"acknowledged_updates": acknowledged}
+    unknown = describe_unread_keys(trial, updates)
     return RULE.judge(trial, len(reads), numbers, breaches=breaches, unknown=unknown)
 
 

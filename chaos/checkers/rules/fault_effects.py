@@ -160,7 +160,8 @@ def check_fault_injection(trial: Trial) -> tuple[RuleOutcome, RuleOutcome]:
 def check(trial: Trial) -> RuleOutcome:
     """Check that each fault shows in the metrics or requests. The outcome is INVALID if not."""
     scene = _Scene(trial)
-    felt, unfelt = dict[str, float | None](), []
+    felt = dict[str, float | None]()
+    unfelt = []
     for fault in trial.head.faults:
         span = possible_fault_span(fault, trial.head.duration_s)
         window = _Window(scene=scene, fault=fault, span=span)
@@ -241,7 +242,10 @@ def _hedged_more(window: _Window) -> Numbers:
 
 def _rose(scene: _Scene, span: Window, names: Sequence[str], sign: str) -> Numbers:
     """Return `{sign: rise}` if the counters `names` rose faster in `span` than without faults."""
-    rise, seconds, calm_rise, calm_seconds = 0.0, 0.0, 0.0, 0.0
+    rise = 0.0
+    seconds = 0.0
+    calm_rise = 0.0
+    calm_seconds = 0.0
     for life in scene.lives:
         for from_s, until_s, growth in processes.counter_growth_per_interval(life, names):
             if until_s >= span.from_s and from_s <= span.until_s + LAG_S:
@@ -256,7 +260,8 @@ def _rose(scene: _Scene, span: Window, names: Sequence[str], sign: str) -> Numbe
 
 def _failed_more(window: _Window) -> Numbers:
     """A larger share of the clients' requests failed than without faults."""
-    calm, asked = window.scene.calm, window.asked
+    calm = window.scene.calm
+    asked = window.asked
     failed = sum(not operation.is_answered for operation in asked)
     failed_calm = sum(not operation.is_answered for operation in calm)
     usual = failed_calm / len(calm) * len(asked) if calm else 0.0
@@ -306,7 +311,8 @@ def _probed(window: _Window) -> Numbers:
 
     Such a fault leaves no fault-free time to compare with.
     """
-    kind, probes = window.fault.kind, window.scene.trial.head.probes
+    kind = window.fault.kind
+    probes = window.scene.trial.head.probes
     passed = sum(probe.passed and kind in probe.name.lower() for probe in probes)
     return {f"probes_of_{kind}": passed} if passed and window.scene.is_all(window.span) else {}
 

@@ -38,10 +38,8 @@ def describe_start_under_overload(trial: Trial) -> str:
 
     Returns "" unless there is such a node, nothing crashed, and the lab itself was behind schedule.
     """
-    nodes, busy = (
-        "; ".join(breach.description for breach in _not_serving(trial)),
-        describe_load_deviation(trial),
-    )
+    nodes = "; ".join(breach.description for breach in _not_serving(trial))
+    busy = describe_load_deviation(trial)
     return f"{nodes}; {busy}" if nodes and busy and not any(_crashes(trial)) else ""
 
 

@@ -33,7 +33,8 @@ class _Written:
                 first_s = self.deleted_s.get(operation.bucket_and_key, operation.invoked_s)
                 self.deleted_s[operation.bucket_and_key] = min(first_s, operation.invoked_s)
             elif operation.written is not None:
-                name, sent_s = (operation.bucket_and_key, operation.written), operation.invoked_s
+                name = (operation.bucket_and_key, operation.written)
+                sent_s = operation.invoked_s
                 self.put_s[name] = min(self.put_s.get(name, sent_s), sent_s)
 
     def fault_of(self, place: Place, text: str, seen_s: float) -> _Flaw | None:

@@ -20,7 +20,8 @@ RULE: Final = Rule("final reads through every node match the replicas", "read", 
 
 def check(trial: Trial) -> RuleOutcome:
     """Compare the last reads with the replicas' final states, for keys with equal replicas."""
-    states, modes = states_by_key(trial), {mode.name: mode for mode in trial.head.modes}
+    states = states_by_key(trial)
+    modes = {mode.name: mode for mode in trial.head.modes}
     endings = {
         place: final_state_of(place, states.get(place, ()), placement, len(placement.primaries))
         for place, placement in placements_by_key(trial).items()

@@ -45,7 +45,8 @@ def _breaches(keys: KeyList, objects: Sequence[KeyRecord]) -> Iterator[Breach]:
 
     times = Counter(keys.keys)
     for record in (record for record in objects if record.place[0] == keys.bucket):
-        key, order = record.place[1], record.causality
+        key = record.place[1]
+        order = record.causality
         acked = [write for write in record.acknowledged_writes if write.returned_s < keys.invoked_s]
         begun = [write for write in record.writes if write.invoked_s <= keys.returned_s]
         if not (count := times.pop(key, 0)):

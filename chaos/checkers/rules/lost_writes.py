@@ -53,7 +53,8 @@ def find_lost_writes(trial: Trial) -> frozenset[int]:
 
 
 def _lost(record: KeyRecord) -> Iterator[Operation]:
-    stored, order = record.surviving_writes, record.causality
+    stored = record.surviving_writes
+    order = record.causality
     replaced = order.possibly_before(stored | set(record.deletes))
     replaced_by_values = order.possibly_before(stored)
     for write in record.acknowledged_writes:

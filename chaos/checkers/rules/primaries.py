@@ -27,7 +27,9 @@ def check(trial: Trial) -> RuleOutcome:
         (placement.bucket, placement.key): placement.primaries
         for placement in trial.head.placements
     }
-    checked, beyond_reach, breaches = 0, 0, []
+    checked = 0
+    beyond_reach = 0
+    breaches = []
     for request in trial.operations:
         mode = modes[request.mode]
         what, needed = ("PW", mode.pw) if request.is_write else ("PR", mode.pr)

@@ -68,7 +68,8 @@ def check_read(read: Operation, writes: Sequence[Operation]) -> Iterator[Breach]
         for write in begun
         if write.outcome is Outcome.OK and write.returned_s < read.invoked_s
     ]
-    shown, where = read.shown or (), f"{key_path(read.bucket_and_key)} at {read.node}"
+    shown = read.shown or ()
+    where = f"{key_path(read.bucket_and_key)} at {read.node}"
     if writes and writes[0].workload == "counters":
         least = len(done) + 1 if read.is_write else len(done)
         if not least <= sum(map(int, shown)) <= len(begun):

@@ -46,7 +46,8 @@ def _wrong(record: KeyRecord) -> Iterator[Breach]:
 
 
 def _missing(record: KeyRecord) -> Iterator[Breach]:
-    stored, acked = record.surviving_writes, {write.index for write in record.acknowledged_writes}
+    stored = record.surviving_writes
+    acked = {write.index for write in record.acknowledged_writes}
     # A delete whose outcome is unknown may have been applied, and its tombstone collected.
     replaced = record.causality.possibly_before(stored | acked | set(record.deletes))
     for write in record.acknowledged_writes:

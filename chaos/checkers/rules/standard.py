@@ -45,10 +45,8 @@ def check_standard_rules(
     asked = {operation.mode for operation in trial.operations}
     modes = [mode for mode in trial.head.modes if mode.name in asked]
     conflicts = {mode.conflicts for mode in modes}
-    plain, redis = (
-        select_by_conflict_mode(trial, Conflicts.SIBLINGS, Conflicts.LWW),
-        redis_clients.select_redis_keys(trial),
-    )
+    plain = select_by_conflict_mode(trial, Conflicts.SIBLINGS, Conflicts.LWW)
+    redis = redis_clients.select_redis_keys(trial)
     consistent = select_by_conflict_mode(trial, Conflicts.CONSISTENT)
     timed = {op.bucket for op in trial.operations if op.workload == RIVAL_TTLS}
     computed = drop_buckets(select_by_conflict_mode(trial, Conflicts.COUNTER, Conflicts.SET), timed)

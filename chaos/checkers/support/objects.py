@@ -107,7 +107,8 @@ def key_histories(trial: Trial, conflicts: Conflicts) -> Sequence[KeyRecord]:
         RecordingError: an operation has a mode that the trial does not know.
     """
     modes = {mode.name: mode for mode in trial.head.modes}
-    placed, states = placements_by_key(trial), states_by_key(trial)
+    placed = placements_by_key(trial)
+    states = states_by_key(trial)
     found = []
     for place, operations in group_by_key(trial.operations).items():
         mode = _mode(modes, operations[0])

@@ -31,12 +31,14 @@ def estimate_proportion(outcomes: Iterable[tuple[Hashable, bool]]) -> Proportion
 
     With fewer than two keys, the interval is 0 to 100%.
     """
-    totals, hits = Counter[Hashable](), Counter[Hashable]()
+    totals = Counter[Hashable]()
+    hits = Counter[Hashable]()
     for key, is_hit in outcomes:
         totals[key] += 1
         if is_hit:
             hits[key] += 1
-    count, keys = totals.total(), len(totals)
+    count = totals.total()
+    keys = len(totals)
     share = hits.total() / count if count else 0.0
     if keys < 2:
         return Proportion(Percentage(hits.total(), count), (0.0, 100.0))

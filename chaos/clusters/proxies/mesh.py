@@ -125,7 +125,8 @@ class ProxyMesh:
         return self
 
     async def __aexit__(self, exc_type: type[BaseException] | None, *_: object) -> None:
-        names, self._specs = [spec.name for spec in self._specs.values()], {}
+        names = [spec.name for spec in self._specs.values()]
+        self._specs = {}
         try:
             await self._api.delete_proxies(names)
         except MeshError:

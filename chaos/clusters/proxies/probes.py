@@ -39,8 +39,10 @@ _LISTEN_S: Final = 0.05
 _TORN_BYTES: Final = 6
 
 _LINK: Final = Link("probe", "echo")
-_REQUESTS, _REPLIES = Direction("probe", "echo"), Direction("echo", "probe")
-_UP, _DOWN = Stream.UPSTREAM, Stream.DOWNSTREAM
+_REQUESTS = Direction("probe", "echo")
+_REPLIES = Direction("echo", "probe")
+_UP = Stream.UPSTREAM
+_DOWN = Stream.DOWNSTREAM
 
 
 class ProbeAnswer(enum.StrEnum):
@@ -63,8 +65,12 @@ class ProbeAnswer(enum.StrEnum):
     """No connection was made."""
 
 
-_OK, _SILENCE, _CLOSED = ProbeAnswer.OK, ProbeAnswer.SILENCE, ProbeAnswer.CLOSED
-_RESET, _TORN, _REFUSED = ProbeAnswer.RESET, ProbeAnswer.TORN, ProbeAnswer.REFUSED
+_OK = ProbeAnswer.OK
+_SILENCE = ProbeAnswer.SILENCE
+_CLOSED = ProbeAnswer.CLOSED
+_RESET = ProbeAnswer.RESET
+_TORN = ProbeAnswer.TORN
+_REFUSED = ProbeAnswer.REFUSED
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -336,7 +342,8 @@ class EchoServer:
 
 async def observe_fault(echo: EchoServer, effect: LinkEffect, timeout_s: float) -> ProbeResult:
     """Apply a fault and observe it, waiting `timeout_s` for each reply."""
-    busy, idle = await echo.connect(), await echo.connect()
+    busy = await echo.connect()
+    idle = await echo.connect()
     for connection in (busy, idle):
         if (answer := await connection.request_echo(_OPEN_S_MAX)) is not _OK:
             raise MeshError(f"request through a healthy proxy failed: {answer}")

@@ -31,7 +31,9 @@ async def describe_conflicts(client: Client) -> str:
 
 async def _describe_siblings(client: Client) -> str:
     """Describe the keys with siblings in one sentence, noting if some keys could not be read."""
-    named, count, is_complete = list[str](), 0, False
+    named = list[str]()
+    count = 0
+    is_complete = False
     with suppress(TimeoutError, DynamoError):
         async with asyncio.timeout(_CONFLICT_SEARCH_S_MAX):
             async for key in _keys_in_conflict(client):

@@ -32,7 +32,8 @@ class _FaultyEnvironment:
     """An LMDB environment that calls `has_space` before each write transaction."""
 
     def __init__(self, environment: lmdb.Environment, has_space: Callable[[], bool]) -> None:
-        self._environment, self._has_space = environment, has_space
+        self._environment = environment
+        self._has_space = has_space
 
     def __getattr__(self, name: str) -> object:
         return getattr(self._environment, name)
@@ -59,7 +60,8 @@ def run_node(arguments: list[str]) -> None:
     path.write_bytes(bytes(LAYOUT.size))
     with path.open("rb") as file:
         faults = mmap.mmap(file.fileno(), LAYOUT.size, access=mmap.ACCESS_READ)
-    pwrite, open_lmdb = os.pwrite, lmdb.open
+    pwrite = os.pwrite
+    open_lmdb = lmdb.open
 
     def has_space() -> bool:
         is_full, delay_ms = LAYOUT.unpack(faults)

@@ -24,7 +24,8 @@ class _Child:
     def __init__(self) -> None:
         self.pid = 0
         self.returncode: int | None = None
-        self.started, self._ended = asyncio.Event(), asyncio.Event()
+        self.started = asyncio.Event()
+        self._ended = asyncio.Event()
 
     def end(self, status: int) -> None:
         self.returncode = status
@@ -39,7 +40,8 @@ class _ForkClient:
     """The client of a fork server: sends it requests, and tracks the children that it reports."""
 
     def __init__(self, requests: asyncio.StreamWriter, answers: asyncio.StreamReader) -> None:
-        self._requests, self._answers = requests, answers
+        self._requests = requests
+        self._answers = answers
         self._asked = deque[_Child]()
 
     async def fork(self, *words: str) -> _Child:

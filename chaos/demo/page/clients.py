@@ -36,7 +36,8 @@ def choose_keys(kind: str) -> list[str]:
 
     One side of a partition can therefore serve the same fraction of these keys as of all keys.
     """
-    ring, keys = Ring(KEYS_PER_KIND), dict[int, str]()
+    ring = Ring(KEYS_PER_KIND)
+    keys = dict[int, str]()
     names = (f"{kind}-{index}" for index in itertools.count())
     while len(keys) < KEYS_PER_KIND:
         name = next(names)
@@ -73,7 +74,8 @@ class LoadClients:
 
     async def read(self, bucket: BucketClient, mode: ConsistencyMode, side: int, key: str) -> bool:
         """Read a key, and return whether the result was stale. Raises the client's errors."""
-        history, read = self._histories[key], self._begin(Action.GET, mode, side, key)
+        history = self._histories[key]
+        read = self._begin(Action.GET, mode, side, key)
         found = await bucket.get(
             key, r=None if mode.linearizable else mode.r, sloppy_quorum=mode.sloppy
         )
@@ -83,7 +85,8 @@ class LoadClients:
 
     async def write(self, bucket: BucketClient, mode: ConsistencyMode, side: int, key: str) -> None:
         """Write a key. Raises the client's errors."""
-        history, write = self._histories[key], self._begin(Action.PUT, mode, side, key)
+        history = self._histories[key]
+        write = self._begin(Action.PUT, mode, side, key)
         based_on, context = self._last_answers.get((side, key), (None, None))
         w = None if mode.linearizable else mode.w
         history.record(write := replace(write, written=str(write.index), based_on=based_on))
@@ -137,6 +140,7 @@ def _draw_requests(keys: Sequence[str]) -> Iterator[tuple[str, str]]:
 
     The measured percentages therefore settle sooner than with independent random choices.
     """
-    requests, rng = list(itertools.product(keys, (READ, WRITE))), Random()
+    requests = list(itertools.product(keys, (READ, WRITE)))
+    rng = Random()
     while True:
         yield from rng.sample(requests, len(requests))

@@ -125,7 +125,9 @@ async def send_key_request(client: Client, asked: KeyRequest) -> CommandResult:
 
 async def _send(bucket: BucketClient, asked: KeyRequest) -> CommandResult:
     # Writes set `dw` too, like the command that the page displays.
-    key, r, w = asked.key, asked.r, asked.w
+    key = asked.key
+    r = asked.r
+    w = asked.w
     how = KeyOptions(sloppy_quorum=False if asked.strict else None, timeout_s=_TIMEOUT_S)
     context = Context.parse(asked.context) if asked.context else None
     if asked.action == "put":

@@ -64,7 +64,9 @@ class LoadGenerator:
         self._poller = poller
         self._clients = {kind: LoadClients(kind) for kind in BUCKET_TYPES}
         self._scores = {kind: Scoreboard() for kind in BUCKET_TYPES}
-        self._n, self._r, self._w = N, 2, 2
+        self._n = N
+        self._r = 2
+        self._w = 2
         self._properties: Properties | None = None
         self._is_paused = False
         self._wanted = asyncio.Event()
@@ -103,7 +105,8 @@ class LoadGenerator:
 
     async def change_settings(self, asked: LoadChange) -> None:
         """Change N, R or W, or pause the load. Raises `SettingError` if that is impossible now."""
-        cluster_state, n = self._cluster.current_state(), asked.n or self._n
+        cluster_state = self._cluster.current_state()
+        n = asked.n or self._n
         if max(asked.r or 1, asked.w or 1) > n:
             raise SettingError(f"R and W must not exceed N, which is {n}")
         if n != self._n:
@@ -167,12 +170,14 @@ class LoadGenerator:
                 clients.forget_writes()
 
     async def _locate_keys(self) -> None:
-        table, answering = self._poller.table, list(self._poller.reports)
+        table = self._poller.table
+        answering = list(self._poller.reports)
         if table is None or not answering:
             return
         if (version := (table.epoch, self._kinds)) == self._placements_version:
             return
-        node, placements = table.node if table.node in answering else answering[0], {}
+        node = table.node if table.node in answering else answering[0]
+        placements = {}
         for kind in self._kinds:
             bucket = self._open_bucket(node, kind)
             for key in choose_keys(kind):
@@ -183,7 +188,8 @@ class LoadGenerator:
                     primaries=tuple(holder.node for holder in place.primaries),
                     stand_ins=tuple(holder.node for holder in place.stand_ins),
                 )
-        self._placements, self._placements_version = placements, version
+        self._placements = placements
+        self._placements_version = version
         self._set_n_r_w(place.n_val, self._r, self._w)
 
     def _restart_if_changed(self) -> None:
@@ -197,7 +203,8 @@ class LoadGenerator:
         if conditions != self._scored_conditions:
             for score in self._scores.values():
                 score.record_change(time.monotonic())
-            self._scored_conditions, self._is_change_detected = conditions, False
+            self._scored_conditions = conditions
+            self._is_change_detected = False
         if not self._is_change_detected:
             for score in self._scores.values():
                 score.reset_totals(time.monotonic())
@@ -211,11 +218,9 @@ class LoadGenerator:
         return mode_for_quorums(properties, sloppy=mode.sloppy)
 
     async def _request(self, kind: str, number: int) -> None:
-        cluster_state, clients, sent_s = (
-            self._cluster.current_state(),
-            self._clients[kind],
-            time.monotonic(),
-        )
+        cluster_state = self._cluster.current_state()
+        clients = self._clients[kind]
+        sent_s = time.monotonic()
         if not (sides := cluster_state.split_sides):
             return
         side_number, side = divmod(number, len(sides))
@@ -223,7 +228,9 @@ class LoadGenerator:
         key, action = clients.next_key_and_action(side)
         if key not in self._placements:
             return
-        bucket, r, w = self._open_bucket(node, kind), self._r, self._w
+        bucket = self._open_bucket(node, kind)
+        r = self._r
+        w = self._w
         if kind == "consistent":
             r = w = majority(len(self._placements[key].primaries))
         mode = ConsistencyMode(

@@ -83,7 +83,8 @@ class _Page:
         self._load.keep_running()
         await poller.refresh()
         self._note_last_command()
-        cluster_state, reports = self._cluster.current_state(), poller.reports
+        cluster_state = self._cluster.current_state()
+        reports = poller.reports
         if self._load.why_no_consistent and reports:  # the user may have upgraded the cluster
             node = self._cluster.nodes[min(reports)]
             self._load.why_no_consistent = await activate_consistent_type(node)

@@ -101,12 +101,16 @@ def _name_versions(reads: Sequence[QuorumTrace]) -> dict[str, str]:
 
 
 def _forward_steps(forward: Forward) -> Iterator[_TimedStep]:
-    sender, node = forward.sender, forward.node
-    label, text = "forward", f"{sender} forwards the request to {node}."
+    sender = forward.sender
+    node = forward.node
+    label = "forward"
+    text = f"{sender} forwards the request to {node}."
     if forward.outcome is ForwardOutcome.BYPASSED:
-        label, text = "probe", f"{sender} checks whether {node} can coordinate the request."
+        label = "probe"
+        text = f"{sender} checks whether {node} can coordinate the request."
     yield forward.asked_ms, Step("request", [sender, node], label, text)
-    path, took = [node, sender], _duration(forward.asked_ms, forward.took_ms)
+    path = [node, sender]
+    took = _duration(forward.asked_ms, forward.took_ms)
     match forward.outcome:
         case ForwardOutcome.DONE:
             step = Step("reply", path, "result", f"{node} returns the result to {sender}.", took)
@@ -142,11 +146,14 @@ class _Phase:
 
     def steps(self) -> Iterator[_TimedStep]:
         """Yield the steps. Of two simultaneous steps, the cause comes first."""
-        trace, me = self._trace, self._me
+        trace = self._trace
+        me = self._me
         if trace.skipped:
-            action, why = "does not contact", "unreachable"
+            action = "does not contact"
+            why = "unreachable"
             if not self._is_write and any(replica.is_hedge for replica in trace.replicas):
-                action, why = "repeats the read without", "unresponsive"
+                action = "repeats the read without"
+                why = "unresponsive"
             text = f"{me} {action} {' and '.join(trace.skipped)}, which it considers {why}."
             yield 0.0, Step("skipped", trace.skipped, why, text)
         requests = [
@@ -170,19 +177,27 @@ class _Phase:
             yield self._reply(hint, "repaired")
 
     def _replica_request(self, call: ReplicaAnswer) -> Step:
-        me, node, primary = self._me, call.node, call.stands_in_for
+        me = self._me
+        node = call.node
+        primary = call.stands_in_for
         operation = "write" if self._is_write else "read"
         kind: StepKind = "request"
-        label, text = operation, f"{me} sends the {operation} to {node}"
+        label = operation
+        text = f"{me} sends the {operation} to {node}"
         if node == me:
-            label, text = f"local {operation}", f"{me} performs the {operation} locally"
+            label = f"local {operation}"
+            text = f"{me} performs the {operation} locally"
         if primary and self._is_write:
-            kind, label = "hint", f"{operation}, hint for {primary}"
+            kind = "hint"
+            label = f"{operation}, hint for {primary}"
             text += f", as a hint for {primary}"
         elif primary:
-            label, text = f"{label} for {primary}", f"{text}, in place of {primary}"
+            label = f"{label} for {primary}"
+            text = f"{text}, in place of {primary}"
         if call.is_hedge:
-            kind, label, text = "hedge", f"hedge: {label}", f"{text}, because a replica is slow"
+            kind = "hedge"
+            label = f"hedge: {label}"
+            text = f"{text}, because a replica is slow"
         return Step(kind, [me, node], label, f"{text}.")
 
     def _replica_reply(self, call: ReplicaAnswer) -> _TimedStep:
@@ -203,7 +218,9 @@ class _Phase:
         return Step("request", [self._me, call.node], "fetch value", text)
 
     def _relay_request(self, call: ReplicaAnswer) -> Step:
-        me, relay, node = self._me, call.via or "", call.node
+        me = self._me
+        relay = call.via or ""
+        node = call.node
         # Only an acknowledgement proves that the relay passed the write on.
         path = [me, relay, node] if call.outcome is Outcome.STORED else [me, relay]
         text = f"{me} asks {relay} to relay the write to {node}, which is slow to reply."
@@ -231,7 +248,8 @@ class _Phase:
         return call.took_ms or 0.0, Step(kind, path, label, f"{subject}: {label}.", took)
 
     def _failure(self, call: ReplicaAnswer, node: str) -> _TimedStep:
-        me, took = self._me, _duration(call.asked_ms, call.took_ms)
+        me = self._me
+        took = _duration(call.asked_ms, call.took_ms)
         if call.is_undelivered:
             step = _not_connected_step(me, node)
         elif call.outcome is Outcome.NO_ANSWER:
@@ -244,10 +262,12 @@ class _Phase:
         trace = self._trace
         name = f"{'W' if self._is_write else 'R'}={trace.needed}"
         if trace.met_ms is not None:
-            text, took = f"The quorum {name} is met.", _duration(0.0, trace.met_ms)
+            text = f"The quorum {name} is met."
+            took = _duration(0.0, trace.met_ms)
             yield trace.met_ms, Step("met", [], f"Quorum met: {name}", text, took)
         elif trace.lost_ms is not None and trace.replicas:
-            text, took = f"The quorum {name} is lost.", _duration(0.0, trace.lost_ms)
+            text = f"The quorum {name} is lost."
+            took = _duration(0.0, trace.lost_ms)
             yield trace.lost_ms, Step("lost", [], f"Quorum lost: {name}", text, took)
         elif trace.lost_ms is not None:
             text = f"The quorum {name} is lost: too few replicas are available, so none is asked."

@@ -84,10 +84,8 @@ class NodePoller:
     @property
     def reports(self) -> dict[str, NodeReport]:
         """The latest report of each serving node that has responded within `_ANSWER_S_MAX`."""
-        serving, fresh_from_s = (
-            self._cluster.current_state().serving_nodes,
-            time.monotonic() - _ANSWER_S_MAX,
-        )
+        serving = self._cluster.current_state().serving_nodes
+        fresh_from_s = time.monotonic() - _ANSWER_S_MAX
         return {
             node: report
             for node, (at_s, report) in self._reports.items()
@@ -96,7 +94,8 @@ class NodePoller:
 
     def are_faults_detected(self) -> bool:
         """Whether the failure detector of every serving node agrees with the active faults."""
-        cluster_state, reports = self._cluster.current_state(), self.reports
+        cluster_state = self._cluster.current_state()
+        reports = self.reports
         return len(reports) == len(cluster_state.serving_nodes) and all(
             cluster_state.expects_up(node, peer.node) in (None, peer.opinion == "up")
             for node, report in reports.items()
@@ -109,7 +108,9 @@ class NodePoller:
             async with self._cluster.client(*self.reports) as client:
                 place = parse_report(await key.open_bucket(client).locate(key.key), KeyLocation)
             self._cancel()
-            self.key, self.place, self._reports = key, place, {}
+            self.key = key
+            self.place = place
+            self._reports = {}
 
     async def refresh(self) -> None:
         """Poll each serving node that has no poll in flight, and wait briefly for the responses."""
@@ -130,14 +131,16 @@ class NodePoller:
 
     async def _ask(self, node: str) -> None:
         client = self.client(node)
-        bucket, before = self.key.open_bucket(client), self.reports.get(node)
+        bucket = self.key.open_bucket(client)
+        before = self.reports.get(node)
         with suppress(DynamoError):
             gossip = parse_report(await client.gossip(), GossipReport)
             if before is None or before.gossip.digest != gossip.digest:
                 table = decode_routing_table(await client.placement())
                 place = parse_report(await bucket.locate(self.key.key), KeyLocation)
                 if self.table is None or table.epoch >= self.table.epoch:
-                    self.table, self.place = table, place
+                    self.table = table
+                    self.place = place
             held = parse_report(await bucket.local(self.key.key), LocalCopyReport)
             copies: list[LocalCopyReport | HeldHint] = [held, *held.hints]
             counts = await self._cluster.observer.count_hints(node)

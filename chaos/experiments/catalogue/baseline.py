@@ -14,7 +14,8 @@ from chaos.workloads.claims import NameClaims
 from chaos.workloads.registers import Registers
 from chaos.workloads.set_add import SetAdd
 
-MESH, DIRECT = "mesh", "direct"
+MESH = "mesh"
+DIRECT = "direct"
 
 
 @conclude_from_all_trials

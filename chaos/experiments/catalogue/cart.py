@@ -76,10 +76,8 @@ def check_cart_items(trial: Trial) -> Iterator[Finding]:
     kept = [carts for mode, carts in found.items() if mode.conflicts is Conflicts.SIBLINGS]
     lost = [breach for carts in kept for breach in carts.lost]
     yield NO_ITEM_IS_LOST.judge(trial, sum(carts.added for carts in kept), breaches=lost)
-    back, removed = (
-        [returned for carts in kept for returned in carts.returned],
-        sum(carts.removed for carts in kept),
-    )
+    back = [returned for carts in kept for returned in carts.returned]
+    removed = sum(carts.removed for carts in kept)
     breaches = [
         Breach(
             f"item {returned.item} reappeared after {returned.removal.label}",
@@ -92,7 +90,8 @@ def check_cart_items(trial: Trial) -> Iterator[Finding]:
         trial, removed, {"came_back": len(back)}, breaches=breaches
     )
     for mode, carts in found.items():
-        name, lost_percent = describe_mode(mode), percent(len(carts.lost), carts.added)
+        name = describe_mode(mode)
+        lost_percent = percent(len(carts.lost), carts.added)
         yield make_loss_measurement("items_lost_percent", name, mode, lost_percent)
         yield from make_measurements(
             name, removed_items_that_came_back_percent=percent(carts.back, carts.removed)
@@ -181,7 +180,9 @@ def _lanes(trial: Trial, found: Found) -> Iterator[RequestDiagram]:
         found[SLOPPY].returned,
         key=lambda returned: not _is_in_split(trial, returned.concurrent_write),
     ):
-        removal, keeper, joined = returned.removal, returned.concurrent_write, returned.merging_read
+        removal = returned.removal
+        keeper = returned.concurrent_write
+        joined = returned.merging_read
         if keeper is None or joined is None or not _is_across(trial, returned):
             continue
         read = [by_index[op.based_on] for op in (removal, keeper) if op.based_on is not None]

@@ -36,10 +36,8 @@ be in flight (`dynamo/node/tombstones/collector.py`)."""
 @conclude_each_trial
 def check_deleted_keys(trial: Trial) -> Iterator[Finding]:
     """Check that no deleted value was read again, and measure when tombstones were collected."""
-    after_s, expected = (
-        tombstones.tombstones_collected_after_s(trial),
-        len(tombstones.keys_left_deleted(trial)),
-    )
+    after_s = tombstones.tombstones_collected_after_s(trial)
+    expected = len(tombstones.keys_left_deleted(trial))
     yield from tombstones.check_deletes(trial)
     yield Measurement("from_the_healing_until_the_last_tombstone_was_gone_s", after_s)
     yield Measurement(
@@ -110,10 +108,8 @@ class Deletes(Experiment):
 
     async def run_trial(self, stage: TrialContext) -> None:
         primary, alone = (str(stage.plan.parameters[name]) for name in ("primary", "alone"))
-        quorums, torn = (
-            [ScriptedDeletes(STRICT), ScriptedDeletes(SLOPPY)],
-            ScriptedDeletes(ONE, name=tombstones.TORN),
-        )
+        quorums = [ScriptedDeletes(STRICT), ScriptedDeletes(SLOPPY)]
+        torn = ScriptedDeletes(ONE, name=tombstones.TORN)
         await stage.prepare(*quorums, torn)
         reads = [Traffic(workload=workload, rate_hz=40, clients=READERS) for workload in quorums]
         async with stage.run_load(*reads):

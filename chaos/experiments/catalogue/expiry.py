@@ -14,7 +14,8 @@ from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.expiring import ExpiringValues
 
-WRONG, AWAY = NODES[0], NODES[-1]
+WRONG = NODES[0]
+AWAY = NODES[-1]
 OFF_S: Final = 3600.0
 
 SKEWED_NODE_SERVED_READS: Final = Rule(

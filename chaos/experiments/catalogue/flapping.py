@@ -25,7 +25,8 @@ from chaos.workloads.registers import Registers
 MODES = (STRICT, SLOPPY)
 
 FLAPPING_S = 15.0
-LEAST_S, MOST_S = 1.0, 2.0
+LEAST_S = 1.0
+MOST_S = 2.0
 AFTER_S = 6.0
 _CHANGE_S: Final = 0.4  # the time that the proxies need to make a cut and to heal it
 
@@ -52,7 +53,8 @@ def check_no_storm(trial: Trial) -> Iterator[Finding]:
     """Check that the nodes' dials, up/down changes and hints stay within what the cuts explain."""
     window = _flapping(trial)
     lasted_s = window.until_s - window.from_s
-    links, cuts = len(trial.head.faults[0].targets), len(trial.head.faults)
+    links = len(trial.head.faults[0].targets)
+    cuts = len(trial.head.faults)
     writes = sum(operation.is_write for operation in window.select(trial))
     dials, changes, hints = (
         counter_increase(trial, names, *window)
@@ -93,10 +95,8 @@ def check_no_storm(trial: Trial) -> Iterator[Finding]:
 
 def _flapping(trial: Trial) -> Window:
     """From the first cut until all nodes saw each other again after the last."""
-    from_s, healed_s = (
-        trial.head.faults[0].began.from_s,
-        possible_fault_span(trial.head.faults[-1]).until_s,
-    )
+    from_s = trial.head.faults[0].began.from_s
+    healed_s = possible_fault_span(trial.head.faults[-1]).until_s
     return Window(from_s, all_nodes_up_since_s(trial, healed_s + _DIALLED_S) or healed_s)
 
 

@@ -132,7 +132,8 @@ def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) ->
 def _can_succeed(trial: Trial, frozen: str, request: Operation, mode: ConsistencyMode) -> bool:
     where = placements_by_key(trial)[request.bucket_and_key]
     if _supports_hedging(trial):
-        action, reaches = WRITE if request.is_write else READ, reachability_without_nodes([frozen])
+        action = WRITE if request.is_write else READ
+        reaches = reachability_without_nodes([frozen])
         return can_be_answered(where, mode, action, request.node, reaches)
     if request.is_write:
         return can_write_without_node(frozen, where, mode, request.node)

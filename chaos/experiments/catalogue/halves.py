@@ -33,8 +33,6 @@ def split_in_halves(cut: str) -> Fault:
 
 def plan_half_split(cut: str, load: Sequence[LoadSpec], lasts_s: float, **more: Any) -> TrialPlan:  # noqa: ANN401
     """A trial that splits n1 n2 from n3 n4 n5. `more` are further fields of the plan."""
-    title, faults = (
-        f"links {PAST[CutKind(cut)]}",
-        [schedule_after_detection(split_in_halves(cut), lasts_s)],
-    )
+    title = f"links {PAST[CutKind(cut)]}"
+    faults = [schedule_after_detection(split_in_halves(cut), lasts_s)]
     return TrialPlan(name=cut, title=title, sides=SIDES, load=load, faults=faults, **more)

@@ -72,7 +72,8 @@ def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
     healed_s = trial.head.event_time_s("healed") or 0.0
     storm = [*Window(healed_s, min(healed_s + STORM_S, load_end_s(trial) - TAIL_S)).select(trial)]
     calm = [op for op in fault_free_window(trial).select(trial) if op.note != PRELOAD]
-    before_ms, after_ms = latency_quantile_ms(calm, 0.99), latency_quantile_ms(storm, 0.99)
+    before_ms = latency_quantile_ms(calm, 0.99)
+    after_ms = latency_quantile_ms(storm, 0.99)
     times = after_ms / before_ms if before_ms and after_ms else None
     numbers = {"answered_percent": percent_answered(storm)}
     yield AVAILABLE_DURING_RECOVERY.judge(
@@ -92,7 +93,8 @@ def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
 @conclude_each_trial
 def check_hints_drain(trial: Trial) -> Iterator[Finding]:
     """Check that hints are delivered under load after the partition heals, and measure how fast."""
-    healed_s, end_s = trial.head.event_time_s("healed") or 0.0, load_end_s(trial)
+    healed_s = trial.head.event_time_s("healed") or 0.0
+    end_s = load_end_s(trial)
     whole = [sample for sample in trial.samples if len(sample.nodes) == len(trial.head.nodes)]
 
     def held_at(at_s: float) -> float:

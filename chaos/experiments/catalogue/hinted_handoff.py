@@ -51,8 +51,10 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
     before = [sample for sample in trial.samples if sample.at_s <= crash.began.from_s]
     hinted = counters.hints_held(before[-1]) if before else 0.0
     kept, delivered = _kept_by(trial, crash)
-    expected, hints = len(_to_be_hinted(trial, hang)), trial.head.hints
-    left, after_s = trial.head.figures.get(LEFT), trial.head.converged_after_s
+    expected = len(_to_be_hinted(trial, hang))
+    hints = trial.head.hints
+    left = trial.head.figures.get(LEFT)
+    after_s = trial.head.converged_after_s
     rows = measure_availability([trial], reachability_without_nodes([dead]))
     yield from (*rows, check_all_sides_had_requests(trial, rows))
     helped = {

@@ -45,7 +45,8 @@ KILLED_NODES_RECOVER: Final = Rule(
 @conclude_each_trial
 def check_restarts(trial: Trial) -> Iterator[Finding]:
     """Check that each killed node served again in time, and measure availability meanwhile."""
-    kills, acked = trial.head.faults, len(acknowledged_writes(trial.operations))
+    kills = trial.head.faults
+    acked = len(acknowledged_writes(trial.operations))
     back_s = [_back_after_s(kill) for kill in kills]
     requests = [op for kill in kills[: len(NODES)] for op in _of_the_living(trial, kill)]
     late = [
@@ -133,7 +134,8 @@ class KillStorm(Experiment):
             ScheduledFault(Fault.of("kill", node), at_s=turn * TURN_S, lasts_s=DEAD_S)
             for turn, node in enumerate(order)
         ]
-        two, at_s = Fault.of("kill", order[:2]), len(order) * TURN_S
+        two = Fault.of("kill", order[:2])
+        at_s = len(order) * TURN_S
         pair = ScheduledFault(two, at_s=at_s, lasts_s=TWO_DEAD_S, after_detection=True)
         kill_all = ScheduledFault(
             Fault.of("kill", NODES), at_s=pair.until_s + 1.5 * TURN_S, lasts_s=0.0

@@ -279,7 +279,8 @@ def measure_fault_cost(trial: Trial) -> FaultCost:
 def _promised(trial: Trial) -> RuleOutcome:
     if not (trial.head.faults and trial.operations):
         return RULED_OUT_COSTS_ARE_ZERO.judge(trial, unknown="no fault was injected under load")
-    cost, never = measure_fault_cost(trial), SETUPS[trial.name.partition("-")[2]].zero_costs
+    cost = measure_fault_cost(trial)
+    never = SETUPS[trial.name.partition("-")[2]].zero_costs
     names = ("writes", "lost", "reads", "stale", "locks", "locks_shared")
     numbers = {name: getattr(cost, name) for name in names}
     unknown = [f"no {kind} succeeded" for kind in ("writes", "reads", "locks") if not numbers[kind]]

@@ -61,7 +61,8 @@ def compare_databases(trial: Trial) -> Iterator[Finding]:
     wrong = [
         result.description for result in results if isinstance(result, commands.UnexplainedReply)
     ]
-    numbers, unknown = {"without_an_order": len(wrong)}, "" if wrong else "no violation was found"
+    numbers = {"without_an_order": len(wrong)}
+    unknown = "" if wrong else "no violation was found"
     yield MERGING_IS_NOT_LINEARIZABLE.judge(
         trial, len(results), numbers, unknown=unknown, remark="".join(wrong[:1])
     )

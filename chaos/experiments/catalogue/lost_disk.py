@@ -24,7 +24,8 @@ KEYS: Final = 1000
 VALUE_BYTES: Final = 1000
 FEW: Final = 12
 
-WIPED, BEHIND = "wiped", "behind"
+WIPED = "wiped"
+BEHIND = "behind"
 
 IDLE_S: Final = 3.0
 """How long the cluster idles, to measure the traffic between nodes that have nothing to repair."""
@@ -66,10 +67,8 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     later = Window(kill.began.from_s, trial.head.duration_s).select(trial)
     missed = {op.bucket_and_key for op in later if op.is_write and op.outcome is not Outcome.FAIL}
     is_wiped = any(fault.kind == "wipe" for fault in trial.head.faults)
-    differing, moved = (
-        len(held if is_wiped else held & missed),
-        counters.counter_increase(trial, counters.KEYS_REPAIRED, back_s),
-    )
+    differing = len(held if is_wiped else held & missed)
+    moved = counters.counter_increase(trial, counters.KEYS_REPAIRED, back_s)
     sent_kb = _sent_bytes(trial, kill.began.from_s, back_s) / 1000
     most_kb = (MOVED_MAX * differing + SHARE_MAX * len(held)) * VALUE_BYTES / 1000
     helped = counters.counter_increase(trial, (*counters.READ_REPAIRS, *counters.HINTS_DELIVERED))
@@ -77,7 +76,8 @@ def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     yield REPAIRED_ONLY_BY_ANTI_ENTROPY.judge(
         trial, len(trial.samples), {"by_hints_or_reads": helped}, unknown=unknown
     )
-    holds, doubt = moved <= MOVED_MAX * differing, _doubt(trial, differing, moved)
+    holds = moved <= MOVED_MAX * differing
+    doubt = _doubt(trial, differing, moved)
     yield REPAIR_COPIES_ARE_BOUNDED.judge(
         trial, differing, {"copies": moved}, holds=holds, unknown=doubt
     )
@@ -155,7 +155,8 @@ class LostDisk(Experiment):
         )
 
     async def run_trial(self, stage: TrialContext) -> None:
-        asked, archive = str(stage.plan.parameters["asked"]), ColdData(STRICT, keys=KEYS)
+        asked = str(stage.plan.parameters["asked"])
+        archive = ColdData(STRICT, keys=KEYS)
         await stage.prepare(archive)
         nodes = stage.plan.nodes
         # Take a replica of the last partition, which a repair loop that ends too early would miss.

@@ -55,8 +55,10 @@ MODES: Final = tuple(
     for conflicts in (Conflicts.SIBLINGS, Conflicts.LWW)
 )
 
-REGISTERS, SETS = "registers", "set-add"
-STRINGS, COUNTERS = "strings", "increments"
+REGISTERS = "registers"
+SETS = "set-add"
+STRINGS = "strings"
+COUNTERS = "increments"
 """The Redis workloads that measured the mode `linearizable` in recordings up to 0.5.0."""
 
 _Case = tuple[Hashable, bool]
@@ -104,7 +106,8 @@ class _Size(NamedTuple):
     sets: int
 
 
-_FULL, _LIGHT = _Size(registers=32, sets=16), _Size(registers=16, sets=8)
+_FULL = _Size(registers=32, sets=16)
+_LIGHT = _Size(registers=16, sets=8)
 
 _KEY_RATE_HZ: Final = 0.25
 _FAULT_FREE_S: Final = 1.5
@@ -157,8 +160,10 @@ def measure_cap_map_points(
         for mode in trial.head.modes:
             lost[mode.name] += [((number, key), hit) for key, hit in _additions(trial, mode)]
     for mode in trials[0].head.modes:
-        asked, added = unanswered[mode.name], lost[mode.name]
-        refusals, losses = estimate_proportion(asked), estimate_proportion(added)
+        asked = unanswered[mode.name]
+        added = lost[mode.name]
+        refusals = estimate_proportion(asked)
+        losses = estimate_proportion(added)
         staleness = estimate_proportion(stale[mode.name])
         if asked or added:
             yield CapMapPoint(
@@ -294,7 +299,8 @@ class Matrix(Experiment):
     def conclude(self, recording: Recording) -> Findings:
         trials = recording.trials
         by_fault = groupby(trials, lambda trial: SCENARIOS[trial.name.partition("-")[0]].title)
-        detected, whole = list[CapMapPoint](), list[CapMapPoint]()
+        detected = list[CapMapPoint]()
+        whole = list[CapMapPoint]()
         for title, group in by_fault:
             rounds = list(group)
             detected += measure_cap_map_points(rounds, title)

@@ -19,7 +19,8 @@ from chaos.faults.links import preferred_cut
 from chaos.faults.schedule import schedule_after_detection
 from chaos.workloads.registers import Registers
 
-RING, BRIDGE = "ring", "bridge"
+RING = "ring"
+BRIDGE = "bridge"
 MIDDLE = "n3"
 
 SHAPES: Final = {

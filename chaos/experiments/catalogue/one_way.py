@@ -18,7 +18,8 @@ from chaos.faults.schedule import schedule_after_detection
 from chaos.report.words import percent
 from chaos.workloads.registers import Registers
 
-MUTE, OTHERS = "n1", "others"
+MUTE = "n1"
+OTHERS = "others"
 SIDES = {"mute": (MUTE,), OTHERS: tuple(node for node in NODES if node != MUTE)}
 
 MODES = (
@@ -27,7 +28,9 @@ MODES = (
     ConsistencyMode(r=1, w=3, sloppy=False),
 )
 
-ALL, REPLIES, REQUESTS = "all-lost", "replies-lost", "requests-lost"
+ALL = "all-lost"
+REPLIES = "replies-lost"
+REQUESTS = "requests-lost"
 LOST: Final = {
     ALL: ("", f"all messages from {MUTE} are dropped"),
     REPLIES: ("replies", f"replies from {MUTE} are dropped, but its requests arrive"),
@@ -85,7 +88,8 @@ def measure_unknown_writes(trials: Sequence[Trial]) -> Iterator[Finding]:
     fates = {trial.name: count_write_outcomes(trial, _writes(trial)) for trial in trials}
     for name, fate in fates.items():
         predicted, tolerance = (100.0, 2.0) if name == REPLIES else (None, None)
-        unknown, done = percent(fate.unknown, fate.writes), percent(fate.done, fate.unknown)
+        unknown = percent(fate.unknown, fate.writes)
+        done = percent(fate.done, fate.unknown)
         yield Measurement("writes_with_an_unknown_outcome_percent", unknown, trial=name)
         yield Measurement("unknown_writes_stored_anyway_percent", done, predicted, tolerance, name)
     yield Observation(

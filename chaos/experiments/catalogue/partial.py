@@ -28,7 +28,8 @@ from chaos.faults.links import preferred_cut
 from chaos.workloads.registers import Registers
 from chaos.workloads.workload import Workload
 
-ONE, OTHER = "n1", "n2"
+ONE = "n1"
+OTHER = "n2"
 PAIR = frozenset((ONE, OTHER))
 SIDES = {ONE: (ONE,), OTHER: (OTHER,), "both": NODES[2:]}
 

@@ -27,7 +27,8 @@ from chaos.faults.links import Link, Stream, all_links
 from chaos.workloads.timed_reads import TimedReads, format_lag_note
 from chaos.workloads.traced import TracedRequests
 
-WRITER, TRACER = "writer", "tracer"
+WRITER = "writer"
+TRACER = "tracer"
 READERS: Final = {f"after{lag_ms}": lag_ms / 1000 for lag_ms in (5, 10, 25, 50, 100, 150)}
 """The reading clients by name, each with the seconds that it waits after a write's ack."""
 
@@ -152,7 +153,8 @@ class StalenessPrediction(Experiment):
             StalenessCurve(mode=mode.name, points=tuple(p.point for p in points if p.mode == mode))
             for mode in RATES_HZ
         ]
-        outcome, table = _as_predicted(trial, points, delays), _of_links(trial, delays)
+        outcome = _as_predicted(trial, points, delays)
+        table = _of_links(trial, delays)
         return findings.collect_findings(
             [findings.make_observation("{staleness}"), outcome, *curves, table]
         )

@@ -28,7 +28,8 @@ from chaos.faults.fault import Fault
 from chaos.report.words import percent
 from chaos.workloads.races import ReadWriteRaces
 
-WRITER, READERS = "writer", ("reader1", "reader2", "reader3", "reader4")
+WRITER = "writer"
+READERS = ("reader1", "reader2", "reader3", "reader4")
 
 QUORUM = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.LWW)
 ONE = ConsistencyMode(r=1, w=1, sloppy=False, conflicts=Conflicts.LWW)
@@ -96,10 +97,8 @@ def check_raced_keys(trial: Trial) -> Iterator[Finding]:
         "These results cover only the keys that clients raced on during the delay."
     )
     for mode, raced in tried.items():
-        none, share = (
-            0.0 if mode == ALL else None,
-            percent(len(raced.counterexamples), len(raced.results)),
-        )
+        none = 0.0 if mode == ALL else None
+        share = percent(len(raced.counterexamples), len(raced.results))
         yield Measurement(
             "keys_that_are_not_linearizable_percent", share, none, none, group=mode.name
         )

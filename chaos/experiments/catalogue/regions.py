@@ -179,7 +179,8 @@ def check_no_request_fails(trial: Trial) -> RuleOutcome:
 
 def check_loss_within_lag(trial: Trial) -> RuleOutcome:
     """Check that region `eu` lacks only writes that `us` acknowledged within its reported lag."""
-    lost, lag_s = web_sessions.find_lost_logins(trial), trial.head.figures.get(LAG)
+    lost = web_sessions.find_lost_logins(trial)
+    lag_s = trial.head.figures.get(LAG)
     asked_s = trial.head.event_time_s("asked") or 0.0
     breaches = [
         Breach(

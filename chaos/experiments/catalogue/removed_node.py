@@ -91,7 +91,8 @@ class RemovedNode(Experiment):
 async def _watch(stage: TrialContext, gone: str) -> None:
     """Count the nodes that learn of the removal and then lose it again through gossip."""
     until_s = stage.clock_s() + WATCHED_S
-    knows, forgot = set[str](), 0
+    knows = set[str]()
+    forgot = 0
     while stage.clock_s() < until_s:
         for node in stage.serving_nodes:
             try:

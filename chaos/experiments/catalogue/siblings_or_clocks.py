@@ -148,7 +148,8 @@ class SiblingsOrClocks(Experiment):
             for side, nodes in SIDES.items()
             for node in nodes
         ]
-        load, cut = [*(variant.load_spec for variant in VARIANTS), RACING_ADDS], preferred_cut(cuts)
+        load = [*(variant.load_spec for variant in VARIANTS), RACING_ADDS]
+        cut = preferred_cut(cuts)
         return (plan_half_split(cut, load, CUT_S, clients=clients, calm_s=CALM_S, after_s=CALM_S),)
 
 
@@ -167,7 +168,8 @@ def _lost(trial: Trial, found: Found) -> RuleOutcome:
         f"{variant.quorum}, lost_percent": outcome.lost_percent
         for variant, outcome in sloppy.items()
     }
-    holds, unknown = all(outcome.lost for outcome in sloppy.values()), _untried(trial, sloppy)
+    holds = all(outcome.lost for outcome in sloppy.values())
+    unknown = _untried(trial, sloppy)
     return LWW_LOSES_ADDITIONS.judge(trial, len(sloppy), numbers, holds=holds, unknown=unknown)
 
 

@@ -57,16 +57,13 @@ def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
         sick_ms, dead_ms = (
             latency_quantile_ms(_requests(trial, mode), 0.99) or 0.0 for trial in trials
         )
-        share, speed = {"answered_percent": answered}, {"p99_ms": sick_ms, "dead_p99_ms": dead_ms}
-        rule, holds = (
-            _for_protocol(AVAILABLE_WITH_SLOW_NODE, protocol),
-            answered >= ANSWERED_PERCENT_MIN,
-        )
+        share = {"answered_percent": answered}
+        speed = {"p99_ms": sick_ms, "dead_p99_ms": dead_ms}
+        rule = _for_protocol(AVAILABLE_WITH_SLOW_NODE, protocol)
+        holds = answered >= ANSWERED_PERCENT_MIN
         yield rule.judge(sick, len(asked), share, holds=holds)
-        rule, holds = (
-            _for_protocol(TAIL_LATENCY_IS_BOUNDED, protocol),
-            sick_ms <= P99_FACTOR_MAX * dead_ms,
-        )
+        rule = _for_protocol(TAIL_LATENCY_IS_BOUNDED, protocol)
+        holds = sick_ms <= P99_FACTOR_MAX * dead_ms
         yield rule.judge(sick, len(asked) if sick_ms else 0, speed, holds=holds)
         yield Measurement("requests_answered_percent", answered, trial=sick.name, group=protocol)
         yield Measurement("p99_ms", sick_ms, trial=sick.name, group=protocol)

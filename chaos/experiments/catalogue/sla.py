@@ -42,7 +42,9 @@ _DEFAULTS: Final[Mapping[str, Any]] = {
 
 GRACE_S: Final[float] = _DEFAULTS["primary_grace_s"]
 
-HEDGED, UNHEDGED, NO_GRACE = "hedging-on", "hedging-off", "no-grace"
+HEDGED = "hedging-on"
+UNHEDGED = "hedging-off"
+NO_GRACE = "no-grace"
 
 WITHOUT_SIBLINGS: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)
 
@@ -281,7 +283,8 @@ def _schedule_faults(cut: str) -> list[ScheduledFault]:
         Fault.of("slow-disk", _FAULTY_NODE, delay_ms=_DELAY_MS),
     )
     stall = Fault.of("delay", *SIDES.values(), delay_ms=_STALL_DELAY_MS)
-    schedule, at_s = [], 0.0
+    schedule = []
+    at_s = 0.0
     for fault in single_faults:
         schedule.append(ScheduledFault(fault, _FAULT_S, at_s=at_s))
         at_s += _FAULT_S + _RECOVERY_S

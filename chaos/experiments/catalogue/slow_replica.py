@@ -108,7 +108,8 @@ class _Sorted:
 def measure_added_latency(trial: Trial) -> Iterator[Finding]:
     """How much the slow node adds to requests for one, two and three replicas."""
     found = _Sorted(trial)
-    window, others = found.window, len(trial.head.nodes) - 1
+    window = found.window
+    others = len(trial.head.nodes) - 1
     replies = counter_increase(trial, ("requests_from_peers_total",), *window, nodes=[found.slow])
     rate_hz = replies / (window.until_s - window.from_s) / others
     predicted_ms = median_delay_ms(LATENCY_MS, JITTER_MS, rate_hz)
@@ -195,11 +196,10 @@ def _goes_on(found: _Sorted) -> RuleOutcome:
 
 def _alive(trial: Trial, window: Window) -> RuleOutcome:
     samples, breaches = find_suspected_nodes(trial, window)
-    stored, writes = (
-        counter_increase(trial, HINTS_STORED, *window),
-        sum(op.is_write for op in window.select(trial)),
-    )
-    numbers, holds = {"hints_stored": stored, "writes": writes}, stored <= HINTED_SHARE_MAX * writes
+    stored = counter_increase(trial, HINTS_STORED, *window)
+    writes = sum(op.is_write for op in window.select(trial))
+    numbers = {"hints_stored": stored, "writes": writes}
+    holds = stored <= HINTED_SHARE_MAX * writes
     return SLOW_NODE_IS_NOT_SUSPECTED.judge(trial, samples, numbers, breaches=breaches, holds=holds)
 
 

@@ -58,7 +58,8 @@ DISK_SPACE_IS_RECLAIMED: Final = Rule("disk space is reclaimed automatically", "
 def check_free_space(trial: Trial) -> Iterator[Finding]:
     """Check that no large write ran out of space, and that the space was freed afterwards."""
     figures = trial.head.figures
-    refused, recovered_s = figures.get(REFUSED), figures.get(RECOVERED_S)
+    refused = figures.get(REFUSED)
+    recovered_s = figures.get(RECOVERED_S)
     unknown = "nothing was written" if refused is None else ""
     answered = max(LARGE_KEYS - int(figures.get(FAILED, 0)), 0)
     yield LARGE_WRITES_FIT.judge(

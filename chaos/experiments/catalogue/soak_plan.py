@@ -235,7 +235,8 @@ def _load(
         )
         for (mode, name), share in zip(pairs, shares, strict=True)
     ]
-    n, burst = rng.randint(w_min, 3), rng.choice((1, 4))
+    n = rng.randint(w_min, 3)
+    burst = rng.choice((1, 4))
     once = ConsistencyMode(
         r=rng.randint(1, n), w=rng.randint(w_min, n), sloppy=rng.random() < 0.3, n=n
     )
@@ -291,7 +292,8 @@ class _Slot(NamedTuple):
 
 def _slots(rng: Random, lasts_s: float, kinds: Sequence[str], rest_s: float = 0.0) -> list[_Slot]:
     """Draw consecutive time slots for faults of these kinds, all ending within `lasts_s`."""
-    slots, at_s = [], rng.uniform(*_GAP_S)
+    slots = []
+    at_s = rng.uniform(*_GAP_S)
     while kinds and at_s < lasts_s - 2:
         slots.append(_Slot(rng.choice(kinds), at_s, min(rng.uniform(2, 7), lasts_s - at_s)))
         at_s += slots[-1].lasts_s + rest_s + rng.uniform(*_GAP_S)
@@ -304,12 +306,15 @@ def _cuts(rng: Random, slot: _Slot, how: CutKind) -> Iterator[ScheduledFault]:
 
     if slot.kind == "swizzle":  # cut pairs one by one, then heal them in a different order
         pairs = rng.sample(list(combinations(NODES, 2)), rng.randint(3, 5))
-        step_s, ends = slot.lasts_s / 3 / len(pairs), rng.sample(range(len(pairs)), len(pairs))
+        step_s = slot.lasts_s / 3 / len(pairs)
+        ends = rng.sample(range(len(pairs)), len(pairs))
         for place, (pair, end) in enumerate(zip(pairs, ends, strict=True)):
-            at_s, lasts_s = slot.at_s + place * step_s, slot.lasts_s - (place + end) * step_s
+            at_s = slot.at_s + place * step_s
+            lasts_s = slot.lasts_s - (place + end) * step_s
             yield ScheduledFault(Fault.of("cut", *pair, how=how), lasts_s, at_s=at_s)
     elif slot.kind == "flapping":
-        cut, period_s = draw_cut(rng.choice(("split", "isolate"))), rng.uniform(1.6, 2.4)
+        cut = draw_cut(rng.choice(("split", "isolate")))
+        period_s = rng.uniform(1.6, 2.4)
         for number in range(max(1, int(slot.lasts_s / period_s))):
             yield ScheduledFault(cut, period_s / 2, at_s=slot.at_s + number * period_s)
     elif slot.kind == "requests or replies":  # replies alone cannot be refused
@@ -321,7 +326,8 @@ def _cuts(rng: Random, slot: _Slot, how: CutKind) -> Iterator[ScheduledFault]:
 
 def _disturbances(rng: Random, kind: str, clients: Sequence[str]) -> list[Fault]:
     """Draw a fault for all links, for one node's links, or for the clients' links to a node."""
-    node, delay_ms = rng.choice(NODES), rng.randint(20, 150)
+    node = rng.choice(NODES)
+    delay_ms = rng.randint(20, 150)
     groups = rng.choice([NODES, [node], [clients, node]])
     options: Mapping[str, object] = {
         "delay": {"delay_ms": delay_ms, "jitter_ms": rng.randint(0, delay_ms)},

@@ -40,7 +40,8 @@ KEY_RECOVERS_AFTER_KILL: Final = Rule(
 @conclude_each_trial
 def check_calls_answered(trial: Trial) -> Iterator[Finding]:
     """Check that each running node serves the script calls, and a kill only briefly stops them."""
-    whole, known = fault_window(trial), steady_fault_window(trial)
+    whole = fault_window(trial)
+    known = steady_fault_window(trial)
     if whole is None or known is None:
         yield RUNNING_NODES_ARE_AVAILABLE.judge(trial, unknown="no fault was injected")
         return

@@ -166,7 +166,8 @@ def draw_link_faults(
 
 def _after(trial: Trial) -> list[Operation]:
     """The requests that were sent once the nodes had had time to reconnect."""
-    healed_s, quiet_s = trial.head.event_time_s("healed"), trial.head.event_time_s("quiet")
+    healed_s = trial.head.event_time_s("healed")
+    quiet_s = trial.head.event_time_s("quiet")
     if healed_s is None or quiet_s is None:
         return []
     return [*Window(healed_s + RECOVERED_S, quiet_s - TAIL_S).select(trial)]
@@ -189,7 +190,8 @@ def _classified(trial: Trial) -> RuleOutcome:
 
 
 def _recovers(trial: Trial) -> RuleOutcome:
-    asked, peers = _after(trial), len(trial.head.nodes) - 1
+    asked = _after(trial)
+    peers = len(trial.head.nodes) - 1
     healed_s = trial.head.event_time_s("healed") or 0.0
     looks = [sample for sample in trial.samples if sample.at_s >= healed_s + RECOVERED_S]
     lonely = [

@@ -25,7 +25,9 @@ from chaos.report.words import percent
 from chaos.workloads.scripted_set_adds import ScriptedSetAdds
 
 WRONG, RIGHT = SIDES["A"]
-SLOW, NEAR, FAR = "slow", "near", "far"
+SLOW = "slow"
+NEAR = "near"
+FAR = "far"
 
 OFF_S: Final = -30.0
 
@@ -62,10 +64,8 @@ class LaterWrite(NamedTuple):
 def measure_surviving_writes(trial: Trial) -> Iterator[Finding]:
     """Measure how often the later of two writes won, on nodes with slow and correct clocks."""
     [_, cut] = trial.head.faults
-    torn, seen = (
-        _later(trial, LAST, certain_fault_span(cut)),
-        _later(trial, SEEN, Window(0, math.inf)),
-    )
+    torn = _later(trial, LAST, certain_fault_span(cut))
+    seen = _later(trial, SEEN, Window(0, math.inf))
     groups = {
         f"connected, through {WRONG} (slow)": (_by(SLOW, seen), 100.0),
         f"across the split, through {WRONG} (slow)": (_by(SLOW, torn), 0.0),
@@ -243,7 +243,8 @@ def _lanes(trial: Trial, torn: Sequence[LaterWrite]) -> Iterator[RequestDiagram]
     lost = next((later_write for later_write in _by(SLOW, torn) if not later_write.stays), None)
     if lost is None:
         return
-    write, before = lost.write, lost.before
+    write = lost.write
+    before = lost.before
     own = [op for op in trial.operations if op.bucket_and_key == write.bucket_and_key]
     yield RequestDiagram(
         trial=trial.name,

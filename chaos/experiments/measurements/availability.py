@@ -69,7 +69,8 @@ def find_suspected_nodes(trial: Trial, window: Window) -> tuple[int, list[Breach
 
 def all_nodes_up_since_s(trial: Trial, from_s: float) -> float | None:
     """The earliest sample time since `from_s` after which all nodes always saw each other as up."""
-    members, since_s = len(trial.head.nodes), None
+    members = len(trial.head.nodes)
+    since_s = None
     for sample in reversed([sample for sample in trial.samples if sample.at_s >= from_s]):
         if sum(seen.get("up", 0) >= members for seen in sample.nodes.values()) < members:
             break

@@ -134,7 +134,8 @@ def _summarize(
 def _summarize_recovery(quorum: Quorum, after: _CasesByCost) -> Iterator[Observation]:
     """Report the costs after the fault, prominently if they exceed a limit for the fault itself."""
     values: dict[str, object] = {"mode": quorum.mode.name}
-    clauses, exceeds_limit = [], False
+    clauses = []
+    exceeds_limit = False
     for cost in ("refused", "stale"):
         if (share := _affected_percent(after[cost])) is not None:
             values[f"after_fault_{cost}_percent"] = share

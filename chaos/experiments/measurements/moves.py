@@ -68,7 +68,8 @@ def measure_requests_by_phase(trial: Trial) -> Iterator[Finding]:
 @conclude_each_trial
 def check_rebalancing_ended(trial: Trial) -> Iterator[Finding]:
     """Check that the rebalancing ended, and tabulate what clients saw in each phase."""
-    head, took_s = trial.head, _took_s(trial)
+    head = trial.head
+    took_s = _took_s(trial)
     serving = {state.node for state in trial.final}
     holding = {state.node for state in trial.final if state.primary and state.digest}
     breaches = (
@@ -101,7 +102,8 @@ def check_all_answered(trial: Trial) -> Iterator[Finding]:
 
 
 def _took_s(trial: Trial) -> float | None:
-    ordered_s, moved_s = trial.head.event_time_s("ordered"), trial.head.event_time_s("moved")
+    ordered_s = trial.head.event_time_s("ordered")
+    moved_s = trial.head.event_time_s("moved")
     return None if ordered_s is None or moved_s is None else moved_s - ordered_s
 
 
@@ -118,7 +120,8 @@ def _by_mode(trial: Trial, window: Window) -> Iterator[Observation]:
     template = "With {mode}, {answered} of {sent} requests succeeded ({stale:stale read})."
     for mode in (mode.name for mode in trial.head.modes):
         if asked := _sent(op for op in window.select(trial) if op.mode == mode):
-            answered, stale = sum(op.is_answered for op in asked), _stale(trial, window, mode)
+            answered = sum(op.is_answered for op in asked)
+            stale = _stale(trial, window, mode)
             yield make_observation(
                 template, mode=mode, answered=answered, sent=len(asked), stale=stale
             )

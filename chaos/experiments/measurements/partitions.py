@@ -35,12 +35,14 @@ _ReadsByTrial = Mapping[str, Sequence[ReadStaleness]]
 
 def tabulate_availability_by_node(trial: Trial, action: str) -> Table:
     """The percentage of requests that each node served, with the prediction."""
-    window, reaches = steady_fault_window(trial), reachability_in_trial(trial)
+    window = steady_fault_window(trial)
+    reaches = reachability_in_trial(trial)
     asked = [op for op in requests_in(trial, window) if op.action in ACTIONS[action]]
 
     def cell(node: str, mode: ConsistencyMode) -> tuple[float | None, float | None]:
         own = [op for op in asked if (op.node, op.mode) == (node, mode.name)]
-        sent, placed = count_requests_by_target(own, action), trial.head.placements
+        sent = count_requests_by_target(own, action)
+        placed = trial.head.placements
         return percent_answered(own), predicted_answered_percent(
             sent, placed, mode, action, reaches
         )
@@ -131,6 +133,7 @@ def status_changes_per_minute(trial: Trial) -> float | None:
 @conclude_each_trial
 def measure_detection_time(trial: Trial) -> Iterator[Finding]:
     """Measure the time from the cut until every node had detected it and routed around it."""
-    window, begun_s = detected_fault_window(trial), trial.head.faults[0].began.until_s
+    window = detected_fault_window(trial)
+    begun_s = trial.head.faults[0].began.until_s
     took_s = None if window is None else window.from_s - begun_s
     yield Measurement("until_every_node_had_detected_the_split_s", took_s)

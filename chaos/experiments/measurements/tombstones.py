@@ -67,7 +67,8 @@ def keys_left_deleted(trial: Trial) -> set[Place]:
 
 def tombstones_collected_after_s(trial: Trial) -> float | None:
     """Seconds from the end of the last fault until no tombstone was left; None if some stayed."""
-    forgotten_s, healed_s = trial.head.event_time_s(FORGOTTEN), trial.head.event_time_s("healed")
+    forgotten_s = trial.head.event_time_s(FORGOTTEN)
+    healed_s = trial.head.event_time_s("healed")
     return None if forgotten_s is None or healed_s is None else forgotten_s - healed_s
 
 

@@ -40,7 +40,8 @@ class Results(Struct):
 
 async def measure(testbed: Testbed) -> Results:
     """Measure what real nodes store under skewed writes, and calculate the load on 30 nodes."""
-    results, rng = Results(), testbed.rng
+    results = Results()
+    rng = testbed.rng
     variants = {f"{keys:,} keys": keys for keys in _KEY_COUNTS}
     async with testbed.start_cluster(_REAL_NODES) as cluster:
         for variant in testbed.alternate(list(variants)):
@@ -69,7 +70,8 @@ async def measure(testbed: Testbed) -> Results:
 
 
 def _calculate(testbed: Testbed, results: Results) -> None:
-    rng, draws = testbed.rng, range(testbed.size(20, short=2))
+    rng = testbed.rng
+    draws = range(testbed.size(20, short=2))
     placement = ring.place_like_store(_PARTITIONS)
     for _ in range(testbed.rounds):
         for keys in _KEY_COUNTS:
@@ -111,7 +113,8 @@ def conclude(results: Results) -> SectionReport:
         (REAL, _REAL_NODES, measured),
         (CALCULATED, ring.NODES, results.imbalance_percent),
     )
-    few, many = min(measured), max(measured)
+    few = min(measured)
+    many = max(measured)
     stored = sum(sum(loads) for rounds in results.stored.values() for loads in rounds)
     expected = ring.REPLICAS * VALUE_BYTES * results.acknowledged
     has_load = all(any(loads) for rounds in results.stored.values() for loads in rounds)

@@ -18,7 +18,8 @@ from chaos.experiments.paper.samples import (
 from chaos.experiments.paper.testbed import Testbed
 from chaos.report.paper.content import Check, Panel, SectionReport
 
-DURABLE, BUFFERED = "durable", "buffered"
+DURABLE = "durable"
+BUFFERED = "buffered"
 
 _LOAD_PERCENTAGES: Final = (15, 30, 60)
 _PROBE_S: Final = 0.3
@@ -61,7 +62,8 @@ async def measure(testbed: Testbed) -> Results:
 
 def conclude(results: Results) -> SectionReport:
     """Compare the results with the paper's Figures 4 and 5."""
-    durable, buffered = results.samples[DURABLE], results.samples[BUFFERED]
+    durable = results.samples[DURABLE]
+    buffered = results.samples[BUFFERED]
     low, middle, high = loads = sorted(durable)
     serial_hz = {name: median(counts) / _PROBE_S for name, counts in results.serial_writes.items()}
     buffering = Check(

@@ -28,7 +28,9 @@ from chaos.report.paper.content import Check, Panel, SectionReport
 from dynamo.core.ids import NodeId
 from dynamo.local.cluster import LocalCluster
 
-NO_REPAIR, THROTTLED, UNTHROTTLED = "no repair", "throttled", "unthrottled"
+NO_REPAIR = "no repair"
+THROTTLED = "throttled"
+UNTHROTTLED = "unthrottled"
 
 _GUARANTEED_BYTES_PER_S: Final = {THROTTLED: 0, UNTHROTTLED: 2**40}
 _WIPED: Final = NodeId("n3")
@@ -136,7 +138,8 @@ class _RebuildRunner:
         return stats["refill_nodes_left"] > 0 and stats["exchange_keys_pulled_total"] < self.keys
 
     async def _wait_for_rebuild(self, verb: str, test: Callable[[dict[str, float]], bool]) -> None:
-        node, deadline_s = self.cluster.nodes[_WIPED], time.monotonic() + _REBUILD_S_MAX
+        node = self.cluster.nodes[_WIPED]
+        deadline_s = time.monotonic() + _REBUILD_S_MAX
         while not test(await read_stats(node)):
             if time.monotonic() > deadline_s:
                 raise ClusterError(

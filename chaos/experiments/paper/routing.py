@@ -16,7 +16,8 @@ from chaos.experiments.paper.samples import (
 from chaos.experiments.paper.testbed import Testbed, read_metric
 from chaos.report.paper.content import Check, Panel, SectionReport
 
-ANY_NODE, DIRECT = "through any node", "directly to a replica"
+ANY_NODE = "through any node"
+DIRECT = "directly to a replica"
 
 _LOAD_SHARE: Final = 0.25
 _FORWARDED_SHARE_MIN: Final = 0.2
@@ -58,7 +59,8 @@ async def measure(testbed: Testbed) -> Results:
 
 def conclude(results: Results) -> SectionReport:
     """Compare the results with the paper's Table 2."""
-    samples, forwarded = results.samples, results.forwarded
+    samples = results.samples
+    forwarded = results.forwarded
     writes = {name: pool_samples(rounds).count(["write"]) for name, rounds in samples.items()}
     routing = Check(
         # Two of the five nodes are not replicas of a given key, so about 40% are expected.

@@ -135,7 +135,8 @@ def _measure_sections(run: SavedRun, directory: Path, console: Console) -> None:
 
 async def _measure_real_nodes(work: Coroutine[Any, Any, object]) -> object:
     """Await `work`. SIGTERM cancels it like Ctrl-C, so that it stops its nodes."""
-    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    loop = asyncio.get_running_loop()
+    task = asyncio.current_task()
     assert task is not None
     previous_handler = signal.signal(
         signal.SIGTERM, lambda *_: loop.call_soon_threadsafe(task.cancel)

@@ -81,7 +81,8 @@ def estimate_latency(rounds: Sequence[Sample], statistic: str, kind: str = "") -
         summary = summarize_latencies(counts)
         return {"mean": summary.mean_ms, "p99": summary.p99_ms, "p99.9": summary.p999_ms}[statistic]
 
-    pooled, needed = pool_samples(rounds), SAMPLES_MIN[statistic]
+    pooled = pool_samples(rounds)
+    needed = SAMPLES_MIN[statistic]
     return Estimate(
         compute_ms(pooled, needed),
         # A round needs fewer samples, because it only shows how consistent the overall result is.

@@ -36,7 +36,9 @@ from chaos.report.times import requests_under_load
 from chaos.report.words import format_number, percent
 from chaos.workloads.shared_updates import THINK_S, SharedUpdates
 
-HEALTHY, CRASH, PARTITION = "healthy", "crash", "partition"
+HEALTHY = "healthy"
+CRASH = "crash"
+PARTITION = "partition"
 
 _WRITERS_PER_KEY: Final = (1, 2, 4, 8)
 _RARE_SHARE: Final = 0.01

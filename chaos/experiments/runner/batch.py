@@ -49,7 +49,8 @@ async def run_batch(batch: ExperimentBatch, console: Console) -> Verdict:
     for order in batch.runs:
         _require_possible(order)
     make_run_directory(batch.directory)
-    judgements, bar = [], _make_progress_bar(console)
+    judgements = []
+    bar = _make_progress_bar(console)
     bar.print_line("starting the proxy server")
     async with (
         bar.show_with_estimate(expected_s),
@@ -85,7 +86,8 @@ def simulate_batch(batch: ExperimentBatch, console: Console) -> Verdict:
     for order in runs or batch.runs:
         simulated_run.require_simulable(order)
     make_run_directory(batch.directory)
-    judgements, bar = [], _make_progress_bar(console)
+    judgements = []
+    bar = _make_progress_bar(console)
     with bar.show():
         for order in runs:
             bar.begin_experiment(order.experiment)
@@ -186,7 +188,8 @@ def replay_arguments(directory: Path) -> list[str]:
     """
     name, runs = _runs_in(directory)
     run = read_run(runs[0])
-    command, kept = run.command, files.saved_experiment_path(runs[0], run.experiment)
+    command = run.command
+    kept = files.saved_experiment_path(runs[0], run.experiment)
     try:
         words = shlex.split(command)
         typed = words[words.index("chaos") + 1 :]

@@ -65,7 +65,8 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
         *findings.rules,
         *_predictions(findings),
     )
-    run, tables = recording.run, filter(None, [reads.tabulate_stale_reads(recording.trials)])
+    run = recording.run
+    tables = filter(None, [reads.tabulate_stale_reads(recording.trials)])
     impact = tuple(row for trial in recording.trials for row in measure_impact(trial))
     headlines = findings.rules if experiment.has_headline_rules else ()
     return RunJudgement(
@@ -147,17 +148,16 @@ def check_ran_to_end(trial: Trial) -> RuleOutcome:
     why = trial.head.cut_short
     if trial.head.lab_error and not why:
         return TRIAL_COMPLETED.judge(trial, unknown=trial.head.lab_error)
-    excuse, remark = (
-        why and health.describe_start_under_overload(trial),
-        why or "all planned steps completed",
-    )
+    excuse = why and health.describe_start_under_overload(trial)
+    remark = why or "all planned steps completed"
     return TRIAL_COMPLETED.judge(trial, 1, holds=not why, unknown=excuse, remark=remark)
 
 
 def check_load_was_sent(trial: Trial) -> RuleOutcome:
     """Check that the requests were sent on schedule. If not, the trial is INVALID."""
     numbers = {"longest_delay_s": trial.head.figures.get(LATE, 0.0)}
-    count, repeated = len(trial.operations), trial.head.repeated
+    count = len(trial.operations)
+    repeated = trial.head.repeated
     remark = repeated and f"the trial was repeated because in the first attempt {repeated}"
     return PLANNED_LOAD_WAS_SENT.judge(
         trial, count, numbers, unknown=describe_load_deviation(trial), remark=remark

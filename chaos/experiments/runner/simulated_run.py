@@ -52,7 +52,8 @@ def run(order: RunRequest, progress: Progress) -> Recording:
     Raises:
         LabError: the lab could not do its work; finished trials are kept.
     """
-    head, trials = save_run_metadata(order, {}, simulated=True), []
+    head = save_run_metadata(order, {}, simulated=True)
+    trials = []
     for plan in order.plans():
         progress.begin(plan)
         perform = partial(perform_trial, order, plan, partial(_opened, order.seed), progress)

@@ -223,7 +223,9 @@ class TrialContext(Nemesis):
         Nodes without it are asked again, because a hint or copy that moves between two nodes during
         the first round of requests could be missed on both.
         """
-        from_s, observer, place = self.clock_s(), self.observer, (mode.bucket_type, bucket, key)
+        from_s = self.clock_s()
+        observer = self.observer
+        place = (mode.bucket_type, bucket, key)
         found = await observer.find_key_holders(place, self.serving_nodes)
         lacking = [node for node, has in found.items() if not any(has)]
         if len(found) - len(lacking) < mode.n:

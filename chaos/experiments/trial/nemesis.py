@@ -61,7 +61,8 @@ class Nemesis:
         history: RequestLog,
     ) -> None:
         self.deployment = deployment
-        self.cluster, self.observer = deployment.cluster, deployment.observer
+        self.cluster = deployment.cluster
+        self.observer = deployment.observer
         self.members = tuple(deployment.nodes)
         self.figures: dict[str, float] = {}
         self.clock_s = clock_s
@@ -155,7 +156,8 @@ class Nemesis:
         return await asyncio.gather(*parts)
 
     async def _begin_part(self, faults: Sequence[Fault], trigger: KillTrigger) -> _Injection:
-        first, keys = faults[0], [object() for _ in faults]
+        first = faults[0]
+        keys = [object() for _ in faults]
         has_come = first.scope is FaultScope.PROCESS and await self._wait_for(
             trigger, first.nodes[0]
         )
@@ -183,7 +185,8 @@ class Nemesis:
         self._log.end(number, bounds)
 
     def _record(self, faults: Sequence[Fault], description: str, bounds: TimeBounds) -> int:
-        first, targets = faults[0], self._targets_of(faults)
+        first = faults[0]
+        targets = self._targets_of(faults)
         number = self._log.begin(KINDS[first.kind].recorded_as, description, targets, bounds)
         if first.kind in ("wipe", "old-disk"):
             self._sampler.note_lost_disk(node := first.nodes[0])
@@ -192,7 +195,8 @@ class Nemesis:
 
     def _targets_of(self, faults: Sequence[Fault]) -> list[str]:
         """The targets to record: directions for a cut, links for other network faults, or nodes."""
-        nodes, clients = self.cluster.nodes, self.cluster.clients
+        nodes = self.cluster.nodes
+        clients = self.cluster.clients
         directions = {
             direction for fault in faults for direction in fault.directions(nodes, clients)
         }

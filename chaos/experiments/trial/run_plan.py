@@ -133,7 +133,9 @@ async def _run_step(
     then: Then,
 ) -> None:
     """Inject faults that begin and end together."""
-    first, faults, change = step[0], [scheduled.fault for scheduled in step], stage.plan.change
+    first = step[0]
+    faults = [scheduled.fault for scheduled in step]
+    change = stage.plan.change
     await asyncio.sleep(first.at_s)
     if earlier:
         await asyncio.wait(earlier)

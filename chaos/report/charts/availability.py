@@ -31,7 +31,8 @@ def draw_availability(found: Sequence[Availability]) -> Chart | None:
     shelves = _shelves(found, trials)
     height_in = _HEAD_IN + _CELL_IN * len(modes) + _GAP_IN
     widest_in = max(sum(_width_in(found, trial) for trial in shelf) for shelf in shelves)
-    figure, tips = style.make_figure(height_in * len(shelves), _NAMES_IN + widest_in), Tooltips()
+    figure = style.make_figure(height_in * len(shelves), _NAMES_IN + widest_in)
+    tips = Tooltips()
     for number_, shelf in enumerate(shelves):
         left_in = _NAMES_IN
         for place, trial in enumerate(shelf):

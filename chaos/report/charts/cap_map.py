@@ -70,10 +70,12 @@ def draw_cap_map(dots: Sequence[CapMapPoint]) -> Chart | None:
         return None
     quiet = {dot.mode: dot for dot in dots if dot.fault == QUIET}
     shown = results_under_faults(dots)
-    faults, rows = tuple(dict.fromkeys(dot.fault for dot in shown)), rank_quorums(shown)
+    faults = tuple(dict.fromkeys(dot.fault for dot in shown))
+    rows = rank_quorums(shown)
     lww = [dot for dot in shown if _mark(dot) is _LAST_WRITE]
     panel_in = _HEAD_IN + _ROW_IN * len(rows) + _AXIS_IN
-    figure, tips = style.make_figure(panel_in * len(faults) + _NOTE_IN), Tooltips()
+    figure = style.make_figure(panel_in * len(faults) + _NOTE_IN)
+    tips = Tooltips()
     for place, fault in enumerate(faults):
         columns = _columns(figure, panel_in * place + _HEAD_IN, rows)
         _name(columns[0], f"CAP map: {'no fault' if fault == QUIET else make_printable(fault)}")
@@ -178,11 +180,9 @@ def _draw(
 
     A hollow mark shows that percentage in the trial without a fault (`calm`), unless that is 0.
     """
-    mark, here, before = (
-        _mark(dot),
-        column.percent_of(dot),
-        (calm and column.percent_of(calm)) or 0.0,
-    )
+    mark = _mark(dot)
+    here = column.percent_of(dot)
+    before = (calm and column.percent_of(calm)) or 0.0
     if here is None:
         return
     low, high = column.interval_of(dot) or (here, here)
@@ -192,7 +192,8 @@ def _draw(
             before, y, mark.shape, markersize=3.5, markerfacecolor=style.PAPER, color=mark.colour
         )
     tips.attach(axes.plot(here, y, mark.shape, markersize=5, color=mark.colour)[0], _row(dot))
-    at, ink = (max(high, before), y), style.INK if here else style.MUTED
+    at = (max(high, before), y)
+    ink = style.INK if here else style.MUTED
     style.write_text(
         axes, format_cost(dot, column), at, (6, 0), va="center_baseline", size=7.6, color=ink
     )

@@ -61,12 +61,14 @@ def draw_costs(found: Sequence[FaultCost]) -> Chart | None:
     notes = {cost.store: cost.setup for cost in found if cost.setup} | _TERMS
     rows_in = _GROUP_IN * len(faults) + _ROW_IN * len(found)
     figure = style.make_figure(_HEAD_IN + rows_in + _NOTE_IN * (len(notes) + 1) + _GAP_IN)
-    width_in, top_in = (style.WIDTH_IN - _NAMES_IN) / len(_COLUMNS), _HEAD_IN
+    width_in = (style.WIDTH_IN - _NAMES_IN) / len(_COLUMNS)
+    top_in = _HEAD_IN
     for fault in faults:
         rows = [cost for cost in found if cost.fault == fault]
         top_in += _GROUP_IN
         for place, column in enumerate(_COLUMNS):
-            left_in, height_in = _NAMES_IN + place * width_in, _ROW_IN * len(rows)
+            left_in = _NAMES_IN + place * width_in
+            height_in = _ROW_IN * len(rows)
             axes = style.add_panel(
                 figure, top_in=top_in, height_in=height_in, left_in=left_in, width_in=width_in
             )
@@ -85,10 +87,8 @@ def draw_costs(found: Sequence[FaultCost]) -> Chart | None:
                 )
             for row, cost in enumerate(rows):
                 bars = column.bars(cost)
-                colour, thickness = (
-                    style.OK if cost.store.startswith("dynamo") else style.FAIL,
-                    0.8 / len(bars),
-                )
+                colour = style.OK if cost.store.startswith("dynamo") else style.FAIL
+                thickness = 0.8 / len(bars)
                 for number, (length, _) in enumerate(bars):
                     y = row + (number - (len(bars) - 1) / 2) * thickness
                     axes.barh(y, length, 0.9 * thickness, color=colour, alpha=1 - 0.5 * number)
@@ -118,7 +118,8 @@ def draw_costs(found: Sequence[FaultCost]) -> Chart | None:
 
 def _explain(figure: Figure, top_in: float, notes: Mapping[str, str]) -> None:
     """Write a footnote for each term in `notes`, so that the chart needs no other text."""
-    height_in, width_in = _NOTE_IN * len(notes), style.WIDTH_IN - _NAMES_IN
+    height_in = _NOTE_IN * len(notes)
+    width_in = style.WIDTH_IN - _NAMES_IN
     axes = style.add_panel(
         figure, top_in=top_in, height_in=height_in, left_in=_NAMES_IN, width_in=width_in
     )

@@ -65,7 +65,8 @@ def draw_request_diagram(trial: Trial, shown: RequestDiagram, number: int) -> Ch
     width_in = style.WIDTH_IN - _LEFT_IN - _RIGHT_IN
     bars, levels = _placed(operations, clock, width_in)
     height_in = _LEVEL_IN * sum(levels.values()) + 0.06
-    figure, tips = style.make_figure(height_in + 0.75), Tooltips()
+    figure = style.make_figure(height_in + 0.75)
+    tips = Tooltips()
     axes = style.add_panel(
         figure, top_in=0.2, height_in=height_in, left_in=_LEFT_IN, width_in=width_in
     )
@@ -104,7 +105,8 @@ def _placed(
     used_in: dict[int, list[float]] = {lane: [] for lane in range(len(clients))}
     bars: list[_Bar] = []
     for operation in operations:
-        lane, label = lane_of[operation.client], label_request(operation)
+        lane = lane_of[operation.client]
+        label = label_request(operation)
         begin_in = width_in * clock.place(operation.invoked_s)
         end_in = width_in * clock.place(operation.returned_s)
         label_in = min(begin_in, width_in - _LETTER_IN * len(label))
@@ -177,7 +179,8 @@ def _draw(
 
 
 def _shade(axes: Axes, trial: Trial, clock: _Clock) -> None:
-    begin_s, end_s = clock.instants_s[0], clock.instants_s[-1]
+    begin_s = clock.instants_s[0]
+    end_s = clock.instants_s[-1]
     for span in fault_spans(trial):
         if span.until_s >= begin_s and span.from_s <= end_s:
             left, right = clock.place(span.from_s), clock.place(span.until_s)

@@ -119,7 +119,8 @@ def _instant(span: TimeBounds) -> str:
 
 
 def _name_moments(axes: Axes, trial: Trial) -> None:
-    last_s, raised = -1.0, False
+    last_s = -1.0
+    raised = False
     for name, words in _SHOWN_MARKS.items():
         at_s = trial.head.event_time_s(name)
         if at_s is not None:

@@ -37,7 +37,8 @@ def draw_sla(targets: Sequence[LatencyTarget], trials: Sequence[Trial]) -> Chart
     targets = [target for target in targets if target.trial in by_name]
     if not targets:
         return None
-    figure, column_in = style.make_figure(6.3), (style.WIDTH_IN - _LEFT_IN) / len(targets)
+    figure = style.make_figure(6.3)
+    column_in = (style.WIDTH_IN - _LEFT_IN) / len(targets)
     figure.suptitle(_TITLE, x=_LEFT_IN / style.WIDTH_IN, ha="left", size=13, weight="bold")
     columns = []
     for column, target in enumerate(targets):

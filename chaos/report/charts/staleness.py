@@ -24,7 +24,8 @@ def draw_staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
     curves = [curve for curve in curves if curve.points]
     if not curves:
         return None
-    figure, tips = style.make_figure(_HEIGHT_IN + 0.75), Tooltips()
+    figure = style.make_figure(_HEIGHT_IN + 0.75)
+    tips = Tooltips()
     axes = style.add_panel(figure, top_in=0.2, height_in=_HEIGHT_IN)
     key = []
     for curve, colour in zip(curves, cycle((style.OK, style.FAIL, style.STALE, style.INFO))):

@@ -72,10 +72,8 @@ def _how_to_read(trial: Trial) -> str:
 
 
 def _in_words(trial: Trial) -> str:
-    operations, counted_in = (
-        times.requests_under_load(trial),
-        times.choose_availability_windows(trial),
-    )
+    operations = times.requests_under_load(trial)
+    counted_in = times.choose_availability_windows(trial)
     if not operations:
         return "Clients sent no requests; the curves show the nodes' metrics."
     shares = []
@@ -90,7 +88,8 @@ def _in_words(trial: Trial) -> str:
 
 
 def _repair_in_words(trial: Trial) -> str:
-    over_s, equal_s = trial.head.event_time_s("healed"), trial.head.event_time_s("converged")
+    over_s = trial.head.event_time_s("healed")
+    equal_s = trial.head.event_time_s("converged")
     if over_s is None:
         return ""
     if equal_s is None:
@@ -162,7 +161,8 @@ def _key_of_outcomes(operations: Sequence[Operation]) -> list[LegendLine]:
 
 
 def _quantiles(latencies_s: Sequence[float]) -> str:
-    p50_s, p99_s = times.quantile(latencies_s, 0.5), times.quantile(latencies_s, 0.99)
+    p50_s = times.quantile(latencies_s, 0.5)
+    p99_s = times.quantile(latencies_s, 0.99)
     return f"p50 {_rounded(p50_s or 0.0)}, p99 {_rounded(p99_s or 0.0)}"
 
 
@@ -173,14 +173,10 @@ def _rounded(value_s: float) -> str:
 
 
 def _answered_row(trial: Trial, side: str) -> TimeAxisPanel:
-    operations, modes = (
-        times.requests_of_side(times.requests_under_load(trial), side),
-        times.modes_of(trial),
-    )
-    bins, counted_in = (
-        times.make_bins(times.trial_end_s(trial)),
-        times.choose_availability_windows(trial),
-    )
+    operations = times.requests_of_side(times.requests_under_load(trial), side)
+    modes = times.modes_of(trial)
+    bins = times.make_bins(times.trial_end_s(trial))
+    counted_in = times.choose_availability_windows(trial)
 
     def draw(axes: Axes) -> None:
         by_mode = {
@@ -242,7 +238,8 @@ def _strips(
     axes: Axes, edges_s: Sequence[float], shares: Mapping[str, Sequence[float | None]]
 ) -> None:
     """Draw a labelled colour strip for each series of percentages, in cells between `edges_s`."""
-    cells, rows = np.array([*shares.values()], dtype=float), np.arange(len(shares) + 1)
+    cells = np.array([*shares.values()], dtype=float)
+    rows = np.arange(len(shares) + 1)
     axes.pcolormesh(
         edges_s, rows, cells, cmap=style.ANSWERED, clim=(0, 100), zorder=-7, rasterized=True
     )
@@ -325,7 +322,8 @@ def _binned_row(
 
 
 def _curve(axes: Axes, trial: Trial, points: Sequence[tuple[float, float]], colour: str) -> None:
-    at_s, values = [at for at, _ in points], [value for _, value in points]
+    at_s = [at for at, _ in points]
+    values = [value for _, value in points]
     highest = max(values)
     axes.set_ylim(0, 1.12 * highest or 1)
     axes.set_yticks([0, highest] if highest else [0])

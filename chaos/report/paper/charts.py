@@ -53,7 +53,8 @@ def _draw_panel(axes: Axes, panel: Panel) -> None:
     highest = max((value or 0 for values in panel.series.values() for value in values), default=0)
     ranges = panel.ranges if highest else None  # a logarithmic scale needs a positive value
     for index, (label, values) in enumerate(panel.series.items()):
-        offset, colour = (index - (len(panel.series) - 1) / 2) * width, _COLOURS[index]
+        offset = (index - (len(panel.series) - 1) / 2) * width
+        colour = _COLOURS[index]
         positions = [group + offset for group in range(len(values))]
         if ranges:
             axes.plot(positions, [value or nan for value in values], "o", color=colour, label=label)

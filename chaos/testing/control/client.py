@@ -49,7 +49,8 @@ class PendingRequest:
     """A request that has been sent. Its replies are not read until `wait` is called."""
 
     def __init__(self, replies: _socket.socket, say: Callable[[str], None]) -> None:
-        self._replies, self._say = replies, say
+        self._replies = replies
+        self._say = say
         self._close = weakref.finalize(self, replies.close)
         self._lock = allocate_lock()
         self._result: str | Exception | None = None
@@ -91,7 +92,8 @@ class ControlClient:
     """Starts a control process, which runs until `stop` is called or this process exits."""
 
     def __init__(self, nodes: int, data_dir: str, say: Callable[[str], None]) -> None:
-        self._owner_pid, self._say = posix.getpid(), say
+        self._owner_pid = posix.getpid()
+        self._say = say
         module = module_command("chaos.testing.control.process")
         self._requests, theirs = _socket.socketpair(_socket.AF_UNIX, _socket.SOCK_DGRAM)
         self._requests.settimeout(_STOP_S_MAX)

@@ -30,7 +30,8 @@ class _ControlServer:
     _control: ClusterControl
 
     def __init__(self, nodes: int, data_dir: str) -> None:
-        self._nodes, self._data_dir = nodes, data_dir
+        self._nodes = nodes
+        self._data_dir = data_dir
         self._stack = AsyncExitStack()
         self._tasks = set[asyncio.Task[None]]()
         self._stopping = make_stop_signal_event()

@@ -29,7 +29,8 @@ class SimulatedFault:
     """An active fault. Await it to wait until the nodes notice it; a `with` block also ends it."""
 
     def __init__(self, fixture: "SimulationFixture", fault: Fault, key: int) -> None:
-        self._fixture, self._key = fixture, key
+        self._fixture = fixture
+        self._key = key
         self._noticed = fixture.send_order(FaultInjector.begin_fault, fault, key)
 
     def __await__(self) -> Generator[Any, None, None]:

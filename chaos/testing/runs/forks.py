@@ -177,7 +177,9 @@ class Fork(Generic[T]):
                 threading.Thread(
                     None, worker._target, worker.name, worker._args, daemon=True
                 ).start()
-            me, result, error = os.getpid(), None, None
+            me = os.getpid()
+            result = None
+            error = None
             try:
                 result = work()
             except BaseException as raised:

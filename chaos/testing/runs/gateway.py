@@ -85,9 +85,14 @@ class RealPortServer:
 
         `baseline_s` is how long the code under test takes without faults.
         """
-        self._cluster, self._world, self._listeners = cluster, cluster.world, listeners
-        self._pid, self._orders, self._questions = application_pid, orders, questions
-        self._lead, self._baseline_s = lead, baseline_s
+        self._cluster = cluster
+        self._world = cluster.world
+        self._listeners = listeners
+        self._pid = application_pid
+        self._orders = orders
+        self._questions = questions
+        self._lead = lead
+        self._baseline_s = baseline_s
         self._injector = FaultInjector(self._world, case, self)
         self._app = Application(self._world)
         self._app.watch = self._injector.log.watch
@@ -161,7 +166,8 @@ class RealPortServer:
             if now_s - self._busy_since_s > _BUSY_S_MAX:
                 return now_s - began_s
             select.select([], [], [], wait_s)
-            wait_s, now_s = min(1.5 * wait_s, _BUSY_POLL_S[1]), read_real_clock_s()
+            wait_s = min(1.5 * wait_s, _BUSY_POLL_S[1])
+            now_s = read_real_clock_s()
         self._busy_since_s = math.inf
         return now_s - began_s
 
@@ -170,7 +176,8 @@ class RealPortServer:
 
         A request to a paused node waits on real time, so that the client's timeout fires.
         """
-        since_s, machines = self._world.loop.time() - _RACE_S_MAX, self._world.machines
+        since_s = self._world.loop.time() - _RACE_S_MAX
+        machines = self._world.machines
         return bool(self._tasks or self._paused_count) or any(
             relay.awaits_node
             and relay.active_s > since_s
@@ -184,7 +191,8 @@ class RealPortServer:
         Returns the virtual time that has passed.
         """
         loop = self._world.loop
-        began_s, timer = loop.time(), loop.call_later(within_s, self._has_output.set)
+        began_s = loop.time()
+        timer = loop.call_later(within_s, self._has_output.set)
         await self._has_output.wait()
         timer.cancel()
         return loop.time() - began_s
@@ -303,7 +311,8 @@ class RealPortServer:
             loop = self._world.loop
             awake_s = loop.time() + min(lasts_s, self._baseline_s)
             for period in count(1):
-                is_sleep_possible, inputs = loop.time() < awake_s, self._input_count
+                is_sleep_possible = loop.time() < awake_s
+                inputs = self._input_count
                 await asyncio.sleep(_SILENCE_S)
                 is_quiet = inputs == self._input_count or period >= _SILENCE_TRIES
                 if is_quiet and not (is_sleep_possible and self._ask(HAS_SEVERAL_CALLERS)):

@@ -54,7 +54,9 @@ class FaultInjector:
 
     def __init__(self, world: World, case: FaultCase, callers: CallerControl) -> None:
         self.log = RequestLog(world)
-        self._world, self._case, self._callers = world, case, callers
+        self._world = world
+        self._case = case
+        self._callers = callers
         self._cluster = SimulatedCluster(world, [CLIENT])
         self._now_s = world.loop.time
         self._began_s = self._now_s()
@@ -68,7 +70,8 @@ class FaultInjector:
         self._endings: dict[PlacedFault, tuple[Callable[[], None], SeenRequest | None]] = {}
         self._orphaned: list[SeenRequest] = []
         self._tasks: set[asyncio.Task[None]] = set()
-        self.log.on_sent, self.log.on_ended = self._on_sent, self._on_ended
+        self.log.on_sent = self._on_sent
+        self.log.on_ended = self._on_ended
 
     def record_run(self) -> RunResult:
         """A `RunResult` with the requests and faults so far.
@@ -187,7 +190,9 @@ class FaultInjector:
             else:
                 continue
             interval = self._intervals[placed]
-            interval.placed, interval.connection, interval.line = placed, request.connection, line
+            interval.placed = placed
+            interval.connection = request.connection
+            interval.line = line
         if due:
             self._spawn(self._apply())
 

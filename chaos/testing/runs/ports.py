@@ -67,7 +67,9 @@ class Listener:
     """
 
     def __init__(self, port: int, target: Address, beside: str = "") -> None:
-        self._port, self.target, self.beside = port, target, beside
+        self._port = port
+        self.target = target
+        self.beside = beside
         self.socket: socket.socket | None = None
 
     def set_open(self, is_open: bool) -> None:

@@ -116,11 +116,14 @@ class RealCallers:
 
     async def _await_tasks(self, work: Sequence[Awaitable[Any]]) -> list[Any]:
         __tracebackhide__ = True
-        loop, death, outside = asyncio.get_running_loop(), threading.Event(), copy_context()
+        loop = asyncio.get_running_loop()
+        death = threading.Event()
+        outside = copy_context()
         if self._are_mortal and not isinstance(loop, KillableLoop):
             raise SettingError("kill-caller requires synchronous functions or an `async def` test")
         token = _death.set(death)
-        tasks, died = [*map(asyncio.ensure_future, work)], loop.create_future()
+        tasks = [*map(asyncio.ensure_future, work)]
+        died = loop.create_future()
         _death.reset(token)
 
         def report_death() -> None:
@@ -135,7 +138,8 @@ class RealCallers:
         self, list_running: Callable[[], Sequence[object]], *, is_inline: bool = False
     ) -> Iterator[None]:
         """Count the threads or tasks started in the block, plus the block if `is_inline`."""
-        older, self._older_children = {*list_running()}, {*list_children(os.getpid())}
+        older = {*list_running()}
+        self._older_children = {*list_children(os.getpid())}
         self._count_running = lambda: len({*list_running()} - older) + (1 if is_inline else 0)
         try:
             yield
@@ -171,7 +175,8 @@ class RealCallers:
 
         Idle threads and those of libraries survive, since the rest of the test may need them.
         """
-        report_death, self._report_death = self._report_death, None
+        report_death = self._report_death
+        self._report_death = None
         if report_death is None or not self._are_mortal:
             return False
         stacks = sys._current_frames().items()

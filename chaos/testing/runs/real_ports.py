@@ -39,7 +39,8 @@ class RealPortsFixture(SimulationFixture):
         super().__init__([*ports.http])
         self._ports = ContextVar("ports", default=ports)
         self._ports_beside: dict[str, NodePorts] = {}
-        self._orders, self._callers = orders, callers
+        self._orders = orders
+        self._callers = callers
         self._lock = threading.Lock()
         self._is_broken = False
 
@@ -136,7 +137,8 @@ class RealPortsEnvironment(RunEnvironment):
 
     def _run_loop(self, test: AsyncTest) -> None:
         __tracebackhide__ = True
-        loop, watcher = KillableLoop(), self._watcher
+        loop = KillableLoop()
+        watcher = self._watcher
 
         async def run_test() -> None:
             __tracebackhide__ = True

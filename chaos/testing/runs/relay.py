@@ -28,11 +28,13 @@ class RealConnectionBridge(asyncio.Protocol):
     def __init__(
         self, client: socket.socket, listener: Listener, on_output: Callable[[], None]
     ) -> None:
-        self.socket, self.node = client, listener.target.host
+        self.socket = client
+        self.node = listener.target.host
         self.unsent = b""
         self.is_closed = False
         self.active_s = 0.0
-        self._listener, self._on_output = listener, on_output
+        self._listener = listener
+        self._on_output = on_output
         self._dial: asyncio.Task[None] | None = None
         self._end: Endpoint | None = None
         self._unwritten = b""
@@ -75,7 +77,8 @@ class RealConnectionBridge(asyncio.Protocol):
         """Forward the data that `exchange_with_client` has read."""
         self.active_s = asyncio.get_running_loop().time()
         if self._end is not None:
-            unsent, self.unsent = self.unsent, b""
+            unsent = self.unsent
+            self.unsent = b""
             self._end.write(unsent)
             if self._has_client_finished:
                 self._end.write_eof()
@@ -134,7 +137,8 @@ class RealConnectionBridge(asyncio.Protocol):
     def _close(self, *, resets: bool = False) -> None:
         if self.is_closed:
             return
-        self.is_closed, self._unwritten = True, b""
+        self.is_closed = True
+        self._unwritten = b""
         if resets:
             with suppress(OSError):  # it has been reset already
                 self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, _RESET_ON_CLOSE)

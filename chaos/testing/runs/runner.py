@@ -43,7 +43,8 @@ class Runner:
     ) -> None:
         """`base_port` fixes the ports. `is_mortal`: some of the runs will kill a caller."""
         self.why_real_ports = ""
-        self._nodes, self._is_mortal = nodes, is_mortal
+        self._nodes = nodes
+        self._is_mortal = is_mortal
         self._ports = NodePorts.from_base(base_port, nodes) if base_port else None
         self._listeners: list[Listener] = []
         self._cluster: StartedCluster | None = None

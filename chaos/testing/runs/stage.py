@@ -61,7 +61,8 @@ class TaskErrorCollector:
     @contextmanager
     def watch(self, loop: asyncio.AbstractEventLoop) -> Iterator[None]:
         """Collect the loop's new tasks and its callbacks' errors inside the block."""
-        create, report = loop.create_task, loop.call_exception_handler
+        create = loop.create_task
+        report = loop.call_exception_handler
 
         def create_task(*arguments: Any, **options: Any) -> asyncio.Task[Any]:  # noqa: ANN401
             if self._is_own(task := create(*arguments, **options)):

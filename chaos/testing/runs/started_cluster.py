@@ -31,7 +31,8 @@ class StartedCluster:
         options = with_slow_heartbeats(
             WorldOptions(nodes=nodes, seeds=nodes, partitions=_PARTITIONS)
         )
-        self.seed, self.ports = seed, ports
+        self.seed = seed
+        self.ports = ports
         self.world = World(VirtualLoop(IoGuard(), limit_s=0), seed, options)
         serve_clients(self.world)
         if ports:

@@ -58,7 +58,8 @@ class VirtualCallers:
 
     def __init__(self, loop: VirtualLoop, *, are_mortal: bool) -> None:
         self.dead: list[Process] = []
-        self._loop, self._are_mortal = loop, are_mortal
+        self._loop = loop
+        self._are_mortal = are_mortal
         self._work: dict[Process, Awaitable[Any]] = {}
         self._numbers: dict[Process | None, int] = {}
         self._deaths: dict[Process, asyncio.Future[None]] = {}
@@ -88,7 +89,8 @@ class VirtualCallers:
         return self._numbers.get(process_of_context(None), 0)
 
     def pause(self, lasts_s: float) -> Callable[[], Awaitable[None]]:
-        caller, paused_s = process_of_context(None), self._loop.time()
+        caller = process_of_context(None)
+        paused_s = self._loop.time()
         is_pausing = caller is not None and caller in self._work and not caller.is_paused
         if caller and is_pausing:
             caller.pause()
@@ -139,8 +141,11 @@ class VirtualTimeFixture(SimulationFixture):
         callers: VirtualCallers,
     ) -> None:
         super().__init__(world.names)
-        self._loop, self._addresses, self._app = world.loop, ports or front_ends, app
-        self._injector, self._callers = injector, callers
+        self._loop = world.loop
+        self._addresses = ports or front_ends
+        self._app = app
+        self._injector = injector
+        self._callers = callers
 
     def url(self, node: str) -> str:
         return self._addresses.url(self._parse_node(node))
@@ -176,7 +181,9 @@ class VirtualTimeEnvironment(RunEnvironment):
 
     def __init__(self, cluster: StartedCluster, case: FaultCase, timeout_s: float) -> None:
         self.run = RunResult(case=case, digest=NO_TRACE)
-        self._cluster, self._world, self._timeout_s = cluster, cluster.world, timeout_s
+        self._cluster = cluster
+        self._world = cluster.world
+        self._timeout_s = timeout_s
         are_mortal = any(placed.fault is CallerFault.KILL for placed in case.faults)
         self._callers = VirtualCallers(self._world.loop, are_mortal=are_mortal)
         self._injector = FaultInjector(self._world, case, self._callers)
@@ -184,7 +191,8 @@ class VirtualTimeEnvironment(RunEnvironment):
 
     def run_async(self, test: AsyncTest) -> None:
         __tracebackhide__ = True
-        loop, interruptions = self._world.loop, list[BaseException]()
+        loop = self._world.loop
+        interruptions = list[BaseException]()
 
         def on_loop_exception(_: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
             error = context.get("exception")
@@ -212,7 +220,9 @@ class VirtualTimeEnvironment(RunEnvironment):
 
     async def _run_test(self, test: AsyncTest) -> BaseException | None:
         __tracebackhide__ = True
-        world, ports, error = self._world, self._cluster.ports, None
+        world = self._world
+        ports = self._cluster.ports
+        error = None
         watcher = TaskErrorCollector(
             lambda task: getattr(process_of_task(task), "name", "") not in world.machines
         )

@@ -28,7 +28,8 @@ def draw_case(
     seed: int, work: Sequence[SeenRequest], nodes: Sequence[str], kinds: Collection[str]
 ) -> FaultCase:
     """Generate up to three distinct faults for the requests in `work`; fewer if it is short."""
-    rng, shapes = Random(f"faults/{seed}"), select_fault_shapes(kinds)
+    rng = Random(f"faults/{seed}")
+    shapes = select_fault_shapes(kinds)
     asked = sorted({request.node for request in work})
     faults: list[PlacedFault] = []
     for _ in range(min(3, len(shapes), rng.randint(1, 2) + len(work) // 5)):

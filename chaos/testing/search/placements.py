@@ -101,7 +101,8 @@ class FaultPlanner:
     """Lists which faults of these kinds to try at which requests, in a cluster of these nodes."""
 
     def __init__(self, nodes: Sequence[str], kinds: Collection[str]) -> None:
-        self._nodes, self._kinds = tuple(nodes), frozenset(kinds)
+        self._nodes = tuple(nodes)
+        self._kinds = frozenset(kinds)
 
     def list_single_faults(self, run: RunResult) -> list[Placement]:
         """List each fault at each request of a run, and the faults that begin before the first.
@@ -193,8 +194,10 @@ def _place(choices: Sequence[_Choice], at: int) -> Placement:
 @lru_cache(256)
 def _choose_faults(target: _Target, kinds: frozenset[str]) -> list[tuple[_Choice, ...]]:
     """The faults to try at one request, starting with those most likely to expose a bug."""
-    node, writes = target.node, target.is_write
-    lost, killed = _Choice(CallerFault.LOSE_REQUEST), _Choice(CallerFault.KILL)
+    node = target.node
+    writes = target.is_write
+    lost = _Choice(CallerFault.LOSE_REQUEST)
+    killed = _Choice(CallerFault.KILL)
     others = [primary for primary in target.primaries if primary != node]
     splits = target.list_two_node_splits(node, target.next_node)
     if writes and target.next_node:  # the write succeeds, and the next reader's side lacks it

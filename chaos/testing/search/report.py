@@ -27,7 +27,9 @@ WHY_RUNS_DIFFER: Final = (
 
 def format_coverage(coverage: SearchCoverage, budget_s: float) -> str:
     """The summary of a search that found no failure: what it tried, and what it left out."""
-    singles, follow_ups, seeds = coverage.singles, coverage.follow_ups, coverage.seeds
+    singles = coverage.singles
+    follow_ups = coverage.follow_ups
+    seeds = coverage.seeds
     requests = pluralize(coverage.requests, "request")
     if singles.done == singles.planned:
         where = f"each of {requests}" if coverage.requests > 1 else requests
@@ -123,7 +125,8 @@ def wrap_text(text: str) -> str:
 
 
 def _headline(finding: ShrunkFailure, coverage: SearchCoverage, is_known: bool) -> str:
-    count, original = len(finding.run.case.faults), len(finding.original.faults)
+    count = len(finding.run.case.faults)
+    original = len(finding.original.faults)
     if not count:
         passed = coverage.runs - coverage.failed
         others = f" {pluralize(passed, 'earlier run')} passed." if passed else ""

@@ -106,9 +106,11 @@ class Search:
         clock_s: Callable[[], float],
     ) -> None:
         """`run` runs the test once, given a case and a timeout. `clock_s` measures the budget."""
-        self.coverage, self.settings = SearchCoverage(), settings
+        self.coverage = SearchCoverage()
+        self.settings = settings
         self.on_run: Callable[[], None] = lambda: None
-        self._run_with_timeout, self._clock_s = run, clock_s
+        self._run_with_timeout = run
+        self._clock_s = clock_s
         self._planner = FaultPlanner(settings.node_names, settings.kinds)
         self._deadline_s = clock_s() + settings.budget_s
         self._baseline: RunResult | None = None
@@ -127,7 +129,8 @@ class Search:
 
     def run(self, case: FaultCase) -> RunResult:
         """Run the test under a case's faults, with a timeout derived from the fault-free run."""
-        baseline, timeout_s = self.run_baseline(case.seed), self.settings.timeout_s
+        baseline = self.run_baseline(case.seed)
+        timeout_s = self.settings.timeout_s
         if case.faults and baseline.is_deterministic:
             timeout_s = min(timeout_s, 3 * (baseline.ended_s - baseline.began_s) + _VIRTUAL_EXTRA_S)
         elif case.faults:
@@ -148,7 +151,8 @@ class Search:
         return first
 
     def _list_runs(self) -> Iterator[RunResult]:
-        coverage, baseline = self.coverage, self.run_baseline(self.settings.first_seed)
+        coverage = self.coverage
+        baseline = self.run_baseline(self.settings.first_seed)
         yield baseline
         _require_requests_under_faults(baseline)
         coverage.requests = len(baseline.work)
@@ -219,7 +223,8 @@ class Search:
         return follow_ups, [*dict.fromkeys(likely[: self.settings.pairs // 2] + pairs)]
 
     def _try_seeds(self) -> Iterator[RunResult]:
-        settings, progress = self.settings, self.coverage.seeds
+        settings = self.settings
+        progress = self.coverage.seeds
         if select_fault_shapes(settings.kinds):
             progress.planned = SEEDS_DEFAULT if settings.seeds is None else settings.seeds
         for tried in range(progress.planned * _TRIES_PER_SEED):
@@ -246,7 +251,8 @@ class Search:
 
     def shrink_failure(self, failed: RunResult, *, shrinks: bool = True) -> ShrunkFailure:
         """Shrink a failing case, and check how reliably it replays."""
-        runs, seed = {failed.case: failed}, failed.case.seed
+        runs = {failed.case: failed}
+        seed = failed.case.seed
         deadline_s = self._clock_s() + _SHRINKING_S_MAX
 
         def fails_alike(case: FaultCase) -> bool:
@@ -265,7 +271,8 @@ class Search:
                 lambda candidate: fails_alike(FaultCase(seed, candidate)),
                 times=failed.is_deterministic,
             )
-        run, throughout = runs[FaultCase(seed, faults)], False
+        run = runs[FaultCase(seed, faults)]
+        throughout = False
         if (
             faults
             and all(isinstance(placed.fault, Fault) for placed in faults)

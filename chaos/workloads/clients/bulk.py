@@ -21,7 +21,8 @@ class BulkBucket:
     """Sends `get`, `put` and `delete` in bulk requests, each with the options of its first key."""
 
     def __init__(self, bucket: BucketClient, owner: asyncio.TaskGroup) -> None:
-        self._bucket, self._owner = bucket, owner
+        self._bucket = bucket
+        self._owner = owner
         self._open: dict[_Send, tuple[list[object], asyncio.Task[list[Any]]]] = {}
 
     async def get(self, key: str, **options: object) -> object:

@@ -258,7 +258,8 @@ class LabClient:
     ) -> "LabClient":
         """A copy of this client for one bucket and node, which batches its concurrent requests."""
         joined = cast("BucketClient", BulkBucket(self._bucket(target), owner))
-        client, which = copy.copy(self), (target.node, target.mode.bucket_type, target.bucket)
+        client = copy.copy(self)
+        which = (target.node, target.mode.bucket_type, target.bucket)
         client.nodes, client._buckets = (target.node,), {which: joined}
         return client
 
@@ -280,7 +281,8 @@ class LabClient:
         for all replicas except stragglers, and reports what each did.
         """
         asked = self.history.invoke(self, Action.GET, target, intended_s, note=note)
-        door, options = self._bucket(target, on_receipt), _read_options(target.mode)
+        door = self._bucket(target, on_receipt)
+        options = _read_options(target.mode)
         if target.mode.conflicts.is_datatype:
             key = door.counter if target.mode.conflicts is Conflicts.COUNTER else door.set
             work: Awaitable[Fetched[Any]] = key(target.key).get(**options)
@@ -303,7 +305,9 @@ class LabClient:
         """
         name = f"{self.name}:{self.history.next_write_number(self.name)}"
         asked = self.history.invoke(self, Action.PUT, target, intended_s, written=name, note=note)
-        door, mode, key = self._bucket(target), target.mode, target.key
+        door = self._bucket(target)
+        mode = target.mode
+        key = target.key
         how = cast("UpdateOptions", _write_options(mode))
         if mode.conflicts is Conflicts.SET:
             return await self._record(asked, door.set(key).add(name, **how))
@@ -336,7 +340,8 @@ class LabClient:
         the key's values after the write, and a context for the next one. With `ttl_s` the value
         expires. Queries find it if it is `indexed`. The other arguments are as for `get`.
         """
-        key, number = target.key, self.history.next_write_number(self.name)
+        key = target.key
+        number = self.history.next_write_number(self.name)
         written = TaggedValue(key, self.name, number, payload, filler_bytes)
         context = based_on.context if based_on else None
         basis = based_on.index if based_on and context is not None else None
@@ -349,7 +354,8 @@ class LabClient:
             meta=written.meta,
             indexes=(_ENTRY,) if indexed else (),
         )
-        door, options = self._bucket(target, on_receipt), _write_options(target.mode)
+        door = self._bucket(target, on_receipt)
+        options = _write_options(target.mode)
         options["ttl_s"], options["session"] = ttl_s, self._session(target)
         if returning:
             shows = door.put_returning(
@@ -367,7 +373,8 @@ class LabClient:
         Raises:
             BadRequest: `based_on` gave no context; there was nothing to delete.
         """
-        key, mode = target.key, target.mode
+        key = target.key
+        mode = target.mode
         if based_on.context is None:
             raise BadRequest(f"cannot delete {key}: the preceding read returned no context")
         name = f"{key} deleted by {self.name}, {self.history.next_write_number(self.name)}"
@@ -381,14 +388,16 @@ class LabClient:
 
     async def touch(self, target: LabRequestTarget, *, ttl_s: float) -> Reply:
         """Set a value's TTL to `ttl_s`. Status 404 is recorded if the key has no value."""
-        asked, mode = self.history.invoke(self, Action.GET, target, note=TOUCH), target.mode
+        asked = self.history.invoke(self, Action.GET, target, note=TOUCH)
+        mode = target.mode
         how = cast("UpdateOptions", {**_read_options(mode), **_write_options(mode), "ttl_s": ttl_s})
         work = self._bucket(target).touch(target.key, **how)
         return await self._record(asked, work, lambda is_there: _Answer(204 if is_there else 404))
 
     async def list_keys(self, target: LabRequestTarget, *, query: bool = False) -> None:
         """List the target's bucket, or `query` its indexed keys. A failure is not recorded."""
-        door, clock_s = self._bucket(target), self.history.clock_s
+        door = self._bucket(target)
+        clock_s = self.history.clock_s
         invoked_s = clock_s()
         with suppress(DynamoError):
             listing = partial(door.query, *_ENTRY) if query else door.list_keys

@@ -124,7 +124,8 @@ class RedisClient:
     async def _exchange(
         self, node: str, database: int, commands: Sequence[Sequence[Word]], timeout_s: float
     ) -> list[object]:
-        pool, connection = self._pool(node, database), None
+        pool = self._pool(node, database)
+        connection = None
         replies: list[object] = []
         try:
             async with asyncio.timeout(timeout_s):

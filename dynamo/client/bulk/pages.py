@@ -150,7 +150,9 @@ class BulkCall(Generic[_Given, _Done]):
             if size_bytes > _PAGE_BYTES_MAX or len(page) == KEYS_MAX or entry.name in names:
                 async for done in self._send(page):
                     yield done
-                page, names, size_bytes = [], set(), len(entry.item) + 1
+                page = []
+                names = set()
+                size_bytes = len(entry.item) + 1
             page.append(entry)
             if not self._is_read:
                 names.add(entry.name)
@@ -166,10 +168,12 @@ class BulkCall(Generic[_Given, _Done]):
         """
         if page and len(page[0].item) >= _PAGE_BYTES_MAX:
             yield await self._send_singly(page.pop())
-        left_s, endpoints = self._timeout_s, self._client_parts.endpoints
+        left_s = self._timeout_s
+        endpoints = self._client_parts.endpoints
         at_once = KEYS_MAX
         while page:
-            asked, began_s = page[:at_once], time.monotonic()
+            asked = page[:at_once]
+            began_s = time.monotonic()
             try:
                 results = await self._exchange(asked, left_s)
             except DynamoError as error:
@@ -182,7 +186,9 @@ class BulkCall(Generic[_Given, _Done]):
                 return
             self._is_begun = True
             left_s, endpoints = left_s - (time.monotonic() - began_s), endpoints - 1
-            failed, left_out, unreached = [], [], []
+            failed = []
+            left_out = []
+            unreached = []
             for entry, result in zip(asked, results, strict=True):
                 if self._is_read and _has_missed_replicas(result):
                     unreached.append((entry, result))
@@ -215,7 +221,8 @@ class BulkCall(Generic[_Given, _Done]):
         self, entry: BulkEntry[_Given], result: BulkResult, until_s: float
     ) -> tuple[BulkEntry[_Given], _Done | DynamoError]:
         """Read one key with a single request. If that fails, keep its bulk result."""
-        reread, timeout_s = self._operation.reread, until_s - time.monotonic()
+        reread = self._operation.reread
+        timeout_s = until_s - time.monotonic()
         if reread is not None and timeout_s > 0:
             with suppress(DynamoError):
                 return entry, await reread(entry.given, timeout_s)

@@ -350,7 +350,8 @@ class MapKey(CollectionKey[dict[str, Any]]):
         operation = map_operation(changes)
         if context is None and has_removals(changes):
             seen = await self._read_before_removal(options)
-            operation, context = map_operation(changes, may_remove=seen.exists), seen.context
+            operation = map_operation(changes, may_remove=seen.exists)
+            context = seen.context
         await self._apply(operation, context, options)
 
 

@@ -107,7 +107,9 @@ class Merge:
     def _merge_object(
         self, stored: Json, original: Json, modified: Json, part: Part, path: JsonPath
     ) -> Json:
-        merged, inner, layout = {}, children(part), layout_of(part)
+        merged = {}
+        inner = children(part)
+        layout = layout_of(part)
         aliases = layout.aliases if layout else {}
         by_field = {aliases[name]: stored[name] for name in reversed(aliases) if name in stored}
         stored = by_field | stored
@@ -295,7 +297,9 @@ def _stored_positions(
         [item if isinstance(item, dict) else {"": item} for item in items]
         for items in (original, stored)
     )
-    intact, is_converted, sources = set(), False, _columns(theirs)
+    intact = set()
+    is_converted = False
+    sources = _columns(theirs)
     for name, decoded in _columns(ours).items():
         source = sources[name]
         is_cleared = len(ours) - len(decoded) > len(theirs) - len(source)

@@ -28,7 +28,8 @@ def layout_of(part: Part) -> Layout | None:
 def class_layout(model: Part) -> Layout | None:
     """Like `layout_of`, for a class."""
     if issubclass(model, msgspec.Struct):
-        config, names = model.__struct_config__, model.__struct_fields__
+        config = model.__struct_config__
+        names = model.__struct_fields__
         if config.array_like:
             return Layout(dict(enumerate(names, start=0 if config.tag is None else 1)))
         return Layout(dict(zip(model.__struct_encode_fields__, names, strict=True)))

@@ -49,7 +49,8 @@ class Difference:
 
     def cause(self, written_document: Json, read_document: Json) -> Cause:
         """Classify the difference, given the JSON of both instances."""
-        written, read = self.written, self.read
+        written = self.written
+        read = self.read
         content = content_at(written_document, self.path)
         is_altered = content != content_at(read_document, self.path)
         is_read_as_stored = not is_altered and content is not msgspec.UNSET
@@ -91,7 +92,8 @@ def loss_in(part: Part, content: Json, read: Part = None) -> Cause | None:
     is_smaller = isinstance(part, dict) and isinstance(content, dict) and len(content) < len(part)
     if is_smaller and len({*map(type, part)}) > 1:  # keys such as 1 and "1" collide
         return Cause.LOST
-    layout, theirs = layout_of(part), children(read)
+    layout = layout_of(part)
+    theirs = children(read)
     is_subclass = type(read) in type(part).__mro__[1:] and not isinstance(part, msgspec.Struct)
     for step, child in children(part).items() if isinstance(content, dict | list) else ():
         if (inner := content_at(content, (step,))) is not msgspec.UNSET:
@@ -132,7 +134,8 @@ def differences(written: Part, read: Part, path: JsonPath = ()) -> Iterator[Diff
     """Yield the innermost parts that differ, and every object whose class differs."""
     if are_equal(written, read):
         return
-    ours, theirs = children(written), children(read)
+    ours = children(written)
+    theirs = children(read)
     layout = layout_of(written)
     is_same_type = type(written) is type(read)
     if layout and is_same_type and getattr(written, IS_ROOT_MODEL, False):

@@ -111,7 +111,8 @@ class UnknownFields(Generic[T]):
                 with suppress(BadRequest):
                     sparse, _ = self._merge(instance, body, Unchanged.STORED_ONLY, old)
                     if self._format.if_read_as(instance, sparse.body):
-                        value, found = sparse, []
+                        value = sparse
+                        found = []
             if validated := self._format.review(found, body, read):
                 value = self._apply_validation(value, body, validated, read) or value
         if mode is Unchanged.REENCODED:
@@ -140,18 +141,22 @@ class UnknownFields(Generic[T]):
     def _merge(
         self, instance: T, body: bytes, mode: Unchanged, old: Removal
     ) -> tuple[Value, Merge]:
-        modified, merges, documents = parse(body), [], []
+        modified = parse(body)
+        merges = []
+        documents = []
         total = Merge({}, self._resolved, mode, self._drop_undeclared, old)
         for sibling in self._siblings:
             merge = replace(total, parts=sibling.parts, orphans={}, kept=set())  # shares the lists
-            stored, original = parse(sibling.stored), parse(sibling.original)
+            stored = parse(sibling.stored)
+            original = parse(sibling.original)
             documents.append(merge.merge(stored, original, modified, instance))
             merges.append(merge)
         # Several siblings may hold the same list item, and one copy of it suffices.
         for item, path in (orphan for merge in merges for orphan in merge.orphans.items()):
             if not any(item in merge.kept and item not in merge.orphans for merge in merges):
                 raise cannot_preserve(path, merging.REPLACED)
-        first, document = self._siblings[0], documents[0]
+        first = self._siblings[0]
+        document = documents[0]
         chosen = parse(first.stored) if first.parts[()] is self._resolved.get(()) else msgspec.UNSET
         for other in documents[1:]:
             document = merging.combine(document, other, modified, chosen, total.lost, ())
@@ -159,7 +164,8 @@ class UnknownFields(Generic[T]):
 
     def _caused_by_merge(self, instance: T, read: T, modified: bytes) -> list[Difference]:
         """Return the differences that `modified`, which has no stored JSON, would not have."""
-        found, plain = list(differences(instance, read)), json_value(modified)
+        found = list(differences(instance, read))
+        plain = json_value(modified)
         with suppress(ValueError):
             return overridden(found, read, self._format.decode(plain), self._format.decode(plain))
         return found

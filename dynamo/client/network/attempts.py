@@ -68,7 +68,8 @@ class RequestAttempts(Generic[_T]):
         self.untried.remove(url)
         if self.failures:
             failed, error = self.failures[-1]
-            message, reason = "request to %s failed (%s); retrying at %s", describe_failure(error)
+            message = "request to %s failed (%s); retrying at %s"
+            reason = describe_failure(error)
             self.endpoints.log.record(logging.INFO, _now_s(), message, failed, reason, url)
         return url
 
@@ -158,7 +159,8 @@ class RequestAttempts(Generic[_T]):
 
     async def _send_if_alive(self, url: str) -> _T:
         """Send the request, and give up early if the endpoint does not respond to pings."""
-        urls, left_s = [url, *self.untried], self.deadline_s - _now_s()
+        urls = [url, *self.untried]
+        left_s = self.deadline_s - _now_s()
         patience_s = patience_within(left_s)
         is_last_hope = not self.untried and not self.has_response
         if is_last_hope and not self.flights:
@@ -198,7 +200,8 @@ class RequestAttempts(Generic[_T]):
 
         A write with an idempotency key can also be abandoned later, and leaves time for its retry.
         """
-        url, request = urls[0], self.request
+        url = urls[0]
+        request = self.request
         if await self.pinger.is_alive(urls, patience_s):
             limit_s = self.deadline_s - _now_s()
             if request.retry is not None and self.untried and request.is_small:

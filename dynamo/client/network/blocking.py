@@ -175,7 +175,8 @@ class _ProcessState:
 
     def take_worker(self) -> EventLoopThread | None:
         with self.lock:
-            worker, self._worker = self._worker, None
+            worker = self._worker
+            self._worker = None
         return worker
 
     def close(self) -> None:

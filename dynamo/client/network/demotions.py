@@ -40,7 +40,8 @@ class Demotions:
 
     def demote(self, url: str) -> None:
         """Demote an endpoint, or extend its demotion."""
-        now_s, rest_s = self._now_s(), self._rest_s
+        now_s = self._now_s()
+        rest_s = self._rest_s
         if not self.is_demoted(url):
             self._log.record(
                 logging.INFO, now_s, "%s is slow or failing, and will be tried last", url
@@ -60,7 +61,8 @@ class Demotions:
 
     def take_due_probes(self) -> list[str]:
         """Return the endpoints to probe now, and schedule their next probes."""
-        now_s, due = self._now_s(), []
+        now_s = self._now_s()
+        due = []
         for url, demotion in self._by_url.items():
             if demotion.probe_at_s <= now_s < demotion.ends_at_s:
                 demotion.probe_at_s = now_s + demotion.rest_s

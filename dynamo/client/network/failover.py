@@ -119,7 +119,8 @@ class Failover:
                 woken: asyncio.Future[None] = loop.create_future()
                 wait_s = None if inconclusive else self._time_until_next_copy_s(attempts, running)
                 if wait_s == 0:
-                    url, wait_s = attempts.take_endpoint(), self.health.hedge_s
+                    url = attempts.take_endpoint()
+                    wait_s = self.health.hedge_s
                     running[url] = loop.create_task(send_and_wake(url))
                 # Always set a timer: a task that is cancelled before it starts cannot call `wake`.
                 timer = loop.call_later(wait_s or PATIENCE_S, wake)
@@ -151,7 +152,8 @@ class Failover:
         self, attempts: RequestAttempts[_T], running: Collection[str]
     ) -> float | None:
         """0 to send the read to another endpoint now, None for never, or when to check again."""
-        health, flights = self.health, list(attempts.flights.values())
+        health = self.health
+        flights = list(attempts.flights.values())
         if not running:
             return 0
         if len(running) >= _COPIES_MAX or not attempts.may_continue:

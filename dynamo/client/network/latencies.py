@@ -98,7 +98,8 @@ class LatencyTracker:
 
     def record_response(self, flight: Flight) -> Pace:
         """Record the response time of a successful request, and classify it."""
-        history, now_s = self._histories[flight.url], self._now_s()
+        history = self._histories[flight.url]
+        now_s = self._now_s()
         took_s = now_s - flight.sent_at_s
         history.samples_s.append(took_s)
         if took_s < self._late_s_min or self.time_until_late_s(flight) > 0:

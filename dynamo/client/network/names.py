@@ -49,10 +49,8 @@ class ThreadedDnsResolver(AbstractResolver):
 
 
 def _addresses(host: str, port: int, family: socket.AddressFamily) -> list[ResolveResult]:
-    getaddrinfo, getnameinfo = (
-        unpatched_attribute(socket, "getaddrinfo"),
-        unpatched_attribute(socket, "getnameinfo"),
-    )
+    getaddrinfo = unpatched_attribute(socket, "getaddrinfo")
+    getnameinfo = unpatched_attribute(socket, "getnameinfo")
     found = getaddrinfo(host, port, family, socket.SOCK_STREAM, flags=socket.AI_ADDRCONFIG)
     return [
         ResolveResult(

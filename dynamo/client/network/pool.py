@@ -36,7 +36,8 @@ class ConnectionUse:
 
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         _current_use.reset(self._token)
-        transport, self._transport = self._transport, None
+        transport = self._transport
+        self._transport = None
         # aiohttp only closes the transport, which would first flush its buffer and shut down TLS.
         if error is not None and transport is not None:
             with suppress(AttributeError):  # asyncio can raise this if it has finished closing

@@ -341,7 +341,8 @@ def _raise_translated(
     error: Exception, request: ClientRequest, attempt: EndpointAttempt
 ) -> NoReturn:
     """Raise this client's equivalent of one of the `_NETWORK_ERRORS`."""
-    url, read = attempt.url, request.is_read
+    url = attempt.url
+    read = request.is_read
     definite = read or attempt.is_unsent
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
         why = getattr(error.certificate_error, "verify_message", "").rstrip(".")
@@ -383,7 +384,8 @@ async def _read(request: ClientRequest, response: aiohttp.ClientResponse) -> Htt
     Raises:
         Unavailable, QuorumError, DeadlineExceeded: its status is 500 or more.
     """
-    body, read = bytearray(), request.is_read
+    body = bytearray()
+    read = request.is_read
     try:
         while chunk := await response.content.readany():
             body += chunk

@@ -197,7 +197,8 @@ def _partitions_for(nodes: int) -> int:
 
 
 def _new_site(directory: Path, wish: PrepareArguments) -> PreparedCluster:
-    name, usual = Path(os.path.abspath(directory)).name, ClusterConfig().partitions
+    name = Path(os.path.abspath(directory)).name
+    usual = ClusterConfig().partitions
     site = new_deployment(name, wish, usual)
     if "partitions" in wish.fixed:
         return site

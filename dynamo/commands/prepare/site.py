@@ -196,7 +196,8 @@ def update_deployment(site: PreparedCluster, wish: PrepareArguments) -> Prepared
     if twice := [host for host in hosts if hosts.count(host) > 1]:
         raise ConfigError(f"{twice[0]} is listed twice; each node requires its own machine")
 
-    known, named = {machine.host: node for node, machine in site.nodes.items()}, site.named
+    known = {machine.host: node for node, machine in site.nodes.items()}
+    named = site.named
     for machine in wish.machines:
         node = known.get(machine.host)
         if node is None:

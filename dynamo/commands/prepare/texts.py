@@ -44,7 +44,8 @@ def render_node_files(
     site: PreparedCluster, node: str, cluster: ClusterConfig, seeds: Sequence[str]
 ) -> dict[str, str]:
     """The files in a node's folder, by name, except for its certificates."""
-    machine, defaults = site.nodes[node], ClusterConfig()
+    machine = site.nodes[node]
+    defaults = ClusterConfig()
     shared = {
         f.name: value
         for f in fields(cluster)

@@ -126,10 +126,8 @@ class SpooledCollection:
                 (Presence(*dot) if self.kind is Kind.SET else Text(*dot, now_ms, value),)
             )
 
-        members, index = (
-            self._trie((key, pack(node(value))) for key, value in self._members()),
-            None,
-        )
+        members = self._trie((key, pack(node(value))) for key, value in self._members())
+        index = None
         if self.kind is Kind.ZSET:
             ranked = "SELECT value, substr(key, ?) FROM members ORDER BY 1, 2"
             rows = self._database.execute(ranked, [HASH_BYTES + 1])
@@ -177,7 +175,8 @@ def spool_collection(pages: Iterable[RedisValue]) -> SpooledCollection | None:
 
 
 def _next_batch(items: Iterator[tuple[bytes, bytes]]) -> dict[bytes, bytes]:
-    batch, size_bytes = {}, 0
+    batch = {}
+    size_bytes = 0
     for key, value in islice(items, _BATCH_ITEMS):
         batch[key] = value
         if (size_bytes := size_bytes + len(key) + len(value)) >= _BATCH_BYTES:

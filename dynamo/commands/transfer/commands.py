@@ -272,10 +272,12 @@ def import_(
             ProgressLine.print_message(
                 "warning: Redis clients cannot read this bucket, only databases 0 to 15"
             )
-        storable, read = destination.validate_entries, partial(read, is_redis=destination.is_redis)
+        storable = destination.validate_entries
+        read = partial(read, is_redis=destination.is_redis)
         total = None
         if file.seekable():
-            start, size_bytes = file.tell(), file.seek(0, io.SEEK_END)
+            start = file.tell()
+            size_bytes = file.seek(0, io.SEEK_END)
             file.seek(start)
             total = _checked(storable(read(file, lambda _: None)), file, size_bytes)
             file.seek(start)
@@ -314,7 +316,8 @@ def _import(
 
 
 def _checked(entries: Iterable[ImportEntry], file: io.BufferedReader, size_bytes: int) -> int:
-    count, progress = 0, ProgressLine("checking", size_bytes or 1)
+    count = 0
+    progress = ProgressLine("checking", size_bytes or 1)
     try:
         for count, _ in enumerate(entries, start=1):
             if not count % 1000:
@@ -360,7 +363,8 @@ def export(
     unordered, and each sibling is a separate record. `dynamo import` can read the output. For
     backups, use `dynamo dump` instead.
     """
-    suffix, preamble = path.suffix.lower(), b""
+    suffix = path.suffix.lower()
+    preamble = b""
     if suffix in (".xlsx", ".xls", ".ods", ".gz", ".zip") and form is None:
         raise click.UsageError(
             f"cannot write {suffix} files; specify a .csv or .jsonl file, or `-`"

@@ -71,7 +71,8 @@ def read_spooled_values(
     """
     read = partial(bucket.get_each, sloppy_quorum=False)
     for keys in read_spooled_keys(spool):
-        inexact, large = [], []
+        inexact = []
+        large = []
         for key, found in read_all_or_raise(read, keys, retry_s):
             if is_large_collection(found):
                 large.append(key)

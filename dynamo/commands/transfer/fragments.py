@@ -63,7 +63,8 @@ def join_fragments(records: Iterable[tuple[int, Record]]) -> Iterator[tuple[int,
 
 
 def _join_value(line: int, first: Record, rest: Iterator[tuple[int, Record]]) -> Record:
-    fields, body = replace(first, value=None, value_base64=None), bytearray()
+    fields = replace(first, value=None, value_base64=None)
+    body = bytearray()
     for count, (at, record) in enumerate(chain([(line, first)], rest), 1):
         if replace(record, value=None, value_base64=None) != fields:
             break

@@ -56,7 +56,8 @@ def find_header(
     Raises:
         BadLine: no header is found.
     """
-    ahead, titles = _LookaheadBuffer(lines), list[Line]()
+    ahead = _LookaheadBuffer(lines)
+    titles = list[Line]()
     for position, (number, line) in enumerate(
         itertools.islice(ahead.lines(0), TITLE_LINES_MAX + 1)
     ):

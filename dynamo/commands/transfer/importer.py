@@ -78,7 +78,8 @@ class Importer:
         self._put = partial(_put_each, bucket, options)
         # The bucket's TTL jitter must not shift an absolute expiry time.
         self._put_without_jitter = partial(_put_each, bucket, options | PutOptions(ttl_jitter=0))
-        self._requests, self._options = requests, options
+        self._requests = requests
+        self._options = options
         self._delete = with_item_results(
             partial(bucket.delete_many, w=options.get("w"), dw=options.get("dw"))
         )
@@ -221,7 +222,8 @@ def _put_each(
     bucket: SyncBucketClient, options: PutOptions, puts: Sequence[Put]
 ) -> Iterator[tuple[Put, object]]:
     """Store values in bulk, or singly if they have too much metadata. Yields results and errors."""
-    in_bulk, singly = [], []
+    in_bulk = []
+    singly = []
     for put in puts:
         try:
             check_metadata(put.value)
@@ -253,7 +255,8 @@ def group_into_pages(
         for entry in entries:
             if len(page) == keys_max or size_bytes >= PAGE_BYTES or entry.key in page:
                 yield page
-                page, size_bytes = {}, 0
+                page = {}
+                size_bytes = 0
             page[entry.key] = entry
             size_bytes += sum([value_bytes(sibling.value) for sibling in entry.siblings])
             size_bytes += PAGE_BYTES * any(sibling.large for sibling in entry.siblings)

@@ -108,7 +108,8 @@ def _record(text: str) -> Record:
     if record is not None and (record.value is not None or record.value_base64 or record.deleted):
         return record
     fields = split_record_fields(text)
-    key, value = fields.pop("key", None), fields.pop("value", None)
+    key = fields.pop("key", None)
+    value = fields.pop("value", None)
     record = from_json(msgspec.json.encode(fields), _RECORD)
     if key is not None:
         record.key = _key(key)
@@ -136,8 +137,10 @@ def _field_at(text: str, path: str, option: str) -> Raw:
             return fields[rest]
         if not deeper or first not in fields or not _is_object(fields[first]):
             break
-        within, rest = fields[first], deeper
-    message, fields = f"missing field {path!r}", _fields(text, ())
+        within = fields[first]
+        rest = deeper
+    message = f"missing field {path!r}"
+    fields = _fields(text, ())
     for name, field in fields.items():
         if _is_object(field) and path in _fields(field, ()):
             raise ValueError(f"{message}; try {option} {_quoted(f'{name}.{path}')}")

@@ -120,10 +120,8 @@ class LargeKeyTransfer:
         Returns whether the collection was stored. Without `replaces`, it is not stored if it
         conflicts with an earlier write.
         """
-        dot, now_ms = (
-            Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1),
-            self._requests.fetch_cluster_time_ms(),
-        )
+        dot = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1)
+        now_ms = self._requests.fetch_cluster_time_ms()
         members = ChunkedMembers(collection.kind, collection.build_tries(dot, now_ms))
         incarnation = Content(collection.kind, ContentNode((), members), now_ms)
         if ttl_s:
@@ -134,10 +132,8 @@ class LargeKeyTransfer:
             DatatypeVersion({**replaced, dot.actor: dot.counter}, [incarnation], 3), now_ms
         )
         state = EMPTY.write(dot.actor, encode_value(head), replaced, 0)
-        encoded, roots = (
-            encode_key(Key(*self._requests.bucket, key)),
-            root_chunk_ids_in_siblings(state),
-        )
+        encoded = encode_key(Key(*self._requests.bucket, key))
+        roots = root_chunk_ids_in_siblings(state)
 
         async def give(
             client: DumpClient, page: RestorePageRequest, _has_failed: bool
@@ -218,7 +214,8 @@ def _pieces(chunks: Iterator[bytes], pacer: ImportPacer) -> Iterator[list[bytes]
         if size_bytes >= _PIECE_BYTES or len(piece) == pacer.batch_size(PAGE_KEYS_MAX):
             pacer.wait_to_send(len(piece))
             yield piece
-            piece, size_bytes = [], 0
+            piece = []
+            size_bytes = 0
         piece.append(data)
         size_bytes += len(data)
     pacer.wait_to_send(len(piece))

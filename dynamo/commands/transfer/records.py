@@ -107,7 +107,9 @@ def group_records_by_key(records: Iterable[tuple[int, Record]]) -> Iterator[Impo
     Raises:
         BadLine: a record cannot be stored, or siblings are missing.
     """
-    entry, count, size_bytes = ImportEntry(0, b"", []), 0, 0
+    entry = ImportEntry(0, b"", [])
+    count = 0
+    size_bytes = 0
     rest = iter(records)
     for line, record in rest:
         try:
@@ -117,7 +119,9 @@ def group_records_by_key(records: Iterable[tuple[int, Record]]) -> Iterator[Impo
         if record.parts > 1:
             sibling = replace(sibling, large=_all_parts(line, record, rest))
         if len(entry.siblings) == count:
-            entry, count, size_bytes = ImportEntry(line, key, []), record.siblings, 0
+            entry = ImportEntry(line, key, [])
+            count = record.siblings
+            size_bytes = 0
         elif (key, record.siblings) != (entry.key, count):
             break
         entry.siblings.append(sibling)

@@ -126,7 +126,8 @@ class TransferClient:
     async def _store(
         self, client: DumpClient, page: list[tuple[bytes, Raw]], w: Quorum | None
     ) -> list[tuple[bytes, bool | DynamoError]]:
-        path, options = f"{bucket_path(self.bucket)}/redis", [("w", w), ("dw", w)]
+        path = f"{bucket_path(self.bucket)}/redis"
+        options = [("w", w), ("dw", w)]
         request = ClientRequest(
             method="POST", path=path, options=options, body=encode(RedisWriteBatch(page))
         )
@@ -154,7 +155,8 @@ class TransferClient:
     ) -> list[tuple[bytes, _Done | DynamoError]]:
         """Call `ask` for each key. After one gets no answer, the rest fail without being sent."""
         done: list[tuple[bytes, _Done | DynamoError]] = []
-        left, is_silent = iter(keys), False
+        left = iter(keys)
+        is_silent = False
 
         async def work(client: DumpClient) -> None:
             nonlocal is_silent
@@ -183,7 +185,8 @@ def _pages(writes: Iterable[tuple[bytes, bytes]]) -> Iterator[list[tuple[bytes, 
         size_bytes = len(key) + len(write) + _FRAMING_BYTES
         if page and page_bytes + size_bytes > PAGE_BYTES_MAX:
             yield page
-            page, page_bytes = [], _FRAMING_BYTES
+            page = []
+            page_bytes = _FRAMING_BYTES
         page.append((key, Raw(write)))
         page_bytes += size_bytes
     if page:

@@ -26,7 +26,8 @@ def retry_failed_items(
     """
     until_s = time.monotonic() + retry_s
     while items:
-        again, is_late = [], time.monotonic() >= until_s
+        again = []
+        is_late = time.monotonic() >= until_s
         for item, result in request(items):
             if isinstance(result, RateLimited) or (_is_retryable(result) and not is_late):
                 again.append(item)

@@ -49,10 +49,12 @@ def parse_row(first: Line, more: Iterator[Line], dialect: Dialect) -> TableRow:
     Raises:
         BadRow: its quotes are wrong, or it is too large.
     """
-    last, text = first[0], first[1].lstrip(MARK)
+    last = first[0]
+    text = first[1].lstrip(MARK)
     separator, is_padded = dialect
     cells: list[str] = []
-    at, left_chars = 0, LINE_CHARS_MAX
+    at = 0
+    left_chars = LINE_CHARS_MAX
     while len(cells) <= CELLS_MAX:
         at = _skip_blanks(text, at) if is_padded else at
         if text.startswith('"', at):
@@ -99,7 +101,8 @@ def _quoted(line: Line, at: int, more: Iterator[Line], chars_max: int) -> tuple[
             raise BadRow(f"{_QUOTING}, or the row is longer than {LINE_CHARS_MAX} characters")
         if (following := next(more, None)) is None:
             raise BadRow(f"{_QUOTING}, or the file is truncated")
-        line, at = following, 0
+        line = following
+        at = 0
 
 
 def _skip_blanks(text: str, at: int) -> int:

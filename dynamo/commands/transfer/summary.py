@@ -23,7 +23,8 @@ class ImportSummary:
 
     def __init__(self, bucket_ttl_s: float) -> None:
         """`bucket_ttl_s` is the bucket's default TTL; 0 for none."""
-        self._bucket_ttl_s, self._default_ttl_count = bucket_ttl_s, 0
+        self._bucket_ttl_s = bucket_ttl_s
+        self._default_ttl_count = 0
         self.total = self.failed = 0
         self._counts = Counter[ImportOutcome]()
         self._with_siblings = 0
@@ -100,7 +101,8 @@ class ImportSummary:
         return "\n".join([stopped, *self._errors])
 
     def _where(self, outcome: ImportOutcome) -> str:
-        first, count = self._first[outcome], self._counts[outcome]
+        first = self._first[outcome]
+        count = self._counts[outcome]
         listed = ", ".join(map(str, first)) + (", ..." if count > len(first) else "")
         if isinstance(first[0], str):
             return listed

@@ -155,7 +155,9 @@ def _data_rows(
     lines: Iterator[Line], header: HeaderRow, width: int, note: Note
 ) -> Iterator[TableRow]:
     """The data rows, without empty rows, repeated headers, dash lines and "(5 rows)" footers."""
-    is_first, has_rule, repeats = True, False, 0
+    is_first = True
+    has_rule = False
+    repeats = 0
     for line in lines:
         try:
             row = parse_row(line, lines, header.dialect)

@@ -265,7 +265,8 @@ class Properties:
         The bucket's own quorums are not refused, but raised to a majority. They can be lower only
         if two nodes have changed `n_val` and a quorum at the same time.
         """
-        n, counts = self.n_val, {"r": asked.r, "w": asked.w, "rw": asked.rw}
+        n = self.n_val
+        counts = {"r": asked.r, "w": asked.w, "rw": asked.rw}
         weak = [
             name
             for name, count in counts.items()

@@ -84,10 +84,8 @@ def _overridden_immutable_properties(
     registry: PropertyRegistry, bucket: Bucket
 ) -> Iterator[Contradiction]:
     """A request may repeat an immutable property's value, which then overrides later settings."""
-    configured, stored = (
-        registry.configured_type(bucket.bucket_type),
-        registry.stored_changes(bucket),
-    )
+    configured = registry.configured_type(bucket.bucket_type)
+    stored = registry.stored_changes(bucket)
     if configured is None or bucket.bucket_type == DEFAULT_BUCKET_TYPE:
         return
     for name in _IMMUTABLE:

@@ -198,7 +198,8 @@ class PropertyRegistry:
 
     def n_vals(self) -> NVals:
         """The numbers of replicas of active types, and of buckets that differ from their type."""
-        now, initial = {}, {}
+        now = {}
+        initial = {}
         for name, properties in self._types.items():
             start = self._initial_properties_of(name)
             assert start is not None, "an active type is known"

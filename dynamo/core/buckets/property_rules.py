@@ -240,7 +240,8 @@ def _forbidden_for_types(
             if "datatype" in current
             else "Cannot add datatype to existing bucket"
         )
-    precision, precision_now = changes.get("hll_precision"), current.get("hll_precision")
+    precision = changes.get("hll_precision")
+    precision_now = current.get("hll_precision")
     if isinstance(precision, int) and isinstance(precision_now, int) and precision > precision_now:
         reasons["hll_precision"] = f"Cannot increase hll_precision above {precision_now}"
     return reasons

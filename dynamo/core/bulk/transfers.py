@@ -135,7 +135,8 @@ class RedisWrite(Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=
 
         Unless `replaces` is set, an existing key is kept, and each operation's result is then 0.
         """
-        value, at_ms = self.value, None if self.left_ms is None else now_ms + self.left_ms
+        value = self.value
+        at_ms = None if self.left_ms is None else now_ms + self.left_ms
         if isinstance(value, bytes):
             return (SetText(value, None if self.replaces else "missing", at_ms),)
         fill: Operation

@@ -116,7 +116,8 @@ def _common_prefix(first: AnyStr, second: AnyStr) -> AnyStr:
 
 def _applied(old: dict[bytes, bytes], edits: list[_Edit]) -> dict[bytes, bytes]:
     """A leaf's items after the edits, sorted by key."""
-    items, is_sorted = dict(old), True
+    items = dict(old)
+    is_sorted = True
     for key, value in edits:
         if value is None:
             items.pop(key, None)

@@ -43,7 +43,8 @@ class TrieCursor:
 
 def count_keys_below(workspace: ChunkWorkspace, trie: Trie, key: bytes) -> int:
     """How many keys of the trie sort before `key`."""
-    path, count = trie_path_of(key), 0
+    path = trie_path_of(key)
+    count = 0
     while trie is not None:
         if isinstance(chunk := workspace.load(trie), LeafChunk):
             return count + bisect_left(list(chunk.items), key)
@@ -111,10 +112,12 @@ def _rest(
     workspace: ChunkWorkspace, left: ChunkRef, right: ChunkRef
 ) -> tuple[list[_Pair], list[_Pair]] | None:
     """The items unique to each of two leaves, in descending order; None unless both are leaves."""
-    first, second = workspace.load(left), workspace.load(right)
+    first = workspace.load(left)
+    second = workspace.load(right)
     if not (isinstance(first, LeafChunk) and isinstance(second, LeafChunk)):
         return None
-    ours, theirs = set(first.items.items()), set(second.items.items())
+    ours = set(first.items.items())
+    theirs = set(second.items.items())
     return sorted(ours - theirs, reverse=True), sorted(theirs - ours, reverse=True)
 
 

@@ -197,7 +197,8 @@ class ChunkWorkspace:
 
         This empties `made`, unless an edit is under way.
         """
-        made, waiting = self.made.copy() if self.is_editing else self.made, list(roots)
+        made = self.made.copy() if self.is_editing else self.made
+        waiting = list(roots)
         while waiting:
             if found := made.pop(waiting.pop(), None):
                 yield found[0]
@@ -207,7 +208,8 @@ class ChunkWorkspace:
 
     def begin_attempt(self) -> None:
         """Reset the per-attempt counters before a request is retried. Saved progress is kept."""
-        self._calls, self._pausable_steps = None, 0
+        self._calls = None
+        self._pausable_steps = 0
 
     def next_progress_key(self, work: Hashable) -> Hashable:
         """Return the next key under which this work saves its state in `progress`.
@@ -253,7 +255,8 @@ class ChunkWorkspace:
                 self.has_paused = True
                 self._drop_unused_progress()
                 raise WorkSliceExceeded(self, self._slices(work))
-        self._pausable_steps, self.budget = self.steps - start, budget
+        self._pausable_steps = self.steps - start
+        self.budget = budget
 
     def collect_in_slices(
         self, name: Hashable, inputs: Sequence[TrieRoots], items: Iterator[_T]

@@ -57,7 +57,8 @@ def compute_clock_agreement(votes: Collection[ClockOffset], machines: int) -> Cl
         return ClockAgreement()
     lows = sorted((vote.low_ms for vote in votes), reverse=True)
     highs = sorted(vote.high_ms for vote in votes)
-    middle, majority = len(votes) // 2, machines // 2 + 1
+    middle = len(votes) // 2
+    majority = machines // 2 + 1
     tie_ms = 0 if len(votes) % 2 else max(lows[middle - 1] - highs[middle - 1], 0)
     passed_ms = lows[majority - 1] if len(votes) >= majority else -math.inf
     return ClockAgreement(ClockOffset(lows[middle], highs[middle]), tie_ms, passed_ms)

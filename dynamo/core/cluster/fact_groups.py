@@ -80,7 +80,8 @@ class FactGroups:
         while self._changed_leaves:
             group = self._changed_leaves.pop()
             digests = self._leaves[group].values()
-            added, toggled = len(digests) - self._counts[group], self._hashes[group]
+            added = len(digests) - self._counts[group]
+            toggled = self._hashes[group]
             for digest in map(int.from_bytes, digests):
                 toggled ^= digest
             while group >= ROOT:

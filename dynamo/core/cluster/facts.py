@@ -229,7 +229,8 @@ class FactRegistry:
         return added_bytes
 
     def _store(self, facts: list[Fact]) -> None:
-        names, encoded = [fact.name for fact in facts], map(msgspec.msgpack.encode, facts)
+        names = [fact.name for fact in facts]
+        encoded = map(msgspec.msgpack.encode, facts)
         self._facts.update(zip(names, facts, strict=True))
         # Digests are cached: the hash of the registry is read far more often than a fact changes.
         self.groups.put(

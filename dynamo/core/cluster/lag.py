@@ -88,6 +88,7 @@ class LagDetector:
             if not self.is_lagging:
                 doubled_s = min(2 * self._probation_s, PROBATION_S_MAX)
                 self._probation_s = doubled_s if kept_up_s < RELAPSE_S_MAX else PROBATION_S_MIN
-            self.is_lagging, self._last_slow_at_s = True, now_s
+            self.is_lagging = True
+            self._last_slow_at_s = now_s
         elif kept_up_s >= (PROBATION_S_MIN if is_needed else self._probation_s):
             self.is_lagging = False

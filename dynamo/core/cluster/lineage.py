@@ -113,7 +113,8 @@ class Lineage:
 
     def with_new_process_start(self, drawn: bytes) -> "Lineage":
         """This history with a new process start added. `drawn` is `START_BYTES` random bytes."""
-        before, number = self, drawn[:ID_BYTES]
+        before = self
+        number = drawn[:ID_BYTES]
         if len(self.starts) >= STARTS_MAX:
             before = replace(self, directory=drawn[ID_BYTES:], starts=(), ticks={})
         return replace(before, starts=(*before.starts, number), ticks={**before.ticks, number: 0})
@@ -142,7 +143,8 @@ class Lineage:
 
     def is_other_directory(self, point: LineagePoint) -> bool:
         """Whether a peer remembers this node as running on a different data directory."""
-        directory, number = point.start[:ID_BYTES], point.start[ID_BYTES:]
+        directory = point.start[:ID_BYTES]
+        number = point.start[ID_BYTES:]
         return directory != self.directory and number not in (b"", _FORGOTTEN)
 
     def is_behind(self, point: LineagePoint) -> bool:
@@ -150,7 +152,8 @@ class Lineage:
 
         If so, the directory is an old snapshot or a clone.
         """
-        directory, number = point.start[:ID_BYTES], point.start[ID_BYTES:]
+        directory = point.start[:ID_BYTES]
+        number = point.start[ID_BYTES:]
         if directory != self.directory or number == _FORGOTTEN:
             return False
         return number not in self.starts or point.ticks > self.ticks.get(number, point.ticks)

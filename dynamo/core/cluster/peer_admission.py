@@ -236,7 +236,8 @@ def _removals_only_in_first(
     statement: MembershipStatement, second: MembershipStatement
 ) -> set[bytes]:
     """The hashed ids that only `statement` lists as removed, in the range that `other` covers."""
-    listed, known = _split_hashes(statement.removed), set(_split_hashes(second.removed))
+    listed = _split_hashes(statement.removed)
+    known = set(_split_hashes(second.removed))
     if _is_full(second.removed):
         while listed and listed[-1] not in known:
             listed.pop()

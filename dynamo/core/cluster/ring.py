@@ -160,10 +160,12 @@ class PreferenceList:
         if not machines:
             return next(iter(free), None)
         taken = [machines[node] for node in busy]
-        best, fewest = None, len(taken) + 1
+        best = None
+        fewest = len(taken) + 1
         for node in free:
             if (count := taken.count(machines[node])) < fewest:
-                best, fewest = node, count
+                best = node
+                fewest = count
             if not fewest:
                 break
         return best

@@ -126,10 +126,8 @@ class ScriptChannels:
     def call(self, words: Words) -> Reply:
         """Answer a script's `redis.call` of PUBLISH or PUBSUB."""
         try:
-            subscriptions, grants = (
-                self._cluster_subscriptions(),
-                ChannelGrants(self._script.granted),
-            )
+            subscriptions = self._cluster_subscriptions()
+            grants = ChannelGrants(self._script.granted)
         except LevelTooLow as error:
             raise unsupported_error(str(error)) from None
         match [words[0].lower(), *words[1:]]:

@@ -193,7 +193,8 @@ def random_members_command(kind: Kind, option: bytes | None = None) -> Planner:
         def render(selected: MemberQueryResult) -> Reply:
             if len(words) < 4:
                 return selected.names if len(words) == 3 else next(iter(selected.names), None)
-            is_scored, members = kind is Kind.ZSET, selected.members
+            is_scored = kind is Kind.ZSET
+            members = selected.members
             return PairsReply(
                 [(name, member.score if is_scored else member.text) for name, member in members]
             )

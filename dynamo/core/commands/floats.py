@@ -24,7 +24,8 @@ _FLOAT: Final = re.compile(
 def parse_score(word: bytes) -> float:
     """An argument as a float. One that is too large or too small for 64 bits is refused."""
     if found := _FLOAT.fullmatch(word):
-        number, digits = _float(found), found["digits"] or found["hex"]
+        number = _float(found)
+        digits = found["digits"] or found["hex"]
         if digits is None or not (math.isinf(number) or (digits.strip(b"0.") and not number)):
             return number
     raise Failure(_INVALID)

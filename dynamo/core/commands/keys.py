@@ -88,7 +88,9 @@ def parse_cursor(word: bytes) -> int:
 
 def parse_scan_options(caller: CommandCaller, words: Words, *, takes_type: bool) -> ScanOptions:
     """Parse the options after a cursor."""
-    count, pattern, kind = 10, b"*", None
+    count = 10
+    pattern = b"*"
+    kind = None
     for at in range(0, len(words), 2):
         match words[at].upper(), *words[at + 1 : at + 2]:
             case b"COUNT", value if (count := parse_integer(value)) > 0:

@@ -92,8 +92,10 @@ def _texts(selected: MemberQueryResult) -> list[bytes]:
 def lpos(caller: CommandCaller, words: Words) -> CommandPlan:
     """LPOS key element [RANK rank] [COUNT count] [MAXLEN length]."""
     options = _lpos_options(words[3:])
-    rank, count = options.get(b"RANK", 1), options.get(b"COUNT", 1)
-    skipped, within = abs(rank) - 1, options.get(b"MAXLEN") or None
+    rank = options.get(b"RANK", 1)
+    count = options.get(b"COUNT", 1)
+    skipped = abs(rank) - 1
+    within = options.get(b"MAXLEN") or None
     query = EqualTo(Kind.LIST, words[2], rank < 0, skipped + count if count else None, within)
 
     def render(selected: MemberQueryResult) -> Reply:

@@ -91,9 +91,12 @@ def _many(kind: Kind, *, blocks: bool) -> PopParser:
         number, *rest = words[2 if blocks else 1 :]
         if (keys := _positive(number, "numkeys")) >= len(rest):
             raise Failure(SYNTAX)
-        from_end, options, count = _is_end(kind, rest[keys]), rest[keys + 1 :], 1
+        from_end = _is_end(kind, rest[keys])
+        options = rest[keys + 1 :]
+        count = 1
         if len(options) >= 2 and options[0].upper() == b"COUNT":
-            count, options = _positive(options[1], "count"), options[2:]
+            count = _positive(options[1], "count")
+            options = options[2:]
         if options:
             raise Failure(SYNTAX)
 
@@ -101,7 +104,8 @@ def _many(kind: Kind, *, blocks: bool) -> PopParser:
             found = popped_items(outcome, from_end=from_end)
             return [name, found if kind is Kind.ZSET else [text for (text,) in found]]
 
-        pop, wait_s = Pop(kind, count, from_end), _wait_s(words[1]) if blocks else 0.0
+        pop = Pop(kind, count, from_end)
+        wait_s = _wait_s(words[1]) if blocks else 0.0
         return PopRequest(_keys(caller, rest[:keys]), kind, pop, render, wait_s)
 
     return parse

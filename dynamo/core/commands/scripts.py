@@ -133,7 +133,8 @@ def run_script(
             caller.undo()
         return Result(0, b"".join(next(encode(failure, script.protocol))))
     finally:
-        draft.claims_texts, draft.ranked = False, ranked
+        draft.claims_texts = False
+        draft.ranked = ranked
     messages = (*channels.messages,) if channels else ()
     if script.is_early and (messages or caller.has_announced):
         return Result(refusal=Refusal.TOO_EARLY)
@@ -225,7 +226,8 @@ class _Caller:
             if may_decide and not (self.has_decided or draft.update_context.is_ordered):
                 self._require_no_rivals()
             self.undo = self.undo or draft.take_snapshot()
-            was_changed, draft.is_changed = draft.is_changed, False
+            was_changed = draft.is_changed
+            draft.is_changed = False
             outcome = draft.apply(operation)
             self.has_announced |= is_list_push(operation)
             self.has_decided |= draft.is_changed and (

@@ -137,14 +137,19 @@ def zrange(by: _By | None = None, *, is_reversed: bool | None = None) -> Planner
     """
 
     def plan(caller: CommandCaller, words: Words) -> CommandPlan:
-        its_by, reverses, shows_scores, offset, count = by, is_reversed, False, 0, -1
+        its_by = by
+        reverses = is_reversed
+        shows_scores = False
+        offset = 0
+        count = -1
         rest = list(reversed(words[4:]))
         while rest:
             match rest.pop().upper():
                 case b"WITHSCORES":
                     shows_scores = True
                 case b"LIMIT" if len(rest) >= 2:
-                    offset, count = parse_integer(rest.pop()), parse_integer(rest.pop())
+                    offset = parse_integer(rest.pop())
+                    count = parse_integer(rest.pop())
                 case b"REV" if reverses is None:
                     reverses = True
                 case option if option in _BY and its_by is None:
@@ -160,7 +165,8 @@ def zrange(by: _By | None = None, *, is_reversed: bool | None = None) -> Planner
             raise Failure(f"{SYNTAX}, WITHSCORES not supported in combination with BYLEX")
         low, high = words[3:1:-1] if reverses and its_by != "rank" else words[2:4]
         offset, count = (0, -1) if its_by == "rank" else (0, 0) if offset < 0 else (offset, count)
-        span, count_max = _span(its_by, low, high), None if count < 0 else count
+        span = _span(its_by, low, high)
+        count_max = None if count < 0 else count
         query = InRange(Kind.ZSET, span, bool(reverses), offset, count_max)
 
         def render(selected: MemberQueryResult) -> Reply:

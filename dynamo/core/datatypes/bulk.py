@@ -145,11 +145,9 @@ def _split(operation: Operation) -> Iterator[tuple[bytes, Operation]]:
 
 
 def _is_bulk(draft: Draft, kind: Kind, operations: Sequence[Operation], *, removes: bool) -> bool:
-    content, workspace, counts = (
-        draft.content,
-        draft.update_context.workspace,
-        [*map(_count, operations)],
-    )
+    content = draft.content
+    workspace = draft.update_context.workspace
+    counts = [*map(_count, operations)]
     if workspace is None or kind not in CHUNKED_KINDS or not draft.has_one_incarnation:
         return False
     if content is not None and content.kind is not kind:
@@ -188,7 +186,8 @@ def _restored(draft: Draft, operation: Operation, update: op.Update) -> Result |
     """
     if type(operation) is not op.Restore or _count(operation) <= PLAIN_AT_ONCE_MAX:
         return None
-    content, workspace = operation.content, draft.update_context.workspace
+    content = operation.content
+    workspace = draft.update_context.workspace
     if workspace is None or workspace.refusal or content.kind not in CHUNKED_KINDS:
         return None
     result = draft.apply(op.Restore(replace(content, root=ContentNode(content.root.entries))))
@@ -210,10 +209,12 @@ def _rewrite(
         base = ChunkedMembers(kind, replace(base.trie_roots, origin=draft.dot), workspace)
     work = operations, update.context, draft.dot, base.trie_roots.origin
     key = workspace.next_progress_key(chunk_id_of(pack(work)))
-    earlier, parts = workspace.progress.get(key), _MemberParts()
+    earlier = workspace.progress.get(key)
+    parts = _MemberParts()
     if earlier and earlier.is_done and isinstance(done := earlier.notes, _MemberParts):
         parts = replace(done, results=done.results.copy(), changed=done.changed.copy())
-    keys, rule = parts.split(operations, base), partial(parts.apply, copy(draft), base)
+    keys = parts.split(operations, base)
+    rule = partial(parts.apply, copy(draft), base)
     rewrite = CollectionRewrite(key, rule, [base], base, keys, None)
     members = run_rewrite(rewrite, key, notes=parts, may_pause=workspace.pauses_commands)
     if parts.changed:
@@ -280,7 +281,8 @@ class _MemberParts(Struct):
 
         The numbers are added up. If a member's result has data or a refusal, that result is used.
         """
-        numbers, others = [0] * count, {}
+        numbers = [0] * count
+        others = {}
         for (at, _, _), result in self.results.items():
             numbers[at] += result.number
             if result.packed or result.refusal:

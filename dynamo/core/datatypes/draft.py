@@ -200,12 +200,14 @@ class Draft(ListEditor):
             incarnation for incarnation in self.expired if self._spares(incarnation.root)
         ]
         if self.content is None or not self._spares(self.content.root):
-            self.content, self.has_deleted = None, True
+            self.content = None
+            self.has_deleted = True
         return int(existed)
 
     def _set_text(self, setting: SetText) -> Result:
         packed = self._packed_string() if setting.returns_old else b""
-        old, at_ms = self.content, self._instant_ms(setting)
+        old = self.content
+        at_ms = self._instant_ms(setting)
         if setting.only_if == ("present" if old is None else "missing"):
             return Result(0, packed)
         is_claim = setting.only_if == "missing" and not self.update_context.is_ordered
@@ -274,7 +276,8 @@ class Draft(ListEditor):
         if self.content.kind is Kind.OBJECT:
             raise OperationRefused(Refusal.WRONG_KIND, PLAIN_OBJECT)
         at_ms = self._instant_ms(touch)
-        old, new = self.content.expiry_ms, math.inf if at_ms is None else at_ms
+        old = self.content.expiry_ms
+        new = math.inf if at_ms is None else at_ms
         holds = {
             "lasting": old == math.inf,
             "expiring": old < math.inf,
@@ -310,7 +313,8 @@ class Draft(ListEditor):
         Also drop content that had expired before the winner created the key anew. That content was
         kept because a delayed TTL extension could have revived it.
         """
-        incarnations, dot = [*filter(None, (*self.expired, self.content))], (won.actor, won.counter)
+        incarnations = [*filter(None, (*self.expired, self.content))]
+        dot = (won.actor, won.counter)
         for incarnation in incarnations:
             for name, node in [
                 (None, incarnation.root),
@@ -324,7 +328,8 @@ class Draft(ListEditor):
                 if (claim := claims.get(dot)) is None:
                     continue
                 others = (entry for entry in node.entries if entry is not claim)
-                node.entries, self.is_changed = (replace(claim, is_confirmed=True), *others), True
+                node.entries = (replace(claim, is_confirmed=True), *others)
+                self.is_changed = True
                 naming = incarnation.named_by
                 if name is None and naming and (naming.actor, naming.counter) in claims:
                     # A losing claim's expiry may have replaced the winner's, so restore it.
@@ -354,7 +359,8 @@ class Draft(ListEditor):
         ]
         node.entries = tuple(entry for entry in node.entries if entry not in rivals)
         if incarnation.expiry_ms <= winner.created_ms:
-            node.entries, node.children = (), {}
+            node.entries = ()
+            node.children = {}
         elif rivals and name is None and winner.expiry_ms < incarnation.expiry_ms:
             # Increments that were made to a losing conditional write's value expire together with
             # the winner's value.

@@ -133,7 +133,8 @@ class ContentEditor:
         return number + by
 
     def _assign(self, assign: Assign) -> int:
-        old, is_claim = self._find(assign.kind, assign.path).children, assign.only_if_missing
+        old = self._find(assign.kind, assign.path).children
+        is_claim = assign.only_if_missing
         fields = {
             name: ContentNode(
                 (self._text(text, old.get(name) or ContentNode(), is_claim=is_claim),)
@@ -271,10 +272,8 @@ class ContentEditor:
         members = _members_to_pop(root, Kind.SET, AtRandom(None, count, repeats=False, seed=seed))
         names = tuple(members)
         if count > BATCH_MEMBERS and type(root.children) is ChunkedMembers:
-            root.children, self.is_changed = (
-                without_named_members(root.children, members.keys()),
-                True,
-            )
+            root.children = without_named_members(root.children, members.keys())
+            self.is_changed = True
             self._remove_expired(Kind.SET, (), names)
         else:
             self._remove(Remove(Kind.SET, names))
@@ -309,7 +308,8 @@ class ContentEditor:
             or self._context is not None
         ):
             return False
-        root.children, self.is_changed = order.without_ranks(ranks), True
+        root.children = order.without_ranks(ranks)
+        self.is_changed = True
         return True
 
     # -- nodes -----------------------------------------------------------------------------------

@@ -39,7 +39,8 @@ def union(sketches: Sequence[bytes]) -> bytes:
 
 def estimate_cardinality(registers: bytes) -> int:
     """Estimate how many distinct members were added to a sketch."""
-    size, empty = len(registers), registers.count(0)
+    size = len(registers)
+    empty = registers.count(0)
     if empty == size:
         return 0
     harmonic = sum(registers.count(rank) / 2**rank for rank in range(1, _RANK_BITS + 2))
@@ -48,7 +49,8 @@ def estimate_cardinality(registers: bytes) -> int:
 
 def _sigma(share: float) -> float:
     """Ertl's sigma: the term of the harmonic sum for this fraction of empty registers."""
-    total, weight = share, 1
+    total = share
+    weight = 1
     while share:
         share *= share
         total += share * weight

@@ -98,10 +98,8 @@ def content_at_current_time(
 ) -> Content | None:
     """`content_of` at the current time, with a fast path for a key that needs no join."""
     if len(values) == 1 and values[0].datatype_state:
-        incarnations, at_ms = (
-            decode_version(values[0], workspace).incarnations,
-            values[0].expires_at_ms,
-        )
+        incarnations = decode_version(values[0], workspace).incarnations
+        at_ms = values[0].expires_at_ms
         if len(incarnations) == 1 and (at_ms is None or cluster_ms() < at_ms):
             return incarnations[0]
     return content_of(values, expiry_check_time_ms(values, cluster_ms), workspace)

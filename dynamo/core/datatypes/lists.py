@@ -84,7 +84,9 @@ class ListEditor(ContentEditor):
         self, texts: Sequence[bytes], *, at_end: bool
     ) -> tuple[int, dict[bytes, bytes]]:
         """The list's current length, and a map from new position to text for a push of `texts`."""
-        root, step, first = self._find(Kind.LIST), 1 if at_end else -1, FIRST_POSITION
+        root = self._find(Kind.LIST)
+        step = 1 if at_end else -1
+        first = FIRST_POSITION
         if length := len(root.children):
             first = int.from_bytes(self._end_name(root, at_end=at_end)[:POSITION_BYTES]) + step
         if first + step * len(texts) not in _POSITIONS:

@@ -274,7 +274,8 @@ class _StateBefore:
         exists. Once the draft has replaced the content, it is the version that the key will have
         after the update.
         """
-        is_replaced, (actor, counter) = draft.content is not self.content, draft.dot
+        is_replaced = draft.content is not self.content
+        actor, counter = draft.dot
         seen = {**replaced, actor: counter} if is_replaced else self.seen
         hashed = hash64(pack((sorted(seen.items()), draft.content is None)))[0]
         return hashed ^ self.update_context.generation
@@ -296,7 +297,8 @@ class _StateBefore:
 
         If it is too large, expired incarnations and optional counter resets are left out.
         """
-        update_context, level = self.update_context, self.update_context.encoding
+        update_context = self.update_context
+        level = self.update_context.encoding
         shown = [] if draft.content is None else [draft.content]
         if self._overlay is not None:
             shown = self._overlay.split_into_incarnations(draft.content, INCARNATIONS_MAX - 1)
@@ -335,11 +337,9 @@ class _StateBefore:
         return encode_version(least, update_context.now_ms) if is_too_large else value
 
     def _with_origins(self, version: DatatypeVersion, draft: Draft) -> DatatypeVersion:
-        versions, update_context, is_missing = (
-            self._versions,
-            self.update_context,
-            self.content is None,
-        )
+        versions = self._versions
+        update_context = self.update_context
+        is_missing = self.content is None
         ended = deletes.merge_cancellations(versions)
         if draft.has_deleted and update_context.deletes_win:
             ended = deletes.cancellations_after_delete(
@@ -399,7 +399,10 @@ def _results(
 
     An atomic update stops at the first refusal.
     """
-    results, told_bytes, copied_bytes, work = [], 0, 0, WorkCounter()
+    results = []
+    told_bytes = 0
+    copied_bytes = 0
+    work = WorkCounter()
     if is_group := type(update) is GroupUpdate:
         if not draft.update_context.is_ordered:
             raise BadRequest("only ordered commands can be grouped into one update")

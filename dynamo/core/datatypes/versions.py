@@ -132,13 +132,12 @@ def encode_version(version: DatatypeVersion, now_ms: int) -> Value:
         state = state, first_ms
     for incarnation in incarnations:
         if type(incarnation.root.children) is ChunkedMembers:
-            body, form = _pack_head(incarnations), CHUNKED
+            body = _pack_head(incarnations)
+            form = CHUNKED
             break
     else:
-        body, form = (
-            pack(incarnations if level >= 3 else incarnations[-1]) if incarnations else b"",
-            "",
-        )
+        body = pack(incarnations if level >= 3 else incarnations[-1]) if incarnations else b""
+        form = ""
     packed = pack(stamp) + pack(state) if stamp else pack(state)
     return make_value(body, form, "", (), (), (), now_ms, last_ms, packed, not incarnations)
 
@@ -171,10 +170,12 @@ def decode_version(value: Value, workspace: ChunkWorkspace | None = None) -> Dat
 
 def _parts_of(value: Value) -> tuple[bytes, int, bytes]:
     """Split a value's `datatype_state` into (stamp, format level, encoded state)."""
-    stamp, state = b"", value.datatype_state
+    stamp = b""
+    state = value.datatype_state
     if len(state) > 1 and state[0] == STAMPED:
         end = 2 + state[1]
-        stamp, state = state[2:end], state[end:]
+        stamp = state[2:end]
+        state = state[end:]
     return stamp, _LEVEL_BY_FIRST_BYTE.get(state[:1], 2), state
 
 

@@ -88,7 +88,8 @@ def bucket_entries_of(
     registry: PropertyRegistry, selection: KeySelection, level: int = LEVEL_MAX
 ) -> list[BucketEntry]:
     """The properties of the selected bucket types and buckets, for a dump's header."""
-    found, entries = selected_bucket_properties(registry, selection), []
+    found = selected_bucket_properties(registry, selection)
+    entries = []
     for name, properties in found.items():
         changes = registry.stored_changes(name)
         own = changes if name.bucket else _type_properties(properties, level)
@@ -174,7 +175,8 @@ def plan_restore(
         defaults = made.per_bucket.get(name.bucket_type, {})
         if not (defaults or name in dumped or name in here or name == selected):
             continue
-        given, inherited = dumped.get(name, {}), made.missing.get(its_type, {})
+        given = dumped.get(name, {})
+        inherited = made.missing.get(its_type, {})
         base = registry.properties_even_if_inactive(its_type)
         known = here.get(name, base)
         if known is not None:

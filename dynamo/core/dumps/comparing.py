@@ -71,7 +71,8 @@ class _KeepIfClashing(Struct, frozen=True):
         dumped, live = nodes
         if dumped is None or live is None:
             return None
-        old, new = self._changes(dumped), self._changes(live)
+        old = self._changes(dumped)
+        new = self._changes(live)
         # Live increments can be added to a dumped number. After any other live change, the member
         # must keep its live value, which conflicts with dumped increments or another dumped value.
         only_adds = all(isinstance(entry, ActorTotal | ActorScoreTotal) for entry in new.entries)

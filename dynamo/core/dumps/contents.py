@@ -222,7 +222,8 @@ class DumpPage(Struct, frozen=True):
 
     def concatenate(self, more: "DumpPage") -> "DumpPage":
         """This page and the next as one."""
-        may_lack, pieces = self.may_lack or more.may_lack, self.pieces + more.pieces
+        may_lack = self.may_lack or more.may_lack
+        pieces = self.pieces + more.pieces
         return DumpPage(
             self.keys + more.keys, self.states + more.states, more.cursor, may_lack, pieces
         )

@@ -98,10 +98,8 @@ def check_join_cost(values: Sequence[Value]) -> None:
         if version.level > 2
         for incarnation in version.incarnations
     }
-    unvisited, steps = (
-        [[incarnation.root for incarnation in incarnations]],
-        len(beginnings) * len(incarnations) ** 2,
-    )
+    unvisited = [[incarnation.root for incarnation in incarnations]]
+    steps = len(beginnings) * len(incarnations) ** 2
     while unvisited:
         nodes = unvisited.pop()  # the siblings' nodes at one path
         entries = [entry for node in nodes for entry in node.entries]

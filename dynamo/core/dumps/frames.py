@@ -70,7 +70,8 @@ class FrameReader:
             raise CodecError("the file was not created by `dynamo dump`")
         if line not in FIRST_LINES.values():
             raise CodecError(f"dump format {line[len(_NAME) :]!r} is not supported by this version")
-        self.offset, self.checksum = len(line), line
+        self.offset = len(line)
+        self.checksum = line
         self.header = self._next_frame(DumpHeader)
 
     def read_pages(self) -> Iterator[DumpPage]:

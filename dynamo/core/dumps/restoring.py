@@ -202,7 +202,8 @@ class _DecodedState(Struct, frozen=True):
                 value for _, value in visible_values(state, conflicts) if value.is_alive(now_ms)
             ]
             return _DecodedState(state, values, shown, None, state.version_vector())
-        content, seen = content_of(values, now_ms, workspace), state.version_vector()
+        content = content_of(values, now_ms, workspace)
+        seen = state.version_vector()
         shown = [value for value in values if content and value.is_alive(now_ms)]
         if all(value.datatype_state and not value.deleted for value in values):
             seen = reduce(join_contexts, [version.seen for version in datatype_versions_of(values)])
@@ -233,7 +234,8 @@ def _may_be_older_copy(old: _DecodedState, live: _DecodedState) -> bool:
     """Whether the live content may come from an older dump, although its clock covers this one."""
     if live.content is not None:
         return not _covers(live.content_clock, old.content_clock)
-    dumped_clock, copies_ms = old.stored.version_vector(), []
+    dumped_clock = old.stored.version_vector()
+    copies_ms = []
     for dot, value in live.stored.dots():
         version = consistent_version_of(value)
         actor, counter = version or dot

@@ -21,7 +21,8 @@ def expected_chunk_ids(awaited: Sequence[ChunkId], chunks: Iterable[bytes]) -> l
     Raises:
         CodecError: one is malformed, or nothing has referred to it.
     """
-    left, seen = dict.fromkeys(awaited), set()
+    left = dict.fromkeys(awaited)
+    seen = set()
     for data in chunks:
         if (chunk_id := chunk_id_of(data)) not in left or len(left) > AWAITED_MAX:
             raise CodecError(_OUT_OF_ORDER)
@@ -45,7 +46,8 @@ class ChunkOrderChecker:
         whole = set()
         for piece in page.pieces:
             if piece.is_first:
-                self._name, self._awaited_chunks = (piece.key, *piece.roots), piece.roots
+                self._name = (piece.key, *piece.roots)
+                self._awaited_chunks = piece.roots
             if self._name != (piece.key, *piece.roots):
                 raise CodecError(_OUT_OF_ORDER)
             self._awaited_chunks = expected_chunk_ids(self._awaited_chunks, piece.chunks)

@@ -61,7 +61,8 @@ class DumpVerifier:
         for key, state in zip(page.keys, page.states, strict=True):
             parts[key].keys.append(key)
             parts[key].states.append(state)
-        trial, errors = copy.copy(self), {}
+        trial = copy.copy(self)
+        errors = {}
         for key, part in parts.items():
             try:
                 trial.verify_page(part)

@@ -128,10 +128,8 @@ class SessionState:
         version = 2 if any(entry.home for entry in self._entries.values()) else 1
         size_bytes = 2
         for name, (context, primaries, home) in reversed(self._entries.items()):
-            encoded, end = (
-                encode_context(context),
-                (home or _NO_HOME)[: _HOME_BYTES_OF_VERSION[version]],
-            )
+            encoded = encode_context(context)
+            end = (home or _NO_HOME)[: _HOME_BYTES_OF_VERSION[version]]
             size_bytes += _ENTRY.size + len(encoded) + len(end)
             if len(entries) == KEYS_MAX or (entries and size_bytes > BYTES_MAX):
                 break
@@ -179,11 +177,14 @@ def _context_of(clock: DottedVersionVector) -> Context:
 def _entries_in(token: str) -> list[tuple[bytes, SessionEntry]]:
     data = base64.b64decode(token + "=" * (-len(token) % 4), b"-_", validate=True)
     version, count = data[:2]
-    entries, at, home_bytes = [], 2, _HOME_BYTES_OF_VERSION.get(version, 0)
+    entries = []
+    at = 2
+    home_bytes = _HOME_BYTES_OF_VERSION.get(version, 0)
     for _ in range(count):
         name, primaries, size_bytes = _ENTRY.unpack_from(data, at)
         end = at + _ENTRY.size + size_bytes
-        context, home = decode_context(data[end - size_bytes : end]), data[end : end + home_bytes]
+        context = decode_context(data[end - size_bytes : end])
+        home = data[end : end + home_bytes]
         entries.append((name, SessionEntry(context, primaries, b"" if home == _NO_HOME else home)))
         at = end + home_bytes
     if version not in _HOME_BYTES_OF_VERSION or at != len(data):

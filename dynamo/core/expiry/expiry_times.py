@@ -84,7 +84,8 @@ def _ended_with_winners(values: list[tuple[Dot, Value]]) -> list[tuple[Dot, Valu
     """
     if not any(value.policy is Conflicts.LATEST for _, value in values):
         return values
-    left, until_ms = dict(values), NEVER_MS
+    left = dict(values)
+    until_ms = NEVER_MS
     for dot, value in sorted(values, key=newest_value_sort_key, reverse=True):
         if value.is_kept_as_sibling:
             continue

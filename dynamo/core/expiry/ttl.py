@@ -66,5 +66,6 @@ def lifetime_of(properties: Mapping[str, object]) -> Lifetime:
 
     Releases at feature level 1 stored these properties unchecked, so invalid values are ignored.
     """
-    ttl_s, jitter = properties.get("ttl_s"), properties.get("ttl_jitter")
+    ttl_s = properties.get("ttl_s")
+    jitter = properties.get("ttl_jitter")
     return Lifetime(ttl_s if is_ttl(ttl_s) else 0, jitter if is_jitter(jitter) else 0)

@@ -81,7 +81,8 @@ class Generation(NamedTuple):
 
 def decode_generation(fact: Fact) -> Generation:
     """The inverse of `Generation.to_fact`. Raises `CodecError` if the fact is malformed."""
-    kind, bucket = fact.name[:1], fact.name[1:]
+    kind = fact.name[:1]
+    bucket = fact.name[1:]
     is_bucket = check_encoded_key(bucket + b"k")[1] == len(bucket)
     if kind != GENERATION or not is_bucket or len(fact.version) != _VERSION.size or fact.body:
         raise CodecError("invalid bucket generation record")
@@ -159,7 +160,9 @@ class GenerationRegistry:
         under which a write concurrent with the join may have left a key. After sharing ends, the
         low bytes are all ones, so that no earlier failed flush has a higher number.
         """
-        region_config, origin, bits = self._regions.region_config, b"", 8 * _ORIGIN_BYTES
+        region_config = self._regions.region_config
+        origin = b""
+        bits = 8 * _ORIGIN_BYTES
         if share := region_config.share_of(generation.bucket):
             origin = share.origin[:_ORIGIN_BYTES]
         elif any(

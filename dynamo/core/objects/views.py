@@ -97,7 +97,8 @@ def object_view_of(
             is_typed = True
     if not (may_expire or is_typed):
         return ObjectView(values, context, exists, state, by_stand_ins)
-    now_ms, content = expiry_check_time_ms((value for _, value in values), cluster_ms), None
+    now_ms = expiry_check_time_ms((value for _, value in values), cluster_ms)
+    content = None
     if is_typed:
         values, content = join_datatype_siblings(state, now_ms, seen)
     selected = next(iter(seen.answers.values())) if seen and seen.answers else None

@@ -84,7 +84,8 @@ def term_query(bucket: Bucket, field: bytes, first: bytes, last: bytes) -> Range
     Raises:
         BadRequest: the field has no known type, or a term is not of that type.
     """
-    encoded, field = encode_bucket(bucket), field.lower()
+    encoded = encode_bucket(bucket)
+    field = field.lower()
     if field == b"$bucket":
         return RangeQuery(encoded)
     if field == b"$key":

@@ -80,7 +80,8 @@ class TermPattern:
             schema = core_schema.str_schema(pattern=in_rust, regex_engine="rust-regex")
             self._accepts = SchemaValidator(schema).isinstance_python
         except (ValueError, SchemaError) as error:
-            shown, why = pattern[:200].decode(errors="replace"), str(error).rpartition(": ")[2]
+            shown = pattern[:200].decode(errors="replace")
+            why = str(error).rpartition(": ")[2]
             raise BadRequest(f'Invalid term regular expression "{shown}" : {why}') from error
 
     def is_found_in(self, term: bytes) -> bool:
@@ -92,7 +93,8 @@ def _translate_pattern(pattern: str) -> tuple[str, int]:
     """The pattern in Rust's syntax and without captures, and its number of items."""
     parts: list[str] = []
     # The item count of each open group, and of the last atom, which a quantifier would repeat.
-    counts, last = [0], 0
+    counts = [0]
+    last = 0
     for token in _TOKEN.finditer(pattern):
         if token["repeats"]:
             parts.append(token[0])

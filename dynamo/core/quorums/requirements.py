@@ -220,10 +220,8 @@ def _requirements(quorum: ReadQuorum | WriteQuorum) -> tuple[QuorumRequirement, 
             QuorumRequirement("DW", quorum.preferred_acks, is_optional=True),
         ]
     else:
-        primaries, nodes = (
-            QuorumRequirement("PR", quorum.pr, True),
-            QuorumRequirement("R", max(quorum.r, 1)),
-        )
+        primaries = QuorumRequirement("PR", quorum.pr, True)
+        nodes = QuorumRequirement("R", max(quorum.r, 1))
         requirements = [primaries, nodes] if quorum.pr >= quorum.r else [nodes, primaries]
         requirements.append(confirms)
     return tuple(requirement for requirement in requirements if requirement.count > 0)

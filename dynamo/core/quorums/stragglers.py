@@ -79,7 +79,8 @@ class UsualRoundTrip:
     def record(self, round_trip_s: float, now_s: float) -> None:
         """Add a measurement."""
         if now_s >= self._window_ends_s:
-            self._previous_s, self._current_s = self._current_s, math.inf
+            self._previous_s = self._current_s
+            self._current_s = math.inf
             self._window_ends_s = now_s + USUAL_WINDOW_S
         self._current_s = min(self._current_s, round_trip_s)
 
@@ -155,7 +156,8 @@ class ProbeLog:
         Against a confirmed straggler, older replies count too, until their nodes become overdue.
         Otherwise each step of a request could wait one more round trip for new witnesses.
         """
-        from_s, witnesses = overdue.comparable_from_s(delay_s), set()
+        from_s = overdue.comparable_from_s(delay_s)
+        witnesses = set()
         for node, replies in self._replies.items():
             sent_s, received_s = replies[-1]
             is_recent = received_s > now_s - delay_s

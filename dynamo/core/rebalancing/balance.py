@@ -215,7 +215,8 @@ class _PartitionsByNode:
     """
 
     def __init__(self, table: ReplicaSlotTable) -> None:
-        self._rows, self._k = table.rows, table.k
+        self._rows = table.rows
+        self._k = table.k
         self._partitions: list[dict[tuple[int, ...], dict[int, None]]] = [{} for _ in table.loads]
         for partition in range(len(self._rows)):
             self.add(partition)
@@ -238,7 +239,8 @@ class _PartitionsByNode:
 
     def _row_kind(self, partition: int) -> tuple[int, ...]:
         """A partition's group: its first k replicas, sorted, and then its next replica."""
-        row, k = self._rows[partition], self._k
+        row = self._rows[partition]
+        k = self._k
         return *sorted(row[:k]), *row[k : k + 1]
 
 

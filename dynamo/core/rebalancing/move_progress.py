@@ -170,7 +170,8 @@ class ClusterMoveProgress:
     @property
     def members(self) -> dict[NodeId, PlacementMember]:
         """The members' placement entries, updated from their progress reports."""
-        placement, members = self.placement, {}
+        placement = self.placement
+        members = {}
         for node, seat in placement.members.items():
             if seat.state is PlacementRole.GONE and node not in placement.replica_nodes:
                 continue

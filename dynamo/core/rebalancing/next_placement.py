@@ -66,7 +66,8 @@ def _next_placement(
     may_admit: bool,
     may_switch_some: bool,
 ) -> Placement | None:
-    placement, members = survey.placement, survey.members
+    placement = survey.placement
+    members = survey.members
     if placement.is_from_token_ring:
         return (
             transitions.placement_after_token_ring(placement, members, n_vals.now)

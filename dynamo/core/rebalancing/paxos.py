@@ -245,6 +245,7 @@ class Proposal:
             latest = max(self._votes.values(), key=lambda vote: vote.accepted)
             value = self._value if latest.accepted == NO_BALLOT else latest.value
             self.request = request._replace(value=value)
-            self._votes, self._remembers_votes = {}, {}
+            self._votes = {}
+            self._remembers_votes = {}
         else:
             self.decided = request.value

@@ -174,7 +174,8 @@ class PlanPreview(msgspec.Struct, frozen=True, kw_only=True):
 
 def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> MoveStatus:
     """Summarize the progress of the current move."""
-    placement, told = survey.placement, survey.progress_by_node
+    placement = survey.placement
+    told = survey.progress_by_node
     behind = {
         partition: survey.incomplete_replicas(partition) for partition in sorted(placement.targets)
     }
@@ -182,7 +183,8 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
         node for p in behind for node in placement.incoming_replicas(p) if node in behind[p]
     )
     waits = _waits(survey, behind)
-    each_bytes, pace = estimate_replica_bytes(placement, told), median_copy_bytes_per_s(told)
+    each_bytes = estimate_replica_bytes(placement, told)
+    pace = median_copy_bytes_per_s(told)
     # The time per copy in earlier moves, used until a node has finished its first copy.
     earlier_s = each_bytes / pace if pace else 0.0
     paces_s = {node: (told[node].copy_s or earlier_s) if node in told else 0.0 for node in left}
@@ -219,7 +221,8 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
 
 def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress]) -> PlanPreview:
     """The preview of a plan whose resulting placement is `after`."""
-    incoming, each_bytes = _incoming_counts(after), estimate_replica_bytes(after, told)
+    incoming = _incoming_counts(after)
+    each_bytes = estimate_replica_bytes(after, told)
     measured = median_copy_bytes_per_s(told)
     bytes_per_s = measured or ASSUMED_BYTES_PER_S
     return PlanPreview(
@@ -240,7 +243,8 @@ def node_shares_of(placement: Placement, told: Mapping[NodeId, MoveProgress]) ->
     """Each member's copies and bytes, now and after the move."""
     now = Counter(node for nodes in placement.replicas for node in nodes)
     then = Counter(node for nodes in placement.target_replicas for node in nodes)
-    incoming, each_bytes = _incoming_counts(placement), estimate_replica_bytes(placement, told)
+    incoming = _incoming_counts(placement)
+    each_bytes = estimate_replica_bytes(placement, told)
     live = (nodes - placement.departed_members for nodes in _holders(placement, told))
     last = Counter(node for nodes in live if len(nodes) == 1 for node in nodes)
     return [
@@ -285,7 +289,8 @@ def _holders(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[
 
 def _expected_loads(survey: ClusterMoveProgress) -> list[NodeShare]:
     """`node_shares_of`, including the arrivals and removals that are not in the placement yet."""
-    arriving, members = survey.admissible_nodes, {**survey.placement.members}
+    arriving = survey.admissible_nodes
+    members = {**survey.placement.members}
     for node in members.keys() & survey.removed:
         members[node] = members[node]._replace(state=PlacementRole.GONE)
     return [
@@ -312,7 +317,8 @@ def _describe_move(placement: Placement, partition: int, behind: int) -> Move:
 
 
 def _waits(survey: ClusterMoveProgress, behind: Mapping[int, list[NodeId]]) -> list[MoveBlocker]:
-    held_up, reasons = Counter[NodeId](), dict[NodeId, str]()
+    held_up = Counter[NodeId]()
+    reasons = dict[NodeId, str]()
     for partition, nodes in behind.items():
         if nodes:
             found = _obstacles(survey, partition, nodes)
@@ -341,10 +347,8 @@ def _obstacles(
     survey: ClusterMoveProgress, partition: int, behind: list[NodeId]
 ) -> dict[NodeId, str]:
     """The nodes that block a partition's move, each with the reason."""
-    told, old = (
-        survey.progress_by_node,
-        {*copy_sources_of(survey.placement, partition)} - survey.removed,
-    )
+    told = survey.progress_by_node
+    old = {*copy_sources_of(survey.placement, partition)} - survey.removed
     if silent := old.union(behind) - told.keys() - survey.removed:
         return dict.fromkeys(silent, "does not answer")
     found = {}

@@ -80,7 +80,8 @@ def begin_rebalance(
         successors: for each replaced member, the node that takes its replica slots.
         alignment: which copies to place in lanes.
     """
-    loads, wanted = _member_loads(members), [*placement.target_replicas]
+    loads = _member_loads(members)
+    wanted = [*placement.target_replicas]
     # Cancel a running move if a target node no longer takes partitions, or now replaces another
     # member and so gets that member's slots instead.
     receivers = {*loads, *successors} - {*successors.values()}
@@ -146,7 +147,9 @@ def finish_moves(placement: Placement, members: Members, partitions: Collection[
     """The next placement, in which only the new replicas serve these partitions."""
     assert placement.queued.isdisjoint(partitions), "a move is joint before it ends"
     after = with_members(placement, members)
-    replicas, changed, targets = [*after.replicas], [*after.changed], {**after.targets}
+    replicas = [*after.replicas]
+    changed = [*after.changed]
+    targets = {**after.targets}
     for partition in partitions:
         replicas[partition] = targets.pop(partition)
         changed[partition] = after.epoch

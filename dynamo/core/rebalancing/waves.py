@@ -56,7 +56,8 @@ def split_into_waves(after: Placement, survey: ClusterMoveProgress, bytes_max: i
         WAVE_COPIES_MIN,
     )
     copies = Counter[tuple[NodeId, bool]]()
-    queued, changed = set(), [*after.changed]
+    queued = set()
+    changed = [*after.changed]
     for partition in sorted(after.targets, key=lambda p: (p not in before.joint_replicas, p)):
         can_end = _can_finish_move(after, partition, survey.progress_by_node)
         waves = [(node, can_end) for node in after.incoming_replicas(partition)]
@@ -88,8 +89,10 @@ def _can_finish_move(
 
 def _awaits_chunks(after: Placement, partition: int, survey: ClusterMoveProgress) -> bool:
     """Whether a partition's move should wait until its new replicas have its chunks."""
-    before, told = survey.placement, survey.progress_by_node
-    old, new = after.replicas[partition], after.targets[partition]
+    before = survey.placement
+    told = survey.progress_by_node
+    old = after.replicas[partition]
+    new = after.targets[partition]
     if partition in after.resizing or before.joint_replicas.get(partition) == new:
         return False
     # When a dead node is replaced, wait for the chunks only if that keeps writes working. It makes

@@ -372,17 +372,20 @@ def _conflict(
     region_config: RegionConfig, share: Share, region: RegionId, other: Share, *, is_foreign: bool
 ) -> str:
     """Why `share` is incompatible with another region's entry `other`; "" if it is not."""
-    name, before = region_config.name_of(region), region_config.shares.get(share.origin)
+    name = region_config.name_of(region)
+    before = region_config.shares.get(share.origin)
     if other.origin != share.origin or is_foreign:
         return (
             f"{name} has an independent copy, which may hold deleted values. Run `dynamo region"
             f" unshare` in {name} and delete the keys there; then share it here first"
         )
     if other.conflicts != share.conflicts:
-        here, there = _POLICIES[share.conflicts], _POLICIES[other.conflicts]
+        here = _POLICIES[share.conflicts]
+        there = _POLICIES[other.conflicts]
         return f"it uses {here} here, but {there} in {name}"
     if other.datatype != share.datatype:
-        here, there = share.datatype or "none", other.datatype or "none"
+        here = share.datatype or "none"
+        there = other.datatype or "none"
         return f"its data type is {here} here, but {there!s:.40} in {name}"
     # The region that takes over conditional writes must change its config last, so that two regions
     # never decide them at the same time.

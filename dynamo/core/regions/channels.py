@@ -71,7 +71,8 @@ class SharedChannels:
 
     def change_fact(self, region_config: RegionConfig, asked: ChannelSharing) -> Fact:
         """The fact to gossip that shares or unshares a prefix. Raises `BadRequest` if invalid."""
-        prefix, shares = asked.prefix.encode(), self.regions_by_prefix(region_config)
+        prefix = asked.prefix.encode()
+        shares = self.regions_by_prefix(region_config)
         if not asked.among and prefix not in shares:
             raise BadRequest(
                 "this prefix is not shared: run `dynamo region status` to list the shares"

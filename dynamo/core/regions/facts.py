@@ -116,10 +116,8 @@ def join_region_facts(first: Fact, second: Fact) -> Fact:
             decode_region_record(second.body, RegionConfig),
         ).to_fact()
     if first.name == ROLLBACK_COUNTERS:
-        ours, theirs = (
-            decode_region_record(first.body, RollbackCounters),
-            decode_region_record(second.body, RollbackCounters),
-        )
+        ours = decode_region_record(first.body, RollbackCounters)
+        theirs = decode_region_record(second.body, RollbackCounters)
         return RollbackCounters(
             max(ours.own, theirs.own), merge_mappings(ours.stored, theirs.stored, max)
         ).to_fact()
@@ -200,7 +198,8 @@ class RegionFacts:
         Raises:
             BadRequest: the key's bucket is shared, and another region or none decides them.
         """
-        region_config, share = self.region_config, self.region_config.share_of(key)
+        region_config = self.region_config
+        share = self.region_config.share_of(key)
         if share is not None and share.claims not in (EACH, region_config.me):
             where = f"send it to {region_config.name_of(share.claims)}, or " if share.claims else ""
             raise BadRequest(

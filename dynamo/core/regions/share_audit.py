@@ -35,7 +35,8 @@ def audit_share(registry: PropertyRegistry, share: Share) -> Iterator[Contradict
             )
             continue
         if properties.datatype != share.datatype:
-            name, agreed = "datatype", f"the data type {share.datatype or 'none'!r}"
+            name = "datatype"
+            agreed = f"the data type {share.datatype or 'none'!r}"
         elif properties.conflicts != share.conflicts:
             agreed = f"the conflict policy {_POLICY_NAMES[share.conflicts]}"
             name = "allow_mult"

@@ -82,7 +82,8 @@ class ActorNames:
 
     def name_dot(self, dot: Dot) -> NamedDot:
         """The dot with the name of its actor, which must be one of this key's actors."""
-        actor, node = dot.actor, self._nodes.get(dot.actor)
+        actor = dot.actor
+        node = self._nodes.get(dot.actor)
         name = node or self._origins.region_of(actor)
         if not name and looks_like_cancellation(dot):
             name = f"retry#{actor.hex()}"

@@ -44,7 +44,8 @@ def siblings_and_clock_of(
     names = ActorNames(state.entries, origins)
     visible = {dot for dot, _ in visible_values(state, conflicts)}
     stored = summarize_copy(encode_siblings(state), now_ms).siblings()
-    shown, hidden = list[Sibling](), list[Sibling]()
+    shown = list[Sibling]()
+    hidden = list[Sibling]()
     for dot in sorted(stored, key=lambda dot: (stored[dot].modified_at_ms, dot)):
         (shown if dot in visible else hidden).append(
             replace(stored[dot], named_dot=names.name_dot(dot))

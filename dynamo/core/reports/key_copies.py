@@ -201,11 +201,11 @@ def _first_members(
         incarnations = decode_version(
             value, None if chunks is None else ChunkWorkspace(chunks)
         ).incarnations
-        content, first = (
+        content = (
             combine_incarnations(visible_incarnations(incarnations, now_ms, now_ms))
-            or incarnations[-1],
-            {},
+            or incarnations[-1]
         )
+        first = {}
         for name, member in member_order_of(content.root, content.kind).members_from(0):
             first[name] = member
             if (bytes_max := bytes_max - len(name) - len(pack(member)) - _MEMBER_BYTES) < 0:
@@ -218,7 +218,8 @@ def _sibling(
     value: Value, data: Encoded, bytes_max: int, now_ms: int, chunks: ChunkSource | None
 ) -> Sibling:
     members = None
-    size_bytes, datatype = uncompressed_bytes(data), ""
+    size_bytes = uncompressed_bytes(data)
+    datatype = ""
     if value.datatype_state and (incarnations := decode_version(value).incarnations):
         content = (
             combine_incarnations(visible_incarnations(incarnations, now_ms, now_ms))
@@ -230,7 +231,8 @@ def _sibling(
         value = render_value(value, content)
         if not is_chunked(content.root) and members == len(content.root.children):
             members = None
-        size_bytes, datatype = len(value.body), content.kind.value
+        size_bytes = len(value.body)
+        datatype = content.kind.value
     is_whole = size_bytes <= bytes_max and members is None
     chars_max = None if is_whole else _TYPE_CHARS_MAX
     links = value.links if is_whole else ()
@@ -283,7 +285,8 @@ def compare_copies(
     ]
 
     def copy(node: NodeId, target: NodeId | None) -> Copy:
-        role, asked = _role(node, target, route), (node, target) in asked_slots
+        role = _role(node, target, route)
+        asked = (node, target) in asked_slots
         excerpt = excerpts.get((node, target))
         if excerpt is None:
             absent: Final = "unknown" if held.get(node) is None else "missing"

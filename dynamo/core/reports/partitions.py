@@ -91,7 +91,8 @@ def buckets_in_use(
     registry: PropertyRegistry, vitals: Iterable[LocalHealthReport | None]
 ) -> dict[Bucket, Properties]:
     """The bucket types and buckets that the health verdict covers; the Redis type only if used."""
-    found, redis = registry.properties_in_use(), Bucket(REDIS_TYPE, b"")
+    found = registry.properties_in_use()
+    redis = Bucket(REDIS_TYPE, b"")
     answers = {node_vitals.has_redis_use for node_vitals in vitals if node_vitals}
     if answers == {False} and registry.is_built_in_type(REDIS_TYPE):
         return {

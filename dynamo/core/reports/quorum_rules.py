@@ -72,9 +72,11 @@ def _after_a_failure(supply: _UsableMachines) -> list[_UsableMachines]:
 def _meets_quorum(supply: _UsableMachines, quorum: _Quorum, machines_max: int) -> bool:
     if isinstance(quorum, ReadQuorum):
         # A stand-in lacks the keys that were written before the failure.
-        primaries_min, has_stand_ins = quorum.pr, quorum.sloppy and quorum.notfound_ok
+        primaries_min = quorum.pr
+        has_stand_ins = quorum.sloppy and quorum.notfound_ok
     else:
-        primaries_min, has_stand_ins = quorum.pw, quorum.sloppy
+        primaries_min = quorum.pw
+        has_stand_ins = quorum.sloppy
     if machines_max:
         needed = max(quorum.required_acks, quorum.node_confirms)
         if not (
@@ -152,7 +154,8 @@ def _supplies(
         others = Counter(sizes.values()) - Counter(size for size, _ in kind)
         return (*(machine for _, machine in kind), *(_Machine(0, 0, n) for n in others.elements()))
 
-    kinds, supplies = Counter[_MachineLayout](), Counter[_UsableMachines]()
+    kinds = Counter[_MachineLayout]()
+    supplies = Counter[_UsableMachines]()
     for nodes, partitions in sets.items():
         kinds[kind_of(nodes)] += partitions
     for kind, partitions in kinds.items():
@@ -220,7 +223,8 @@ class QuorumOutlook:
 
         The nodes in `lost` are not usable.
         """
-        situation, machines = self._evidence.situation, self._evidence.machines
+        situation = self._evidence.situation
+        machines = self._evidence.machines
         up = {health.node for health in situation.nodes} - lost
         staying = {health.node for health in situation.nodes if health.state in _STAND_IN_STATES}
         return {
@@ -249,7 +253,8 @@ class QuorumOutlook:
         return is_total
 
     def _describe_working(self, is_total: _FailingRequests) -> str:
-        by_quorums, hit = self._evidence.situation.quorums, {quorums for _, quorums in is_total}
+        by_quorums = self._evidence.situation.quorums
+        hit = {quorums for _, quorums in is_total}
         if names := [name for quorums in by_quorums.keys() - hit for name in by_quorums[quorums]]:
             return f"reads and writes in {list_nodes(names, 'types and buckets')}"
         if kinds := {"reads", "writes"} - {kind for kind, _ in is_total}:
@@ -260,7 +265,8 @@ class QuorumOutlook:
         by_quorums = self._evidence.situation.quorums
         if not is_total:
             return ""
-        kinds, hit = sorted({kind for kind, _ in is_total}), {quorums for _, quorums in is_total}
+        kinds = sorted({kind for kind, _ in is_total})
+        hit = {quorums for _, quorums in is_total}
         extent = "all" if sum(is_total.values()) == len(kinds) * len(hit) else "some"
         names = [name for quorums in hit for name in by_quorums[quorums]]
         where = (

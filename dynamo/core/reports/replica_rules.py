@@ -192,7 +192,8 @@ def move_findings(seen: HealthSummary) -> Iterator[Finding]:
 def refill_rate_findings(seen: HealthSummary) -> Iterator[Finding]:
     """How fast the nodes that lost their disks get their data back."""
     for node in sorted(seen.nodes_where(lambda vitals: vitals.refill_bytes_per_s)):
-        rate, left_s = seen.vitals[node].refill_bytes_per_s, seen.vitals[node].refill_left_s
+        rate = seen.vitals[node].refill_bytes_per_s
+        left_s = seen.vitals[node].refill_left_s
         message = f"{node} is being rebuilt at "
         message += f"{rate / 1e6:.1f} MB/s" if rate >= 1e6 else f"{rate / 1e3:.1f} kB/s"
         message += f", with about {format_duration(left_s)} remaining." if left_s else "."
@@ -226,7 +227,8 @@ def _hints_text(seen: HealthSummary, targets: Set[NodeId]) -> str:
 
 def healthy_finding(seen: HealthSummary) -> Finding:
     """The finding to report when no health rule has found anything."""
-    nodes, most = len(seen.situation.nodes), max(seen.live)
+    nodes = len(seen.situation.nodes)
+    most = max(seen.live)
     if len(seen.nodes_where(lambda vitals: vitals.is_empty)) == nodes:
         message = "No data has been stored yet."
         return Finding(Severity.OK, "Ready", message, _NOT_NEEDED, "Store your first key.")

@@ -144,7 +144,8 @@ def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Tra
     """Add up the traffic of all nodes."""
     told = {node: report for node, report in reports.items() if report is not None}
     requests = [(node, request) for node, report in told.items() for request in report.notable]
-    shown, kinds = [], Counter[bool]()
+    shown = []
+    kinds = Counter[bool]()
     for node, request in sorted(requests, key=lambda pair: pair[1].age_ms):
         kinds[request.error is None] += 1
         if kinds[request.error is None] <= REQUESTS_MAX:

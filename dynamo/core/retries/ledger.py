@@ -113,7 +113,8 @@ def check_ledger(ledger: bytes) -> None:
 
 def _offset_of_lane(ledger: bytes, key: bytes) -> int:
     """The offset of the entry for a key's lane. Without one it is 0, the offset of the horizon."""
-    lane, at = key[_SEQUENCE_BYTES:], 0
+    lane = key[_SEQUENCE_BYTES:]
+    at = 0
     while (at := ledger.find(lane, at + 1)) > 0:
         if at % _ENTRY_BYTES == 2 * _SEQUENCE_BYTES:
             return at - _SEQUENCE_BYTES

@@ -28,7 +28,9 @@ class ErrorCode(StrEnum):
     def __new__(cls, code: str, status: int, description: str) -> Self:
         """Create a member whose value is `code`."""
         member = str.__new__(cls, code)
-        member._value_, member.status, member.description = code, status, description
+        member._value_ = code
+        member.status = status
+        member.description = description
         return member
 
     BAD_REQUEST = "bad-request", 400, "The request is malformed or invalid."

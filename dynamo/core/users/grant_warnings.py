@@ -41,7 +41,8 @@ def warnings_about_user_change(
 
 
 def _warnings_about_type(grant: Grant, types: Mapping[bytes, bool]) -> Iterator[str]:
-    name, is_active = grant.bucket_type, types.get(grant.scope[0])
+    name = grant.bucket_type
+    is_active = types.get(grant.scope[0])
     if is_active is None:
         known = [type_name.decode("utf-8", "replace") for type_name in types]
         similar = difflib.get_close_matches(name[:BUCKET_TYPE_BYTES_MAX], known, n=1, cutoff=0.8)

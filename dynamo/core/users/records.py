@@ -88,7 +88,8 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
         """Merge two versions of this record, by the rules at the top of this module."""
         if self._incarnation != other._incarnation:
             return max(self, other, key=lambda record: record._incarnation)
-        ours, theirs = dict(self.entries), dict(other.entries)
+        ours = dict(self.entries)
+        theirs = dict(other.entries)
         joined = {name: max(_entry(ours, name), _entry(theirs, name)) for name in ours | theirs}
         floor = joined.get(_FLOOR)
         kept = [

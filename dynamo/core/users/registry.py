@@ -186,7 +186,8 @@ class UserRegistry:
         if change.requests_per_s is not None:
             values[_RATE] = change.requests_per_s.to_bytes(4, "big")
         record = record.with_values(values)
-        fact, used_bytes = user_fact(name, record), _used_bytes(name, record)
+        fact = user_fact(name, record)
+        used_bytes = _used_bytes(name, record)
         is_crowded = sum(self._sizes_bytes.values()) > 2 * ALL_BYTES_MAX
         if (is_crowded or len(fact.body) - used_bytes > _REVOKED_BYTES_MAX) and self._may_compact():
             fact = user_fact(name, record.without_revoked_grants())

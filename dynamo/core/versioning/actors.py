@@ -152,7 +152,8 @@ class DotGenerator:
         """Keep or replace the provisional actor, if it is still current. Returns True if kept."""
         if self._is_provisional and not is_confirmed:
             self.renew_actor()
-        is_kept, self._is_provisional = self._is_provisional, False
+        is_kept = self._is_provisional
+        self._is_provisional = False
         return is_kept
 
     def draw_extra_actor(self) -> Actor:

@@ -85,7 +85,8 @@ class AdminHandlers:
 
         It has example keys only of the buckets that the caller may list.
         """
-        credentials, logins = request.derived[credentials_in], self._api.logins
+        credentials = request.derived[credentials_in]
+        logins = self._api.logins
 
         def may_list(bucket: Bucket) -> bool:
             return bool(logins.granted_permissions(credentials, (Permission.LIST_KEYS,), bucket))
@@ -112,10 +113,8 @@ class AdminHandlers:
         trace: Trace | None,
     ) -> HttpReply:
         """GET of a key's dots and vector clock, which an ordinary quorum read finds."""
-        key, timeout_s = (
-            _key(target),
-            parameters.request_timeout_s(self._api.config.request_timeout_s),
-        )
+        key = _key(target)
+        timeout_s = parameters.request_timeout_s(self._api.config.request_timeout_s)
         no_members = ByName(None, ())  # of a large collection, read only the member count
         read = await self._api.objects.get(
             key, parameters.options, RequestScope(timeout_s, trace, parameters.session), no_members

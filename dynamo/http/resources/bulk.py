@@ -148,14 +148,17 @@ class BulkHandlers:
         failures: list[tuple[BulkResult, DynamoError]] = []
         if refusal is not None:
             failures += [(result, refusal) for result in results[allowed:]]
-        arguments, begun, now_ms = [], [], self._api.wall_ms()
+        arguments = []
+        begun = []
+        now_ms = self._api.wall_ms()
         for item, result in zip(items[:allowed], results, strict=False):
             try:
                 arguments.append(kind.to_argument(item, now_ms))
                 begun.append(result)
             except BadRequest as error:
                 failures.append((result, error.with_traceback(None)))
-        bucket, left_s = Bucket(target.bucket_type, target.bucket), deadline_s - self._clock_s()
+        bucket = Bucket(target.bucket_type, target.bucket)
+        left_s = deadline_s - self._clock_s()
         outcomes = await kind.run(bucket, arguments, parameters.options, left_s)
         for result, argument, done in zip(begun, arguments, outcomes, strict=True):
             if (
@@ -264,7 +267,8 @@ def _render_found(result: BulkResult, view: ObjectView) -> None:
     if view.values:
         result.context = view.context
     if view.exists:
-        values, now_ms = with_datatype_rendered(view).values, view.now_ms
+        values = with_datatype_rendered(view).values
+        now_ms = view.now_ms
         result.status = 200 if len(values) == 1 else 300
         result.etag = view.etag()
         result.values = [bulk_sibling_of(value, value.left_ms(now_ms)) for _, value in values]

@@ -217,7 +217,8 @@ class DatatypeHandlers:
         trace: Trace | None,
         members: MemberQuery = EVERY_MEMBER,
     ) -> Awaitable[DatatypeView]:
-        key, timeout_s = _key_of(target), self._timeout_s(parameters)
+        key = _key_of(target)
+        timeout_s = self._timeout_s(parameters)
         return self._api.datatypes.read(
             key, parameters.options, RequestScope(timeout_s, trace, parameters.session), members
         )
@@ -231,7 +232,8 @@ class DatatypeHandlers:
         *,
         returns: bool,
     ) -> Awaitable[DatatypeView]:
-        key, timeout_s = _key_of(target), self._timeout_s(parameters)
+        key = _key_of(target)
+        timeout_s = self._timeout_s(parameters)
         return self._api.datatypes.apply_operations(
             key,
             update,

@@ -35,7 +35,8 @@ def parse_member_query(query: str) -> MemberQuery:
         )
     if not is_paged:
         return EVERY_MEMBER
-    cursor, count = given.get("continuation", "0"), given.get("max_results", str(PAGE_MEMBERS_MAX))
+    cursor = given.get("continuation", "0")
+    count = given.get("max_results", str(PAGE_MEMBERS_MAX))
     if not _WHOLE.fullmatch(cursor) or int(cursor) >= 2**64:
         raise BadRequest("continuation must be the token returned with the previous page")
     if not _WHOLE.fullmatch(count) or not int(count):

@@ -63,7 +63,8 @@ class ObjectReadHandlers:
         trace: Trace | None,
     ) -> Awaitable[HttpReply]:
         """GET or HEAD of an object."""
-        api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
+        api = self._api
+        key = Key(target.bucket_type, target.bucket, target.key)
         # As in Riak, an unknown bucket type or invalid quorum takes precedence over `timeout=0`.
         if parameters.timeout_ms == 0:
             api.buckets.properties(target.bucket_type, target.bucket).read_quorum(

@@ -108,7 +108,8 @@ class ObjectWriteHandlers:
         trace: Trace | None,
     ) -> Awaitable[HttpReply]:
         """PUT or POST of an object. If the path has no key, a random one is made."""
-        api, storing = self._api, request.derived[_parse_put_headers]
+        api = self._api
+        storing = request.derived[_parse_put_headers]
         described = storing.described
         links = links_of([described.link_line], target) if described.link_line else ()
         context = _context_for(request, target)
@@ -211,7 +212,8 @@ class ObjectWriteHandlers:
         """POST to the path `touch` of an object."""
         if request.content_length:
             return text_reply(400, "a touch must not have a body: use PUT to change the value\n")
-        api, key = self._api, Key(target.bucket_type, target.bucket, target.key)
+        api = self._api
+        key = Key(target.bucket_type, target.bucket, target.key)
         if VCLOCK in request.headers and api.buckets.properties(*key[:2]).consistent:
             return text_reply(400, _TOUCH_WITH_CONTEXT)
         timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)

@@ -65,7 +65,8 @@ class _ResultRenderer:
         self._last_row = b""
 
     def render(self, rows: list[bytes]) -> list[object]:
-        field, self._last_row = self._query.field, rows[-1]
+        field = self._query.field
+        self._last_row = rows[-1]
         self._rows_left = self._rows_left and self._rows_left - len(rows)
         if self.name == "keys":
             return [name_as_text(key_name_in_row(field, row)) for row in rows]
@@ -100,11 +101,13 @@ class QueryHandlers:
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply | StreamedReply:
         """GET of the keys whose index term equals a value, or lies in a range."""
-        bucket, given = Bucket(target.bucket_type, target.bucket), parse_query(query)
+        bucket = Bucket(target.bucket_type, target.bucket)
+        given = parse_query(query)
         if not self._api.buckets.is_type_active(bucket):
             return NO_BUCKET_TYPE
         try:
-            max_rows, with_terms = _parse_max_results(given), _parse_flag("return_terms", given)
+            max_rows = _parse_max_results(given)
+            with_terms = _parse_flag("return_terms", given)
             _parse_flag("pagination_sort", given)  # only validated: results are always sorted
             completeness = Completeness() if _parse_flag("allow_partial", given) else None
         except BadRequest as error:

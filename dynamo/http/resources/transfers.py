@@ -52,7 +52,8 @@ class ImportExportHandlers:
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply:
         """GET of the bucket's limits, against which an import checks its file."""
-        api, config = self._api, self._api.config
+        api = self._api
+        config = self._api.config
         is_sloppy = (
             api.buckets.properties(target.bucket_type, target.bucket)
             .write_quorum(NO_OPTIONS)
@@ -99,11 +100,13 @@ class ImportExportHandlers:
         self, request: HttpRequest, target: PathNames, query: str
     ) -> HttpReply:
         """POST of a page of Redis keys. Each key's value and expiry are written atomically."""
-        api, (parameters, timeout_s) = self._api, self._parse_query(request, target, query)
+        api = self._api
+        parameters, timeout_s = self._parse_query(request, target, query)
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
-        now_ms, page = api.cluster_ms(), decode(body, RedisWriteBatch).writes
+        now_ms = api.cluster_ms()
+        page = decode(body, RedisWriteBatch).writes
         if len(page) > 1 and len(body) > PAGE_BYTES_MAX:
             raise BadRequest(f"a page with multiple keys must not exceed {PAGE_BYTES_MAX} bytes")
         keys = [Key(target.bucket_type, target.bucket, check_key(name)) for name, _ in page]

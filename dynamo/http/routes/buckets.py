@@ -163,7 +163,8 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
 
 
 def _type_routes(types: str) -> Iterator[HttpRoute]:
-    type_path, unknown = f"{types}/{{bucket_type}}", {"404": response_ref("UnknownType")}
+    type_path = f"{types}/{{bucket_type}}"
+    unknown = {"404": response_ref("UnknownType")}
     yield HttpRoute(
         "GET",
         types,

@@ -134,14 +134,17 @@ class HttpRoute:
 
     def openapi_operation(self, method: str) -> Json:
         """The OpenAPI operation for one of the route's methods."""
-        name, description, answers = self.name, self.description, {**_REFUSED, **self.answers}
+        name = self.name
+        description = self.description
+        answers = {**_REFUSED, **self.answers}
         answers |= {
             status: with_error_headers(response)
             for status, response in answers.items()
             if status >= "400"
         }
         if method == "HEAD":
-            name, description = f"{name}Head", f"{description} Returns only the headers."
+            name = f"{name}Head"
+            description = f"{description} Returns only the headers."
             answers = {**without_bodies(answers)}
         operation: dict[str, object] = {
             "tags": [self.tag],

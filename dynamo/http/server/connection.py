@@ -161,7 +161,8 @@ class HttpConnection(asyncio.Protocol):
         if self._task is not None:
             self._task.cancel()
         self._admitted_request = self._unwanted_body = self._task = self._wake = None
-        self._unanswered_request, self._is_busy = None, False
+        self._unanswered_request = None
+        self._is_busy = False
 
     # -- called by the freeze guard --------------------------------------------------------------
 
@@ -269,7 +270,8 @@ class HttpConnection(asyncio.Protocol):
             self._wake_task()
 
     def _on_done(self, _key_request: object) -> None:
-        request, ended = self._admitted_request, self._pending_reply.pop()
+        request = self._admitted_request
+        ended = self._pending_reply.pop()
         assert request is not None, "otherwise the key request is cancelled"
         assert type(ended) is PendingReply
         is_behind = self._transport.get_write_buffer_size()
@@ -278,7 +280,8 @@ class HttpConnection(asyncio.Protocol):
             self._pending_reply.append(reply)
             self._wake_task()
             return
-        self._admitted_request, self._is_busy = None, False
+        self._admitted_request = None
+        self._is_busy = False
         try:
             self._sender.send(request.method, reply, self._open_answer(request, reply.close))
         except Exception:
@@ -345,7 +348,8 @@ class HttpConnection(asyncio.Protocol):
         and stop sending their body.
         """
         lines = self._dispatcher.common_header_lines(request)
-        reader, body = self._reader, cast("ArrivingBody", request.content)
+        reader = self._reader
+        body = cast("ArrivingBody", request.content)
         self._unanswered_request = None
         if self in self._freezes.stale:
             self._freezes.clear_if_drained(self)
@@ -412,7 +416,8 @@ class HttpConnection(asyncio.Protocol):
 
     def _end_with(self, reply: HttpReply) -> None:
         """Refuse the next request without handling it, and close."""
-        cors, (method, origin, target) = self._dispatcher.cors, self._reader.next_request_head()
+        cors = self._dispatcher.cors
+        method, origin, target = self._reader.next_request_head()
         lines = (
             self._dispatcher.common_header_lines(None) + cors.header_lines(origin, target) + _CLOSE
         )

@@ -101,7 +101,8 @@ class RequestReader:
     def feed(self, data: bytes) -> None:
         """Parse `unparsed` and then `data`, until a request or body waits for its handler."""
         data = self.unparsed + data
-        at, end = 0, len(data)
+        at = 0
+        end = len(data)
         while at < end and not self.requests and self._parser is not None:
             size = SLICE_BYTES
             if self.arriving_body is not None:
@@ -204,7 +205,8 @@ class RequestReader:
             self._deadline_text += b", " + value
 
     def on_headers_complete(self) -> None:
-        parser, lines = self._parser, self._lines
+        parser = self._parser
+        lines = self._lines
         assert parser is not None
         self._head_ended = True
         if self._skipped_framing:

@@ -114,11 +114,13 @@ class ReplySender:
 
 def encode_reply(method: str, reply: HttpReply, lines: str) -> tuple[bytes, bytes]:
     """The head and the body of an answer, with `lines` after its own header lines."""
-    status, body = reply.status, reply.body
+    status = reply.status
+    body = reply.body
     if status >= 400:
         lines = f"{ERROR_HEADER}: {reply.error_code}\r\n{lines}"
     if status in _BODILESS:
-        head, body = f"{STATUS_LINES[status]}{reply.head}{lines}\r\n", b""
+        head = f"{STATUS_LINES[status]}{reply.head}{lines}\r\n"
+        body = b""
     else:
         head = f"{STATUS_LINES[status]}{reply.head}Content-Length: {len(body)}\r\n{lines}\r\n"
     return head.encode("utf-8", "surrogateescape"), b"" if method == "HEAD" else body

@@ -58,9 +58,11 @@ class OverloadReplies:
         dispatcher = self._dispatcher
         if (method := method_of_simple_request(data, dispatcher.epoch)) is None:
             return None
-        reply, lines = dispatcher.refuse_for_overload(method), dispatcher.common_header_lines(None)
+        reply = dispatcher.refuse_for_overload(method)
+        lines = dispatcher.common_header_lines(None)
         if lines != self._lines:
-            self._lines, self._encoded_replies = lines, {}
+            self._lines = lines
+            self._encoded_replies = {}
         if (refusal := self._encoded_replies.get((method, reply.body))) is None:
             refusal = self._encoded_replies[method, reply.body] = b"".join(
                 encode_reply(method, reply, lines)

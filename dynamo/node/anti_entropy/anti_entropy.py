@@ -258,11 +258,10 @@ class AntiEntropy(Part):
         elif not difference.ours:
             await self._pull(peer, [key])
         else:
-            theirs, ours = (
-                await self._clock_at(peer, key),
-                await self._objects.steps.run(self._clock, key),
-            )
-            lacking, ahead = not ours.covers(theirs), not theirs.covers(ours)
+            theirs = await self._clock_at(peer, key)
+            ours = await self._objects.steps.run(self._clock, key)
+            lacking = not ours.covers(theirs)
+            ahead = not theirs.covers(ours)
             if lacking:
                 await self._pull(peer, [key])
             if ahead:
@@ -292,7 +291,8 @@ class AntiEntropy(Part):
         self._counters.exchange_keys_pulled += pulled
 
     async def _push(self, peer: NodeId, key: bytes) -> None:
-        fetcher, now_s = self._objects.fetcher, asyncio.get_running_loop().time()
+        fetcher = self._objects.fetcher
+        now_s = asyncio.get_running_loop().time()
         if fetcher.would_wait(key) and not await fetcher.fetch_for_write(
             [key], now_s + self._call_timeout_s
         ):

@@ -157,7 +157,8 @@ class HashTreeRequestHandler(Part):
         return [*self._view.ring.common_partitions(self._view.me, n).get(peer, ())]
 
     def _partitions(self, request: ReadTrees | ListTreeKeys) -> Sequence[int]:
-        partitions, bits = self._view.ring.partitions, request.partitions
+        partitions = self._view.ring.partitions
+        bits = request.partitions
         if not 0 < request.n <= N_MAX:
             raise BadRequest(f"replica count must be between 1 and {N_MAX}, got {request.n}")
         if len(bits) != (partitions + 7) // 8:

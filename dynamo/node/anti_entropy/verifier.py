@@ -47,7 +47,8 @@ class LostKeyVerifier(Part):
         return [Gauge("records_unverified", meaning, self._unverified.keys.__len__)]
 
     async def _step(self) -> None:
-        keys, added = self._unverified.keys, self._unverified.added
+        keys = self._unverified.keys
+        added = self._unverified.added
         await (wait_for_event(added, RETRY_S) if keys else added.wait())
         added.clear()
         if not self._is_serving():
@@ -57,8 +58,10 @@ class LostKeyVerifier(Part):
                 await self._verify(key)
 
     async def _verify(self, key: bytes) -> None:
-        view, keys = self._view, self._unverified.keys
-        primaries, losses = view.primaries(key), keys[key]
+        view = self._view
+        keys = self._unverified.keys
+        primaries = view.primaries(key)
+        losses = keys[key]
         others = view.peers().intersection(primaries if view.me in primaries else ())
         if not (primaries and others <= view.reachable):
             return

@@ -165,8 +165,12 @@ class NodeAssembly(LowerLayers, ABC):
     def _build_background_work(
         self, planner: PlacementComputeRunner, backup: BackupInterval | None
     ) -> None:
-        ctx, view, time, stores = self.ctx, self.view, self.time, self.stores
-        send, links = self._senders.send, self.links
+        ctx = self.ctx
+        view = self.view
+        time = self.time
+        stores = self.stores
+        send = self._senders.send
+        links = self.links
         self._versions = VersionGenerator(
             ctx,
             time,
@@ -237,7 +241,9 @@ class NodeAssembly(LowerLayers, ABC):
         )
 
     def _build_requests(self) -> None:
-        ctx, view, send = self.ctx, self.view, self._senders.send
+        ctx = self.ctx
+        view = self.view
+        send = self._senders.send
         self._session_search = SessionSearch(ctx, view, self.stores, self.replica, self._senders)
         self._workspaces = ChunkWorkspaceProvider(self.chunks, ctx.tasks)
         start = self._lineage_tracker.lineage.last_start
@@ -260,8 +266,13 @@ class NodeAssembly(LowerLayers, ABC):
         return observers
 
     def _build_coordinator(self, senders: Senders, workspaces: ChunkWorkspaceProvider) -> None:
-        ctx, view, time, replica = self.ctx, self.view, self.time, self.replica
-        modes, terms, chunks = self.modes, self.terms, self.chunks
+        ctx = self.ctx
+        view = self.view
+        time = self.time
+        replica = self.replica
+        modes = self.modes
+        terms = self.terms
+        chunks = self.chunks
         self._member_reads = CollectionMemberReader(
             ctx, view, time, senders.send, chunks, workspaces
         )
@@ -332,7 +343,10 @@ class NodeAssembly(LowerLayers, ABC):
         )
 
     def _build_listings_and_dumps(self) -> None:
-        ctx, view, time, send = self.ctx, self.view, self.time, self._senders.send
+        ctx = self.ctx
+        view = self.view
+        time = self.time
+        send = self._senders.send
         self.key_lister = KeyLister(
             ctx,
             view,
@@ -363,7 +377,10 @@ class NodeAssembly(LowerLayers, ABC):
                 " nodes"
             )
 
-        ctx, view, stores, send = self.ctx, self.view, self.stores, self._senders.send
+        ctx = self.ctx
+        view = self.view
+        stores = self.stores
+        send = self._senders.send
         link = RegionLink(ctx, view, wire, self.upgrade.own_release, unfit)
         self.flusher = Flusher(view, FlushQuorum(view, send, self.links.gossip), link.call)
         local = LocalRegion(ctx, view, stores.objects, send, self._publisher, link)
@@ -383,7 +400,10 @@ class NodeAssembly(LowerLayers, ABC):
 
     def _all_parts(self) -> list[Part]:
         """List all parts of the node. Those that no other part refers to are built here."""
-        ctx, view, time, stores = self.ctx, self.view, self.time, self.stores
+        ctx = self.ctx
+        view = self.view
+        time = self.time
+        stores = self.stores
         parts = [
             ctx.tasks,
             self._facts,
@@ -449,7 +469,10 @@ class NodeAssembly(LowerLayers, ABC):
         return parts
 
     def _build_reports(self) -> None:
-        ctx, view, time, stores = self.ctx, self.view, self.time, self.stores
+        ctx = self.ctx
+        view = self.view
+        time = self.time
+        stores = self.stores
         recorder = MetricsRecorder(ctx.stats, ctx.clock_s, ctx.wall_ms)
         self.statistics = Statistics(ctx, view, self.links, recorder)
         self.statistics.add([*ctx.stats.metrics, *(m for p in self._parts for m in p.metrics())])

@@ -86,9 +86,12 @@ class LowerLayers:
         level_max: int,
     ) -> None:
         self.ctx = ctx
-        self.cluster, self.config = ctx.cluster, ctx.config
-        self.rng, self.stats = ctx.rng, ctx.stats
-        self.wall_ms, self.stopwatch_s = ctx.wall_ms, ctx.stopwatch_s
+        self.cluster = ctx.cluster
+        self.config = ctx.config
+        self.rng = ctx.rng
+        self.stats = ctx.stats
+        self.wall_ms = ctx.wall_ms
+        self.stopwatch_s = ctx.stopwatch_s
         self._level_lock = level_lock
         # The order matters: listeners are called in this order, and some parts draw from `rng`.
         self._build_stores(engine, lineage)
@@ -133,8 +136,12 @@ class LowerLayers:
         self._votes = VoteRecord(engine)
 
     def _build_links(self, wire: Wire, level_max: int) -> None:
-        ctx, view, stores = self.ctx, self.view, self.stores
-        lock, tracker, votes = self._level_lock, self._lineage_tracker, self._votes
+        ctx = self.ctx
+        view = self.view
+        stores = self.stores
+        lock = self._level_lock
+        tracker = self._lineage_tracker
+        votes = self._votes
         self.gate = MembershipGate(
             ctx, view, stores.refill, stores.engine, lock, tracker, disk=lambda: votes.disk_id
         )
@@ -145,7 +152,9 @@ class LowerLayers:
 
     def _build_senders(self) -> None:
         """Build the layers that an outgoing request passes, as listed in `peers/dispatch.py`."""
-        ctx, view, objects = self.ctx, self.view, self.stores.objects
+        ctx = self.ctx
+        view = self.view
+        objects = self.stores.objects
         state_bytes_max = ctx.config.siblings_bytes_max
         epochs = EpochSynchroniser(view, self._facts, self.links.peers)
         large = LargeStateTransfer(
@@ -164,7 +173,10 @@ class LowerLayers:
         self._senders = Senders(chunked.send, batches.send, epochs, self.stragglers)
 
     def _build_replica(self) -> None:
-        ctx, view, stores, send = self.ctx, self.view, self.stores, self.dispatch.send
+        ctx = self.ctx
+        view = self.view
+        stores = self.stores
+        send = self.dispatch.send
         self.time = ClusterTime(view, send, ctx.stopwatch_s, ctx.wall_ms)
         self.cluster_ms = self.time.now_ms
         acceptor = Acceptor(view, stores, self._level_lock, send)
@@ -173,8 +185,11 @@ class LowerLayers:
         self._guard = FlushAgreementGuard(ctx, view, self._facts, stores.refill, self.links.gossip)
 
     def _build_membership(self, level_max: int) -> None:
-        ctx, view, links = self.ctx, self.view, self.links
-        send, publisher = self._senders.send, self._publisher
+        ctx = self.ctx
+        view = self.view
+        links = self.links
+        send = self._senders.send
+        publisher = self._publisher
         self._own = OwnMemberRecord(
             ctx,
             view,

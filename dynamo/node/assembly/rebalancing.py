@@ -136,7 +136,9 @@ class RebalancingParts:
 
     def _progress(self) -> MoveProgress:
         self.voter.store_disk_id()
-        seat, copying, size = self._seat, self.incoming_moves, self._engine.size
+        seat = self._seat
+        copying = self.incoming_moves
+        size = self._engine.size
         if self._awaits_level:
             seat = PlacementMember(max(seat.weight, 1), seat.zone, state=PlacementRole.WAITS)
         may_share_disk = seat.machine and self._view.level >= Feature.MACHINE_QUORUMS.level
@@ -188,7 +190,8 @@ class RebalancingParts:
         `membership/cluster_joiner.py` calls this. The placement is in use once it is on disk. If
         the disk refuses it now, it is stored later.
         """
-        view, told = self._view, await self.progress_poller.progress_by_node()
+        view = self._view
+        told = await self.progress_poller.progress_by_node()
         if (
             view.ring.placement
             or view.facts.get(NAME)

@@ -116,7 +116,8 @@ class ClusterJoiner:
             self._check_accepted()
             there = self._view.peers()
             if there != known:
-                known, quiet_since_s = there, self._clock_s()
+                known = there
+                quiet_since_s = self._clock_s()
             if self._may_found(self._clock_s() - started_s):
                 is_complete = known == self._seeds - {self._view.me} <= self._peers.connected_peers
                 if is_complete or self._clock_s() - quiet_since_s >= QUIET_S:

@@ -185,7 +185,9 @@ class ClusterTime(Part):
         self._wake.set()
 
     def _due(self, asked: set[NodeId]) -> list[NodeId]:
-        view, now_s, has_jumped = self._view, self._stopwatch_s(), self._has_jumped(self._own_ms)
+        view = self._view
+        now_s = self._stopwatch_s()
+        has_jumped = self._has_jumped(self._own_ms)
         voters: Set[NodeId] = self._voters().keys()
         if view.me in voters:
             # A node on this machine shares its clock, so it would confirm any jump.
@@ -202,7 +204,8 @@ class ClusterTime(Part):
         return sorted(due, key=heard_s.__getitem__)[:PEERS_AT_ONCE]
 
     async def _ask(self, node: NodeId) -> None:
-        own_ms, sent_s = self._own_offset_ms(), self._stopwatch_s()
+        own_ms = self._own_offset_ms()
+        sent_s = self._stopwatch_s()
         try:
             clock = await call(self._send, node, AskTime(), CHECK_S)
         except DynamoError:
@@ -230,7 +233,9 @@ class ClusterTime(Part):
             self._count_votes()
 
     def _count_votes(self) -> None:
-        view, voters, now_s = self._view, self._voters(), self._stopwatch_s()
+        view = self._view
+        voters = self._voters()
+        now_s = self._stopwatch_s()
         self._peer_offsets = {
             node: heard
             for node, heard in sorted(
@@ -262,7 +267,8 @@ class ClusterTime(Part):
 
     def _voters(self) -> dict[NodeId, str]:
         """The machine of each member that holds data."""
-        view, placement = self._view, self._view.ring.placement
+        view = self._view
+        placement = self._view.ring.placement
         members = {view.me, *view.peers()}
         if placement is None:
             return {node: node for node in members}

@@ -122,7 +122,9 @@ class ClusterView:
 
         An old cluster has very many of them, so they bypass `merge_fact` and its callbacks.
         """
-        flushes, resets, others = [], [], []
+        flushes = []
+        resets = []
+        others = []
         for fact in stored:
             kind = fact.name[:1]
             try:
@@ -439,7 +441,8 @@ class ClusterView:
         These are the reachable primaries, and with `sloppy` a stand-in for each unreachable one.
         Lagging (slow) nodes come last, so they coordinate only if no other primary can.
         """
-        ring, overrides = self.ring, self._overrides or self.replica_count_overrides
+        ring = self.ring
+        overrides = self._overrides or self.replica_count_overrides
         preference = ring.preference_list(ring.partition_of(key), n, overrides.override_for(key, n))
         primaries = preference.primaries
         if self.reachable.issuperset(primaries) and self.lagging.isdisjoint(primaries):

@@ -80,7 +80,8 @@ class FactStore(Part):
         await self._failed.wait()
         await asyncio.sleep(RETRY_S)
         self._failed.clear()
-        unsaved, self._unsaved_names = self._unsaved_names, {}
+        unsaved = self._unsaved_names
+        self._unsaved_names = {}
         for name in unsaved:
             self.save_in_background(name)
 

@@ -163,7 +163,8 @@ class MembershipGate(Part):
 
     def membership_statement(self, peer: NodeId) -> MembershipStatement:
         """What this node states about itself and a peer in their handshake."""
-        view, placement = self._view, self._placement()
+        view = self._view
+        placement = self._placement()
         removed = [
             member.node_id
             for member in view.membership.all_members()
@@ -274,7 +275,8 @@ class MembershipGate(Part):
             )
         if self.why_must_stop or theirs is None:
             return self.why_must_stop
-        me, mine = self._view.me, self.membership_statement(peer)
+        me = self._view.me
+        mine = self.membership_statement(peer)
         relation = relation_of(mine, theirs)
         if relation is PeerRelation.STRANGERS:
             # An incoming handshake could come from anywhere. It is trusted only by a node that does

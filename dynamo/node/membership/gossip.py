@@ -122,7 +122,8 @@ class Gossip(Part):
         """Gossip with `fanout` random connected peers in turn, after one that has returned."""
         connected = sorted(set(self._candidates()) & set(self._peers.connected_peers))
         chosen = self._rng.sample(connected, min(fanout, len(connected)))
-        returned, self._returned = self._returned.intersection(connected), set()
+        returned = self._returned.intersection(connected)
+        self._returned = set()
         if returned:
             chosen = [*dict.fromkeys([self._rng.choice(sorted(returned)), *chosen])]
         for node in chosen:
@@ -154,7 +155,8 @@ class Gossip(Part):
 
     async def _exchange_groups(self, node: NodeId, reply: GossipGroups, deadline_s: float) -> None:
         """Descend from the root of the hash tree, and exchange the groups that differ."""
-        facts, requested_groups = self._view.facts, [ROOT]
+        facts = self._view.facts
+        requested_groups = [ROOT]
         differing: list[int] = []
         listed: list[int] = []
         theirs: dict[bytes, bytes] = {}
@@ -174,13 +176,12 @@ class Gossip(Part):
             if not differing or len(theirs) >= PENDING_NAMES_MAX:
                 exchange = FactExchange(facts, [*theirs], [*theirs.values()], groups=listed)
                 await self._exchange_pieces(node, exchange, deadline_s)
-                listed, theirs = [], {}
+                listed = []
+                theirs = {}
             if not differing:
                 return
-            requested_groups, differing = (
-                differing[-COMPARED_GROUPS_MAX:],
-                differing[:-COMPARED_GROUPS_MAX],
-            )
+            requested_groups = differing[-COMPARED_GROUPS_MAX:]
+            differing = differing[:-COMPARED_GROUPS_MAX]
             reply = await self._ask(node, GossipCompare(requested_groups), PIECE_S_MAX, deadline_s)
 
     async def _exchange_pieces(
@@ -230,7 +231,8 @@ class Gossip(Part):
         Raises:
             BadRequest: there are too many groups, or one does not exist.
         """
-        requested_groups, groups = request.groups, self._view.facts.groups
+        requested_groups = request.groups
+        groups = self._view.facts.groups
         if len(requested_groups) > COMPARED_GROUPS_MAX or not all(
             0 <= group < GROUPS for group in requested_groups
         ):

@@ -102,7 +102,8 @@ class Heartbeats(Part):
     async def send_due_heartbeats(self) -> None:
         """Send the heartbeats that are due, and check several times which were answered."""
         self._intervals += 1
-        peers, turn = self._view.peers(), self.intervals_per_rotation
+        peers = self._view.peers()
+        turn = self.intervals_per_rotation
         for node in sorted(peers)[self._intervals % turn :: turn]:
             self.probe_until_answered(node)
         for node in sorted(peers - self._idle_peers):
@@ -126,7 +127,8 @@ class Heartbeats(Part):
 
         The second interval allows for a pause of this node that is too short to be noticed.
         """
-        detector, then_s = self._detector, self._clock_s() + 2 * self._interval_s
+        detector = self._detector
+        then_s = self._clock_s() + 2 * self._interval_s
         owing = self._view.peers() - self._idle_peers
         return any(detector.phi(node, then_s) >= detector.suspect_phi for node in owing)
 

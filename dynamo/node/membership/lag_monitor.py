@@ -92,9 +92,12 @@ class LagMonitor(Part):
         return [Gauge("lagging", meaning, lambda: int(self._detector.is_lagging))]
 
     async def _step(self) -> None:
-        view, detector, due_s = self._view, self._detector, self._clock_s() + CHECK_INTERVAL_S
+        view = self._view
+        detector = self._detector
+        due_s = self._clock_s() + CHECK_INTERVAL_S
         await asyncio.sleep(CHECK_INTERVAL_S)
-        now_s, was_lagging = self._clock_s(), detector.is_lagging
+        now_s = self._clock_s()
+        was_lagging = detector.is_lagging
         for node in sorted(view.lagging - {view.me}):
             self._note(node, is_lagging=now_s - self._peer_reported_at_s[node] < LEASE_S)
         is_busy = now_s - due_s >= BUSY_S
@@ -157,7 +160,8 @@ class LagMonitor(Part):
         self._note(node, is_lagging=True)
 
     def _answer(self, request: CompareDelay, incoming: IncomingCall) -> None:
-        node, now_s = incoming.node, self._clock_s()
+        node = incoming.node
+        now_s = self._clock_s()
         if now_s - self._peer_reported_at_s.get(node, -math.inf) >= LEASE_S:  # its first query
             self._verdict_due_at_s[node] = now_s + LEASE_S
         self._peer_reported_at_s[node] = now_s

@@ -73,7 +73,8 @@ class LineageTracker(Part):
         Raises:
             StorageError: the lineage could not be written.
         """
-        before, batches = self.lineage, self._engine.commit_counts.batches
+        before = self.lineage
+        batches = self._engine.commit_counts.batches
         seen = {node: point for node, point in self.seen.items() if not self._view.is_removed(node)}
         after = replace(
             before if batches == self._batches else before.with_run_counter_raised(), seen=seen
@@ -81,10 +82,12 @@ class LineageTracker(Part):
         if after != before:
             await self._store.write_async(after)
             if self.lineage is before:  # otherwise `replace_lineage` has replaced it meanwhile
-                self.lineage, self._batches = after, batches
+                self.lineage = after
+                self._batches = batches
 
     def _remember(self, request: ReportLineage, incoming: IncomingCall) -> None:
-        point, known = LineagePoint(request.start, request.ticks), self.seen.get(incoming.node)
+        point = LineagePoint(request.start, request.ticks)
+        known = self.seen.get(incoming.node)
         if len(point.start) != START_BYTES or self._view.membership.get(incoming.node) is None:
             raise BadRequest(f"{incoming.node} is not a known member, or its lineage is malformed")
         if known is None or known.start != point.start or known.ticks < point.ticks:

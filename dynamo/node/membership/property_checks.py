@@ -92,7 +92,8 @@ def check_shares(view: ClusterView, bucket: Bucket, change: Fact) -> None:
     Raises:
         BadRequest: it moves a shared bucket away from the agreed conflict policy or data type.
     """
-    prefix, shares = key_prefix_of(bucket), view.regions.region_config.shares.values()
+    prefix = key_prefix_of(bucket)
+    shares = view.regions.region_config.shares.values()
     affected = [share for share in shares if prefixes_overlap(prefix, share.prefix)]
     if not affected:
         return

@@ -53,7 +53,8 @@ class RestoredBackupCheck:
         """
         if self._backup is None:
             return
-        view, backup = self._view, self._backup
+        view = self._view
+        backup = self._backup
         self._placement = view.ring.placement
         # Register this callback first: a later one resets the list of copied partitions.
         view.on_placement.insert(0, self._check_copies)
@@ -92,7 +93,8 @@ class RestoredBackupCheck:
 
     def _check_copies(self) -> None:
         """Refill from all nodes if the new placement assigns a partition that was never copied."""
-        before, now = self._placement, self._view.placement
+        before = self._placement
+        now = self._view.placement
         self._placement, copied = now, {*self._copied()}
         if any(
             self._view.me in nodes and partition not in copied

@@ -60,11 +60,14 @@ class RollbackCheck:
         return view.placement.voters - view.removed_members() - self._verifiers
 
     def _count(self) -> None:
-        view, placement = self._view, self._view.ring.placement
+        view = self._view
+        placement = self._view.ring.placement
         if placement is None or (self.has_passed and placement.born_ms == self._born_ms):
             return
-        self._born_ms, self.has_passed = placement.born_ms, False
-        mine, answers = self._gate.membership_statement(view.me), self._gate.answers
+        self._born_ms = placement.born_ms
+        self.has_passed = False
+        mine = self._gate.membership_statement(view.me)
+        answers = self._gate.answers
         if mine.epoch == placement.epoch:  # the newest placement is on disk
             # Release 0.1.0 sends no membership statement. Such a peer still confirms this disk by
             # connecting, because it rejects a node whose last process start it does not know.

@@ -160,7 +160,8 @@ class LevelUpgrader(Part):
 
         Returns the nodes that failed to do so, with the reasons.
         """
-        view, prepared = self._view, set[NodeId]()
+        view = self._view
+        prepared = set[NodeId]()
         named = {view.me, *view.peers()}
         while waiting := sorted(node for node in named - prepared if not view.is_removed(node)):
             requests = dict.fromkeys(waiting, PrepareLevel(self.level_max))

@@ -54,7 +54,8 @@ class RequestDispatcher:
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
     ) -> None:
         """Send a request to a node. For a local read, `on_reply` may run before this returns."""
-        rollback_check, is_mine = self._rollback_check, node == self._view.me
+        rollback_check = self._rollback_check
+        is_mine = node == self._view.me
         if not rollback_check.has_passed and rollback_check.must_refuse_until_confirmed(
             request, is_taken=is_mine
         ):

@@ -114,7 +114,8 @@ class EpochSynchroniser(Part):
         if fence is EpochCheck.NONE:
             return
         fields: Any = request  # `fence` says which fields the request has
-        epoch, ring = fields.epoch, self._view.ring
+        epoch = fields.epoch
+        ring = self._view.ring
         # Hints belong to no replica set, so stand-ins store and return them in any epoch.
         if epoch in (ring.epoch, ANY_EPOCH) or getattr(request, "stands_in_for", None):
             return

@@ -229,7 +229,8 @@ class LargeStateRequestHandler(Part):
         held = self._read_state(
             ReplicaGet(request.key, request.stands_in_for, False, ballot=request.ballot)
         )
-        state, offset = held.data, max(request.offset, 0)
+        state = held.data
+        offset = max(request.offset, 0)
         data = state[offset : offset + self._part_bytes_max]
         digest = hashlib.blake2b(clock_of(state) if state else b"", digest_size=_VERSION_BYTES)
         return CopyPartReply(data, len(state), digest.digest(), held.may_lack)

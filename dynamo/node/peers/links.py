@@ -142,7 +142,8 @@ class PeerLinks(Part):
         return {**self.heartbeats.jobs(), **self.gossip.jobs(), **self.discovery.jobs()}
 
     def metrics(self) -> Sequence[Metric]:
-        peers, server = self.peers, self.server
+        peers = self.peers
+        server = self.server
         return [
             Gauge(
                 "ring_num_partitions",

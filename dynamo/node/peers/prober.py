@@ -83,7 +83,8 @@ class Prober:
         self._waiters[node].pop(on_probed, None)
 
     def _on_reply(self, node: NodeId, reply: Done | DynamoError) -> None:
-        sent_s, waiters = self.log.sent_s[node], self._waiters[node]
+        sent_s = self.log.sent_s[node]
+        waiters = self._waiters[node]
         if is_answered := not isinstance(reply, DynamoError):
             self.log.record_reply(node, self._ctx.stopwatch_s())
             self.on_answer()

@@ -87,20 +87,23 @@ class ReplicaPutBatcher:
         batch.callbacks.append(on_reply)
 
     def _flush(self) -> None:
-        batches, self._open = self._open, {}
+        batches = self._open
+        self._open = {}
         for node, batch in batches.items():
             self._send_batch(node, batch)
 
     def _send_batch(self, node: NodeId, batch: _PutBatch) -> None:
         # A pause of this process counts against the timeout, as time on the network does.
-        remaining_s, puts = batch.until_s - self._loop.time(), batch.puts
+        remaining_s = batch.until_s - self._loop.time()
+        puts = batch.puts
         if remaining_s <= 0:
             late = PeerUnreachable(f"timed out before the request was sent to {node}")
             self._loop.call_soon(batch.on_reply, node, late)
         elif len(puts) == 1:
             self._send(node, puts[0], remaining_s, batch.callbacks[0])
         else:
-            keys, states = [put.key for put in puts], [put.state for put in puts]
+            keys = [put.key for put in puts]
+            states = [put.state for put in puts]
             request = make_put_message(keys, states, "", batch.epoch, [put.stamp for put in puts])
             self._send(node, request, remaining_s, batch.on_reply)
 

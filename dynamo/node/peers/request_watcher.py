@@ -69,13 +69,16 @@ class RequestWatcher:
             self._timer = self._loop.call_later(due_s - now_s, self._tick)
 
     def _tick(self) -> None:
-        now_s, interval_s = self._now_s(), self._interval_s()
+        now_s = self._now_s()
+        interval_s = self._interval_s()
         self._on_timer(now_s - self._timer_s)
-        self._timer, self._timer_s = None, math.inf
+        self._timer = None
+        self._timer_s = math.inf
         self._next_run_s_min = now_s + interval_s / _RUNS_PER_INTERVAL_MAX
         self._run_due_checks()
         if self._due_s:
-            run_s, again_s = now_s + TIMER_SLACK_S, now_s + interval_s
+            run_s = now_s + TIMER_SLACK_S
+            again_s = now_s + interval_s
             self._set_timer(min(at_s if at_s > run_s else again_s for at_s in self._due_s.values()))
 
     def _run_due_checks(self) -> None:

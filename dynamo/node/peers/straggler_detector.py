@@ -159,9 +159,12 @@ class StragglerDetector:
             preference: the key's preference list, whose first nodes are probed for comparison.
             is_write: if true, a node counts as responsive only if its disk is responsive too.
         """
-        now_s, delay_s = self._ctx.stopwatch_s(), self.delay_s
+        now_s = self._ctx.stopwatch_s()
+        delay_s = self.delay_s
         prober = self._writes if is_write else self._reads
-        stragglers, responsive, has_suspect = set[NodeId](), set[NodeId](), False
+        stragglers = set[NodeId]()
+        responsive = set[NodeId]()
+        has_suspect = False
         for node, asked_s in sorted(awaited.items()):
             if now_s - asked_s >= PROBE_FRACTION * delay_s - TIMER_SLACK_S:
                 self._probe(prober, node, now_s)
@@ -175,7 +178,8 @@ class StragglerDetector:
             witnesses = prober.log.witnesses_against(overdue, now_s, delay_s)
             if node not in witnesses and self._suffice(witnesses, needed, now_s - overdue.since_s):
                 # Later requests need not wait again.
-                shared.since_s, shared.is_confirmed = overdue.since_s, True
+                shared.since_s = overdue.since_s
+                shared.is_confirmed = True
                 stragglers.add(node)
                 responsive |= witnesses
         if has_suspect:
@@ -200,7 +204,8 @@ class StragglerDetector:
     ) -> dict[NodeId, R | DynamoError]:
         """Like `call_all`, but return once only stragglers are left, or `is_enough` is true."""
         replies: dict[NodeId, R | DynamoError] = {}
-        done, sent_s = self._ctx.loop.create_future(), self._ctx.stopwatch_s()
+        done = self._ctx.loop.create_future()
+        sent_s = self._ctx.stopwatch_s()
         awaited = dict.fromkeys(requests, sent_s)
 
         def on_reply(node: NodeId, reply: R | DynamoError) -> None:
@@ -232,7 +237,8 @@ class StragglerDetector:
             return self._view.ring.units.can_meet_quorum(witnesses, needed)
         if len(witnesses) < needed:
             return False
-        placement, reachable = self._view.ring.placement, self._view.reachable
+        placement = self._view.ring.placement
+        reachable = self._view.reachable
         if placement is None or not placement.machines or overdue_s >= self.grace_s:
             return True
         machines = {node: name for node, name in placement.machines.items() if node in reachable}
@@ -242,7 +248,8 @@ class StragglerDetector:
         return self.delay_s / CHECKS_PER_DELAY
 
     def _on_timer(self, late_s: float) -> None:
-        now_s, delay_s = self._ctx.stopwatch_s(), self.delay_s
+        now_s = self._ctx.stopwatch_s()
+        delay_s = self.delay_s
         pause_s = LOCAL_PAUSE_FRACTION * delay_s
         if late_s > pause_s:  # this node was stalled, which says nothing about its peers
             self._resumed_s = now_s - pause_s
@@ -261,9 +268,11 @@ class StragglerDetector:
     def _probe_witnesses(
         self, prober: Prober, needed: int, preference: PreferenceList | None, now_s: float
     ) -> None:
-        view, interval_s = self._view, self._interval_s()
+        view = self._view
+        interval_s = self._interval_s()
         if now_s >= self._budget_until_s - TIMER_SLACK_S:
-            self._budget_until_s, self._probes_left = now_s + interval_s, WITNESS_PROBES_MAX
+            self._budget_until_s = now_s + interval_s
+            self._probes_left = WITNESS_PROBES_MAX
             self._compares_until_s = self._budget_until_s + self.delay_s
 
         late_before_s = now_s - LATE_WITNESS_INTERVALS * interval_s
@@ -291,7 +300,9 @@ class StragglerDetector:
             self._watcher.rerun_soon()
 
     def _is_silent(self, node: NodeId, delays: float) -> bool:
-        ctx, now_s, delay_s = self._ctx, self._ctx.stopwatch_s(), self.delay_s
+        ctx = self._ctx
+        now_s = self._ctx.stopwatch_s()
+        delay_s = self.delay_s
         if node == ctx.me or (overdue := self._overdue(self._reads, node, now_s)) is None:
             return False
         silent_s = min(now_s - overdue.since_s, self._peers.activity_of(node).since_reply_s)

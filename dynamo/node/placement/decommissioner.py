@@ -75,7 +75,8 @@ class Decommissioner(Part):
         return {"leaving": self.hand_over_remaining_data}
 
     def _on_placement(self) -> None:
-        placement, me = self._view.placement, self._view.me
+        placement = self._view.placement
+        me = self._view.me
         seat = placement.members.get(me)
         if seat is None or seat.state is PlacementRole.GONE:
             return
@@ -96,7 +97,8 @@ class Decommissioner(Part):
             self.obstacle = (
                 "holds hints that too few nodes have accepted" if self._is_hint_refused else ""
             )
-            ring, was_empty = self._view.ring, self._holds_nothing()
+            ring = self._view.ring
+            was_empty = self._holds_nothing()
             await await_commit(self._trees.call_when_durable)
             if (
                 was_empty
@@ -117,7 +119,8 @@ class Decommissioner(Part):
         )
 
     async def _forward_hints(self) -> None:
-        self._is_hint_refused, run_step = False, self._hints.steps.run
+        self._is_hint_refused = False
+        run_step = self._hints.steps.run
         for target in sorted(self._hints.counts_by_target()):
             after = 0
             while self.is_dismissed and (
@@ -129,9 +132,11 @@ class Decommissioner(Part):
 
     async def _forward_hint(self, row: HintRow) -> None:
         """Hand a hint to its target or to other nodes, and then drop it here."""
-        target, key = row.target, row.key
+        target = row.target
+        key = row.key
         read = partial(self._hints.steps.run, self._hints.get, target, key)
-        state, keepers = await read(), self._hint_recipients(target, key)
+        state = await read()
+        keepers = self._hint_recipients(target, key)
         units = self._view.ring.units
         missing = (
             min(KEEPERS, len(units.group(self._view.placement.staying_members - {target}))) or 1

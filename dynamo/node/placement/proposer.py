@@ -70,7 +70,8 @@ class Proposer:
             raise StaleEpoch("a different change was committed concurrently")
 
     async def _run_ballots(self, now: Placement, proposed: Placement) -> Placement:
-        view, value = self._view, encode_fact(proposed.to_fact())
+        view = self._view
+        value = encode_fact(proposed.to_fact())
         outbid: Ballot | None = None
         for _ in range(TRIES):
             number, me = self._voter.record.promises.next_ballot(view.me, outbid)
@@ -101,7 +102,8 @@ class Proposer:
 
     async def _ask_all(self, now: Placement, proposal: Proposal) -> None:
         """Run one Paxos phase: vote locally, then ask the others until the outcome is known."""
-        request, me = proposal.request, self._view.me
+        request = proposal.request
+        me = self._view.me
         own = self._voter.vote(request)
         await await_commit(self._voter.store_promises)
 

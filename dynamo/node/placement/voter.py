@@ -124,7 +124,8 @@ class Voter(Part):
                 self.store_promises(lambda _error: None)
 
     def _check_seat(self) -> None:
-        placement, me = self._view.placement, self._view.me
+        placement = self._view.placement
+        me = self._view.me
         if me in placement.members and not placement.remembers_votes(me, self._drawn):
             self._disk_was_lost()
 

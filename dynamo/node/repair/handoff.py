@@ -251,7 +251,8 @@ class Handoff(Part):
 
         `end` is called only after the drop, so that drops cannot pile up on a slow disk.
         """
-        target, key = row.target, row.key
+        target = row.target
+        key = row.key
         state = self._hints.get(target, key)
         receivers = self._receivers(target, key)
         if state is None or not receivers:
@@ -324,7 +325,8 @@ class Handoff(Part):
 
     async def _drop_if_known(self, row: HintRow) -> None:
         """Drop a rejected hint if all receivers already have its write."""
-        target, key = row.target, row.key
+        target = row.target
+        key = row.key
         state = await self._steps.run(self._hints.get, target, key)
         receivers = self._receivers(target, key)
         if state is None or not receivers:

@@ -136,7 +136,8 @@ class HintExpiry(Part):
 
     async def _run(self, before_ms: int) -> None:
         """Check hints, the oldest first, while they are too old or there are too many."""
-        began_s, expired_before = self._clock_s(), self._hints.counts.expired
+        began_s = self._clock_s()
+        expired_before = self._hints.counts.expired
         oldest = self._hints.oldest_rows()
         try:
             while rows := await self._steps.read_items(oldest, HINTS_AT_ONCE):
@@ -206,11 +207,13 @@ class HintExpiry(Part):
         Raises:
             DynamoError: a node did not reply, or the disk cannot be read.
         """
-        target, key = row.target, row.key
+        target = row.target
+        key = row.key
         state = await self._steps.run(self._hints.get, target, key)
         if state is None:
             return
-        clock, is_small = clock_of(state), len(state) < LARGE_BYTES_MIN
+        clock = clock_of(state)
+        is_small = len(state) < LARGE_BYTES_MIN
         del state  # it may be large, and usually only the clock is needed
         for node in others:
             # Trust equal vector clocks only for a small value. For a large one, a node reports the

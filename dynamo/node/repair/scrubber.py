@@ -181,7 +181,8 @@ class Scrubber(Part):
             StorageError: the disk failed.
             Overloaded: too many writes wait for the disk.
         """
-        trees, held = self._trees, self._trees.trees_of(partition)
+        trees = self._trees
+        held = self._trees.trees_of(partition)
         if held is None or not trees.index.journal.is_on:
             return
 
@@ -202,11 +203,13 @@ class Scrubber(Part):
     async def scan(self) -> None:
         """Check all objects and hash tree entries once, spread over at least a day."""
         loop = asyncio.get_running_loop()
-        rate, partition_s = RATE_MIN, ROUND_S_MIN / self._partitions
+        rate = RATE_MIN
+        partition_s = ROUND_S_MIN / self._partitions
         first = self._position.partition if self._position else 0
         for offset in range(self._partitions):
             partition = (first + offset) % self._partitions
-            due_s, rows_before = loop.time() + partition_s, self.rows
+            due_s = loop.time() + partition_s
+            rows_before = self.rows
             try:
                 await self.scrub_partition(partition, rate_max=rate)
                 await self.rebuild_and_compare_trees(partition)
@@ -228,7 +231,9 @@ class Scrubber(Part):
             StorageError: the disk failed.
             Overloaded: too many writes wait for the disk.
         """
-        objects, after, more = self._objects, b"", True
+        objects = self._objects
+        after = b""
+        more = True
         while more:
             entries, more = await self._run_step(
                 self._trees.index.page, partition, after, OBJECTS_AT_ONCE

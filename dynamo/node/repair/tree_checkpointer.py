@@ -173,7 +173,9 @@ class TreeCheckpointer(Part):
             StorageError: the disk failed, or is full.
             Overloaded: too many writes wait for the disk.
         """
-        trees, journal, rows_max = self._trees, self._journal, turns * ROWS_AT_ONCE
+        trees = self._trees
+        journal = self._journal
+        rows_max = turns * ROWS_AT_ONCE
         self._restart_drain()
         number = journal.next_number
         snapshots = {
@@ -224,7 +226,8 @@ class TreeCheckpointer(Part):
         return False
 
     def _restart_drain(self) -> None:
-        self._drained, self._stale_entries = self._trimmed, 0
+        self._drained = self._trimmed
+        self._stale_entries = 0
         self._deferred.clear()
 
     @property

@@ -210,7 +210,8 @@ class Replica(Part):
         """
         if not self.admits_read(request.key, request.ballot):
             raise BallotTooLow
-        key, hint_for = request.key, _primary_of(request) if request.stands_in_for else None
+        key = request.key
+        hint_for = _primary_of(request) if request.stands_in_for else None
         data = self._held(key, hint_for, request.version_only)
         if request.shows_stalled and hint_for is None and (stalled := self._stalled_state(key)):
             data = clock_of(stalled) if request.version_only else stalled
@@ -324,7 +325,8 @@ class Replica(Part):
             raise BadRequest(f"{request.policy} is not a valid conflict policy")
         if not (request.stands_in_for or self._refill.has_all_data):
             raise Corrupted("some keys may have been lost with the disk")
-        policy, now_ms = Conflicts(request.policy), self._cluster_ms()
+        policy = Conflicts(request.policy)
+        now_ms = self._cluster_ms()
         try:
             found, last = self._held_keys(request, policy, now_ms)
         except StorageError as error:
@@ -347,8 +349,10 @@ class Replica(Part):
 
         The cursor is the page's last key, or b"" if no more follow.
         """
-        partition, bucket = request.partition, request.bucket
-        after, limit = request.after, request.limit
+        partition = request.partition
+        bucket = request.bucket
+        after = request.after
+        limit = request.limit
         objects = self._objects
 
         def is_live(state: bytes) -> bool:

@@ -60,7 +60,8 @@ class HiddenWriteLog(Part):
 
     def count_hidden_writes(self, encoded: bytes, hidden: Sequence[Value]) -> None:
         """Count the values and tombstones of an encoded key that lost to last-write-wins."""
-        key, now_s = decode_key(encoded), self._clock_s()
+        key = decode_key(encoded)
+        now_s = self._clock_s()
         if (properties := self._properties_if_hiding(key)) is None:
             return
         # With eviction a tombstone may not come from a client, so tombstones are not counted.

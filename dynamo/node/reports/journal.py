@@ -44,7 +44,8 @@ class EventJournal:
 
     def _on_fact(self, fact: Fact) -> None:
         if fact.name != ROLLBACK_COUNTERS:  # they change constantly, and would fill `changes`
-            text, now_ms = describe_change(fact), self._wall_ms()
+            text = describe_change(fact)
+            now_ms = self._wall_ms()
             self.changes.append(LearnedChange(id=change_id(fact), text=text, learned_at_ms=now_ms))
 
     def on_gossip(self, fact: Fact, peer: NodeId) -> None:

@@ -61,8 +61,10 @@ class KeySampler:
         return self._cached_samples[2]
 
     def _take_samples(self) -> list[KeySample]:
-        counted, hashed = cache(self._partitions_to_count), cache(self._first_by_hash)
-        view, found = self._view, []
+        counted = cache(self._partitions_to_count)
+        hashed = cache(self._first_by_hash)
+        view = self._view
+        found = []
         has_data = view.ring.placement is not None and not self._stores.refill.source_count_left
         for database in DATABASES:
             prefix = view.generations.add_generation_tag(encode_bucket(database))
@@ -85,7 +87,9 @@ class KeySampler:
         return [self._sample(*key_range, keys_max, hashed) for key_range in found]
 
     def _partitions_to_count(self, n: int, count: ReplicaCount | None) -> list[int]:
-        ring, me, up = self._view.ring, self._view.me, self._view.reachable
+        ring = self._view.ring
+        me = self._view.me
+        up = self._view.reachable
         return [
             partition
             for partition in range(ring.partitions)
@@ -135,7 +139,8 @@ class KeySampler:
         return [entry.key for entry in entries if entry.key is not None], share
 
     def _sample_live_keys(self, storage_keys: Sequence[bytes], partitions: float) -> KeySample:
-        deleted, now_ms = self._stores.deleted, self._cluster_ms()
+        deleted = self._stores.deleted
+        now_ms = self._cluster_ms()
         for table in (Table.TOMBSTONES, Table.EXPIRIES):
             self._engine.steps.require_cached(table, storage_keys)
         if deleted.entry_count:

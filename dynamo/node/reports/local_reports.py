@@ -73,10 +73,13 @@ class LocalReports:
 
     def health_report(self) -> LocalHealthReport:
         """This node's input to the cluster's health verdict."""
-        recorder, trees, engine = self.recorder, self._stores.trees, self._stores.engine
+        recorder = self.recorder
+        trees = self._stores.trees
+        engine = self._stores.engine
         minute, minute_s = recorder.counts_within(60)
         repairs = ("read_repairs", "exchange_keys_pulled", "exchange_keys_pushed")
-        expiry, refused = "certificate_expires_seconds", "certificate_files_refused"
+        expiry = "certificate_expires_seconds"
+        refused = "certificate_files_refused"
         recent, _ = recorder.counts_within(60 * RECENT_MIN)
         keys = trees.key_count()
         return LocalHealthReport(
@@ -154,7 +157,8 @@ class LocalReports:
 
     def hints(self) -> Hints:
         """The hints that this node keeps, by target."""
-        view, store = self._view, self._stores.hints
+        view = self._view
+        store = self._stores.hints
         kept = [
             KeptHints(
                 target=target,
@@ -183,5 +187,6 @@ class LocalReports:
         decode_key(key)  # a peer may send anything
         own, hints = self._stores.copy_and_hints_of(key)
         states = [(None, own), *hints.items()]
-        chunks, now_ms = self._stores.objects.chunks.chunks_of(key), self._time.now_ms()
+        chunks = self._stores.objects.chunks.chunks_of(key)
+        now_ms = self._time.now_ms()
         return [summarize_copy(state, now_ms, target, chunks) for target, state in states if state]

@@ -107,7 +107,8 @@ class MetricsRecorder(Part):
     def latencies(self) -> Latencies:
         """The latencies of the last minute."""
         if self._clock_s() >= self._latencies[0]:
-            gets_us, puts_us = self._stats.get_latency.recent(), self._stats.put_latency.recent()
+            gets_us = self._stats.get_latency.recent()
+            puts_us = self._stats.put_latency.recent()
             now = Latencies(
                 get_p50_ms=gets_us["median"] / 1000,
                 get_p99_ms=gets_us["99"] / 1000,

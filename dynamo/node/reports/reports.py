@@ -79,7 +79,8 @@ class ClusterReports(Part):
         programs: Callable[[], Mapping[NodeId, ReleaseInfo | None]],
         move_status: Callable[[], Awaitable[MoveStatus]],
     ) -> None:
-        heartbeats, recorder = own.links.heartbeats, own.recorder
+        heartbeats = own.links.heartbeats
+        recorder = own.recorder
         self.own = own
         self.recorder = recorder
         self.moves = SingleFlight(move_status, MOVES_FRESH_S, self.cluster_state_cache_key)
@@ -205,7 +206,8 @@ class ClusterReports(Part):
         ]
 
     async def _current_move(self) -> MoveSummary:
-        ring, nodes = self._view.ring, (self._view.me, *self._view.peers())
+        ring = self._view.ring
+        nodes = (self._view.me, *self._view.peers())
         placement = ring.placement
         if placement is None:
             return MoveSummary()
@@ -285,7 +287,9 @@ class ClusterReports(Part):
 
     def gossip_report(self) -> GossipReport:
         """Each member's status as this node sees it, and the latest changes learned by gossip."""
-        view, opinion, journal = self._view, self._heartbeats.peer_status, self.journal
+        view = self._view
+        opinion = self._heartbeats.peer_status
+        journal = self.journal
         since_ms = journal.opinion_since_ms
         return GossipReport(
             node=view.me,

@@ -81,7 +81,9 @@ class RequestLog(Part):
     ) -> _T:
         """Make a request that has an id, and log it here and on the nodes of its key."""
         request_id = request_id[:REQUEST_ID_CHARS_MAX].encode(errors="replace").decode()
-        task, began_s, outcome = asyncio.current_task(), self._stopwatch_s(), {}
+        task = asyncio.current_task()
+        began_s = self._stopwatch_s()
+        outcome = {}
         running = self._running[task] = _RunningRequest(request_id)
         try:
             return await request()
@@ -117,7 +119,8 @@ class RequestLog(Part):
 
     def _is_within_rate(self, message: str, per_s_max: int) -> bool:
         if (second := int(self._clock_s())) != self._second:
-            self._second, self._lines = second, {}
+            self._second = second
+            self._lines = {}
         lines = self._lines[message] = self._lines.get(message, 0) + 1
         if lines > per_s_max:
             self._skipped_count += 1

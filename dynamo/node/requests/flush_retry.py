@@ -51,7 +51,8 @@ def _retry(generations: GenerationRegistry, on_done: _OnDone, first: AnyKeyReque
         return
     input_fields = {*first.__struct_fields__}.difference(_PROGRESS_FIELDS, first.RESULT_FIELDS)
     again = type(first)(**{name: getattr(first, name) for name in input_fields})
-    again.encoded, again.owner = generations.encode_key(first.key), first.owner
+    again.encoded = generations.encode_key(first.key)
+    again.owner = first.owner
     if isinstance(again, WriteRequest):
         again.steps.rekey_after_flush(again)
     first.on_done = on_done
@@ -65,6 +66,7 @@ def _conclude(first: AnyKeyRequest, again: AnyKeyRequest) -> None:
         again.error.definite &= getattr(first.error, "definite", False)
     for name in first.RESULT_FIELDS:
         setattr(first, name, getattr(again, name))
-    on_done, first.on_done = first.on_done, None
+    on_done = first.on_done
+    first.on_done = None
     if on_done is not None:
         on_done(first)

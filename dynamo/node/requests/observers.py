@@ -97,7 +97,9 @@ class RequestObservers:
 
     def record_begin(self, requests: Sequence[AnyKeyRequest]) -> None:
         """Count and sample the key requests that come from this node's clients."""
-        stats, gets, puts = self._stats, 0, 0
+        stats = self._stats
+        gets = 0
+        puts = 0
         for request in requests:
             if not request.is_counted:
                 continue
@@ -122,7 +124,8 @@ class RequestObservers:
 
     def record_end(self, requests: Sequence[AnyKeyRequest]) -> None:
         """Record the latencies, sizes and errors of key requests that have ended."""
-        stats, now_s = self._stats, self._stopwatch_s()
+        stats = self._stats
+        now_s = self._stopwatch_s()
         found: list[AnyKeyRequest] = []
         gets_s: list[float] = []
         puts_s: list[float] = []
@@ -211,7 +214,8 @@ class RequestObservers:
     def count_and_check_report_limit(self, error: DynamoError | None) -> bool:
         """Count a slow or failed request. Returns whether the rate limit allows reporting it."""
         if (second := int(self._clock_s())) != self._second:
-            self._second, self._reported_counts = second, [0, 0]
+            self._second = second
+            self._reported_counts = [0, 0]
         self._reported_counts[error is None] += 1
         return self._reported_counts[error is None] <= NOTABLE_PER_S_MAX
 

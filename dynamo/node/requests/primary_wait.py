@@ -53,7 +53,8 @@ class PrimaryWait:
         If the connection had broken in between, the node would not be pending. A replica serves the
         write once it has been waiting for the disk for `serve_uncommitted_after_s`.
         """
-        now_s, probes = self._ctx.stopwatch_s(), self._detector.probers.reads.log
+        now_s = self._ctx.stopwatch_s()
+        probes = self._detector.probers.reads.log
         if self._probed_from_s is None:
             self._probed_from_s = now_s
         stalled_s = self._detector.serve_uncommitted_after_s

@@ -315,7 +315,8 @@ class TraceRecorder:
 
     def record_route(self, route: Route, needed: int) -> None:
         """Record the key's primaries, those that the route omits, and the size of the quorum."""
-        primaries, contacted = tuple(route.preference.primaries), {node for node, _ in route.slots}
+        primaries = tuple(route.preference.primaries)
+        contacted = {node for node, _ in route.slots}
         skipped = tuple(node for node in primaries if node not in contacted)
         self._summary = replace(self._summary, primaries=primaries, skipped=skipped, needed=needed)
 

@@ -144,7 +144,8 @@ class ActorKeeper:
         if not self._is_disk_synced:  # a power cut could keep the ticket and lose earlier commits
             return
         if holders := self._eligible_holders():
-            holder, token = self._rng.choice(holders), self._rng.randbytes(ACTOR_TOKEN_BYTES)
+            holder = self._rng.choice(holders)
+            token = self._rng.randbytes(ACTOR_TOKEN_BYTES)
             self._deposit = holder, token  # the token may arrive even if the call times out
             with suppress(DynamoError):
                 await self._peers.call(holder, DepositActorToken(token), HOLDER_TIMEOUT_S)
@@ -159,7 +160,8 @@ class ActorKeeper:
 
     async def store_ticket(self) -> None:
         """Retire the actor and store its ticket. Nothing may change the objects afterwards."""
-        deposit, self._deposit = self._deposit, None
+        deposit = self._deposit
+        self._deposit = None
         if deposit is None:
             return
         with suppress(StorageError, Overloaded):

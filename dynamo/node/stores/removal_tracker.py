@@ -113,7 +113,8 @@ class RemovalTracker:
         """The storage keys at which a value may have been removed after the moment `since`."""
         if since.process != self.process:
             return {*storage_keys}
-        slots, since_s = self._slots, since.clock_ms // 1000
+        slots = self._slots
+        since_s = since.clock_ms // 1000
         return {
             storage_key
             for storage_key in storage_keys

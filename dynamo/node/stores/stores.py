@@ -105,7 +105,9 @@ class Stores(Part):
             self.objects.shortened = (_REDIS_KEY_PREFIX,)
 
     def metrics(self) -> Sequence[Metric]:
-        hints, objects, engine = self.hints, self.objects, self.engine
+        hints = self.hints
+        objects = self.objects
+        engine = self.engine
         quota = hints.quota
         return [
             CounterMetric("hints_stored", "hints stored", lambda: hints.counts.stored),

@@ -82,7 +82,8 @@ class RefillMeter:
 
     def record_page(self) -> None:
         """Update the refill rate after a page of keys or chunks has arrived."""
-        now_s, self._last_bytes = self._clock_s(), self._pulled_bytes()
+        now_s = self._clock_s()
+        self._last_bytes = self._pulled_bytes()
         if now_s >= self._samples[-1][0] + 1:
             self._samples.append((now_s, self._last_bytes))
 

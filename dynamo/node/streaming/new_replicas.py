@@ -110,13 +110,17 @@ class IncomingPartitionCopier(Part):
         return voters.difference(self._view.reachable).union(self._failed)
 
     def _on_placement(self) -> None:
-        placement, me = self._view.placement, self._view.me
-        before, self._incoming = self._incoming, {}
+        placement = self._view.placement
+        me = self._view.me
+        before = self._incoming
+        self._incoming = {}
         for partition, nodes in placement.joint_replicas.items():
             if me not in nodes:
                 continue
-            copy, stage = before.get(partition), placement.changed[partition]
-            old, sources = placement.replicas[partition], self._sources(placement, partition)
+            copy = before.get(partition)
+            stage = placement.changed[partition]
+            old = placement.replicas[partition]
+            sources = self._sources(placement, partition)
             if copy is None or copy.stage != stage or not copy.all_sources.issuperset(sources):
                 keeps_place = (
                     partition not in placement.resizing
@@ -157,7 +161,8 @@ class IncomingPartitionCopier(Part):
         if not left:
             await self._changed.wait()
             return
-        replicas, reachable = self._view.placement.replicas, self._view.reachable
+        replicas = self._view.placement.replicas
+        reachable = self._view.reachable
         queue = deque(sorted(left, key=lambda p: len(reachable.intersection(replicas[p]))))
         await asyncio.gather(*(self._work(queue) for _ in range(PARTITIONS_AT_ONCE)))
         if not self._changed.is_set() and len(self.copied_partitions) < len(self._incoming):

@@ -99,7 +99,8 @@ class OrphanCleaner(Part):
 
         The root hash includes uncommitted writes. If their commit fails, the reply has no hash.
         """
-        trees, partition = self._trees, request.partition
+        trees = self._trees
+        partition = request.partition
         loaded = trees.trees_of(partition)
         roots = [] if loaded is None else [partition_root_digest(trees, partition)]
 
@@ -224,7 +225,8 @@ class OrphanCleaner(Part):
         # On a full disk, drop by key instead: those commits are small, and share disk flushes.
         if not self._objects.has_free_space:
             return
-        trees, stage = self._trees, self._view.ring.last_change_epoch(partition)
+        trees = self._trees
+        stage = self._view.ring.last_change_epoch(partition)
         root = partition_root_digest(trees, partition)
         if not await self._is_confirmed(partition, root, primaries):
             return
@@ -252,7 +254,8 @@ class OrphanCleaner(Part):
         A primary with a different root hash is asked key by key, and is sent the keys that differ.
         """
         differing = [node for node in primaries if not await self._has_root(node, partition, root)]
-        after, unconfirmed = b"", root
+        after = b""
+        unconfirmed = root
         while differing:
             confirmed, after = await self._page(partition, after, primaries)
             for node in differing:
@@ -269,7 +272,8 @@ class OrphanCleaner(Part):
         return held.digests == [root]
 
     async def _drop_by_key(self, partition: int, n: int) -> None:
-        after, more = b"", True
+        after = b""
+        more = True
         while more and self._is_due(partition, n):
             primaries = self._reachable_primaries(partition, n)
             stage = self._view.ring.last_change_epoch(partition)

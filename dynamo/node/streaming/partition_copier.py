@@ -110,7 +110,8 @@ class PartitionCopier:
         # Do not stream large pages to a nearly full disk: if the commit failed, the hash tree entry
         # of every key in the page would have to be rechecked.
         if not self._objects.has_free_space:
-            cursor.is_sampled, cursor.to_stream = True, None
+            cursor.is_sampled = True
+            cursor.to_stream = None
         if cursor.to_stream is not None:
             fetched, cursor.to_stream = await self._streamer.fetch_page(source, cursor.to_stream)
             return fetched

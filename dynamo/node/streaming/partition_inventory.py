@@ -66,7 +66,8 @@ class PartitionInventory(Part):
         entries, more = self._trees.index.page(
             request.partition, request.after, PAGE_KEYS_MAX, self._page_bytes_max // 2
         )
-        keys, digests = [], []
+        keys = []
+        digests = []
         for _, key, digest in entries:
             if key is None or digest is None:
                 self._trees.recheck_partitions([request.partition])

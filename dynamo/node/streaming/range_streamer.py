@@ -64,14 +64,18 @@ def range_to_stream(partition: int, sample: Iterable[tuple[bytes, bool]]) -> Sto
     prefix = partition_prefix(partition)
     rows = sorted((storage_key_of(prefix, key), is_lacking) for key, is_lacking in sample)
     stops = [*(storage_key for storage_key, _ in rows), prefix_range_end(prefix) or b""][1:]
-    best, best_gain = None, _GAIN_MIN * len(rows)
-    start, gain = prefix, 0
+    best = None
+    best_gain = _GAIN_MIN * len(rows)
+    start = prefix
+    gain = 0
     for (storage_key, is_lacking), stop in zip(rows, stops, strict=True):
         gain += 1 if is_lacking else -1
         if gain < 0:
-            start, gain = next_storage_key(storage_key), 0
+            start = next_storage_key(storage_key)
+            gain = 0
         elif gain > best_gain:
-            best, best_gain = StorageKeyRange(start, stop), gain
+            best = StorageKeyRange(start, stop)
+            best_gain = gain
     return best
 
 
@@ -146,7 +150,8 @@ class RangeStreamer(Part):
         size_bytes = self._paced(partition, self._asked_bytes, self._needed_bytes)
         request = ReadRange(*key_range, size_bytes, self._view.ring.epoch)
         clock_s = asyncio.get_running_loop().time
-        began_s, pace = clock_s(), self._budget.transfer_kind_of(partition)
+        began_s = clock_s()
+        pace = self._budget.transfer_kind_of(partition)
         own: list[tuple[bytes, bytes]] = []
 
         def states_in(page: RangePage) -> list[tuple[bytes, bytes]]:
@@ -164,7 +169,8 @@ class RangeStreamer(Part):
             # Small keys gain nothing from that: their time goes into merging, not round trips.
             needed_bytes = self._budget.min_rate_page_bytes(clock_s() - began_s)
             self._needed_bytes = min(needed_bytes, 2 * sum(map(len, page.states)))
-        states, rest = [state for _, state in own], page.rest
+        states = [state for _, state in own]
+        rest = page.rest
         if last := page.keys[-1:]:
             if not all(
                 is_primary_per_key(self._view, last)

@@ -99,7 +99,8 @@ class Refiller(Part):
     async def copy_from_sources(self) -> None:
         """Try once to copy each partition from each source that is not finished yet."""
         left = await self._refill.wait_for_sources()
-        ring, sources = self._view.ring, defaultdict[int, list[NodeId]](list)
+        ring = self._view.ring
+        sources = defaultdict[int, list[NodeId]](list)
         for source in left:
             for partition in self._refill.partitions_to_copy_from(source):
                 sources[partition].append(source)

@@ -173,7 +173,9 @@ class TombstoneRequestHandler(Part):
             StorageError: the disk cannot be read.
         """
         _check_digests(request)
-        objects, keys, now_ms = self._objects, request.keys, self._cluster_ms()
+        objects = self._objects
+        keys = request.keys
+        now_ms = self._cluster_ms()
         for key in keys:
             self._forget_detached(key)
         storage_keys = objects.storage_keys_of(keys)
@@ -239,7 +241,8 @@ class TombstoneRequestHandler(Part):
             BadRequest: there are too many keys, or their number differs from that of the digests.
         """
         _check_digests(request)
-        digests, now_ms = dict(zip(request.keys, request.digests, strict=True)), self._cluster_ms()
+        digests = dict(zip(request.keys, request.digests, strict=True))
+        now_ms = self._cluster_ms()
 
         def ended(error: DynamoError | None) -> None:
             respond(TombstonesKept(sorted(digests if error else kept)))

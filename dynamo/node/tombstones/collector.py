@@ -221,7 +221,8 @@ class TombstoneCollector(Part):
 
     def report(self) -> TombstoneReport:
         """How many tombstones this node holds, and why they are not collected yet."""
-        waiting, held = self._waiting or TombstoneTally(), self.tombstone_count
+        waiting = self._waiting or TombstoneTally()
+        held = self.tombstone_count
         owned = self._count_owned() if held <= COUNTED_MAX else waiting.owned
         waits = waiting.waiting_by_reason()
         # The keys deleted since the last check; before the first check, all keys.
@@ -267,7 +268,8 @@ class TombstoneCollector(Part):
         Raises:
             StorageError: the disk cannot be read.
         """
-        found, left = TombstoneTally(), Counter[SharedBucketCheck | None]()
+        found = TombstoneTally()
+        left = Counter[SharedBucketCheck | None]()
         owned = (
             filter(self._owns, self._store.partitions_with_entries())
             if self._store.entry_count
@@ -275,7 +277,8 @@ class TombstoneCollector(Part):
         )
         while owned and (partitions := await self._steps.read_items(owned, PARTITIONS_MAX)):
             await self._check(partitions, found, left)
-        self._waiting, self.waiting_for = found, left
+        self._waiting = found
+        self.waiting_for = left
         if found.collected:
             log.info("tombstones collected", extra={"keys": found.collected})
 
@@ -312,7 +315,8 @@ class TombstoneCollector(Part):
             }
             for proof, keys in by_proof.items():
                 left[proof] += len(keys)
-                check, obstacle = checks[proof], (proof or self._rounds).obstacle
+                check = checks[proof]
+                obstacle = (proof or self._rounds).obstacle
                 if obstacle or check is None:
                     found.add_waiting(keys.values(), obstacle or SETTLING)
                     continue
@@ -348,7 +352,8 @@ class TombstoneCollector(Part):
         """The deleted or expired keys of some partitions, read page by page with pauses."""
         checked = 0
         for partition in partitions:
-            after, more = b"", True
+            after = b""
+            more = True
             while more:
                 page = await self._steps.run(
                     self._store.page_of_due_entries,
@@ -357,7 +362,8 @@ class TombstoneCollector(Part):
                     CHECKED_AT_ONCE,
                     self._due_ms(),
                 )
-                after, more = page.end, page.end != b""
+                after = page.end
+                more = page.end != b""
                 yield partition, page
                 checked += len(page.rows) + (page.read - len(page.rows)) // SKIPPED_PER_CHECK
                 if checked >= CHECKED_AT_ONCE:
@@ -386,14 +392,13 @@ class TombstoneCollector(Part):
         `keys` maps storage keys to encoded keys.
         """
         since = check.settled.clocks[self._view.me]
-        now_ms, settling = (
-            max(self._cluster_ms(), 0),
-            self._watch.recently_removed_keys(keys, since),
-        )
+        now_ms = max(self._cluster_ms(), 0)
+        settling = self._watch.recently_removed_keys(keys, since)
         found.add_waiting([keys[storage_key] for storage_key in sorted(settling)], SETTLING)
         quiet = [storage_key for storage_key in keys if storage_key not in settling]
         for storage_key, state in zip(quiet, self._objects.newest_states_at(quiet), strict=True):
-            key, at_ms = keys[storage_key], death_ms(state) if state else None
+            key = keys[storage_key]
+            at_ms = death_ms(state) if state else None
             # The key is alive, or belongs in the other list (of deleted or of expiring keys).
             if at_ms is None or not self._store.is_list_for_expiry_time(at_ms):
                 found.owned -= 1

@@ -68,7 +68,8 @@ class ExpiredKeyCollector(TombstoneCollector):
         if self._cluster_ms() < self._store.earliest_ms and self._skips < SKIPS_MAX:
             self._skips += 1
             return
-        self._skips, self._store.earliest_ms = 0, NEVER_MS
+        self._skips = 0
+        self._store.earliest_ms = NEVER_MS
         if self._collects:
             await super().scan()
         self.waiting = await self._count_waiting()

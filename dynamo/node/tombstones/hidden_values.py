@@ -29,10 +29,8 @@ async def drop_hidden_values(
     if not encoded or has_one_sibling(encoded):
         return
     with suppress(CodecError):  # reads report a malformed value
-        state, properties = (
-            decode_siblings(encoded),
-            view.properties.properties_of(decode_key(key)[:2]),
-        )
+        state = decode_siblings(encoded)
+        properties = view.properties.properties_of(decode_key(key)[:2])
         hidden = properties and context_of_hidden_values(
             state, properties.conflicts, time.majority_lower_bound_ms()
         )

@@ -124,7 +124,8 @@ class LocalTombstoneInquiry:
                 bucket = bucket_and_type_prefixes(keys[0])[0]
                 end = sum(takewhile(bool, map(bytes.startswith, keys, repeat(bucket))))
                 yield _KeyGroup(partition, self._view.primaries(keys[0]), keys[:end], digests[:end])
-                keys, digests = keys[end:], digests[end:]
+                keys = keys[end:]
+                digests = digests[end:]
 
     async def _find_holders(self) -> dict[int, list[NodeId]]:
         """The nodes that may hold data in each partition, including those that did not reply."""

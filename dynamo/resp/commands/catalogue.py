@@ -129,14 +129,16 @@ def _description(row: CommandSpec[Any]) -> list[Reply]:
     flags = [flag for flag, is_set in has.items() if is_set]
     categories = [StatusReply(_CATEGORIES[flag]) for flag in flags if flag in _CATEGORIES]
     specifications = _key_specifications(row, b"RO" if reads else b"RW")
-    name, shown = row.name.encode(), [*map(StatusReply, flags)]
+    name = row.name.encode()
+    shown = [*map(StatusReply, flags)]
     return [name, row.arity, shown, *_key_positions(row), categories, [], specifications]
 
 
 def _key_specifications(row: CommandSpec[Any], access: bytes) -> Reply:
     first, last, step = _key_positions(row)
     if at := _numkeys_index(row):
-        first, kind = at, b"keynum"
+        first = at
+        kind = b"keynum"
         how = {b"keynumidx": 0, b"firstkey": 1, b"keystep": 1}
     elif step:
         kind = b"range"

@@ -51,7 +51,8 @@ def info(client: RedisClient, _: Words) -> CommandPlan:
 
 async def list_clients(client: RedisClient, words: Words) -> Reply:
     """CLIENT LIST [TYPE type | ID id [id ...]]."""
-    is_wanted, sees_all = _parse_filter(words[2:]), client.has_permission(Permission.OBSERVE)
+    is_wanted = _parse_filter(words[2:])
+    sees_all = client.has_permission(Permission.OBSERVE)
     lines = []
     for other, backlog in [*client.totals.clients.values()]:
         if is_wanted(other) and (sees_all or _user(other) == _user(client)):
@@ -81,7 +82,8 @@ def _user(client: RedisClient) -> str | None:
 
 
 def _client_line(client: RedisClient, backlog: ConnectionBacklog) -> bytes:
-    socket, now_s = client.socket, client.api.stopwatch_s()
+    socket = client.socket
+    now_s = client.api.stopwatch_s()
     patterns = sum(topic.is_pattern for topic in client.subscriptions)
     flags = "P" if client.subscriptions else ""
     if backlog.queued >= 0:

@@ -52,7 +52,9 @@ async def hello(client: RedisClient, words: Words) -> Reply:
     # stays with the first Sentinel whose handshake succeeds.
     if len(client.api.readiness.databases_without_quorum()) == len(DATABASES):
         return hang_up(client)
-    protocol, name, login = client.protocol, client.name, None
+    protocol = client.protocol
+    name = client.name
+    login = None
     if len(words) > 1:
         protocol = parse_integer(words[1], "ERR Protocol version is not an integer or out of range")
         if protocol not in (2, 3):
@@ -60,16 +62,19 @@ async def hello(client: RedisClient, words: Words) -> Reply:
     at = 2
     while at < len(words):
         if words[at].upper() == b"AUTH" and at + 2 < len(words):
-            login, at = words[at + 1 : at + 3], at + 3
+            login = words[at + 1 : at + 3]
+            at = at + 3
         elif words[at].upper() == b"SETNAME" and at + 1 < len(words):
-            name, at = _checked_name(words[at + 1]), at + 2
+            name = _checked_name(words[at + 1])
+            at = at + 2
         else:
             raise Failure(f"ERR Syntax error in HELLO option '{quote_argument(words[at])}'")
     if login is not None:
         await _log_in(client, *login)
     elif check := client.api.logins.check(client.credentials, client.origin, (), ANY, keys=0):
         await check
-    client.protocol, client.name = protocol, name
+    client.protocol = protocol
+    client.name = name
     return {
         b"server": b"redis",
         b"version": REDIS_VERSION.encode(),

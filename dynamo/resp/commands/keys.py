@@ -12,7 +12,8 @@ from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
 
 async def rename(client: RedisClient, words: Words) -> Reply:
     """RENAME key newkey."""
-    old, new = client.key(words[1]), client.key(words[2])
+    old = client.key(words[1])
+    new = client.key(words[2])
     await client.api.databases.rename(old, new, TIMEOUT_S, client.memory)
     return OK
 

@@ -18,7 +18,9 @@ def pop_runner_for(row: CommandSpec[CommandCaller]) -> Runner | None:
 async def _run(
     row: CommandSpec[CommandCaller], parse: PopParser, client: RedisClient, words: Words
 ) -> Reply:
-    request, logins, waiter = parse(client, words), client.api.logins, BlockedPop()
+    request = parse(client, words)
+    logins = client.api.logins
+    waiter = BlockedPop()
     login = client.credentials, client.origin
     # The first key is already charged to the rate limit.
     logins.charge_for_keys(*login, len(request.keys) - 1)

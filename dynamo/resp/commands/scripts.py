@@ -19,7 +19,8 @@ _KEY_PERMISSIONS: Final = (Permission.GET, Permission.PUT, Permission.DELETE)
 
 def evaluate(client: RedisClient, words: Words) -> CommandPlan:
     """EVAL script count [key ...] [argument ...], EVALSHA with a SHA-1, and their _RO forms."""
-    scripts, name = client.api.scripts, words[0].lower()
+    scripts = client.api.scripts
+    name = words[0].lower()
     scripts.require_usable()
     count = parse_integer(words[2])
     if count > len(words) - 3:
@@ -29,7 +30,8 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
     sha = words[1].lower() if b"sha" in name else scripts.add_to_cache(words[1])
     if (source := scripts.cached_source(sha)) is None:
         raise Failure("NOSCRIPT No matching script. Please use EVAL.")
-    keys, arguments = tuple(words[3 : 3 + count]), tuple(words[3 + count :])
+    keys = tuple(words[3 : 3 + count])
+    arguments = tuple(words[3 + count :])
     if len(set(keys)) > 1:
         raise unsupported_error(
             "a script can access only one key, because keys are stored on different nodes; use the"
@@ -70,7 +72,8 @@ def prefetch_script(
 
     That is the login `check`, and then a fetch of the script's source if it is not cached.
     """
-    scripts, sha = client.api.scripts, words[1].lower()
+    scripts = client.api.scripts
+    sha = words[1].lower()
 
     async def fetch() -> None:
         if check is not None:
@@ -94,7 +97,8 @@ async def load(client: RedisClient, words: Words) -> Reply:
 
 async def exists(client: RedisClient, words: Words) -> Reply:
     """SCRIPT EXISTS sha [sha ...]."""
-    scripts, shas = client.api.scripts, [word.lower() for word in words[2:]]
+    scripts = client.api.scripts
+    shas = [word.lower() for word in words[2:]]
     scripts.require_usable()
     await scripts.fetch_into_cache(shas, TIMEOUT_S)
     return [scripts.cached_source(sha) is not None for sha in shas]

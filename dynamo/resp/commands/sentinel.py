@@ -132,7 +132,8 @@ async def get_master_address(client: RedisClient, words: Words) -> Reply:
     try:
         return await _address(client, words)
     except Failure:
-        api, asked = client.api, words[2][:128].decode(errors="replace")
+        api = client.api
+        asked = words[2][:128].decode(errors="replace")
         if not client.totals.log_rates.acquire_or_get_wait_s("master", 1, api.stopwatch_s()):
             fields = {"client": client.origin.host, "asked": asked, "master": api.cluster_name}
             log.warning("Sentinel request for an unknown master", extra=fields)
@@ -146,10 +147,8 @@ def send_failover_events(
 
     `+switch-master` is always sent, even if the node to use has not changed.
     """
-    send, name = (
-        partial(subscriptions.send_sentinel_event, client),
-        client.api.cluster_name.encode(),
-    )
+    send = partial(subscriptions.send_sentinel_event, client)
+    name = client.api.cluster_name.encode()
     old, new = (_ranked_servers(client, nodes)[: 1 + OTHERS_MAX] for nodes in (before, now))
     old_master = [name, *old[0].host_and_port]
     if old[0].node not in now:

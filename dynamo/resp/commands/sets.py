@@ -51,7 +51,9 @@ async def _read(
     client: RedisClient, names: Words, query: MemberQuery
 ) -> tuple[dict[bytes, set[bytes]], list[bytes]]:
     """The selected members of each key, and the keys whose selection would be too large."""
-    names, small, large = [*dict.fromkeys(names)], {}, []
+    names = [*dict.fromkeys(names)]
+    small = {}
+    large = []
     steps = [(client.key(name), [ReadKey(query)]) for name in names]
     done = await client.api.operations.run(steps, TIMEOUT_S, client.memory)
     for name, outcomes in zip(names, done, strict=True):

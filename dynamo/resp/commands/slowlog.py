@@ -23,7 +23,8 @@ _WRONG_COUNT: Final = "ERR count should be greater than or equal to -1"
 
 def add(client: RedisClient, calls: Sequence[Call], took_s: float) -> None:
     """Add commands to the slow log."""
-    activity, at_s = client.totals.activity, client.api.wall_ms() // 1000
+    activity = client.totals.activity
+    at_s = client.api.wall_ms() // 1000
     for call in calls:
         name = call[0].name.upper().encode().split(b"|")
         entry = SlowCommand(

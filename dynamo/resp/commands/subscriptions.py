@@ -116,7 +116,8 @@ def subscribe(*, is_pattern: bool) -> Runner:
     """
 
     async def run(client: RedisClient, words: Words) -> Reply:
-        api, topics = client.api, [Topic(name, is_pattern) for name in words[1:]]
+        api = client.api
+        topics = [Topic(name, is_pattern) for name in words[1:]]
         if is_pattern and sum(map(len, words)) > _PATTERNS_BYTES_MAX:
             raise unsupported_error(
                 f"PSUBSCRIBE patterns must total at most {_PATTERNS_BYTES_MAX} bytes"
@@ -186,7 +187,8 @@ def renew_login(client: RedisClient) -> None:
 
 def unsubscribe_all(client: RedisClient) -> bool:
     """End a connection's subscriptions. Returns whether any of them was cluster-wide."""
-    topics, client.subscriptions = [*client.subscriptions], {}
+    topics = [*client.subscriptions]
+    client.subscriptions = {}
     return _end(client, topics)
 
 

@@ -27,7 +27,8 @@ _ACROSS_KEYS = "because multi-key transactions are not supported"
 
 async def watch(client: RedisClient, words: Words) -> Reply:
     """WATCH key. If it fails, the next EXEC fails too, since the client may have pipelined both."""
-    key, before = client.key(words[1]), client.watched
+    key = client.key(words[1])
+    before = client.watched
     kept = before if before and before.version is not None else None
     client.watched = WatchedKey(key, None)
     if len({*words[1:]}) > 1 or (kept and kept.key != key):

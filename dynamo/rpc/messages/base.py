@@ -148,8 +148,12 @@ def request(
             raise TypeError(f"{cls.__name__} has fields that its declaration would hide: {hidden}")
         [answer] = get_args(vars(cls)["__orig_bases__"][0])
         cls.replies = frozenset(filter(None, [*(get_args(answer) or [answer]), or_else]))
-        cls.fence, cls.is_write, cls.awaits, cls.level = fence, is_write, awaits, level
-        cls.is_step, cls.added = is_step, added
+        cls.fence = fence
+        cls.is_write = is_write
+        cls.awaits = awaits
+        cls.level = level
+        cls.is_step = is_step
+        cls.added = added
         _enter(cls, number, REQUESTS)
         return cls
 

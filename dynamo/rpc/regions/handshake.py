@@ -100,7 +100,8 @@ class RegionHandshakeParty:
     def why_refused(self, region: RegionId, node: str, name: str = "that region") -> str:
         """Why this node does not talk to a node of another region now; "" if it does."""
         region_config = self._facts.region_config
-        known, here = region_config.regions.get(region), region_config.name or "this cluster"
+        known = region_config.regions.get(region)
+        here = region_config.name or "this cluster"
         if not region_config.me and self._facts.fences.prefixes_fenced_by_restore:
             return (
                 "a backup or clone is running at its address; remove it with `dynamo region remove`"
@@ -117,11 +118,9 @@ class RegionHandshakeParty:
         return self._unfit()
 
     def _check_greeting(self, theirs: RegionHello, proven: str | None) -> str:
-        region_config, counters, mine = (
-            self._facts.region_config,
-            self._facts.rollback_counters,
-            self._program(),
-        )
+        region_config = self._facts.region_config
+        counters = self._facts.rollback_counters
+        mine = self._program()
         if refusal := self.why_refused(theirs.region, theirs.node, theirs.name):
             return refusal
         if self._has_tls and f"{theirs.region}/{theirs.node}" not in (proven or "").split():
@@ -148,11 +147,9 @@ class RegionHandshakeParty:
         return ""
 
     def _frame(self, kind: str | bool, region: RegionId, slot: int) -> bytes:
-        region_config, counters, program = (
-            self._facts.region_config,
-            self._facts.rollback_counters,
-            self._program(),
-        )
+        region_config = self._facts.region_config
+        counters = self._facts.rollback_counters
+        program = self._program()
         who = region_config.me, region_config.name, self.node_id, region, slot
         mine = RegionHello(
             *who, program.can, program.at, counters.own, counters.stored.get(region, 0)
@@ -198,7 +195,8 @@ class RegionHandshakeParty:
 
         Records a permanent refusal if it is provably the region's.
         """
-        region_config, name = self._facts.region_config, wanted.split("/")[0]
+        region_config = self._facts.region_config
+        name = wanted.split("/")[0]
         region = region_config.region_named(name) or RegionId("")
         is_proven = any(name.startswith(f"{region}/") for name in (proven or "").split())
         is_for_good = reason in (

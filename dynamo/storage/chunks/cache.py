@@ -87,7 +87,8 @@ class ChunkCache:
         A caller that already has the decoded chunk passes it as `known`, which saves the decoding.
         """
         if (chunk := self.get_decoded(chunk_id)) is None:
-            chunk, size_bytes = known or decode_chunk(data), len(data) + _ENTRY_BYTES
+            chunk = known or decode_chunk(data)
+            size_bytes = len(data) + _ENTRY_BYTES
             self._decoded[chunk_id] = chunk, size_bytes
             self._decoded_bytes += size_bytes
             while self._decoded_bytes > DECODED_BYTES_MAX:
@@ -99,7 +100,9 @@ class ChunkCache:
 
         Chunks that do not fit must be copied separately: later calls do not offer them again.
         """
-        receivers, waiting, found = self.receivers, [*roots], []
+        receivers = self.receivers
+        waiting = [*roots]
+        found = []
         while waiting:
             got = receivers.get(chunk_id := waiting.pop())
             if got is None or to in got:

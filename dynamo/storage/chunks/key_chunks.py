@@ -152,7 +152,8 @@ class KeyChunks:
         for batch in self._pending:
             if chunk_id in batch.puts:
                 return batch.puts[chunk_id]
-        row_key, verified_rows = self.prefix + chunk_id, self._cache.verified_rows
+        row_key = self.prefix + chunk_id
+        verified_rows = self._cache.verified_rows
         if (value := self._table.engine.get(Table.CHUNKS, row_key)) is None:
             return None
         if (data := chunk_in(chunk_id, value, is_verified=row_key in verified_rows)) is None:
@@ -201,7 +202,8 @@ class KeyChunks:
             self.require_cached(
                 [chunk_id for chunk_id in level if self._cache.get_decoded(chunk_id) is None]
             )
-            above, level = level, {}
+            above = level
+            level = {}
             for chunk_id, paths in above.items():
                 with suppress(ChunksMissing):  # it is new, or the lookup itself will report it
                     if type(chunk := self.load(chunk_id)) is InnerChunk:
@@ -273,7 +275,8 @@ class KeyChunks:
 
     def _reached(self, roots: Roots, chunks: dict[ChunkId, bytes]) -> dict[ChunkId, bytes]:
         """Remove and return the `chunks` that `roots` reach by way of these chunks only."""
-        found, waiting = {}, [*roots]
+        found = {}
+        waiting = [*roots]
         while waiting:
             if (data := chunks.pop(chunk_id := waiting.pop(), None)) is not None:
                 found[chunk_id] = data
@@ -282,7 +285,10 @@ class KeyChunks:
         return found
 
     def _added(self, before: Roots, after: Roots) -> dict[ChunkId, bytes]:
-        walk, trusted, added, foreign = TrieWalk(after), self._trusted(before), {}, 0
+        walk = TrieWalk(after)
+        trusted = self._trusted(before)
+        added = {}
+        foreign = 0
         self._require_walk_cached(walk, trusted, RECEIVED_MAX)
         for chunk_id, data in walk.next_chunks_not_in(trusted, self):
             added[chunk_id] = data
@@ -380,7 +386,8 @@ class KeyChunks:
             if ids:
                 self.commit(ChunkBatch(None, deletes=ids), on_done)
         except DynamoError:
-            walk.waiting, ids = {}, []
+            walk.waiting = {}
+            ids = []
             self.sweep_later()
         walk.lacking.clear()  # another walk has deleted them
         self._table.on_change(self)
@@ -395,7 +402,8 @@ class KeyChunks:
 
     def engine_operations(self, batch: ChunkBatch) -> list[Operation]:
         """The engine operations that store and delete the chunks of a batch."""
-        storage_key, prefix = self.storage_key, self.prefix
+        storage_key = self.storage_key
+        prefix = self.prefix
         deletes = [DeleteRow(Table.CHUNKS, prefix + chunk_id) for chunk_id in batch.deletes]
         return [
             *deletes,
@@ -414,7 +422,8 @@ class KeyChunks:
         """Record that the engine has queued a batch."""
         self._pending.append(batch)
         if batch.roots is not None:
-            self._unconfirmed, self.last_copy = batch.puts, None
+            self._unconfirmed = batch.puts
+            self.last_copy = None
             for roots, pin in [*self.pins.items()]:
                 if pin.awaits_head and {*roots} <= {*batch.roots}:
                     del self.pins[roots]

@@ -56,7 +56,8 @@ def sweep_rows(
     store.engine.steps.require_cached(
         Table.OBJECTS, [name for name, _ in by_key if name is not None]
     )
-    missing, batches = list[MissingChunk](), list[tuple[KeyChunks, ChunkBatch]]()
+    missing = list[MissingChunk]()
+    batches = list[tuple[KeyChunks, ChunkBatch]]()
     for chunks, own in [(store.chunks_at(name), own) for name, own in by_key if name is not None]:
         with suppress(Corrupted):  # the key's record is lost; its replacement schedules a sweep
             if garbage := _garbage_among(own, chunks, missing):
@@ -89,7 +90,8 @@ def missing_roots(chunks: KeyChunks) -> list[MissingChunk]:
 def _garbage_among(
     rows: Iterable[tuple[bytes, bytes]], chunks: KeyChunks, missing: list[MissingChunk]
 ) -> list[ChunkId]:
-    needed, garbage = chunks.tries_to_keep(), []
+    needed = chunks.tries_to_keep()
+    garbage = []
     missing += missing_roots(chunks)
     for row_key, value in rows:
         chunk_id = row_key[-CHUNK_ID_BYTES:]

@@ -59,7 +59,8 @@ class TrieSet:
             ChunksMissing: a trie that must be complete lacks a chunk on the way.
         """
         ends: _Subtries = {}
-        alike, load = [], self._load
+        alike = []
+        load = self._load
         for start, is_whole in starts.items():
             at = start
             try:
@@ -146,7 +147,8 @@ class TrieWalk:
             CodecError: a chunk does not decode, or does not belong where it is referred to.
             PageMiss: the walk can be continued.
         """
-        waiting, visited = self.waiting, set()
+        waiting = self.waiting
+        visited = set()
         near: dict[ChunkId, _Subtries] = {}  # avoids descending from the roots each time
         while waiting and bytes_max > 0:
             chunk_id, start = waiting.popitem()
@@ -178,5 +180,6 @@ class TrieWalk:
                 for digit, child in slots:
                     if len(digit) != 1:
                         raise CodecError("large collection contains a chunk with an invalid slot")
-                    waiting[child.id], near[child.id] = path + digit, ends
+                    waiting[child.id] = path + digit
+                    near[child.id] = ends
             yield chunk_id, data

@@ -44,7 +44,8 @@ def compact_store(store: Path) -> None:
         StartupError: it is damaged.
         StorageError, OSError: it cannot be read, or the copy cannot be written.
     """
-    data, new = store / DATA_FILE, store / COMPACTED_FILE
+    data = store / DATA_FILE
+    new = store / COMPACTED_FILE
 
     def say_unreadable() -> None:
         new.unlink(missing_ok=True)
@@ -73,7 +74,8 @@ def _copy(store: Path, new: Path) -> None:
     old = (store / DATA_FILE).stat()
     try:
         with open_without_lock(store) as env, new.open("xb") as file:
-            needed_bytes, free_bytes = compacted_size_bytes(env), shutil.disk_usage(store).free
+            needed_bytes = compacted_size_bytes(env)
+            free_bytes = shutil.disk_usage(store).free
             if needed_bytes > free_bytes:
                 raise StorageError(
                     f"compacting {store} requires {decimal(needed_bytes)} of free space, but only"
@@ -110,7 +112,8 @@ def _append_tables(env: lmdb.Environment, copy: lmdb.Environment) -> None:
 
 
 def _next_rows(rows: Iterator[_Row]) -> list[_Row]:
-    some, size_bytes = [], 0
+    some = []
+    size_bytes = 0
     for key, value in rows:
         some.append((key, value))
         if (size_bytes := size_bytes + len(key) + len(value)) >= _TRANSACTION_BYTES:

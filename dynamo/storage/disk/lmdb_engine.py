@@ -103,8 +103,12 @@ class LmdbEngine:
         except (lmdb.Error, OSError) as error:
             raise StartupError(f"cannot open the store in {path}: {error}") from error
         self._overlay = overlay = self._store.overlay
-        self.get, self.scan, self.count = overlay.get, overlay.scan, overlay.count
-        self.get_all, self.keys, self.may_hold = overlay.get_all, overlay.keys, overlay.may_hold
+        self.get = overlay.get
+        self.scan = overlay.scan
+        self.count = overlay.count
+        self.get_all = overlay.get_all
+        self.keys = overlay.keys
+        self.may_hold = overlay.may_hold
         self.is_cold = False
         self.steps = RestartableReadRunner(self, time.thread_time)
         self._cached_keys = CachedKeys(overlay, self._lmdb.pages)

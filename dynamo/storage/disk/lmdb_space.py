@@ -195,7 +195,8 @@ class LmdbSpace:
         Raises:
             NoDiskSpace: there is not enough free space.
         """
-        file_bytes, needed_bytes = self.file_bytes, self.needed_bytes(keys, size_bytes)
+        file_bytes = self.file_bytes
+        needed_bytes = self.needed_bytes(keys, size_bytes)
         if file_bytes + needed_bytes <= self._reserved_end:
             return
         needed_bytes += _STEP_BYTES

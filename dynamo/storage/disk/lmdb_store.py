@@ -211,7 +211,8 @@ class LmdbStore:
             self._touch_range(rows)
 
     def _touch_range(self, rows: KeyRange) -> None:
-        extents, left_bytes = [], sys.maxsize if rows.bytes_max is None else rows.bytes_max
+        extents = []
+        left_bytes = sys.maxsize if rows.bytes_max is None else rows.bytes_max
         with self._cursor(rows.table) as cursor:
             for _ in islice(_keys_between(cursor, rows.start, rows.stop), rows.limit):
                 if not rows.values:

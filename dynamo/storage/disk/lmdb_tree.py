@@ -119,15 +119,18 @@ class TreeWalker:
         """
         if not self._depth:
             return
-        left, left_bytes = rows.limit, sys.maxsize if rows.bytes_max is None else rows.bytes_max
-        stop, missing = rows.stop, 0
+        left = rows.limit
+        left_bytes = sys.maxsize if rows.bytes_max is None else rows.bytes_max
+        stop = rows.stop
+        missing = 0
         for first_key, number, is_leaf in self._leaves(self._root, self._depth, b"", rows.start):
             if not is_leaf:
                 yield number, 1
                 return
             if (leaf := self._page(number)) is None:
                 yield number, 1
-                left, left_bytes = left - self._rows_per_leaf, left_bytes - self._page_bytes // 2
+                left = left - self._rows_per_leaf
+                left_bytes = left_bytes - self._page_bytes // 2
                 missing += 1
                 if stop is not None and first_key >= stop:
                     return

@@ -109,8 +109,10 @@ class ReaderThreads:
         )
 
     def _sample_misses(self, before: _Misses) -> None:
-        misses, probes_s = self._count_misses(), sorted(self._probes_s)
-        now_s, has_missed = misses.at_s, misses.of_process > before.of_process
+        misses = self._count_misses()
+        probes_s = sorted(self._probes_s)
+        now_s = misses.at_s
+        has_missed = misses.of_process > before.of_process
         if has_missed:
             self._missed_at_s = now_s
             blocked_s = (misses.of_loop - before.of_loop) * probes_s[_PROBE_RANK]

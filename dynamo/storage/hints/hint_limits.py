@@ -34,7 +34,8 @@ class HintLimits(NamedTuple):
             return incoming
         if clock_of(held) == clock_of(incoming):
             return None
-        ours, theirs = decode_siblings(held), decode_siblings(incoming)
+        ours = decode_siblings(held)
+        theirs = decode_siblings(incoming)
         if theirs.merge(ours) is theirs:
             self._check(ours, theirs)
             return incoming

@@ -394,7 +394,8 @@ class HintStore(HintReader):
                     merge.state if row is None else self._limits.join_states(state, merge.state)
                 )
             except BadRequest as error:
-                joined, refusal = None, error
+                joined = None
+                refusal = error
             batch.callbacks.append((merge.on_done, refusal))
             if joined is None:
                 continue

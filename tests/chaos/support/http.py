@@ -89,7 +89,8 @@ class HttpClient:
 
     async def create_bucket(self, name, **properties):
         """Create a bucket in a new bucket type. Return its path once all nodes know the type."""
-        type_path, bucket = f"/admin/bucket-types/{name}", f"/types/{name}/buckets/{name}"
+        type_path = f"/admin/bucket-types/{name}"
+        bucket = f"/types/{name}/buckets/{name}"
         created = await self.request("PUT", "n1", type_path, json={"props": properties})
         assert created.status < 300, created
 

@@ -129,7 +129,10 @@ class _Pipe:
         toxics: Toxics,
         sent_bytes: Counter[Stream],
     ) -> None:
-        self._stream, self._source, self._target, self._toxics = stream, source, target, toxics
+        self._stream = stream
+        self._source = source
+        self._target = target
+        self._toxics = toxics
         self._chunks = asyncio.Queue[_Chunk](_CHUNKS_MAX)
         self._limited_bytes = 0
         self._sent_bytes = sent_bytes
@@ -186,7 +189,8 @@ class _Pipe:
 
     async def _send(self, content: bytes) -> None:
         while content and not self._target.is_closing():
-            size, pause_s = len(content), 0.0
+            size = len(content)
+            pause_s = 0.0
             for toxic in self._select(ToxicKind.SLICER):
                 size = min(size, toxic["average_size"] + _vary(toxic["size_variation"]))
                 pause_s += toxic["delay"] / 1_000_000

@@ -43,7 +43,8 @@ class Proxy:
 
     async def disable(self) -> None:
         """Close all connections, and refuse new ones."""
-        listener, self._listener = self._listener, None
+        listener = self._listener
+        self._listener = None
         if listener is not None:
             listener.close()
         await self._close_connections()

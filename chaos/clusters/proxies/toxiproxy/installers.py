@@ -163,7 +163,8 @@ def _go_version(output: str) -> tuple[int, int]:
 
 
 async def _from_release(directory: Path, timeout_s: float) -> Path:
-    system, machine = platform.system(), platform.machine()
+    system = platform.system()
+    machine = platform.machine()
     release = RELEASES.get((system, _MACHINES.get(machine.lower(), "")))
     if release is None:
         raise InstallFailed(f"no release binary is available for {system} on {machine}")

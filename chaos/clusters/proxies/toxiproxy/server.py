@@ -50,7 +50,8 @@ class ProxyServer:
         """`command` must take Toxiproxy's options `-host`, `-port` and `-config`."""
         self.version = ""
         self.log_path = log_path
-        self._name, self._command = name, command
+        self._name = name
+        self._command = command
         self._config_path = log_path.with_suffix(".json")
         self._process: asyncio.subprocess.Process | None = None
 

@@ -86,7 +86,8 @@ class Deployment(ABC):
         timeout_s: float,
     ) -> tuple[Operation, ...]:
         """Read each object in its mode, bypassing the proxies. Returns failed attempts too."""
-        urls, once = {node: self.cluster.url(node) for node in nodes}, self._plan.light_sampling
+        urls = {node: self.cluster.url(node) for node in nodes}
+        once = self._plan.light_sampling
         return await read_every_key(places, urls, history, timeout_s, self.login, once=once)
 
     async def wait_for_moves(self, within_s: float) -> bool:
@@ -124,7 +125,8 @@ class ProxiedDeployment(Deployment):
     async def _start_proxies(
         self, cleanup: AsyncExitStack, ports: Sequence[NodePorts], routes: Mapping[Link, LinkRoute]
     ) -> None:
-        clients, bypassed = [client.name for client in self._plan.clients], self._wiring.bypassed
+        clients = [client.name for client in self._plan.clients]
+        bypassed = self._wiring.bypassed
         self._mesh = ProxyMesh(
             self._api, ports, clients, clock_s=self._clock_s, bypassed=bypassed, routes=routes
         )

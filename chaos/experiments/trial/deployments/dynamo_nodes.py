@@ -50,7 +50,8 @@ class DynamoNodes(ProxiedDeployment):
     """A plan's nodes: one cluster, or one per region if the node names have region prefixes."""
 
     async def start(self, cleanup: AsyncExitStack) -> None:
-        plan, command = self._plan, self._wiring.node_command or disks.NODE_COMMAND
+        plan = self._plan
+        command = self._wiring.node_command or disks.NODE_COMMAND
         self._base_port = free_base_port(len(plan.nodes))
         has_redis = any(mode.conflicts is Conflicts.REDIS for mode in plan.modes)
         redis_ports = free_ports(len(plan.nodes)) if has_redis else ()

@@ -112,7 +112,8 @@ class RedisWithSentinel(ProxiedDeployment):
         find_server_program()
 
     async def start(self, cleanup: AsyncExitStack) -> None:
-        nodes, servers = self._plan.nodes, dict[str, _Server]()
+        nodes = self._plan.nodes
+        servers = dict[str, _Server]()
         self._own = dict(zip(nodes, free_ports(len(nodes)), strict=True))
         self._announced = dict(zip(nodes, free_ports(len(nodes)), strict=True))
         self._hosts = {name: f"127.0.0.{last}" for last, name in enumerate(nodes, start=2)}

@@ -71,7 +71,8 @@ class SimulatedNodes(Deployment):
         )
         self._world = world = World(cast("VirtualLoop", asyncio.get_running_loop()), seed, options)
         clients = [client.name for client in plan.clients]
-        self.nodes, self.cluster = plan.nodes, SimulatedCluster(world, clients, clock_s)
+        self.nodes = plan.nodes
+        self.cluster = SimulatedCluster(world, clients, clock_s)
         self._client_ports = {name: port for port, name in enumerate(clients, _FIRST_CLIENT_PORT)}
         # Each node has its own Redis port, because the lab identifies the node in a Sentinel's
         # reply by port.
@@ -83,14 +84,16 @@ class SimulatedNodes(Deployment):
         serve_clients(self._world)
         cleanup.enter_context(application(self._world))
         cleanup.enter_context(self._forward_clients())
-        logger, handler = logging.getLogger("dynamo"), _NodeLogs(self.directory, self.nodes)
+        logger = logging.getLogger("dynamo")
+        handler = _NodeLogs(self.directory, self.nodes)
         logger.addHandler(handler)
         cleanup.callback(logger.removeHandler, handler)
         await self._world.start_all()
         self.observer = await cleanup.enter_async_context(_Observer(self._world))
 
     def _forward_clients(self) -> AbstractContextManager[None]:
-        network, connect = self._world.network, self._world.network.connect
+        network = self._world.network
+        connect = self._world.network.connect
         hosts = {port: network.host(name) for name, port in self._client_ports.items()}
         for host in hosts.values():
             network.attach_process(Process(self._world.loop, host.name))
@@ -98,7 +101,8 @@ class SimulatedNodes(Deployment):
         async def forward(source: Host, address: Address, *more: Any) -> Endpoint:  # noqa: ANN401
             if address.port in hosts:
                 port = self._redis_ports[address.host] if self._plan.redis_only else HTTP_PORT
-                source, address = hosts[address.port], Address(address.host, port)
+                source = hosts[address.port]
+                address = Address(address.host, port)
             return await connect(source, address, *more)
 
         return replace_attribute(network, "connect", forward)

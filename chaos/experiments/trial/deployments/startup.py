@@ -33,6 +33,7 @@ async def run_deployment(deployment: Deployment) -> AsyncIterator[Deployment]:
             await deployment.start(cleanup)
         except (DynamoError, TimeoutError) as error:
             is_slow = isinstance(error, TimeoutError) or isinstance(error.__context__, TimeoutError)
-            kind, cause = SlowStart if is_slow else ClusterError, str(error) or "timed out"
+            kind = SlowStart if is_slow else ClusterError
+            cause = str(error) or "timed out"
             raise kind(f"the cluster under test failed to start: {cause}") from error
         yield deployment

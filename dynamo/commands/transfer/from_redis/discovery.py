@@ -165,7 +165,8 @@ class TopologyDiscovery:
                     f" from the master, {master.address}"
                 )
                 return
-            server, info = master, theirs
+            server = master
+            info = theirs
         found.warnings.append(
             f"{server.address} is a replica with unknown lag, because it or its master does not"
             " reply to INFO. Import from the master if possible"
@@ -187,7 +188,8 @@ class TopologyDiscovery:
         self._add(found, Shard(server), read_info_fields(server))
 
     def _add_cluster(self, found: SourceTopology, first: SourceServer) -> None:
-        masters, first_id = _masters(first), _own_nodes_line(first)[0]
+        masters = _masters(first)
+        first_id = _own_nodes_line(first)[0]
         found.name = f"the Redis Cluster at {first.address} ({pluralize(len(masters), 'master')})"
         if lacking := SLOTS.difference(*(slots for _, slots in masters.values())):
             found.gaps.append(

@@ -105,14 +105,18 @@ class RedisMigration:
         A source database without a target is not copied.
         """
         self._source = source
-        self._sizes, self._total = sizes, sum(sizes.values())
+        self._sizes = sizes
+        self._total = sum(sizes.values())
         self._targets = targets
         self._limits = limits
         self._retry_s = retry_s
 
     def dry_run(self, name: str) -> int:
         """Check all source keys. Returns how many cannot be imported, or only in part."""
-        unfit, sketches, partly, count = KeysByReason(), KeysByReason(), KeysByReason(), 0
+        unfit = KeysByReason()
+        sketches = KeysByReason()
+        partly = KeysByReason()
+        count = 0
         for database, entries in self._databases("checking", unfit, partly):
             for entry in entries:
                 count += 1
@@ -144,7 +148,9 @@ class RedisMigration:
 
     def compare_keys(self, *, allows_unfit: bool) -> int:
         """Compare source and cluster. Returns how many source keys are missing or different."""
-        differing, further, equal = KeysByReason(), KeysByReason(), 0
+        differing = KeysByReason()
+        further = KeysByReason()
+        equal = 0
         unfit, partly = (KeysByReason(), KeysByReason()) if allows_unfit else (differing, differing)
         for database, entries in self._databases("comparing", unfit, partly):
             pacer = (
@@ -186,7 +192,8 @@ class RedisMigration:
         Keys that cannot be imported are counted in `unfit` instead. Hashes that would lose the
         expiries of their fields are yielded, and also counted in `partly`.
         """
-        total, counted = self._total or 1, itertools.count(1)
+        total = self._total or 1
+        counted = itertools.count(1)
         progress = ProgressLine(doing, total)
 
         def entries(database: int) -> Iterator[ImportEntry]:
@@ -260,7 +267,8 @@ def _difference(
             else "missing from this cluster"
         )
     assert theirs.redis is not None
-    value, shown = found.siblings[0], redis_values.as_http_body(theirs.redis)
+    value = found.siblings[0]
+    shown = redis_values.as_http_body(theirs.redis)
     is_equal = holds(theirs.large) if theirs.large else (value.content_type, value.body) == shown
     if len(found.siblings) > 1 or not is_equal:
         return "different value"
@@ -338,7 +346,8 @@ def import_from_redis(
         before = discovery.discover_topology()
         _require_complete_source(before, "Nothing was imported.", allows_gaps=allows_gaps)
         source = SourceReader(before.shards, _warn)
-        sizes, targets = source.estimate_key_counts(url.database), {}
+        sizes = source.estimate_key_counts(url.database)
+        targets = {}
         if url.database is not None and not sizes[url.database]:
             _warn_of_empty_database(source, url.database)
         for number in sizes:

@@ -61,7 +61,8 @@ class SourceServer:
     def __init__(self, url: RedisUrl, address: Address | str, logins: Sequence[Login]) -> None:
         """`url` has the options for TLS, and `logins` are tried in turn."""
         self.address = address
-        self._url, self._logins = url, logins
+        self._url = url
+        self._logins = logins
         self._connection: Any = None  # redis-py's connection methods are untyped
         self._database = 0
 
@@ -115,7 +116,8 @@ class SourceServer:
         """Close the connection, if there is one."""
         if self._connection is not None:
             self._connection.disconnect()
-        self._connection, self._database = None, 0
+        self._connection = None
+        self._database = 0
 
     def _connect(self) -> None:
         kind: Any = redis.UnixDomainSocketConnection

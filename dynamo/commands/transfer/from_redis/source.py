@@ -89,7 +89,8 @@ class SourceReader:
     """Reads the keys of all shards of the source Redis. Its methods raise `SourceError`."""
 
     def __init__(self, shards: Sequence[Shard], warn: Callable[[str], None]) -> None:
-        self._shards, self._warn = shards, warn
+        self._shards = shards
+        self._warn = warn
         self._without_hpttl: set[SourceServer] = set()
 
     def estimate_key_counts(self, named: int | None) -> dict[int, int]:
@@ -130,7 +131,8 @@ class SourceReader:
                     some.append((key, kind))
                     if (some_bytes := some_bytes + size) >= _READ_BYTES:
                         yield from self._read(shard.server, database, some)
-                        some, some_bytes = [], 0
+                        some = []
+                        some_bytes = 0
                 yield from self._read(shard.server, database, some)
 
     def find_missing_keys(self, database: int, keys: Sequence[bytes]) -> Iterator[bytes]:
@@ -194,7 +196,8 @@ class SourceReader:
         self, server: SourceServer, database: int, key: bytes, kind: bytes, members: int
     ) -> Iterator[SourceKey]:
         """Scan a large collection into a temporary file. Yields nothing if it was deleted."""
-        held, expires = None, False
+        held = None
+        expires = False
         for reply in filter(None, _pages(server, database, key, kind, members)):
             try:
                 page = SourceKey(key, _value_of(kind, reply), None)
@@ -207,7 +210,8 @@ class SourceReader:
                 held = page._replace(large=SpooledCollection(page.value))
             else:
                 held.large.add(page.value)
-        now_s, left_ms = time.time(), server.send_command(("PTTL", key), int, database)
+        now_s = time.time()
+        left_ms = server.send_command(("PTTL", key), int, database)
         if held is not None and left_ms != -2:
             at_s = None if left_ms == -1 else now_s + left_ms / 1000
             yield held._replace(expires_at_s=at_s, has_expiring_fields=expires)
@@ -260,7 +264,9 @@ def _scan(
 
     Cursors that repeat are detected by Brent's cycle-finding algorithm, in constant memory.
     """
-    cursor, remembered, empty = b"0", b"0", 0
+    cursor = b"0"
+    remembered = b"0"
+    empty = 0
     for count in itertools.count(1):
         cursor, keys = server.send_command((*command, cursor, "COUNT", page_size), _PAGE, database)
         yield keys

@@ -166,7 +166,8 @@ def parse_url(text: str) -> RedisUrl:
         click.UsageError: it is no such URL, or an option is unknown or wrong.
     """
     scheme, _, rest = text.strip().partition("://")
-    scheme, (front, _, query) = scheme.lower(), rest.partition("?")
+    scheme = scheme.lower()
+    front, _, query = rest.partition("?")
     pairs = [
         (_ALIASES.get(name, name), value)
         for name, value in parse_qsl(query, keep_blank_values=True)

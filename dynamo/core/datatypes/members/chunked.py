@@ -43,9 +43,11 @@ _CHANGE_STEPS: Final = 10
 # The most members held in memory that `first_or_last_element_name` scans. With more, it first
 # writes them to chunks.
 _SCANNED_MEMBERS_MAX: Final = 128
-_CLAIMED, _CONTESTED = b"\0", b"\1"
+_CLAIMED = b"\0"
+_CONTESTED = b"\1"
 _DOUBLE: Final = struct.Struct(">d")
-_SIGN, _ALL_BITS = 2**63, 2**64 - 1
+_SIGN = 2**63
+_ALL_BITS = 2**64 - 1
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(ContentNode).decode
 
@@ -185,7 +187,8 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
 
     def names_in_index(self, prefix: bytes) -> list[bytes]:
         """The members whose keys in the index trie start with `prefix`, by name."""
-        workspace, index = self.workspace, self.trie_roots.index
+        workspace = self.workspace
+        index = self.trie_roots.index
         items = trie.items_from(workspace, index, trie.count_keys_below(workspace, index, prefix))
         found = takewhile(lambda item: item[0].startswith(prefix), items)
         return [key[len(prefix) :] for key, _ in found]
@@ -214,11 +217,13 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
             name = self.member_name_in(key)
             opened[name] = self._open[name] if name in self._open else decode_member(value)
             self._stored[name] = key, value
-        self._open, self._is_all_loaded = opened, True
+        self._open = opened
+        self._is_all_loaded = True
 
     def flush_in_steps(self) -> Iterator[None]:
         """Write all changes to new chunks like `flush`, yielding wherever the work can pause."""
-        workspace, tries = self.workspace, self._tries
+        workspace = self.workspace
+        tries = self._tries
         members: dict[bytes, bytes | None] = {}
         index: dict[bytes, bytes | None] = {}
         for name, node in self._open.items():
@@ -236,7 +241,10 @@ class ChunkedMembers(MutableMapping[bytes, ContentNode]):
         new_members = yield from edit_trie_in_steps(workspace, tries.members, members)
         new_index = yield from edit_trie_in_steps(workspace, tries.index, index)
         self._tries = TrieRoots(new_members, new_index, tries.origin)
-        self._open, self._stored, self._is_all_loaded, self.held_bytes = {}, {}, False, 0
+        self._open = {}
+        self._stored = {}
+        self._is_all_loaded = False
+        self.held_bytes = 0
         self._loaded_counts_at_ends = [0, 0]
 
     def _index_keys(self, name: bytes, node: ContentNode) -> list[bytes]:

@@ -92,12 +92,14 @@ class InlineOrder(MemberOrder):
 
     def __init__(self, root: ContentNode, kind: Kind) -> None:
         super().__init__(len(root.children))
-        self._children, self._is_list = root.children, kind is Kind.LIST
+        self._children = root.children
+        self._is_list = kind is Kind.LIST
         self._ranking = root.members_by_score if kind is Kind.ZSET else []
         self._names = [name for _, name in self._ranking] or sorted(root.children)
 
     def members_from(self, rank: int) -> Iterator[tuple[bytes, ContentNode]]:
-        names, children = self._names, self._children
+        names = self._names
+        children = self._children
         return ((names[at], children[names[at]]) for at in range(rank, len(names)))
 
     def names(self, first: int, stop: int) -> list[bytes]:
@@ -124,7 +126,8 @@ class ChunkedOrder(MemberOrder):
 
     def __init__(self, members: ChunkedMembers) -> None:
         super().__init__(len(members))
-        self._members, self._workspace = members.copy(), members.workspace
+        self._members = members.copy()
+        self._workspace = members.workspace
         self._is_scored = members.kind is Kind.ZSET
         self._trie = members.trie_roots.index if self._is_scored else members.trie_roots.members
 
@@ -146,19 +149,23 @@ class ChunkedOrder(MemberOrder):
 
     def scan_page(self, cursor: int, count: int) -> tuple[int, list[tuple[bytes, ContentNode]]]:
         """One page of a scan. A cursor is a trie key's prefix: a name's hash or list position."""
-        members, root = self._members, self._members.trie_roots.members
+        members = self._members
+        root = self._members.trie_roots.members
         width = HASH_BYTES if members.kind in HASHED_KINDS else POSITION_BYTES
         if root is None or cursor >= 256**width:
             return 0, []
         first = trie.count_keys_below(self._workspace, root, cursor.to_bytes(width))
         found: list[tuple[bytes, ContentNode]] = []
-        count, size_bytes, last = min(count, PAGE_MEMBERS_MAX), 0, b""
+        count = min(count, PAGE_MEMBERS_MAX)
+        size_bytes = 0
+        last = b""
         for key, value in trie.items_from(self._workspace, root, first):
             # A cursor cannot point between two members with the same hash.
             if (len(found) >= count or size_bytes >= PAGE_BYTES) and not key.startswith(last):
                 return int.from_bytes(last) + 1, found
             found.append((members.member_name_in(key), decode_member(value)))
-            size_bytes, last = size_bytes + len(key) + len(value), key[:width]
+            size_bytes = size_bytes + len(key) + len(value)
+            last = key[:width]
         return 0, found
 
     def without_ranks(self, ranks: range) -> Children:
@@ -183,7 +190,8 @@ class ChunkedOrder(MemberOrder):
             some = islice(self.members_from(first), stop - first)
             return (members.trie_key_of(name) for name, _ in some)
 
-        base, changed = members, keys(ranks.start, ranks.stop)
+        base = members
+        changed = keys(ranks.start, ranks.stop)
         # If most members are removed, it is less work to copy the remaining ones.
         if 2 * len(ranks) > len(self):
             base = ChunkedMembers(

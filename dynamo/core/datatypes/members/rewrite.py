@@ -72,9 +72,11 @@ def run_rewrite(
     rewrite: CollectionRewrite, key: Hashable, *, notes: object = None, may_pause: bool = True
 ) -> ChunkedMembers:
     """Run or resume a rewrite, saving its progress and `notes` in the workspace, under `key`."""
-    workspace, kind = rewrite.base.workspace, rewrite.base.kind
+    workspace = rewrite.base.workspace
+    kind = rewrite.base.kind
     inputs = [members.trie_roots for members in rewrite.inputs]
-    earlier, member_at = workspace.progress.get(key), _member_finder(rewrite)
+    earlier = workspace.progress.get(key)
+    member_at = _member_finder(rewrite)
     keys: Iterable[bytes | None]
     if earlier is not None and earlier.is_done:
         pairs = zip(earlier.inputs, inputs, strict=True)
@@ -85,7 +87,8 @@ def run_rewrite(
     else:
         start, keys = _start(rewrite, member_at)
         progress = RewriteProgress(inputs, start)
-    workspace.progress[key], progress.notes = progress, notes
+    workspace.progress[key] = progress
+    progress.notes = notes
     result = ChunkedMembers(kind, progress.result, workspace)
     workspace.run(_visit(keys, member_at, result, progress), progress, may_pause=may_pause)
     return result
@@ -100,7 +103,8 @@ def without_named_members(members: ChunkedMembers, names: Set[bytes]) -> Chunked
     def rule(name: bytes, nodes: list[ContentNode | None]) -> ContentNode | None:
         return None if name in names else nodes[0]
 
-    base, keys = members.copy(), sorted(map(members.trie_key_of, names))
+    base = members.copy()
+    keys = sorted(map(members.trie_key_of, names))
     key = base.workspace.next_progress_key(chunk_id_of(pack(keys)))
     rewrite = CollectionRewrite(key, rule, [base], base, keys, None)
     return run_rewrite(rewrite, key, may_pause=base.workspace.pauses_commands)
@@ -159,7 +163,8 @@ def _start(
 
     Returns the starting tries and the keys to visit.
     """
-    base, changed = rewrite.base, iter(rewrite.changed)
+    base = rewrite.base
+    changed = iter(rewrite.changed)
     if rewrite.kept is None:
         return base.trie_roots, changed
     if len(first := list(islice(changed, BATCH_MEMBERS))) == BATCH_MEMBERS:
@@ -179,7 +184,8 @@ def _visit(
     def flush() -> Iterator[None]:
         result.workspace.is_editing = True
         yield from result.flush_in_steps()
-        progress.result, result.workspace.is_editing = result.trie_roots, False
+        progress.result = result.trie_roots
+        result.workspace.is_editing = False
 
     count = size_bytes = 0
     for key in keys:

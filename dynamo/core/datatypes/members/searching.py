@@ -32,13 +32,16 @@ def find_equal_elements(root: ContentNode, query: EqualTo) -> list[FoundElement]
     It stops at one more than `SELECTED_MAX`. Raises `WorkSliceExceeded`, and what
     `ChunkWorkspace.load` raises.
     """
-    children, step = root.children, -1 if query.is_reversed else 1
+    children = root.children
+    step = -1 if query.is_reversed else 1
     ranks = range(len(children))[::step][: query.within]
     count = min(query.count or SELECTED_MAX + 1, SELECTED_MAX + 1)
     if type(children) is ChunkedMembers:
-        workspace, tries = children.workspace, children.trie_roots
+        workspace = children.workspace
+        tries = children.trie_roots
         search = _TrieSearch(workspace, query.text, ranks, count)
-        key, progress = workspace.next_progress_key(query), RewriteProgress([tries], tries)
+        key = workspace.next_progress_key(query)
+        progress = RewriteProgress([tries], tries)
         progress.pauses = workspace.progress.get(key, progress).pauses
         workspace.progress[key] = progress
         if tries.members is not None:
@@ -81,7 +84,8 @@ class _TrieSearch:
                 self.found.append(FoundElement(self._ranks[self._passed], known))
                 self._passed += 1
             elif isinstance(chunk := self._workspace.load(ref), LeafChunk):
-                is_new, has_match[ref.id] = ref.id not in has_match, self._read(chunk)
+                is_new = ref.id not in has_match
+                has_match[ref.id] = self._read(chunk)
                 if is_new:
                     self._workspace.steps += _LEAF_STEPS + ref.size_bytes // _BYTES_PER_STEP
                     yield
@@ -90,7 +94,8 @@ class _TrieSearch:
                 waiting += [*chunk.slots.values()][:: -self._ranks.step]
 
     def _read(self, leaf: LeafChunk) -> bool | bytes:
-        text, ranks = self._text, self._ranks
+        text = self._text
+        ranks = self._ranks
         equal = [
             (at, name)
             for at, (name, value) in enumerate([*leaf.items.items()][:: ranks.step], self._passed)

@@ -66,7 +66,8 @@ class MemberSelector:
 
         With `pauses`, it returns False when it is time to yield to the event loop.
         """
-        selected, children = self.selected, self._root.children
+        selected = self.selected
+        children = self._root.children
         if type(children) is not ChunkedMembers:
             rest = self._rest()
             selected.members += filter(None, rest)
@@ -82,7 +83,8 @@ class MemberSelector:
                     self.size_bytes += (size_bytes := len(pack(member)))
                     workspace.steps += _MEMBER_STEPS + size_bytes // _BYTES_PER_STEP
                 if self.size_bytes > SELECTED_BYTES_MAX and self._taken > 1:
-                    selected.members, selected.is_too_large = [], True
+                    selected.members = []
+                    selected.is_too_large = True
                     children.flush()
                     break
         if type(self._query) is InRange and self._query.is_reversed:
@@ -91,7 +93,9 @@ class MemberSelector:
 
     def _rest(self) -> Iterable[tuple[bytes, ContentNode] | None]:
         """The members still to select, with None for a missing one. Sets `selected.number`."""
-        root, selected, query = self._root, self.selected, self._query
+        root = self._root
+        selected = self.selected
+        query = self._query
         match query:
             case InRange():
                 return self._in_range(query)
@@ -140,7 +144,8 @@ class MemberSelector:
 
 def _ranks_of(query: InRange, order: MemberOrder) -> tuple[int, range]:
     """How many members the span has, and the ranks to select, the lowest first."""
-    ranks, step = order.ranks_in_span(query.span), -1 if query.is_reversed else 1
+    ranks = order.ranks_in_span(query.span)
+    step = -1 if query.is_reversed else 1
     if query.is_reversed and type(query.span) is Ranks:
         ranks = range(len(order) - ranks.stop, len(order) - ranks.start)
     if not query.offset and query.count is None:

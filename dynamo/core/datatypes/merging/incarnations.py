@@ -200,7 +200,8 @@ class IncarnationJoiner:
 
     def _may_join(self, at: int, expiry_rank: _ExpiryRank, group: _Group) -> bool:
         """Whether the incarnation at this index may adopt the group's expiry."""
-        incarnation, first = self._incarnations[at], group.incarnation
+        incarnation = self._incarnations[at]
+        first = group.incarnation
         if incarnation.kind is not first.kind:
             return False
         if any(_is_copy(incarnation, self._incarnations[member]) for member in group.members):
@@ -244,7 +245,8 @@ class IncarnationJoiner:
 
         This is its version's write time, or its own creation time if it had expired before that.
         """
-        incarnation, at_ms = self._incarnations[at], self._versions[at].written_at_ms
+        incarnation = self._incarnations[at]
+        at_ms = self._versions[at].written_at_ms
         return (
             max(at_ms, incarnation.created_ms)
             if at_ms < incarnation.expiry_ms
@@ -256,7 +258,8 @@ def _is_copy(first: Content, second: Content) -> bool:
     """Whether both are the same incarnation. Two SETs in the same millisecond are distinct."""
     if first.created_at_ms != second.created_at_ms:
         return False
-    ours, theirs = _texts(first), _texts(second)
+    ours = _texts(first)
+    theirs = _texts(second)
     return not (ours and theirs and ours.keys().isdisjoint(theirs))
 
 

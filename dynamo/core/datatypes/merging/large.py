@@ -50,7 +50,8 @@ def join_children(
     def rule(_: bytes, nodes: list[ContentNode | None]) -> ContentNode:
         return join({tree: node for tree, node in zip(inputs, nodes, strict=True) if node})
 
-    name, kept = (name, tuple(roots), tuple(chosen)), trie_keys_of_all(base, own)
+    name = (name, tuple(roots), tuple(chosen))
+    kept = trie_keys_of_all(base, own)
     return rewrite_collection(
         CollectionRewrite(name, rule, [*inputs.values()], base, changed, kept)
     )

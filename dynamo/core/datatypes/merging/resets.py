@@ -120,7 +120,8 @@ class ResetFinder:
         if not self._resets:
             return
         for version in versions:
-            runs, own = actor_totals_in(version.incarnations, names), latest_resets([version])
+            runs = actor_totals_in(version.incarnations, names)
+            own = latest_resets([version])
             self._complete &= {
                 name
                 for name, reset in self._resets.items()
@@ -150,10 +151,12 @@ class ResetFinder:
                 self._runs |= runs
         if not (self._runs or self._resets):
             return [], []
-        resets, complete = dict(self._resets), set(self._complete)
+        resets = dict(self._resets)
+        complete = set(self._complete)
         is_large = any(is_chunked(incarnation.root) for incarnation in left)
         names = _names_of([*self._runs, *resets]) if is_large else []
-        unchanged, going_on = actor_totals_in(left, names), actor_totals_in(stored, names)
+        unchanged = actor_totals_in(left, names)
+        going_on = actor_totals_in(stored, names)
         for name, run in self._runs.items():
             if name not in unchanged and (whole := _moved(run, resets.pop(name, None), None)):
                 resets[name] = CounterReset(name[0], whole, update_context.now_ms)
@@ -266,7 +269,8 @@ def _rebased(version: DatatypeVersion, newest: Mapping[RunId, CounterReset]) -> 
             return _map_runs(root, (), rest)
         if lacks_chunk_source(root):
             return root
-        children, part = root.children.copy(), _part(root, _names_of(newest))
+        children = root.children.copy()
+        part = _part(root, _names_of(newest))
         for name in part.children:
             del children[name]
         children.update(_map_runs(part, (), rest).children)

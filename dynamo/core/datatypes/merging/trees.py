@@ -191,7 +191,8 @@ def subtract_entries(node: ContentNode, other: ContentNode) -> ContentNode:
         )
     children = dict(node.children)
     for name in node.children.keys() & other.children.keys():
-        child, same = children[name], other.children[name]
+        child = children[name]
+        same = other.children[name]
         if child == same or not (rest := subtract_entries(child, same)).exists:
             del children[name]
         else:
@@ -201,7 +202,8 @@ def subtract_entries(node: ContentNode, other: ContentNode) -> ContentNode:
 
 def does_text_win(node: ContentNode, other: ContentNode) -> bool:
     """Whether `node`'s string beats `other`'s, and is not an unconfirmed conditional write."""
-    ours, theirs = _shown_text(node), _shown_text(other)
+    ours = _shown_text(node)
+    theirs = _shown_text(other)
     return bool(ours and theirs and not is_unconfirmed_claim(ours) and _rank(ours) > _rank(theirs))
 
 

@@ -44,7 +44,8 @@ class BoundContext(dict[Actor, int]):
 
     def __init__(self, unbound: Context, key_hash: bytes) -> None:
         super().__init__(unbound)
-        self.unbound, self.key_hash = unbound, key_hash
+        self.unbound = unbound
+        self.key_hash = key_hash
 
 
 def encode_context(context: Context) -> bytes:
@@ -89,7 +90,8 @@ def decode_context(data: bytes) -> dict[Actor, int]:
         raise CodecError(f"not a valid context for this store ({len(data)} bytes)")
     key_hash = b""
     if payload[:1] == _BOUND_CONTEXT_VERSION and len(payload) > (start := 1 + KEY_HASH_BYTES):
-        key_hash, payload = payload[1:start], payload[start:]
+        key_hash = payload[1:start]
+        payload = payload[start:]
     version = payload[:1]
     if version not in (_WHOLE, _HEADS):
         raise CodecError(f"unknown context version {payload[0]}")

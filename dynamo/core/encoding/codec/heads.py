@@ -47,7 +47,8 @@ _decode_plain_long: Callable[[bytes], Head] = msgspec.msgpack.Decoder(
     tuple[str, str, tuple[()], tuple[()], tuple[()], _Number, _Number | None, _Number, bool | None]
 ).decode
 MSGPACK_TRUE, MSGPACK_NIL = 0xC3, 0xC0  # in msgpack
-STR_8, STR_16 = 0xD9, 0xDA
+STR_8 = 0xD9
+STR_16 = 0xDA
 
 
 def decode_head(data: bytes) -> Head:

@@ -47,7 +47,8 @@ def are_all_stamped(encoded: bytes) -> bool:
 
 def stamps_in(encoded: bytes) -> list[bytes]:
     """The ordering stamp of each encoded sibling, or b"" where it has none. Never raises."""
-    found, end = [], len(encoded)
+    found = []
+    end = len(encoded)
     try:
         at: int = U32_BYTES + length_at(encoded)[0] if encoded else 0
         while at < end:

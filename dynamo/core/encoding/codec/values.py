@@ -51,7 +51,9 @@ def encode_value(
     Raises:
         BadRequest: too many entries of metadata, links or indexes.
     """
-    meta, links, indexes = value.meta, value.links, value.indexes
+    meta = value.meta
+    links = value.links
+    indexes = value.indexes
     if (meta or links or indexes) and max(map(len, (meta, links, indexes))) > VALUE_ENTRIES_MAX:
         raise BadRequest(
             f"a value cannot have more than {VALUE_ENTRIES_MAX} metadata entries, links or index"
@@ -197,11 +199,13 @@ def decode_value(data: Encoded) -> Value:
         raise CodecError(
             f"invalid body offset {body_start} in an encoded value of {len(data)} bytes"
         )
-    body, state = data[body_start:], data[head_end:body_start]
+    body = data[body_start:]
+    state = data[head_end:body_start]
     if state_bytes >= ORDER_BYTES and version_in(state):
         state = b""
     if deleted is None:
-        body, deleted = decompress_body(body), False
+        body = decompress_body(body)
+        deleted = False
     return make_value(
         body,
         content_type,

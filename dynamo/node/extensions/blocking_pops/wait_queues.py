@@ -241,7 +241,8 @@ class WaitQueues(Part):
         try:
             state = self._objects.newest_state(key) or b""
             if (clock := state and clock_of(state)) != queue.clock:
-                queue.clock, queue.woken = clock, set()
+                queue.clock = clock
+                queue.woken = set()
             content = content_at_current_time(
                 decoded_siblings_of(decode_siblings(state)), self._time.now_ms
             )

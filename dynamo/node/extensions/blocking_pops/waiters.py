@@ -94,7 +94,8 @@ class _TicketFeed:
     has_failed: bool = False
 
     def next_message(self) -> ChangeTickets:
-        message, size_bytes = ChangeTickets(self.is_first, [], []), 0
+        message = ChangeTickets(self.is_first, [], [])
+        size_bytes = 0
         while self.unsent and size_bytes < _MESSAGE_BYTES_MAX:
             if (ticket := self.tickets.get(number := self.unsent.pop())) is None:
                 message.withdrawn.append(number)
@@ -259,6 +260,8 @@ class BlockedPopRegistry(Part):
         feed = self._feeds[node]
         feed.is_sending = False
         if isinstance(reply, DynamoError):
-            feed.unsent, feed.is_first, feed.has_failed = set(feed.tickets), True, True
+            feed.unsent = set(feed.tickets)
+            feed.is_first = True
+            feed.has_failed = True
         elif feed.unsent:
             self._send_soon(node, feed)

@@ -101,7 +101,8 @@ class ChunkRequestHandler(Part):
         )
 
     def _page(self, chunks: KeyChunks, request: ReadChunks) -> ChunksReply:
-        waiting, free_bytes = request.ids[:], min(request.bytes_max, PAGE_BYTES_MAX)
+        waiting = request.ids[:]
+        free_bytes = min(request.bytes_max, PAGE_BYTES_MAX)
         found: dict[bytes, bytes] = {}
         chunks.require_cached(waiting[-key_chunks.SLICE_CHUNKS :])
         while waiting and len(found) < key_chunks.SLICE_CHUNKS:

@@ -196,10 +196,8 @@ def _as_one_reply(outcomes: _Outcomes) -> Done | PutsFailed:
     }
     if not failed:
         return DONE
-    codes, texts = (
-        [failure.code for failure in failed.values()],
-        [failure.text for failure in failed.values()],
-    )
+    codes = [failure.code for failure in failed.values()]
+    texts = [failure.text for failure in failed.values()]
     return PutsFailed([*failed], codes, texts, [failure.definite for failure in failed.values()])
 
 

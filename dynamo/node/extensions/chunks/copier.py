@@ -143,14 +143,17 @@ class ChunkCopier(Part):
         self, node: NodeId | None, key: bytes, roots: Roots, chunks: Iterable[bytes], pin_s: int
     ) -> None:
         """Store and pin encoded chunks, parents first, at a node; None is this node."""
-        node, page, size_bytes = node or self._view.me, list[bytes](), 0
+        node = node or self._view.me
+        page = list[bytes]()
+        size_bytes = 0
         for data in chunks:
             size_bytes += len(data)
             if page and (
                 size_bytes > self.page_bytes_max or len(page) >= 2 * key_chunks.SLICE_CHUNKS
             ):
                 await self.store_page_at(node, StoreChunks(key, [*roots], page, pin_s))
-                page, size_bytes = [], len(data)
+                page = []
+                size_bytes = len(data)
             page.append(data)
         await self.store_page_at(node, StoreChunks(key, [*roots], page, pin_s))
 
@@ -295,7 +298,8 @@ class ChunkCopier(Part):
         """
         run_step = self.store.engine.steps.run
         await run_step(pin_chunks, self.store.chunks_of(key), roots, PIN_S_MIN)
-        sources, misses = self.chunk_sources(key), 0
+        sources = self.chunk_sources(key)
+        misses = 0
         held = deque[tuple[ChunkId, bytes]](maxlen=READ_CHUNKS_IN_MEMORY_MAX)
         while True:
             try:

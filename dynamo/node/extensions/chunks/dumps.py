@@ -76,7 +76,8 @@ class ChunkDumper:
             except ChunksMissing as error:
                 cursor = replace(before, open=None, restarts=before.restarts + 1)
                 if cursor.restarts > RESTARTS_MAX and request.best_effort:
-                    cursor, may_lack = DumpCursor(start.partition, key), True
+                    cursor = DumpCursor(start.partition, key)
+                    may_lack = True
                 elif cursor.restarts > RESTARTS_MAX:
                     raise NotReady(
                         "no reachable node has a complete copy of collection"
@@ -97,7 +98,8 @@ class ChunkDumper:
 
         Returns the ids still to read.
         """
-        copier, is_first = self._copier, begun is None
+        copier = self._copier
+        is_first = begun is None
         awaited = begun.awaited if begun else roots
         sources = [*dict.fromkeys([*copier.chunk_sources(key), *sorted(self._view.reachable)])]
         while awaited and not have_enough_chunks_for_page(pieces):
@@ -106,7 +108,8 @@ class ChunkDumper:
             request = ReadChunks(key, roots, awaited, True, copier.page_bytes_max, pin_s)
             held = await copier.read_page(sources, request)
             pieces.append(CollectionChunkBatch(key, roots, held.chunks, is_first))
-            awaited, is_first = expected_chunk_ids(awaited, pieces[-1].chunks), False
+            awaited = expected_chunk_ids(awaited, pieces[-1].chunks)
+            is_first = False
             await asyncio.sleep(0)
         return awaited
 
@@ -121,7 +124,8 @@ class ChunkDumper:
             BadRequest: a batch of chunks is malformed.
             DynamoError: fewer than half of a key's reachable primaries have stored its chunks.
         """
-        view, errors = self._view, list[DynamoError]()
+        view = self._view
+        errors = list[DynamoError]()
 
         async def work(left: Iterator[list[CollectionChunkBatch]]) -> None:
             while not errors and (own := next(left, None)):

@@ -91,7 +91,8 @@ class CollectionHints(Part):
 
     async def _current(self, node: NodeId, target: NodeId, key: bytes) -> tuple[Siblings, Siblings]:
         """Read the primaries. Returns the state to send, and the state that `node` holds now."""
-        view, primaries = self._view, self._view.primaries(key)
+        view = self._view
+        primaries = self._view.primaries(key)
         # Skip lagging primaries: waiting for them would use up the timeout of `deliver`.
         sources = filter(
             (view.reachable - (view.lagging - {view.me, node})).__contains__, primaries
@@ -106,7 +107,8 @@ class CollectionHints(Part):
             for primary, reply in replies.items()
             if isinstance(reply, CopyReply) and reply.data != MISSING
         }
-        state, held = reduce(Siblings.merge, copies.values(), EMPTY), copies.get(node, EMPTY)
+        state = reduce(Siblings.merge, copies.values(), EMPTY)
+        held = copies.get(node, EMPTY)
         kept = await self._hints.steps.run(self._hints.get, target, key)
         hint = decode_siblings(kept or b"")
         if held.clock().covers(hint.clock()):

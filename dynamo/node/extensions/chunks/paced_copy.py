@@ -80,7 +80,8 @@ class ChunkCopyRateLimiter:
 
         If the pause is skipped, the next one is longer.
         """
-        pause_s, self._pause_ms = min(self._pause_ms / 1000, PAUSE_S_MAX), 0
+        pause_s = min(self._pause_ms / 1000, PAUSE_S_MAX)
+        self._pause_ms = 0
         missing = await receiver(
             replace(page, pin_s=max(page.pin_s, PACED_PIN_S_MIN)) if pause_s else page
         )

@@ -120,7 +120,8 @@ class ChunkPrecopier(Part):
             log.warning("failed to list chunks", extra={"reason": str(error)})
 
     def _is_due(self, partition: int, targets: Replicas) -> bool:
-        view, placement = self._view, self._view.placement
+        view = self._view
+        placement = self._view.placement
         return (
             partition in placement.queued
             and placement.targets[partition] == targets
@@ -168,9 +169,12 @@ class ChunkPrecopier(Part):
             )
             rounds.caught_up_until_s, rounds.failures = -math.inf, rounds.failures + 1
             return
-        took_s, before_s = self._clock_s() - began_s, rounds.last_s
+        took_s = self._clock_s() - began_s
+        before_s = rounds.last_s
         is_steady = max(took_s, before_s) < STEADY_ROUND_TIME_RATIO * min(took_s, before_s)
-        rounds.caught_up_until_s, rounds.last_s, rounds.failures = -math.inf, took_s, 0
+        rounds.caught_up_until_s = -math.inf
+        rounds.last_s = took_s
+        rounds.failures = 0
         if took_s < SHORT_ROUND_S or is_steady:
             next_s = max(SHORT_ROUND_S, STEADY_ROUND_TIME_RATIO * took_s)
             rounds.caught_up_until_s = self._clock_s() + ROUND_PAUSE_S + next_s
@@ -208,7 +212,8 @@ class ChunkPrecopier(Part):
     def _exceeds_one_message(self, storage_key: bytes, state: bytes) -> bool:
         if bytes_with_chunks(state) > self._copier.page_bytes_max:
             return True
-        prefix, most = chunk_row_prefix(storage_key), key_chunks.SLICE_CHUNKS
+        prefix = chunk_row_prefix(storage_key)
+        most = key_chunks.SLICE_CHUNKS
         return (
             len(self._engine.keys(Table.CHUNKS, prefix, prefix_range_end(prefix), most + 1)) > most
         )

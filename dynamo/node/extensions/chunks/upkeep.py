@@ -66,7 +66,8 @@ class ChunkUpkeep(Part):
         self._checks_at_s = 0.0
         self._cursors: dict[bytes, bytes] = {}  # by prefix, the position of each running sweep
         self._missing: dict[MissingChunk, None] = {}
-        self._has_sweeps, self._has_missing = asyncio.Event(), asyncio.Event()
+        self._has_sweeps = asyncio.Event()
+        self._has_missing = asyncio.Event()
         self._repaired_count = 0
 
     def jobs(self) -> Mapping[str, Job]:
@@ -144,7 +145,8 @@ class ChunkUpkeep(Part):
 
         A range that is requested again during its sweep is swept once more.
         """
-        store, cursors = self._store, self._cursors
+        store = self._store
+        cursors = self._cursors
         if not cursors:
             if not store.sweeps:
                 self._has_sweeps.clear()
@@ -161,7 +163,8 @@ class ChunkUpkeep(Part):
             await asyncio.sleep(RETRY_S)
 
     async def _sweep_page(self, prefix: bytes) -> None:
-        engine, fetched = self._store.engine, asyncio.Event()
+        engine = self._store.engine
+        fetched = asyncio.Event()
         page = (
             Table.CHUNKS,
             self._cursors[prefix],
@@ -222,7 +225,8 @@ class ChunkUpkeep(Part):
         return await self._run_step(lambda: missing.is_needed)
 
     async def _replace(self, missing: MissingChunk) -> None:
-        chunks, me = missing.chunks, self._view.me
+        chunks = missing.chunks
+        me = self._view.me
         if (
             key := await self._run_step(self._objects.key_at_storage_key, chunks.storage_key)
         ) is None:

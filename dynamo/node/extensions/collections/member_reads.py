@@ -87,7 +87,8 @@ class _QueryRun:
         """Run the queries until this time slice is used up. Returns None if work is left."""
         if self._join is not None:
             self.workspace.begin_attempt()
-            self._content, self._join = self._join(), None
+            self._content = self._join()
+            self._join = None
         content = self._content
         while content is not None and is_chunked(content.root) and self._waiting:
             if (query := self._waiting[-1]).kind in (None, content.kind):
@@ -100,7 +101,8 @@ class _QueryRun:
                 )
                 if not selector.advance(pauses=True):
                     return None
-                self._answers[query], self._selector = selector.selected, None
+                self._answers[query] = selector.selected
+                self._selector = None
                 self._size_bytes += 0 if selector.selected.is_too_large else selector.size_bytes
                 self._count += len(selector.selected.members)
                 if self._size_bytes + _MEMBER_BYTES * self._count > _HELD_BYTES_MAX:
@@ -143,7 +145,9 @@ class CollectionMemberReader(Part):
         path, which calls `answer`.
         """
         if key_request.queries is not None and root_chunk_ids_in_siblings(key_request.state):
-            key, state, queries = key_request.encoded, key_request.state, key_request.queries
+            key = key_request.encoded
+            state = key_request.state
+            queries = key_request.queries
             # Ignore errors here: the slow path (`answer`) repeats the read and handles them.
             with suppress(DynamoError, PageMiss):
                 key_request.query_results = self._steps.run_without_restart(
@@ -212,12 +216,10 @@ class CollectionMemberReader(Part):
         now_ms: int,
         held: AsyncExitStack,
     ) -> ReadResult:
-        ctx, key, roots, work = (
-            self._ctx,
-            key_request.encoded,
-            root_chunk_ids_in_siblings(key_request.state),
-            None,
-        )
+        ctx = self._ctx
+        key = key_request.encoded
+        roots = root_chunk_ids_in_siblings(key_request.state)
+        work = None
         is_large = False
         while ctx.loop.time() < key_request.deadline_s:
             work = work or _QueryRun(
@@ -275,7 +277,8 @@ class CollectionMemberReader(Part):
 
     def _select(self, request: SelectMembers, incoming: IncomingCall) -> None:
         check_encoded_key(key := request.key)
-        state, queries = decode_siblings(request.state), _unpack_queries(request.queries)
+        state = decode_siblings(request.state)
+        queries = _unpack_queries(request.queries)
         try:
             seen = self._at_once(key, state, queries, lambda: request.now_ms)
         except WorkSliceExceeded as unfinished:

@@ -118,7 +118,8 @@ class ChunkWorkspaceProvider(Part):
             and work.ended.is_set()
             and (work.is_in_memory or tuple(work.roots) in chunks.pins)
         ):
-            workspace.progress, workspace.has_paused = dict(work.workspace.progress), True
+            workspace.progress = dict(work.workspace.progress)
+            workspace.has_paused = True
             workspace.searched, workspace.minted = work.workspace.searched, work.workspace.minted
             workspace.made = dict(work.workspace.made)
         return workspace
@@ -157,7 +158,8 @@ class ChunkWorkspaceProvider(Part):
         Does nothing if the key already has such a task. Raises `Overloaded` if there are too many
         tasks.
         """
-        earlier, head = self._work.get(key), self._store.chunks_of(key).newest_roots()
+        earlier = self._work.get(key)
+        head = self._store.chunks_of(key).newest_roots()
         is_in_memory = self._store.engine.size.room_bytes < IN_MEMORY_CHUNK_BYTES_MAX
         work = _LongWork(unfinished.workspace, head, is_in_memory)
         if not work.workspace.progress or (earlier is not None and not earlier.ended.is_set()):
@@ -166,7 +168,8 @@ class ChunkWorkspaceProvider(Part):
         self._work[key] = work
         if earlier is not None and earlier.timer is not None:
             earlier.timer.cancel()
-            work.kept_s, work.roots = earlier.kept_s, earlier.roots
+            work.kept_s = earlier.kept_s
+            work.roots = earlier.roots
 
     async def await_background_work(
         self, key: bytes, unfinished: WorkSliceExceeded, until_s: float
@@ -212,7 +215,9 @@ class ChunkWorkspaceProvider(Part):
         Raises:
             ChunksMissing: no node has them, or the time is up.
         """
-        copier, chunks, has_tries = self._copier, self._store.chunks_of(key), True
+        copier = self._copier
+        chunks = self._store.chunks_of(key)
+        has_tries = True
         if (pin := chunks.pins.get(tuple(roots))) is not None and pin.is_complete:
             await asyncio.sleep(_RETRY_S)  # the chunk is damaged, or another update fetched it
         elif can_spare:
@@ -230,7 +235,8 @@ class ChunkWorkspaceProvider(Part):
             await asyncio.sleep(0)
 
     async def _run(self, key: bytes, work: _LongWork, unfinished: WorkSliceExceeded) -> None:
-        workspace, began_s = unfinished.workspace, self._loop.time()
+        workspace = unfinished.workspace
+        began_s = self._loop.time()
         try:
             await (self._fetch_into_memory if work.is_in_memory else self._spill)(
                 key, work, workspace
@@ -259,13 +265,12 @@ class ChunkWorkspaceProvider(Part):
         Returns when they were last fetched. A slice of work cannot be restarted on a page miss
         (`storage/steps.py`), so its chunks must be cached beforehand.
         """
-        engine, prefix = self._store.engine, self._store.chunks_of(key).prefix
+        engine = self._store.engine
+        prefix = self._store.chunks_of(key).prefix
         if not engine.is_cold or self._loop.time() < fetched_s + _FETCHED_S:
             return fetched_s
-        fetched, rows = (
-            asyncio.Event(),
-            (Table.CHUNKS, prefix, prefix_range_end(prefix), sys.maxsize),
-        )
+        fetched = asyncio.Event()
+        rows = (Table.CHUNKS, prefix, prefix_range_end(prefix), sys.maxsize)
         engine.prefetch_ranges([KeyRange(*rows, _FETCHED_BYTES_MAX)], fetched.set)
         await wait_for_event(fetched, PIN_S_MIN / 2)
         return self._loop.time()
@@ -279,11 +284,9 @@ class ChunkWorkspaceProvider(Part):
             work.made_bytes = sum(len(data) for data, _ in workspace.made.values())
             self._check_memory()
             return
-        chunks, before, roots = (
-            self._store.chunks_of(key),
-            work.roots,
-            workspace.roots_of_saved_progress(),
-        )
+        chunks = self._store.chunks_of(key)
+        before = work.roots
+        roots = workspace.roots_of_saved_progress()
         chunks.pin(roots, work.kept_s, awaits_head=False)
         await self.wait_for_next_time_slice()
         if len(workspace.made) <= RECEIVED_MAX:  # few enough to send to the replicas with the write
@@ -304,7 +307,8 @@ class ChunkWorkspaceProvider(Part):
         work.roots = [
             root for root in workspace.roots_of_saved_progress() if root not in workspace.made
         ]
-        walk, until_s = TrieWalk(work.roots), self._loop.time() + PIN_S_MAX
+        walk = TrieWalk(work.roots)
+        until_s = self._loop.time() + PIN_S_MAX
         while not walk.has_visited_all:
             take = partial(held.load_next_chunks, walk)
             work.fetched_bytes += await self._copier.run_fetching_missing_chunks(

@@ -81,7 +81,8 @@ class BulkReplicaClient:
             held.update(filter(clocks.__getitem__, clocks))
         sources = {key: self._sources(page[key]) for key in keys if key in held}
         small = await self._read_batched(sources, sources.__getitem__, epoch, version_only=False)
-        found, size_bytes = [], 0
+        found = []
+        size_bytes = 0
         for key, copies in page.items():
             if key in sources:
                 states = [

@@ -91,7 +91,8 @@ class DumpReader:
         These are the nodes that do not report their hints, and those whose hints did not reach them
         in time.
         """
-        until_s, reports = self._clock_s() + HINTS_S_MAX, await self._hints()
+        until_s = self._clock_s() + HINTS_S_MAX
+        reports = await self._hints()
         silent = {node for node in self._keepers() if reports.get(node) is None}
         awaited = {(holder, target) for holder, target in _held(reports) if target not in silent}
         while awaited and self._clock_s() < until_s:
@@ -112,7 +113,8 @@ class DumpReader:
         until_s = self._clock_s() + PAGE_S
         limits = self._absence_limits(request.selection, strict=request.strict)
         gaps = DumpGaps()
-        page, size_bytes = DumpPage([], [], request.cursor), 0
+        page = DumpPage([], [], request.cursor)
+        size_bytes = 0
         while page.cursor.partition < self._view.ring.partitions:
             try:
                 more = page.cursor.page_of_partly_dumped_key() or await self._read_partition(
@@ -132,10 +134,8 @@ class DumpReader:
         # Strip the flush generation from the keys, so that a dump can be restored into any
         # generation.
         current = [*map(self._view.generations.is_in_current_generation, page.keys)]
-        keys, states = (
-            map(without_generation_tag, compress(page.keys, current)),
-            compress(page.states, current),
-        )
+        keys = map(without_generation_tag, compress(page.keys, current))
+        states = compress(page.states, current)
         pieces = [replace(piece, key=without_generation_tag(piece.key)) for piece in page.pieces]
         page = DumpPage(list(keys), list(states), page.cursor, page.may_lack, pieces)
         return replace(page, gaps=gaps) if gaps.nodes else page
@@ -146,7 +146,8 @@ class DumpReader:
         The proof is the same counting argument as for a dump. A name is omitted if too few nodes
         respond, or if time runs out.
         """
-        until_s, empty = self._clock_s() + FIND_EMPTY_S_MAX, set[Bucket]()
+        until_s = self._clock_s() + FIND_EMPTY_S_MAX
+        empty = set[Bucket]()
         behind = await self.wait_for_hints()
         for bucket_type in sorted({name.bucket_type for name in names}):
             candidates = {name for name in names if name.bucket_type == bucket_type}
@@ -174,14 +175,16 @@ class DumpReader:
         self, candidates: set[Bucket], bucket_type: bytes, partition: int, until_s: float
     ) -> set[NodeId]:
         """Remove the candidates that have a key in a partition. Returns the nodes that failed."""
-        view, prefix = self._view, type_prefix(bucket_type)
+        view = self._view
+        prefix = type_prefix(bucket_type)
         first = ListKeys(
             partition, prefix, b"", scans.PAGE_KEYS, True, "", Conflicts.SIBLINGS, view.ring.epoch
         )
         unheard = set(self._keepers().difference(view.reachable))
         pending = [(node, first) for node in sorted(view.reachable)]
         while pending and candidates and self._clock_s() < until_s:
-            requests, pending = pending, []
+            requests = pending
+            pending = []
             replies = await self._replica_client.ask_all(requests)
             for (node, request), reply in zip(requests, replies, strict=True):
                 if not isinstance(reply, KeysPage) or not _is_valid(reply):

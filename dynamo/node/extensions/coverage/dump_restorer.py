@@ -94,10 +94,12 @@ class DumpRestorer:
             QuorumError: too few primaries of a key have answered, or stored it.
             RequestError: the replicas have changed, or failed in between.
         """
-        until_s, keys = self._clock_s() + PAGE_S, list(states)
+        until_s = self._clock_s() + PAGE_S
+        keys = list(states)
         outcomes: dict[bytes, Outcome] = {}
         while (done := len(outcomes)) < len(keys) and (not done or self._clock_s() < until_s):
-            epoch, began_s = self._view.ring.epoch, self._clock_s()
+            epoch = self._view.ring.epoch
+            began_s = self._clock_s()
             groups = self._groups(keys[done : done + scans.PAGE_KEYS])
             nodes = {key: group.reachable for key, group in groups.items()}
             found = await self._replica_client.read(list(groups), nodes.__getitem__, epoch)
@@ -105,7 +107,8 @@ class DumpRestorer:
             lacking: dict[NodeId, dict[bytes, bytes]] = defaultdict(dict)
             updates: list[tuple[bytes, MergeDumped | RestoreObject]] = []
             for copies in found:
-                key, group = copies.key, groups[copies.key]
+                key = copies.key
+                group = groups[copies.key]
                 _require_quorum(group, copies.clocks, {})
                 # Treat a shared bucket like a dump of this cluster: the actors (writer ids) in the
                 # dump may still be writing, in another region.
@@ -246,7 +249,8 @@ class DumpRestorer:
             size_bytes += len(key) + len(state)
             if keys and (size_bytes > self._batch_bytes_max or len(keys) == KEYS_MAX):
                 yield keys
-                keys, size_bytes = [], len(key) + len(state)
+                keys = []
+                size_bytes = len(key) + len(state)
             keys.append(key)
         yield keys
 

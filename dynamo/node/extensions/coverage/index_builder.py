@@ -122,7 +122,8 @@ class IndexBuilder(Part):
             StorageError: the disk failed.
             Overloaded: too many writes wait for the disk.
         """
-        terms, run = self._terms, self._objects.steps.run
+        terms = self._terms
+        run = self._objects.steps.run
         if (
             terms.is_complete
             and state

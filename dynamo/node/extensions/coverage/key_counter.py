@@ -83,7 +83,8 @@ class KeyCounter(Part):
             return keys
 
         async def listed(partition: int) -> int:
-            single_partition, quorum = range(partition, partition + 1), properties.read_quorum()
+            single_partition = range(partition, partition + 1)
+            quorum = properties.read_quorum()
             pages = self._key_lister.list_keys(
                 bucket,
                 quorum,
@@ -110,11 +111,10 @@ class KeyCounter(Part):
         self, bucket: bytes, partition: int, properties: Properties, failed: set[NodeId]
     ) -> int | None:
         """A partition's key count if R replicas agree on it; None if its keys must be listed."""
-        view, quorum = self._view, properties.read_quorum()
-        prefix, needs = (
-            view.generations.add_generation_tag(bucket),
-            requirements_of(quorum, (), (), {}),
-        )
+        view = self._view
+        quorum = properties.read_quorum()
+        prefix = view.generations.add_generation_tag(bucket)
+        needs = requirements_of(quorum, (), (), {})
         replicas = view.ring.preference_list(
             partition, quorum.n, view.replica_count_overrides.override_for(bucket, quorum.n)
         )
@@ -149,7 +149,8 @@ class KeyCounter(Part):
                 return None
             if not page.is_sure or b"" < page.rest <= request.start:
                 return None
-            keys, checksum = keys + page.keys, checksum ^ page.checksum
+            keys = keys + page.keys
+            checksum = checksum ^ page.checksum
             if not page.rest:
                 return keys, checksum
             request = replace(request, start=page.rest)
@@ -171,7 +172,8 @@ class KeyCounter(Part):
             )
         if not self._refill.has_all_data:
             raise NotReady("some keys may have been lost with the disk")
-        objects, whole = self._objects, partition_prefix(request.partition) + request.bucket
+        objects = self._objects
+        whole = partition_prefix(request.partition) + request.bucket
         bounds = max(request.start, whole), prefix_range_end(whole), PAGE_KEYS, PAGE_BYTES
 
         def count() -> KeysCounted:
@@ -186,7 +188,8 @@ class KeyCounter(Part):
     def _count_page(
         self, request: CountKeys, keys: list[bytes], states: list[bytes], rest: bytes
     ) -> KeysCounted:
-        policy, now_ms = Conflicts(request.policy), self._time.now_ms()
+        policy = Conflicts(request.policy)
+        now_ms = self._time.now_ms()
         may_lack = self._objects.has_lost_records or self._objects.unverified.keys
         stalled = self._objects.stalled_states([request.partition], request.bucket, self._stalled_s)
         page = KeysCounted(0, 0, not (may_lack or stalled), rest)

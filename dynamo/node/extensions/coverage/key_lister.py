@@ -148,7 +148,8 @@ class KeyLister(Part):
                     yield [*filter(query.contains_row, page)] if prefix is not None else page
 
         coverage = self._coverage(whole.bucket, quorum, conflicts, timeout_s)
-        coverage.step_timeout_s, coverage.unsure = step_timeout_s, unsure
+        coverage.step_timeout_s = step_timeout_s
+        coverage.unsure = unsure
         with self.limit_concurrency():
             async with aclosing(self._in_current_generation(whole, coverage, find)) as pages:
                 async for page in pages:
@@ -208,7 +209,8 @@ class KeyLister(Part):
         If this node has missed an acknowledged flush, it learns of it with the first page, and the
         search restarts. A later flush ends the search, since no key has existed throughout.
         """
-        generations, has_begun = self._view.generations, False
+        generations = self._view.generations
+        has_begun = False
         while not has_begun:
             prefix = generations.add_generation_tag(query.bucket)
             pages = find(query._replace(bucket=prefix), coverage.with_prefix(prefix))
@@ -280,7 +282,8 @@ class KeyLister(Part):
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
-        prefix, generations = type_prefix(bucket_type), self._view.generations
+        prefix = type_prefix(bucket_type)
+        generations = self._view.generations
         coverage = self._coverage(prefix, quorum, conflicts, timeout_s, buckets_only=True)
         coverage.unsure = unsure
         listed: set[bytes] = set()
@@ -383,7 +386,8 @@ class KeyLister(Part):
         logs: bool = True,
     ) -> set[bytes]:
         """Read a key through a quorum, and return its index terms (`visible_term_prefixes`)."""
-        key, timeout_s = bucket + name, coverage.remaining_s
+        key = bucket + name
+        timeout_s = coverage.remaining_s
         if timeout_s <= 0:
             raise DeadlineExceeded(definite=True)
         read = partial(self._get, decode_key(key), coverage.read_quorum(), timeout_s=timeout_s)

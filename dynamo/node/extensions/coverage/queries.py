@@ -120,7 +120,8 @@ class IndexSearch:
 
     def _choose_nodes(self) -> dict[int, list[NodeId]]:
         """The nodes to ask about each partition."""
-        chosen, known = {}, {}
+        chosen = {}
+        known = {}
         for partition in self._partitions:
             preference = self._coverage.preference_list(partition)
             alike = preference.primaries, preference.sets
@@ -135,11 +136,10 @@ class IndexSearch:
         All partitions use one order of preference, starting at this node, so that few nodes are
         asked.
         """
-        coverage, view = self._coverage, self._coverage.view
-        need, primaries = (
-            QuorumRequirement("R", coverage.required_replica_count),
-            preference.primaries,
-        )
+        coverage = self._coverage
+        view = self._coverage.view
+        need = QuorumRequirement("R", coverage.required_replica_count)
+        primaries = preference.primaries
         usable = sorted(
             (node for node in primaries if node in view.reachable and node not in coverage.failed),
             key=lambda node: (node in preference.newcomers, node < view.me, node),
@@ -162,7 +162,8 @@ class IndexSearch:
         for partition, nodes in chosen.items():
             for node in nodes:
                 by_node[node].append(partition)
-        policy, epoch = self._coverage.conflicts, self._coverage.view.ring.epoch
+        policy = self._coverage.conflicts
+        epoch = self._coverage.view.ring.epoch
         for node, partitions in by_node.items():
             for at in range(0, len(partitions), PARTITIONS_MAX):
                 some = partitions[at : at + PARTITIONS_MAX]
@@ -191,7 +192,8 @@ class IndexSearch:
             for row, digest in zip(page.rows, page.digests, strict=True):
                 if not until or row < until:
                     digests_by_row[row].append(digest)
-        query, partition_of = self._query, self._coverage.view.ring.partition_of
+        query = self._query
+        partition_of = self._coverage.view.ring.partition_of
         found: list[bytes] = []
         contested: dict[bytes, set[bytes]] = defaultdict(set)
         for row, digests in digests_by_row.items():

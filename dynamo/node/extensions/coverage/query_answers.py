@@ -211,7 +211,8 @@ class _QueryPage:
     def _take(self, candidate: Candidate, key: bytes) -> None:
         if key not in self._rows_by_key:
             self._rows_by_key[key] = self._read(key)
-        query, local_rows = self._query, self._rows_by_key[key]
+        query = self._query
+        local_rows = self._rows_by_key[key]
         name = key[len(query.bucket) :]
         start: bytes | None = b""
         if query.field != KEYS and candidate.key:
@@ -229,7 +230,8 @@ class _QueryPage:
         """Recover the full term of a truncated index entry; None if its object has no such term."""
         if (local_rows := self._rows_by_key[key]) is None:
             raise Corrupted("cannot recover a long index term because its record is damaged")
-        head, name = encoded_term_in_row(candidate.stem), key[len(self._query.bucket) :]
+        head = encoded_term_in_row(candidate.stem)
+        name = key[len(self._query.bucket) :]
         if (key, head) not in self._starts:
             self._starts[key, head] = starts = {
                 storage_key_of(self._prefix, start + name): start
@@ -250,7 +252,8 @@ class _QueryPage:
 
     def reply(self, until: bytes) -> RowsPage:
         """The first rows that were found before `until`."""
-        page, size_bytes = RowsPage([], [], until), 0
+        page = RowsPage([], [], until)
+        size_bytes = 0
         for row in sorted(self._digests):
             if len(page.rows) == self._limit or size_bytes > _ROWS_BYTES_MAX:
                 page.until = row

@@ -108,11 +108,14 @@ class ReplicaScan:
 
     def pop_keys_until(self, until: bytes | None) -> tuple[list[bytes], list[bytes]]:
         """Remove and return the live and the dead keys up to and including `until` (None: all)."""
-        live, dead = self._live_keys, self._dead_keys
+        live = self._live_keys
+        dead = self._dead_keys
         if until is None:
-            self._live_keys, self._dead_keys = [], []
+            self._live_keys = []
+            self._dead_keys = []
             return live, dead
-        live_end, dead_end = _count_up_to(until, live), _count_up_to(until, dead)
+        live_end = _count_up_to(until, live)
+        dead_end = _count_up_to(until, dead)
         self._live_keys, self._dead_keys = live[live_end:], dead[dead_end:]
         if self.last and merge_sort_key(self.last) <= merge_sort_key(until):
             self.after = self.last

@@ -146,7 +146,8 @@ class ListingContext:
 
     def preference_list(self, partition: int) -> PreferenceList:
         """The current preference list of a partition."""
-        view, n = self.view, self.quorum.n
+        view = self.view
+        n = self.quorum.n
         count = self._changed_count() or view.replica_count_overrides.override_for(self.prefix, n)
         return view.ring.preference_list(partition, n, count)
 
@@ -190,7 +191,8 @@ class ListingContext:
 
     def is_page_valid(self, page: KeysPage) -> bool:
         """Whether a page has only keys that were asked for, and not too many."""
-        keys, dead = page.keys, page.dead
+        keys = page.keys
+        dead = page.dead
         return max(len(keys), len(dead)) <= PAGE_KEYS and all(map(self._is_wanted, keys + dead))
 
     def _is_wanted(self, key: bytes) -> bool:
@@ -281,7 +283,8 @@ class PartitionScan:
         if not self._replicas:
             self._epoch = coverage.view.ring.epoch
             self._preference = coverage.preference_list(self.partition)
-        slots, quorum = coverage.reachable_replica_slots(self._preference), coverage.quorum
+        slots = coverage.reachable_replica_slots(self._preference)
+        quorum = coverage.quorum
         sloppy_slots = slots if quorum.sloppy and not quorum.pr else ()
         untried = [slot for slot in slots if slot.node not in self._tried_nodes]
         while shortfall := self._shortfall(
@@ -309,7 +312,8 @@ class PartitionScan:
         self._replicas.append(ReplicaScan(slot, self._merged_until))
 
     def _on_reply(self, replica: ReplicaScan, reply: KeysPage | DynamoError) -> None:
-        coverage, node = self.coverage, replica.slot.node
+        coverage = self.coverage
+        node = replica.slot.node
         if replica not in self._replicas:
             return  # it was asked with an older placement
         if isinstance(reply, StaleEpoch):

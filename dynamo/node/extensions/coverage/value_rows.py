@@ -52,7 +52,8 @@ class EncodedTermSet:
 
     def terms_beginning_with(self, head: bytes) -> Iterator[bytes]:
         """The encoded terms that begin with `head`, which must not be empty."""
-        joined, end = self._joined_starts, 0
+        joined = self._joined_starts
+        end = 0
         while (at := joined.find(_BETWEEN + head, end)) >= 0:
             end = joined.index(_BETWEEN, at + len(_BETWEEN))
             yield joined[at + len(_BETWEEN) : end]

@@ -58,8 +58,10 @@ class Flusher(Part):
                 effect.
         """
         self._check(buckets)
-        generations, encoded = self._generations, [*map(encode_bucket, buckets)]
-        shared, known = self._shared(encoded), [*map(generations.current_generation, encoded)]
+        generations = self._generations
+        encoded = [*map(encode_bucket, buckets)]
+        shared = self._shared(encoded)
+        known = [*map(generations.current_generation, encoded)]
         await self._store(known)
         if (latest := [*map(generations.current_generation, encoded)]) != known:
             await self._store(latest)
@@ -77,7 +79,8 @@ class Flusher(Part):
         log.info("buckets flushed", extra={"buckets": " ".join(names)})
 
     def _check(self, buckets: Sequence[Bucket]) -> None:
-        view, known = self._view, self._generations.known
+        view = self._view
+        known = self._generations.known
         view.require_feature(Feature.FLUSH)
         for bucket in buckets:
             view.regions.check_bucket_is_served(encoded := encode_bucket(bucket))
@@ -112,7 +115,8 @@ class Flusher(Part):
     async def _store_in_region(
         self, region: RegionId, shared: Share, generation: Generation, among: Sequence[str] = ()
     ) -> None:
-        region_config, (bucket, _, number) = self._view.regions.region_config, generation
+        region_config = self._view.regions.region_config
+        bucket, _, number = generation
         try:
             if not region_config.may_replicate_keys(shared.origin, region, [bucket]):
                 raise NotReady("the region link is paused")
@@ -139,10 +143,8 @@ class Flusher(Part):
         """
         due = []
         for bucket in self._generations.known:
-            shared, known = (
-                self._view.regions.region_config.share_of(bucket),
-                self._generations.current_generation(bucket),
-            )
+            shared = self._view.regions.region_config.share_of(bucket)
+            known = self._generations.current_generation(bucket)
             confirmed = 0 if is_pass else self._confirmed_numbers.get((origin, region, bucket), 0)
             if known.number > confirmed and shared and shared.origin == origin:
                 due.append((shared, known))

@@ -88,7 +88,8 @@ class FlushAgreementGuard(Part):
         return IncomingCall(incoming.node, incoming.deadline_s, respond, incoming.sent_s)
 
     def _may_differ(self, request: Any) -> bool:  # noqa: ANN401  `fence` says which fields it has
-        generations, fence = self._generations, request.fence
+        generations = self._generations
+        fence = request.fence
         if fence is EpochCheck.KEYS:
             keys = request.keys
         elif fence is EpochCheck.KEY:
@@ -120,7 +121,8 @@ class FlushAgreementGuard(Part):
         A reply that is delayed during an exchange waits for the next exchange.
         """
         while held := self._held.pop(peer):
-            self._held[peer], failure = [], None
+            self._held[peer] = []
+            failure = None
             try:
                 await self._gossip.exchange(peer, EXCHANGE_S_MAX)
                 await self._save(sorted(self._generations.unsaved))

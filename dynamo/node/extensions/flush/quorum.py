@@ -35,11 +35,10 @@ def can_flush_without(view: ClusterView, bucket: bytes, missing: Set[NodeId]) ->
         return True
     if (properties := view.properties.properties_of(names := decode_bucket(bucket))) is None:
         raise UnknownBucketType(names.bucket_type)
-    read, write = properties.read_quorum(), properties.write_quorum()
-    needed, count = (
-        min(read.required_acks, write.required_acks),
-        view.replica_count_overrides.override_for(bucket, write.n),
-    )
+    read = properties.read_quorum()
+    write = properties.write_quorum()
+    needed = min(read.required_acks, write.required_acks)
+    count = view.replica_count_overrides.override_for(bucket, write.n)
     for partition in range(view.ring.partitions):
         preference = view.ring.preference_list(partition, write.n, count)
         for replicas in preference.replica_sets:
@@ -76,7 +75,8 @@ class FlushQuorum:
             NotReady: too few nodes have confirmed them. Some may have stored them.
             BadRequest: as for `can_flush_without`.
         """
-        view, until_s = self._view, self._clock_s() + ROUND_S_MAX
+        view = self._view
+        until_s = self._clock_s() + ROUND_S_MAX
         buckets = [generation.bucket for generation in generations]
         facts = [
             encode_fact(generation.to_fact()) for generation in generations if generation.number
@@ -133,7 +133,8 @@ class FlushQuorum:
         self, buckets: Sequence[bytes], facts: list[bytes], until_s: float
     ) -> Set[NodeId]:
         """Send the generations to each reachable node once. Returns the nodes still needed."""
-        view, may_lack = self._view, dict[NodeId, bool]()
+        view = self._view
+        may_lack = dict[NodeId, bool]()
         request = StoreGenerations(facts, view.ring.epoch)
 
         async def ask(node: NodeId) -> None:

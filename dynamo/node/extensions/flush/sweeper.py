@@ -112,10 +112,8 @@ class FlushedKeySweeper(Part):
             await asyncio.sleep(0)
 
     def _may_hold_keys(self, first: bytes, last: bytes) -> bool:
-        stop, prefixes = (
-            prefix_range_end(last) or b"",
-            map(partition_prefix, range(self._partitions)),
-        )
+        stop = prefix_range_end(last) or b""
+        prefixes = map(partition_prefix, range(self._partitions))
         ranges = [(prefix + first, prefix + stop) for prefix in prefixes]
         return any(
             any(self._engine.may_hold(table, ranges)) for table in (Table.OBJECTS, Table.CHUNKS)
@@ -172,6 +170,7 @@ class FlushedKeySweeper(Part):
         page = await await_commit_after_reads(self._engine.steps, drop)
         self._dropped += page.keys
         if page.keys and not self._objects.space.is_below_target:
-            units, rate_min = page.keys / KEYS_PER_UNIT, KEYS_PER_S_MIN / KEYS_PER_UNIT
+            units = page.keys / KEYS_PER_UNIT
+            rate_min = KEYS_PER_S_MIN / KEYS_PER_UNIT
             await self._pacer.admit(units, rate_min=rate_min)
         return page

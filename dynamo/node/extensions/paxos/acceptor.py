@@ -75,7 +75,8 @@ class Acceptor(Part):
         """
         if not (term := term_of(request.ballot)):
             return False
-        promises, partition = self.promises, self._partition_of(request.key)
+        promises = self.promises
+        partition = self._partition_of(request.key)
         floor_us = min(timestamp_us_of(request.ballot), INSTANT_US_MAX)
         if term < promises.terms[partition] or floor_us < promises.floor_us:
             return False
@@ -108,7 +109,8 @@ class Acceptor(Part):
         """
         if not self._refill.may_have_lost(key):
             return True
-        view, partition = self._view, self._partition_of(key)
+        view = self._view
+        partition = self._partition_of(key)
         others = view.peers().intersection(view.primaries(key))
         return bool(others) and all((partition, node) in self._fetched_promises for node in others)
 

@@ -101,7 +101,8 @@ class UpdateModeSelector:
     def _on_fact(self, fact: Fact) -> None:
         if fact.name[:1] not in (LEVEL, PROPERTIES, TYPE, REGIONS):
             return
-        view, before = self._view, self.ordered
+        view = self._view
+        before = self.ordered
         known = {
             database: its
             for database in DATABASES

@@ -244,8 +244,10 @@ class TermRegistry(Part):
 
     def _is_disk_straggling(self, key: bytes, since_s: float) -> bool:
         """Whether a majority of the key's primaries could take over from this node's slow disk."""
-        view, primaries = self._view, self._view.primaries(key)
-        needed, preference = majority(len(primaries)), view.preference_list(key, len(primaries))
+        view = self._view
+        primaries = self._view.primaries(key)
+        needed = majority(len(primaries))
+        preference = view.preference_list(key, len(primaries))
         verdict = self._stragglers.find({view.me: since_s}, needed, preference, is_write=True)
         return len(verdict.responsive & {*primaries}) >= needed
 

@@ -197,8 +197,10 @@ class Broker(Part):
         self._sender.send(batch)
 
     def _route(self, batch: MessageBatch, channel: bytes, message: bytes) -> int:
-        table, steps_before = self.table, self.table.work.steps
-        topics, nodes = table.matching_topics(channel), {*self.polls.unsynced_peers()}
+        table = self.table
+        steps_before = self.table.work.steps
+        topics = table.matching_topics(channel)
+        nodes = {*self.polls.unsynced_peers()}
         receivers = sum(map(table.count_subscribers, topics))
         nodes.update(*map(table.counts_by_node, topics))
         for node in sorted(nodes):

@@ -120,13 +120,15 @@ class SubscriptionFeed(Part):
             follower.set_timer(self._loop.call_later(IDLE_S, self._answer_poll, follower))
 
     def _answer_poll(self, follower: _Follower) -> None:
-        changed, respond = follower.changed, follower.respond
+        changed = follower.changed
+        respond = follower.respond
         assert respond is not None, "its poll is open"
         topics = [changed.popitem(last=False)[0] for _ in range(min(len(changed), CHANGES_MAX))]
         counts = [(*topic, self._table.counts_by_node(topic).get(self._me, 0)) for topic in topics]
         respond(SubscriptionChanges(counts, follower.is_new, bool(changed)))
         follower.sent += len(topics)
-        follower.respond, follower.is_new = None, False
+        follower.respond = None
+        follower.is_new = False
         follower.set_timer(self._loop.call_later(CONFIRM_S_MAX, self._drop, follower))
 
     def _drop(self, follower: _Follower) -> None:

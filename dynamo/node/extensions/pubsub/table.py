@@ -69,7 +69,8 @@ class SubscriptionTable:
         counts = self._counts[topic]
         self._size_bytes += (count - counts.pop(node, 0)) * _size_bytes(topic)
         if count:
-            counts[node], self._topics[node][topic] = count, None
+            counts[node] = count
+            self._topics[node][topic] = None
         else:
             self._topics[node].pop(topic, None)
         if not counts:

@@ -82,10 +82,8 @@ class ActorRenewer:
         """
         view = self._view
         seals = tuple(sorted(region_round.seal for region_round in rounds if region_round.paused))
-        inner, dot_generator = (
-            view.regions.pause_actors_by_node.get(view.me, NodePauseActors()),
-            self._objects.dot_generator,
-        )
+        inner = view.regions.pause_actors_by_node.get(view.me, NodePauseActors())
+        dot_generator = self._objects.dot_generator
         if seals and (dot_generator.actor, seals) not in inner.actors[-1:]:
             dot_generator.renew_actor()
             await self._local.publish(inner.with_actor(dot_generator.actor, seals).to_fact(view.me))

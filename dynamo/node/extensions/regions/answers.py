@@ -91,7 +91,9 @@ class RegionRequestHandler(Part):
 
     def region_handlers(self) -> Handlers:
         """The handlers for requests from other regions. `IncomingCall.node` is that region."""
-        relay, later, crossing = self._relay, self._as_task_handler, self._only_for_shared_keys
+        relay = self._relay
+        later = self._as_task_handler
+        crossing = self._only_for_shared_keys
         return {
             messages.RegionPing: lambda _, incoming: incoming.respond(
                 self._pong(RegionId(incoming.node))
@@ -142,7 +144,8 @@ class RegionRequestHandler(Part):
         """
 
         def guarded(request: Any, incoming: IncomingCall) -> None:  # noqa: ANN401  any that has an origin
-            origin, region = request.origin, RegionId(incoming.node)
+            origin = request.origin
+            region = RegionId(incoming.node)
             keys = [request.key] if hasattr(request, "key") else getattr(request, "keys", ())
 
             def respond(reply: Reply | DynamoError) -> None:
@@ -180,7 +183,8 @@ class RegionRequestHandler(Part):
     # -- the status of this region ---------------------------------------------------------------
 
     def _pong(self, region: RegionId) -> messages.RegionPingReply:
-        ctx, region_config = self._ctx, self._local.config
+        ctx = self._ctx
+        region_config = self._local.config
         shares = [share for share in region_config.shares.values() if region in share.among]
         if shares and ctx.clock_s() >= self._asked_s.get(region, 0.0):
             self._asked_s[region] = ctx.clock_s() + ctx.config.replica_timeout_s
@@ -294,10 +298,8 @@ class RegionRequestHandler(Part):
         return self._local.config.shares[origin].prefix
 
     def _answer_trees(self, request: messages.RegionReadTrees) -> DigestsReply:
-        prefix, in_all = (
-            self._prefix(request.origin, request.nodes, NODES_MAX),
-            self._view.ring.partitions,
-        )
+        prefix = self._prefix(request.origin, request.nodes, NODES_MAX)
+        in_all = self._view.ring.partitions
         if len(request.partitions) != in_all // 8:
             raise BadRequest(f"partition bitmap does not match the ring's {in_all} partitions")
         tree = share_hash_tree(

@@ -90,7 +90,8 @@ class CollectionTransfer:
             )
 
     async def _admit(self) -> None:
-        ctx, head = self._ctx, self._head
+        ctx = self._ctx
+        head = self._head
         await self._link.connection_state(self._region).window.admit(TrafficLane.LARGE)
         now_s = ctx.clock_s()
         if not self.is_wanted or now_s > self._recorded_s + in_flight_wait_s(
@@ -119,17 +120,17 @@ async def store_chunks_from_region(
     ctx: NodeContext, services: RegionServices, request: RegionStoreChunks
 ) -> MissingChunksReply:
     """Forward a page of chunks from another region to a primary."""
-    began_s, page = ctx.clock_s(), StoreChunks(request.key, request.roots, request.chunks, 0)
+    began_s = ctx.clock_s()
+    page = StoreChunks(request.key, request.roots, request.chunks, 0)
     return replace(await _fill_here(services, page), took_ms=ctx.ms_since(began_s))
 
 
 async def _fill_here(services: RegionServices, page: StoreChunks) -> MissingChunksReply:
     """Store a page of chunks on the first primary in this region that accepts it."""
-    view, name = services.view, services.local.config.name
-    problem, primaries = (
-        str(too_few_primaries_error(name)),
-        write_quorum_of(view, page.key).primaries,
-    )
+    view = services.view
+    name = services.local.config.name
+    problem = str(too_few_primaries_error(name))
+    primaries = write_quorum_of(view, page.key).primaries
     for node in filter(view.reachable.__contains__, primaries):
         try:
             return await services.chunks.store_page_at(node, replace(page, pin_s=PIN_S_MAX))

@@ -212,7 +212,8 @@ class RegionLink:
 
         A write times out after `stragglers_s_max`, and any other request after `CALL_S_MAX`.
         """
-        contact, sent_s = self.connection_state(region), self._clock_s()
+        contact = self.connection_state(region)
+        sent_s = self._clock_s()
         flight = contact.window.on_sent(lane, size_bytes)
         try:
             timeout_s = self._stragglers_s_max if request.is_write else CALL_S_MAX
@@ -243,7 +244,8 @@ class RegionLink:
 
         If the ping fails, the region's next address is dialled, unless the link was only busy.
         """
-        contact, dialled = self.connection_state(region), self._contact_name(region)
+        contact = self.connection_state(region)
+        dialled = self._contact_name(region)
         carried = contact.carried
         try:
             if dialled not in self._peers.connected_peers:
@@ -269,5 +271,6 @@ class RegionLink:
     def _switch_contact(self, region: RegionId) -> None:
         contact = self.connection_state(region)
         self._peers.reset_connection(self._contact_name(region))
-        contact.slot, contact.pings_apart = contact.slot + 1, 0
+        contact.slot = contact.slot + 1
+        contact.pings_apart = 0
         self.keep_connected()

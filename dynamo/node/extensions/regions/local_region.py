@@ -126,7 +126,8 @@ class LocalRegion:
         """
         if not self._link.can_replicate_to(page.origin, region, page.keys):
             raise NotReady("the region link is closed")
-        page, cache = replace(page, is_timed=True), self._objects.chunks.cache
+        page = replace(page, is_timed=True)
+        cache = self._objects.chunks.cache
         if cache.receivers and lane is TrafficLane.QUEUE:
             roots = [root for state in page.states for root in root_chunk_ids_in_encoded(state)]
             page.chunks = cache.take_unsent_chunks(roots, region, self.message_bytes_max(region))
@@ -196,7 +197,8 @@ class LocalRegion:
             if units >= 2
             else self._ctx.pacer.charge_and_get_pause_ms(units)
         )
-        now_s, pause_s = self._ctx.clock_s(), pause_ms / 1000
+        now_s = self._ctx.clock_s()
+        pause_s = pause_ms / 1000
         if self._bytes_per_s_max:
             took_s = sum(map(len, states)) / self._bytes_per_s_max
             self._free_at_s = max(self._free_at_s, now_s) + took_s

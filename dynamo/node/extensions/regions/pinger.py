@@ -79,7 +79,9 @@ class RegionPinger:
 
     async def ping_and_sleep(self, region: RegionId) -> None:
         """Ping a region if it is linked, record its answer, and sleep until the next ping."""
-        ctx, sent_s, level = self._ctx, self._ctx.clock_s(), self._view.level
+        ctx = self._ctx
+        sent_s = self._ctx.clock_s()
+        level = self._view.level
         pong = (
             await self._link.ping(region) if region in self._local.config.linked_regions else None
         )
@@ -105,7 +107,8 @@ class RegionPinger:
                 await self._local.publish(facts.fences.refusal_fact(region, reason))
 
     async def _apply_pong(self, region: RegionId, pong: RegionPingReply, took_ms: int) -> None:
-        facts, heard = self._view.regions, self.remote_statuses[region]
+        facts = self._view.regions
+        heard = self.remote_statuses[region]
         self._on_answer(region)
         heard.terms = dict(zip(pong.origins, pong.terms, strict=False))
         # The remote clock was read at some time during the ping. Take the smallest skew that fits,

@@ -49,7 +49,8 @@ def store_states_from_region(
     if not positions:
         raise too_few_primaries_error(services.local.config.name)
     services.local.counts.received[page.origin] += len(page.keys)
-    began_s, is_timed = ctx.clock_s(), page.is_timed
+    began_s = ctx.clock_s()
+    is_timed = page.is_timed
 
     def on_end(unstored: list[int]) -> None:
         if is_timed and lack_chunks.issuperset(unstored):
@@ -62,9 +63,11 @@ def store_states_from_region(
     storing = _Confirmations(dict(positions), quorums, on_end)
     lack_chunks = storing.lack_chunks
     services.stores.objects.chunks.cache.receive(page.chunks, passes_on_from=incoming.node)
-    timeout_s, epoch = incoming.deadline_s - began_s, view.ring.epoch
+    timeout_s = incoming.deadline_s - began_s
+    epoch = view.ring.epoch
     for node, those in positions.items():
-        keys, states = [page.keys[at] for at in those], [page.states[at] for at in those]
+        keys = [page.keys[at] for at in those]
+        states = [page.states[at] for at in those]
         # a single state may be large, and only `ReplicaPut` can be split into parts
         if len(those) == 1:
             services.send(
@@ -99,5 +102,6 @@ class _Confirmations:
                 if quorum.is_met_by(holders):
                     del self._open[position]
         if self._on_end is not None and not (self._open and self._positions):
-            on_end, self._on_end = self._on_end, None
+            on_end = self._on_end
+            self._on_end = None
             on_end([*self._open])

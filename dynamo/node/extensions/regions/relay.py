@@ -45,13 +45,13 @@ class TombstoneRelay:
         Raises:
             NotReady: a node has not answered, or knows other members or another region config.
         """
-        ctx, view, region_config = self._ctx, self._view, self._local.config
+        ctx = self._ctx
+        view = self._view
+        region_config = self._local.config
         if origin not in region_config.shares:
             raise NotReady(f"{region_config.name} no longer replicates the bucket")
-        terms, members = (
-            self._local.share_settings_hash(region_config.shares[origin]),
-            view.members_hash,
-        )
+        terms = self._local.share_settings_hash(region_config.shares[origin])
+        members = view.members_hash
         fingerprint = view.facts.fingerprint(NAME) or b""
         clocks = await self._local.ask_all(TombstoneClockPoll())
         for node, clock in clocks.items():

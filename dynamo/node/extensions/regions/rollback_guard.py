@@ -73,10 +73,12 @@ class RollbackGuard(Part):
 
         Does nothing if another node has raised it meanwhile.
         """
-        ctx, facts = self._ctx, self._view.regions
+        ctx = self._ctx
+        facts = self._view.regions
         before = facts.rollback_counters.stored.get(self._local.config.me, 0)
         await asyncio.sleep(in_flight_wait_s(ctx.cluster.stragglers_s_max) / 4)
-        is_asked, self._relay.is_asked = self._relay.is_asked, False
+        is_asked = self._relay.is_asked
+        self._relay.is_asked = False
         if is_asked and facts.rollback_counters.stored.get(self._local.config.me, 0) == before:
             counter = before + 1
             try:

@@ -125,7 +125,10 @@ class CrossRegionClockPoller(ClockPoller):
         except DynamoError as error:
             self.obstacle = str(error)
             return
-        self.obstacle, self.paused, self.seal, self.inner = "", paused, seal, inner
+        self.obstacle = ""
+        self.paused = paused
+        self.seal = seal
+        self.inner = inner
         self._relay.is_asked |= bool(linked)
         wait_s = in_flight_wait_s(max(clocks.stragglers_ms for clocks in answers.values()) / 1000)
         self._settle_ms = 1000 * wait_s
@@ -197,11 +200,9 @@ class CrossRegionTombstoneCheck:
         self._local = local
         self._link = link
         self._relay = relay
-        self._origin, self._paused_regions, self._inner_actors = (
-            rounds.origin,
-            rounds.paused,
-            rounds.inner,
-        )
+        self._origin = rounds.origin
+        self._paused_regions = rounds.paused
+        self._inner_actors = rounds.inner
         self._me = local.config.me
         self._members = msgspec.msgpack.decode(settled.members, type=dict[RegionId, bytes])
         self._clocks: dict[RegionId, dict[str, ProcessTimestamp]] = {
@@ -263,7 +264,8 @@ class CrossRegionTombstoneCheck:
             [since.process for since in clocks.values()],
             [since.clock_ms for since in clocks.values()],
         )
-        is_own, name = region == self._me, self._local.config.name_of(region)
+        is_own = region == self._me
+        name = self._local.config.name_of(region)
         answer = await (
             self._relay.ask_why_not_collectable(request)
             if is_own

@@ -94,7 +94,8 @@ class Evictor:
         """
         # Take the cut-off time for final expiries before the other replicas are asked. With a later
         # cut-off, their answers could miss a TTL extension that is still acknowledged.
-        by_ms, commits = self._victims.expiries_final_until_ms(), _Commits()
+        by_ms = self._victims.expiries_final_until_ms()
+        commits = _Commits()
         final_ms = {
             victim: self._victims.key_expiry_final_until_ms(victim.key, by_ms) for victim in victims
         }
@@ -126,13 +127,15 @@ class Evictor:
 
         `state` is the encoding of `merged`.
         """
-        objects, hints = self._stores.objects, self._stores.hints
+        objects = self._stores.objects
+        hints = self._stores.hints
         objects.steps.require_cached(Table.HINTS, [*hints.possible_hint_storage_keys([key])])
         own = decode_siblings(objects.newest_state(key) or b"")
         if not merged.clock().covers(own.clock()):
             return
         if has_non_tombstone_value(merged):
-            counters, is_evicted = self._ctx.counters, not is_dead(state, self._time.now_ms())
+            counters = self._ctx.counters
+            is_evicted = not is_dead(state, self._time.now_ms())
             state = self._write(
                 key, merged, commits, has_copy=not own.is_empty, has_expired=not is_evicted
             )

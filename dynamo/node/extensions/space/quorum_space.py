@@ -174,7 +174,8 @@ class QuorumDiskSpaceChecker(Part):
 
     def _measure(self, request: ReadSpace) -> SpaceForKey:
         check_encoded_key(key := request.key)
-        objects, space = self._objects, self._space
+        objects = self._objects
+        space = self._space
         held_bytes = objects.fetcher.size_bytes(key) or content_bytes(
             decode_siblings(objects.get(key) or b"")
         )

@@ -99,7 +99,8 @@ class SpaceReclaimer(Part):
 
         Then sleep until a write needs space or the pause ends.
         """
-        space, pause_s = self._space, CHECK_S
+        space = self._space
+        pause_s = CHECK_S
         space.refresh()
         if space.is_below_target or self._has_many_hints:
             try:
@@ -147,7 +148,8 @@ class SpaceReclaimer(Part):
         began_s = self._clock_s()
         await self._hint_expiry.drop_while_space_is_short(is_needed)
         if self._is_needed() or self._has_many_hints:
-            only_hints, evicts_small = not self._is_needed(), self._evicts_small()
+            only_hints = not self._is_needed()
+            evicts_small = self._evicts_small()
             chosen = await self._victims.choose(only_hints=only_hints, evicts_small=evicts_small)
             self._victim_queue.extend(chosen)
         took_s = self._clock_s() - began_s

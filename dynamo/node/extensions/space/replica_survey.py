@@ -127,7 +127,8 @@ class EvictionReplicaReader:
         stand_ins = self._view.reachable.intersection(reports) - {*self._view.primaries(key)}
         if (hints := await self._ask_stand_ins(key, stand_ins, reports)) is None:
             return None
-        now_s, others = self._clock_s(), self.other_primaries(key)
+        now_s = self._clock_s()
+        others = self.other_primaries(key)
         quick = [node for node in others if self._silent_until_s.get(node, 0) <= now_s]
         copies = await self._ask_primaries(quick, key, self._quick_s)
         if not self._are_enough(key, copies, stand_ins):
@@ -142,7 +143,8 @@ class EvictionReplicaReader:
             NotReady: a stand-in has a write that none of these copies has.
             DynamoError: a disk or a peer has failed.
         """
-        fetcher, theirs = self._stores.objects.fetcher, EMPTY
+        fetcher = self._stores.objects.fetcher
+        theirs = EMPTY
         if fetcher.would_wait(key):
             await fetcher.fetch_for_write([key], self._clock_s() + self._timeout_s)
         merged = await fetcher.steps.run(self._stores.merged_copy_and_hints, key)
@@ -188,7 +190,8 @@ class EvictionReplicaReader:
         """
         if not self._has_stand_ins(key):
             return []
-        view, primaries = self._view, self._view.primaries(key)
+        view = self._view
+        primaries = self._view.primaries(key)
 
         def may_have_hint(node: NodeId) -> bool:
             report = reports[node]

@@ -48,11 +48,9 @@ class SettledKeyChecker:
     ) -> bool:
         """Whether `seen` certainly covers every write below `ballot` that can still take effect."""
         view = self._view
-        epoch, primaries, members = (
-            view.ring.epoch,
-            {*view.primaries(key)},
-            {view.me, *view.peers()},
-        )
+        epoch = view.ring.epoch
+        primaries = {*view.primaries(key)}
+        members = {view.me, *view.peers()}
         is_recent = self._clock_s() < self._placed_at_s + self._stragglers_s_max
         if (
             view.level < Feature.SETTLED_READS.level

@@ -129,8 +129,11 @@ class VictimSelector:
         Raises:
             StorageError: the disk cannot be read.
         """
-        expired, nearest, drawn = _LowestRanked(), _LowestRanked(), _LowestRanked()
-        by_ms, regions = self.expiries_final_until_ms(), self._view.regions
+        expired = _LowestRanked()
+        nearest = _LowestRanked()
+        drawn = _LowestRanked()
+        by_ms = self.expiries_final_until_ms()
+        regions = self._view.regions
         evicted_bytes_min = math.inf if only_hints else 0 if evicts_small else SMALL_BYTES + 1
         async for key, at_ms, size_bytes in self._listed(only_hints=only_hints):
             if at_ms <= by_ms:
@@ -194,8 +197,10 @@ class VictimSelector:
 
     async def _listed(self, *, only_hints: bool) -> AsyncIterator[tuple[bytes, float, int]]:
         """Yield key, expiry time and size of each hint with a value, and each copy with a TTL."""
-        hints, expiring = self._stores.hints, self._stores.deleted.expiring
-        run, rows = self._steps.run, hints.oldest_rows()
+        hints = self._stores.hints
+        expiring = self._stores.deleted.expiring
+        run = self._steps.run
+        rows = hints.oldest_rows()
         while row := await run(next, rows, None):
             state = (
                 await run(hints.get, row.target, row.key) if row.size_bytes > SMALL_BYTES else None
@@ -207,7 +212,8 @@ class VictimSelector:
         if only_hints:
             return
         for partition in await self._steps.read_items(expiring.partitions_with_entries()):
-            after, more = b"", True
+            after = b""
+            more = True
             while more:
                 entries, after = await run(expiring.page, partition, after, _PAGE)
                 more = after != b""

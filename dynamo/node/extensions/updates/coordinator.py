@@ -138,7 +138,8 @@ class DataTypeCoordinator(Coordinator):
         """
         if (level := self._view.level) < Feature.DATA_TYPES.level:
             self._view.require_feature(Feature.DATA_TYPES)
-        encoded, until_s = self._encode_key(key), self._clock_s() + scope.timeout_s
+        encoded = self._encode_key(key)
+        until_s = self._clock_s() + scope.timeout_s
         if self._regions.region_config.prefixes and any(
             is_single_winner_write(operation, level) for operation in update.operations
         ):
@@ -147,7 +148,8 @@ class DataTypeCoordinator(Coordinator):
         if (ordered := modes.ordered.get(key[:2])) is not None and write.n != ordered.n_val:
             # These quorums are for another n_val. An ordered database needs quorums of all
             # replicas.
-            read, write = ordered.read_quorum(), ordered.write_quorum()
+            read = ordered.read_quorum()
+            write = ordered.write_quorum()
         read, write = quorums_for_update(update, read, write)
         request = UpdateRequest(
             self._begin,
@@ -164,7 +166,8 @@ class DataTypeCoordinator(Coordinator):
             change=update,
         )
         if update.operations and isinstance(first := update.operations[0], ObjectOperation):
-            request.object_operation, needs_first_primary = first, True
+            request.object_operation = first
+            needs_first_primary = True
             request.probes_coordinator = write.sloppy
             request.may_bypass_stragglers = not request.is_ordinary_conditional_write
         request.mode = modes.mode_of(key, update, read, write)

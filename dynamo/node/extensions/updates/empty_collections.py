@@ -51,12 +51,14 @@ class CollectionSiblingMerger(Part):
                     self._waiting.put_nowait(key)
 
     async def _free_next(self) -> None:
-        ctx, key = self._ctx, decode_key(await self._waiting.get())
+        ctx = self._ctx
+        key = decode_key(await self._waiting.get())
         await ctx.pacer.admit()
         with suppress(DynamoError):
             if (properties := self._view.properties.properties_of(Bucket(*key[:2]))) is None:
                 return
-            read, write = properties.read_quorum(), properties.write_quorum()
+            read = properties.read_quorum()
+            write = properties.write_quorum()
             (request := self._coordinator.get(key, read, RequestScope(JOIN_S_MAX))).queries = ()
             request.is_counted = False
             await request

@@ -37,8 +37,11 @@ def to_message(
     """The message that asks a primary to coordinate an update, or only to relay it."""
     if request.members:
         request.require_no_member_cancelled()
-    key, update, is_traced = request.encoded, pack(request.change), request.trace is not None
-    known, r = encode_context(request.known) if request.known else b"", request.read
+    key = request.encoded
+    update = pack(request.change)
+    is_traced = request.trace is not None
+    known = encode_context(request.known) if request.known else b""
+    r = request.read
     return ForwardUpdate(
         key, update, known, r.required_acks, r.pr, quorum, is_traced, epoch, is_relay
     )
@@ -67,7 +70,8 @@ class UpdateForwarder:
         """Forward an update if another node should coordinate it. Returns whether one did."""
         if (route := self._forwarder.route_to_forward(request)) is None:
             return False
-        bytes_max, quorum = self._ctx.config.siblings_bytes_max, request.write
+        bytes_max = self._ctx.config.siblings_bytes_max
+        quorum = request.write
         if request.phase is QUEUED and (size := len(pack(request.change))) > bytes_max:
             raise BadRequest(f"update is too large: {size} bytes, the limit is {bytes_max}")
         if request.probes_coordinator:
@@ -84,7 +88,8 @@ class UpdateForwarder:
 
         Stand-ins count as primaries in that route, so that they can coordinate the write.
         """
-        me, newcomers = self._ctx.me, route.preference.newcomers
+        me = self._ctx.me
+        newcomers = route.preference.newcomers
         slots = sorted(route.slots, key=lambda slot: slot.stands_in_for is not None)
         earlier = [*takewhile(me.__ne__, (node for node, _ in slots if node not in newcomers))]
         remaining = await self._takeover.skip_silent(earlier, deadline_s)
@@ -97,7 +102,8 @@ class UpdateForwarder:
 
         Returns False if certainly no primary has tried the update.
         """
-        ctx, primaries = self._ctx, self._view.sort_lagging_last(route.preference.primaries)
+        ctx = self._ctx
+        primaries = self._view.sort_lagging_last(route.preference.primaries)
         earlier = [*takewhile(ctx.me.__ne__, primaries)]
         if self._view.reachable.issuperset(earlier) and not request.attempt.has_bypassed_primary:
             return False

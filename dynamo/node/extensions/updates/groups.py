@@ -135,7 +135,9 @@ class UpdateGrouper:
 
         If the group was refused without effect, each of its updates is run again alone.
         """
-        members, reply_trace, group.reply_trace = group.members, group.reply_trace, None
+        members = group.members
+        reply_trace = group.reply_trace
+        group.reply_trace = None
         if group.on_done is None:  # nobody waits for this pipeline
             return
         if getattr(group.error, "definite", False):
@@ -147,13 +149,18 @@ class UpdateGrouper:
         start = 0
         for member in members:
             stop = start + len(member.change.operations)
-            member.results, start = group.results[start:stop], stop
-            member.acks, member.clock, member.reply_trace = group.acks, group.clock, reply_trace
+            member.results = group.results[start:stop]
+            start = stop
+            member.acks = group.acks
+            member.clock = group.clock
+            member.reply_trace = reply_trace
             member.primary_acks = group.primary_acks
             if group.error is not None:
                 member.error = copy(group.error)  # callers modify the error that they get
             if group.is_pipeline:
-                member.on_done, member.began_s, member.owner = _ignore, group.began_s, group.owner
+                member.on_done = _ignore
+                member.began_s = group.began_s
+                member.owner = group.owner
                 member.source = group.source
         if group.is_pipeline:
             self._ctx.counters.updates_pipelined += len(members)
@@ -163,7 +170,9 @@ class UpdateGrouper:
         self._batcher.finish_requests(members)
 
     def _may_join(self, request: AnyUpdateRequest, *, is_begun: bool = True) -> bool:
-        update, sender, view = request.change, request.forwarded, self._view
+        update = request.change
+        sender = request.forwarded
+        view = self._view
         return (
             request.mode is _ORDERED
             and view.level >= Feature.GROUPED_UPDATES.level
@@ -193,8 +202,10 @@ class UpdateGrouper:
                 its_bytes = request.steps.size_bytes(request)
             except OverflowError:  # the update cannot be encoded, and is refused later
                 its_bytes = self._batcher.bytes_max
-            its_count, its_needs = len(request.change.operations), _grouping_key(request)
-            count, size_bytes = count + its_count, size_bytes + its_bytes
+            its_count = len(request.change.operations)
+            its_needs = _grouping_key(request)
+            count = count + its_count
+            size_bytes = size_bytes + its_bytes
             earliest_s = min(earliest_s, request.deadline_s)
             latest_s = max(latest_s, request.deadline_s)
             if (
@@ -205,7 +216,10 @@ class UpdateGrouper:
             ):
                 if members:
                     yield members
-                members, count, size_bytes, needs = [], its_count, its_bytes, its_needs
+                members = []
+                count = its_count
+                size_bytes = its_bytes
+                needs = its_needs
                 earliest_s = latest_s = request.deadline_s
             members.append(request)
         if members:
@@ -244,7 +258,8 @@ def _grouping_key(request: AnyUpdateRequest) -> tuple[object, ...]:
 
     A PR or PW below a majority counts as a majority.
     """
-    read, write = request.read, request.write
+    read = request.read
+    write = request.write
     least = majority(write.n)
     primaries = max(read.pr, least), max(write.pw, least)
     return request.encoded, read.r, write.n, write.w, write.dw, write.node_confirms, primaries

@@ -50,7 +50,8 @@ class CoordinatorHandover:
 
     def _on_placement(self) -> None:
         self._drop_ended_handovers()
-        before, self._replicas = self._replicas, self._view.placement.replicas
+        before = self._replicas
+        self._replicas = self._view.placement.replicas
         if before:
             self._former_replicas.append((self._clock_s() + HANDOVER_S, before))
 
@@ -65,7 +66,8 @@ class CoordinatorHandover:
             StaleEpoch: the peer that has forwarded the write must route it again.
             BallotTooLow: this node must do so.
         """
-        ring, sender = self._view.ring, request.forwarded
+        ring = self._view.ring
+        sender = request.forwarded
         epoch = sender.message.epoch if sender else request.attempt.read_epoch
         if ring.last_change_epoch(ring.partition_of(request.encoded)) > epoch:
             raise (StaleEpoch if sender else BallotTooLow)("the key's replicas have changed")

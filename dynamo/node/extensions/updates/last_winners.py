@@ -47,7 +47,8 @@ class LastConditionalWrites:
         """Note that a write's condition has held, and that `state` is about to be sent."""
         if (actor := request.attempt.minted_by) is None:
             return
-        winners, name = self._by_key_hash, hash(request.encoded)
+        winners = self._by_key_hash
+        name = hash(request.encoded)
         winners[name] = _Winner({actor: state.entries[actor][0]}, request.attempt)
         winners.move_to_end(name)
         if len(winners) > KEYS_MAX:

@@ -87,13 +87,12 @@ class ObjectRequests:
         get.start_function = self._begin_get
 
     def _begin_get(self, get: AnyKeyRequest) -> None:
-        ctx, n = self._ctx, get.read.n
+        ctx = self._ctx
+        n = get.read.n
         get.began_s = ctx.stopwatch_s()
         self._observers.record_begin([get])
-        write, left_s = (
-            WriteQuorum(n=n, w=majority(n), sloppy=False),
-            get.deadline_s - ctx.clock_s(),
-        )
+        write = WriteQuorum(n=n, w=majority(n), sloppy=False)
+        left_s = get.deadline_s - ctx.clock_s()
         try:
             update = self.update(get.key, _READ, get.read, write, RequestScope(left_s, get.trace))
         except DynamoError as error:
@@ -106,7 +105,8 @@ class ObjectRequests:
     def _end_get(self, get: AnyKeyRequest, update: AnyKeyRequest) -> None:
         try:
             get.state = decode_siblings(update.result().state)
-            get.phase, get.primaries = HAS_READ, get.read.r
+            get.phase = HAS_READ
+            get.primaries = get.read.r
         except Exception as error:  # the client must get an answer, even after a bug
             get.error = error.with_traceback(None) if isinstance(error, DynamoError) else error
         self._coordinator.batcher.finish_requests([get])

@@ -89,7 +89,8 @@ def assign_stamp(
     `found` is what it read, merged with the local copy. In `UpdateMode.CLAIM` this returns None:
     the replicas check the stamp, but it is not stored with the value.
     """
-    attempt, ballot = request.attempt, request.attempt.ballot
+    attempt = request.attempt
+    ballot = request.attempt.ballot
     base, unstamped = _base_of(found, cluster_of(ballot))
     attempt.stamp = stamp = terms.new_stamp(base, ballot)
     if attempt.term is not None:
@@ -120,7 +121,8 @@ def would_restamp(request: AnyUpdateRequest) -> bool:
 
 def _base_of(state: Siblings, cluster: bytes) -> tuple[bytes, Context]:
     """The highest stamp of this cluster in `state`, and a context of its unstamped values."""
-    base, unstamped = b"", dict[Actor, int]()
+    base = b""
+    unstamped = dict[Actor, int]()
     for actor, (counter, values) in state.entries.items():
         for value in values:
             if not (is_uninherited_stamp(stamp := stamp_of(value)) and stamp.startswith(cluster)):
@@ -142,7 +144,8 @@ def _check_term(terms: TermRegistry, request: AnyUpdateRequest, term: Term, base
 
 
 def _is_locked_by_other(request: AnyUpdateRequest, term: Term) -> bool:
-    held, own = term.holds.by_key.get(request.encoded), request.attempt.hold
+    held = term.holds.by_key.get(request.encoded)
+    own = request.attempt.hold
     return held is not None and (own is None or own.holder != held.holder)
 
 
@@ -150,7 +153,8 @@ def apply_rename_lock(
     request: AnyUpdateRequest, hold: RenameLock, position: OrderPosition
 ) -> Update:
     """Lock the key if a RENAME's update asks for that. Returns the operations to apply."""
-    update, term = request.change, request.attempt.term
+    update = request.change
+    term = request.attempt.term
     assert term is not None, "`take_ballot` has found the hold"
     if hold.expected is None:
         term.holds.acquire(request.encoded, hold.holder, position.stamp)
@@ -186,7 +190,8 @@ def record_outcome(request: AnyUpdateRequest, term: Term) -> None:
 
     A RENAME keeps its lock on the key only if its update has succeeded and read a value.
     """
-    attempt, key = request.attempt, request.encoded
+    attempt = request.attempt
+    key = request.encoded
     answered = attempt.updated if request.error is None and request.on_done else None
     if (term.failed_keys or not answered) and term.last_stamps.get(key) == attempt.stamp:
         (term.failed_keys.discard if answered else term.failed_keys.add)(key)
@@ -212,7 +217,8 @@ async def reset_for_retry(
         request.attempt.term.record_update_ended(request.encoded)
     if isinstance(request.phase, ReadingPhase):  # nothing will await the batch's read
         request.phase.read.done.cancel()
-    request.phase, request.state = QUEUED, EMPTY
+    request.phase = QUEUED
+    request.state = EMPTY
     request.attempt = UpdateAttempt(
         replicated_version=request.attempt.replicated_version,
         pauses_left=request.attempt.pauses_left,

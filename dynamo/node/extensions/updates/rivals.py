@@ -89,7 +89,8 @@ class RivalCoordinators(Part):
         incoming.respond(self._winners.last_winner_of(request.key))
 
     def _grant_claim(self, key: bytes, node: NodeId) -> None:
-        granted, nodes = self._granted_by_key_hash, self._granted_claims(key).nodes | {node}
+        granted = self._granted_by_key_hash
+        nodes = self._granted_claims(key).nodes | {node}
         expires_at_s = self._clock_s() + HANDOVER_S
         granted[hash(key)] = _GrantedClaims(nodes, next(self._serials), expires_at_s)
         granted.move_to_end(hash(key))
@@ -121,7 +122,8 @@ class RivalCoordinators(Part):
         Raises:
             BallotTooLow: a rival's write is in flight, so the request must start again.
         """
-        key, bypassed = request.encoded, self._bypassed_primaries(request)
+        key = request.encoded
+        bypassed = self._bypassed_primaries(request)
         reads = self._bypassed_by_reads.setdefault(key, [])
         reads.append(bypassed)
         try:
@@ -141,7 +143,8 @@ class RivalCoordinators(Part):
         request.attempt.last_claim_serial = self._granted_claims(request.encoded).serial
         if not (rivals := self.rivals_of(request)):
             return []
-        heartbeats, now_s = self._heartbeats, self._clock_s()
+        heartbeats = self._heartbeats
+        now_s = self._clock_s()
         if request.write.sloppy and not self._are_primaries_healthy(request):
             request.defers_until_s = min(request.defers_until_s, now_s + (until_s - now_s) / 3)
         # Waiting for a link that is slow enough to cause lag would defeat routing around it.

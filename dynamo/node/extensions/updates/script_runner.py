@@ -45,7 +45,8 @@ class ScriptRunner:
     def run(self, script: Script, draft: Draft, work: WorkCounter) -> Result:
         """Apply a script. `work` counts the CPU work of all scripts of its update."""
         self._require_time(work)
-        before, now_ms = work.steps, draft.update_context.now_ms
+        before = work.steps
+        now_ms = draft.update_context.now_ms
         # Scripts that run in the same millisecond see different microsecond times, because rate
         # limiter scripts use the time as a unique entry name.
         self._offset_us = min(self._offset_us + 1, 999) if now_ms == self._last_script_at_ms else 0
@@ -78,4 +79,5 @@ class ScriptRunner:
         self._turn_steps += 1 + steps
 
     def _begin_turn(self) -> None:
-        self._turn_steps, self._sandbox.uncounted_s = 0, 0.0
+        self._turn_steps = 0
+        self._sandbox.uncounted_s = 0.0

@@ -135,7 +135,9 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         self._count_hidden = count_hidden
 
     async def run(self, request: AnyUpdateRequest) -> None:
-        forwarder, sender, pause_s = self._forwarder, request.forwarded, 0.0
+        forwarder = self._forwarder
+        sender = request.forwarded
+        pause_s = 0.0
         if self._groups.reading.get(request.encoded) is request:
             self._groups.resume_waiting_updates(request.encoded)
         if sender is not None and sender.is_relay:
@@ -338,7 +340,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         )
 
     def next_step(self, request: AnyUpdateRequest) -> NextStep | FallbackReason:
-        attempt, updated = request.attempt, request.attempt.updated
+        attempt = request.attempt
+        updated = request.attempt.updated
         assert updated is not None, "it has been applied"
         # Record the stamp, because the key's next update must build on this write.
         if attempt.term is not None and updated.is_stamped:

@@ -348,7 +348,8 @@ class Updater:
         """
         if not attempt.is_read_timed:
             attempt.round_trip_s = min(attempt.round_trip_s, read_s)
-            attempt.is_read_timed, self._last_read_s = True, read_s
+            attempt.is_read_timed = True
+            self._last_read_s = read_s
 
     def _require_time(self, request: AnyUpdateRequest) -> None:
         """Refuse an update whose answer would miss its deadline: a late pop would lose an element.
@@ -412,7 +413,8 @@ class Updater:
         self, request: AnyUpdateRequest, write: Callable[[AnyUpdateRequest], Awaitable[None]]
     ) -> None:
         """Check that no write in this region raced with a conditional write, and mark it as won."""
-        won, sends_until_s = request.attempt.updated, self._clock_s() + self._stragglers_s_max
+        won = request.attempt.updated
+        sends_until_s = self._clock_s() + self._stragglers_s_max
         assert won is not None, "it has won"
 
         def check_alone(state: Siblings) -> None:

@@ -79,7 +79,8 @@ class UpdateWriter:
 
     async def store(self, request: AnyUpdateRequest) -> None:
         """Apply and send an update, unless its batch already has, and wait for its quorum."""
-        attempt, is_detached = request.attempt, False
+        attempt = request.attempt
+        is_detached = False
         while not isinstance(request.phase, WritingPhase):
             until_s = min(request.deadline_s, attempt.sends_until_s)
             if root_chunk_ids_in_siblings(request.state):
@@ -136,10 +137,13 @@ class UpdateWriter:
         If that fails, the update is refused without effect. Usually the chunks were pre-copied
         (`chunks/precopier.py`), and this takes one round trip.
         """
-        key, route = request.encoded, self._writer.route_of(request)
-        left, clock_s = deque(self.replicas_lacking_chunks(request, route)), self._ctx.loop.time
+        key = request.encoded
+        route = self._writer.route_of(request)
+        left = deque(self.replicas_lacking_chunks(request, route))
+        clock_s = self._ctx.loop.time
         while left and self.replicas_lacking_chunks(request, route):
-            node, turn_s = left.popleft(), min(until_s, clock_s() + QUICK_S)
+            node = left.popleft()
+            turn_s = min(until_s, clock_s() + QUICK_S)
             try:
                 # A full disk is not yet an error, as a removal needs no space. `_check_space`
                 # decides later.
@@ -165,7 +169,8 @@ class UpdateWriter:
         after: Siblings,
         made_bytes: int,
     ) -> None:
-        size_bytes, is_removal = content_bytes(after), _is_removal(request, before, after)
+        size_bytes = content_bytes(after)
+        is_removal = _is_removal(request, before, after)
         if is_removal and before.is_empty and not after.is_empty:
             size_bytes = _TOMBSTONE_BYTES
         elif made_bytes > _REPLACED_IN_PLACE_BYTES_MAX:
@@ -182,7 +187,8 @@ class UpdateWriter:
         If replicas refuse a removal for lack of space, they are allowed to use their reserved disk
         space, and the removal is sent again.
         """
-        attempt, writer = request.attempt, self._writer
+        attempt = request.attempt
+        writer = self._writer
         try:
             await writer.wait_for_quorum(request)
             return
@@ -212,11 +218,9 @@ class UpdateWriter:
 
         Returns whether the retry must do without this node's copy of the key (*detached*).
         """
-        workspaces, key, roots = (
-            self._workspaces,
-            request.encoded,
-            root_chunk_ids_in_siblings(request.state),
-        )
+        workspaces = self._workspaces
+        key = request.encoded
+        roots = root_chunk_ids_in_siblings(request.state)
         if isinstance(obstacle, WorkSliceExceeded):
             if obstacle.workspace.has_paused:
                 request.attempt.pauses_left -= 1
@@ -240,7 +244,8 @@ class UpdateWriter:
         attempt = request.attempt
         if self._ctx.loop.time() >= min(request.deadline_s, attempt.sends_until_s):
             raise DeadlineExceeded(definite=True)
-        attempt.written, attempt.minted_by = encode_siblings(found), None
+        attempt.written = encode_siblings(found)
+        attempt.minted_by = None
         write = self._writer.new_write(request, self._writer.route_of(request))
         self._writer.start(request, write, None)
         await self._wait_for_quorum(request)

@@ -76,7 +76,8 @@ class BackgroundReadRepair:
             self._send(node)
 
     def _send(self, node: NodeId) -> None:
-        ctx, expected = self._ctx, self._open.pop(node)
+        ctx = self._ctx
+        expected = self._open.pop(node)
         request = ReplicaGets(list(expected), [True] * len(expected), ANY_EPOCH)
         compare = partial(self._compare, expected, ctx.stopwatch_s())
         self._senders.send(node, request, ctx.config.replica_timeout_s, compare)
@@ -88,7 +89,8 @@ class BackgroundReadRepair:
             self._latencies.record_answer(node, self._ctx.config.replica_timeout_s)
             return
         self._latencies.record_answer(node, self._ctx.stopwatch_s() - sent_s)
-        clocks, skipped = reply.data, reply.skipped
+        clocks = reply.data
+        skipped = reply.skipped
         for position, (key, (clock, n)) in enumerate(expected.items()):
             if (
                 clocks[position] != clock or position in skipped

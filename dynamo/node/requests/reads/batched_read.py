@@ -55,7 +55,8 @@ class BatchedRead(Struct, eq=False):
 
     def spares_to_replace(self, late: NodeId) -> list[NodeId]:
         """The next primaries, whose answers would complete the read without `late`, if any."""
-        bits, spares = self.choice.bits, self.choice.spares[self.hedges :]
+        bits = self.choice.bits
+        spares = self.choice.spares[self.hedges :]
         if not spares or (late in self.sources and spares[0] in self.route.preference.newcomers):
             return []
         mask = sum([bits[node] for node in self.asked_nodes() if node != late])
@@ -69,7 +70,8 @@ class BatchedRead(Struct, eq=False):
         self, late: NodeId, ctx: NodeContext, detector: StragglerDetector
     ) -> float:
         """From when all other nodes, including stand-ins, could complete the read; inf if never."""
-        progress, request = self.rule(~self.choice.bits[late]), self.request
+        progress = self.rule(~self.choice.bits[late])
+        request = self.request
         if progress is LACKS_PRIMARIES and (
             wait := request.new_primary_wait(ctx, detector, request.read, self.route.preference)
         ):

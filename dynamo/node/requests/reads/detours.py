@@ -36,7 +36,9 @@ class ReadRouter:
 
     def next_route(self) -> Route:
         """The nodes to ask in the next attempt."""
-        quorum, detour, self._detour = self._request.read, self._detour, None
+        quorum = self._request.read
+        detour = self._detour
+        self._detour = None
         route = self._view.route(self._request.encoded, quorum.n, sloppy=quorum.sloppy)
         if detour is not None and detour.epoch == route.epoch:
             return detour
@@ -47,7 +49,9 @@ class ReadRouter:
         read.poll_primaries()
         if read.done.done():
             return False
-        request, quorum, preference = self._request, self._request.read, read.route.preference
+        request = self._request
+        quorum = self._request.read
+        preference = read.route.preference
         awaited = read.awaited_nodes()
         stragglers, responsive = self._detector.find(awaited, request.read_witnesses, preference)
         self._stragglers |= stragglers
@@ -86,7 +90,8 @@ class ReadRouter:
 
         An overloaded primary is not replaced, so that a busy cluster returns no stale values.
         """
-        failures, route = read.failures(), read.route
+        failures = read.failures()
+        route = read.route
         has_stand_in = any(node in self._view.reachable for node in route.preference.stand_ins)
         # During a rebalance, a sloppy quorum also shrinks with the number of usable replicas.
         if not (self._request.read.sloppy and (has_stand_in or route.preference.sets)):

@@ -79,7 +79,9 @@ class Reader:
         Returns the attempts that were given up because of stragglers, which may still reply.
         """
         rerouted: list[SlowPathRead] = []
-        ctx, key, quorum = self._ctx, request.encoded, request.read
+        ctx = self._ctx
+        key = request.encoded
+        quorum = request.read
         stragglers = self._senders.stragglers
         router = ReadRouter(self._view, stragglers, request)
         while (phase := request.phase) is not HAS_READ:
@@ -115,7 +117,8 @@ class Reader:
                 # 3. Wait for R answers, and keep the versions that no other supersedes (4.4).
                 # 4. Answer. The `SlowPathRead` goes on, and repairs the primaries that are behind
                 #    (section 5 of the Dynamo paper).
-                request.state, request.phase = await read.done, HAS_READ
+                request.state = await read.done
+                request.phase = HAS_READ
                 request.primaries = read.answered_primary_count()
                 request.holders = request.primaries if read.is_unanimous() else 0
             except (CopyRemoved, Rerouted) as reason:

@@ -60,7 +60,8 @@ class HedgedCall:
 
         `patience_s_max` limits the percentile, which a past fault may have inflated.
         """
-        ctx, self._key_count = self._ctx, len(message.keys)
+        ctx = self._ctx
+        self._key_count = len(message.keys)
         self._sent_s = ctx.stopwatch_s()
         patience_s = max(min(self._latencies.p95_s(self._node), patience_s_max), TIMER_S_MIN)
         self._timer = ctx.loop.call_later(patience_s, self._on_timer, self._sent_s + patience_s)

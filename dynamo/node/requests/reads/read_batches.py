@@ -86,9 +86,11 @@ class ReadBatches:
     # -- 1. choose R primaries from the key's preference list (4.3) --------------------------------
 
     def _choose_replicas(self, requests: list[AnyKeyRequest]) -> list[BatchedRead]:
-        me, reads = self._ctx.me, []
+        me = self._ctx.me
+        reads = []
         for request in requests:
-            quorum, write = request.read, request.write
+            quorum = request.read
+            write = request.write
             route = request.attempt.route  # set only if this read is the first half of a write
             if route is None or quorum.n != write.n or quorum.sloppy != write.sloppy:
                 route = self._view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
@@ -116,13 +118,16 @@ class ReadBatches:
 
     def _ask_replicas(self, reads: list[BatchedRead]) -> None:
         """Read the copies that this node holds, and ask the peers for the rest."""
-        me, questions, agreed = self._ctx.me, [], []
+        me = self._ctx.me
+        questions = []
+        agreed = []
         own = [read.request.encoded for read in reads if read.choice.source == me]
         copies = self._replica.own_copies(own, [False] * len(own)) if own else []
         # If a read also asks peers for their clocks, they report stalled writes instead.
         if own and not all(map(_CLOCK_REPLICAS, reads)) and self._senders.stragglers.is_hedging:
             self._replica.skip_stalled(own, copies)
-        own_states, now_s = iter(copies), self._ctx.stopwatch_s()
+        own_states = iter(copies)
+        now_s = self._ctx.stopwatch_s()
         for read in reads:
             source, clock_replicas, _, _ = read.choice
             if source != me:
@@ -148,8 +153,12 @@ class ReadBatches:
                 self._send_message(node, of_node[start : start + KEYS_MAX])
 
     def _send_message(self, node: NodeId, questions: list[_Question]) -> None:
-        keys, version_only, ballots, deadline_s = [], [], [], math.inf
-        stragglers, is_sloppy = self._senders.stragglers, False
+        keys = []
+        version_only = []
+        ballots = []
+        deadline_s = math.inf
+        stragglers = self._senders.stragglers
+        is_sloppy = False
         for question in questions:
             request = question.read.request
             keys.append(request.encoded)
@@ -179,7 +188,9 @@ class ReadBatches:
     ) -> None:
         agreed = []
         for at, (question, data) in enumerate(zip(questions, answer.data, strict=True)):
-            node, read, is_object = question.node, question.read, question.wants_object
+            node = question.node
+            read = question.read
+            is_object = question.wants_object
             shown = None if at in answer.skipped else data
             if read.fallback_read is not None:
                 if shown is None:
@@ -201,7 +212,8 @@ class ReadBatches:
 
     def _has_newer_hint(self, read: BatchedRead) -> bool:
         """Whether this node is the read's stand-in, and holds a write that the primaries lack."""
-        primary, key = dict(read.route.slots).get(read.me), read.request.encoded
+        primary = dict(read.route.slots).get(read.me)
+        key = read.request.encoded
         return primary is not None and self._replica.has_newer_hint(primary, key, read.clock or b"")
 
     def _add_answer(
@@ -250,7 +262,8 @@ class ReadBatches:
                 return False
         except DynamoError:
             return False
-        read.state, read.is_unanimous = newest, False
+        read.state = newest
+        read.is_unanimous = False
         return True
 
     # -- 4. answer, and compare the other primaries afterwards for read repair (5) -----------------
@@ -259,21 +272,25 @@ class ReadBatches:
         """Finish the reads on which enough primaries agree."""
         requests = []
         for read in reads:
-            request, answers = read.request, read.answers
+            request = read.request
+            answers = read.answers
             assert read.state is not None, "a source has answered"
             try:
                 request.state = decode_siblings(read.state)
             except CodecError:
                 self.hand_over_to_slow_path(read, FallbackReason.FAILED, needs_object=False)
                 continue
-            read.is_open, request.phase, request.reply_trace = False, HAS_READ, read.reply_trace
+            read.is_open = False
+            request.phase = HAS_READ
+            request.reply_trace = read.reply_trace
             newcomers = read.route.preference.newcomers
             request.primaries = len(answers.keys() - newcomers if newcomers else answers)
             request.holders = request.primaries if read.is_unanimous else 0
             requests.append(request)
             # A write needs no read repair: it goes to all primaries.
             if not isinstance(request, WriteRequest) and request.is_counted:
-                key, clock = request.encoded, read.clock or b""
+                key = request.encoded
+                clock = read.clock or b""
                 for node in read.choice.bits:
                     if node not in answers and node not in newcomers:
                         self._read_repair.schedule_check(node, key, clock, request.read.n)
@@ -301,7 +318,8 @@ class ReadBatches:
         ]
         if not reads:
             return False
-        awaited, preference = {node: reads[0].request.began_s}, reads[0].route.preference
+        awaited = {node: reads[0].request.began_s}
+        preference = reads[0].route.preference
         needed = min(batched_read.request.read_witnesses for batched_read in reads)
         stragglers, _ = self._senders.stragglers.find(awaited, needed, preference)
         now_s = self._ctx.stopwatch_s()
@@ -345,7 +363,8 @@ class ReadBatches:
 
     def _on_failure(self, questions: list[_Question], error: DynamoError) -> None:
         for question in questions:
-            node, read = question.node, question.read
+            node = question.node
+            read = question.read
             if read.is_open:
                 self.hand_over_to_slow_path(
                     read, FallbackReason.FAILED, needs_object=node in read.sources
@@ -357,9 +376,11 @@ class ReadBatches:
         self, read: BatchedRead, why: FallbackReason, *, needs_object: bool
     ) -> None:
         """Move a read to the slow path, which asks all replicas and reuses its answers."""
-        request, unasked = read.request, read.choice.spares[read.hedges :]
+        request = read.request
+        unasked = read.choice.spares[read.hedges :]
         unasked += [node for node, _ in read.route.slots if node not in read.choice.bits]
-        key, ballot = request.encoded, request.attempt.ballot
+        key = request.encoded
+        ballot = request.attempt.ballot
         read.fallback_read = of_all = SlowPathRead(
             self._ctx,
             self._time,
@@ -374,7 +395,8 @@ class ReadBatches:
                 self._ctx, self._senders.stragglers, request.read, read.route.preference
             ),
         )
-        request.phase, request.reply_trace = ReadingPhase(of_all), of_all.reply_trace
+        request.phase = ReadingPhase(of_all)
+        request.reply_trace = of_all.reply_trace
         sources = {*read.sources}
         if needs_object:
             sources.update(unasked[:1])

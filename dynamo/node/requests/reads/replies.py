@@ -28,7 +28,8 @@ class ReadReplies:
         Raises:
             CodecError: it does not decode; nothing was recorded.
         """
-        clock, clocks = data, self.clocks
+        clock = data
+        clocks = self.clocks
         if data != MISSING:
             if whole:
                 self._states[node] = decode_siblings(data)

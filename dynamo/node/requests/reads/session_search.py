@@ -133,7 +133,8 @@ class SessionSearch(Part):
             DeadlineExceeded: nodes that may have the missing writes do not answer. The request had
                 no effect (`definite`).
         """
-        entry, home = session.entry(key), home_region_id(self._view, key)
+        entry = session.entry(key)
+        home = home_region_id(self._view, key)
         if entry is not None and not state.clock().has_seen(entry.context):
             abroad = {} if home and entry.home == home else self._regions_to_search(key, entry)
             state = await self._search(key, entry, state, until_s, abroad, rerouted)
@@ -200,9 +201,11 @@ class _Search:
 
     async def run(self, view: ClusterView, timeout_s: float) -> None:
         """Ask nodes until all writes that the session has seen are found, or cannot exist."""
-        key, all_answered = self._key, False
+        key = self._key
+        all_answered = False
         while True:
-            ring, primaries = view.ring, set(view.primaries(key))
+            ring = view.ring
+            primaries = set(view.primaries(key))
             answered = await self._ask(primaries & view.reachable, ring.epoch, timeout_s)
             is_covered = answered and len(primaries - answered) < self._entry.primaries
             if self._has_all() or (is_covered and not ring.is_moving(ring.partition_of(key))):
@@ -212,7 +215,8 @@ class _Search:
             self.silent = members - answered - await self._ask(others, ring.epoch, timeout_s)
             if self._has_all() or (all_answered and not self.silent):
                 return
-            all_answered, self._waits_for_stragglers = not self.silent, True
+            all_answered = not self.silent
+            self._waits_for_stragglers = True
             await asyncio.sleep(PAUSE_S if self.silent else 0)
 
     async def run_in_parallel(

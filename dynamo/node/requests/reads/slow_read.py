@@ -140,7 +140,8 @@ class SlowPathRead:
 
         The node asked for the whole object comes last: it may be this one, which answers at once.
         """
-        nodes, object_from = self._stands_in_for, self._ctx.me
+        nodes = self._stands_in_for
+        object_from = self._ctx.me
         if object_from not in nodes or object_from in self.route.preference.newcomers:
             object_from = next(iter(nodes))
         if self._trace_recorder is not None:
@@ -169,7 +170,8 @@ class SlowPathRead:
         """
         self._asked_s = dict.fromkeys(unasked, self.began_s)
         self._repair_until_s -= self.began_s - began_s
-        self.began_s, self._object_from = began_s, object_from
+        self.began_s = began_s
+        self._object_from = object_from
         for node, (data, came_s) in answers.items():
             self._count(node, CopyReply(data), came_s)
         for node in unasked:  # last, because this node may be one of them and answers at once
@@ -270,7 +272,8 @@ class SlowPathRead:
 
     def _awaits_primaries(self, verdict: QuorumVerdict) -> bool:
         """Whether the read has a result, but the majority rule holds it back."""
-        wait, tally = self.primary_wait, self._tally
+        wait = self.primary_wait
+        tally = self._tally
         if wait is None or not (verdict is QuorumVerdict.MET or tally.may_answer_not_found):
             return False
         return bool(wait.awaited(self.answered_nodes(), tally.awaited))
@@ -362,7 +365,8 @@ class SlowPathRead:
             return
         self._repairs = False
         if self._ctx.loop.time() <= self._repair_until_s:
-            slots, clocks = self.route.slots, self._copies.clocks
+            slots = self.route.slots
+            clocks = self._copies.clocks
             repair_primaries(
                 self._ctx,
                 self._senders.send_batched,

@@ -71,7 +71,8 @@ class BatchedWrite(Struct, eq=False):
         """Whether the majority rule has held the write back, and no longer does. May probe."""
         if (wait := self.primary_wait) is None:
             return False
-        attempt, (stored, awaited) = self.request.attempt, self.stored_and_awaited()
+        attempt = self.request.attempt
+        stored, awaited = self.stored_and_awaited()
         if not (attempt.stamp or hooks.is_collection_root(attempt.written)):
             wait.track_delivery(awaited)  # replicas can serve such a write before it is durable
         return not wait.poll(stored, awaited)
@@ -93,7 +94,8 @@ class BatchedWrite(Struct, eq=False):
 
     def hand_over(self, writer: Writer, sent_s: float, replied_s: ReplyTimes) -> SlowPathWrite:
         """Continue as a `SlowPathWrite`. Even an acknowledged write must still reach N nodes."""
-        request, attempt = self.request, self.request.attempt
+        request = self.request
+        attempt = self.request.attempt
         self.slow_write = write = writer.new_write(request, self.route, self.primary_wait)
         write.continue_from_batch(
             attempt.written,

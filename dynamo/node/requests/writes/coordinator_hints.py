@@ -70,7 +70,8 @@ class CoordinatorHints:
 
     def keep_deferred(self, state: bytes, on_end: Callable[[], None]) -> None:
         """Store the deferred hints, now that a quorum has the write."""
-        primaries, self.deferred = self.deferred, []
+        primaries = self.deferred
+        self.deferred = []
         for primary in primaries:
             self._store(primary, StoreCollectionHint(self._key, state, primary), on_end)
 
@@ -82,7 +83,8 @@ class CoordinatorHints:
     def _store(
         self, primary: NodeId, request: ReplicaPut | StoreCollectionHint, on_end: Callable[[], None]
     ) -> None:
-        ctx, recorder = self._ctx, self._trace_recorder
+        ctx = self._ctx
+        recorder = self._trace_recorder
         trace_reply = None if recorder is None else recorder.record_hint(primary)
 
         def on_reply(node: NodeId, reply: Done | DynamoError) -> None:

@@ -103,9 +103,11 @@ class _Selection:
         return self._began_s - max(sooner_s - self._selector.detector.distance_s(node), 0.0)
 
     def _check(self) -> bool:
-        selector, detector = self._selector, self._selector.detector
+        selector = self._selector
+        detector = self._selector.detector
         awaited = {node: self._waiting_since_s(node) for node in self._awaited}
-        needed, now_s = self._request.write.required_acks, selector.ctx.stopwatch_s()
+        needed = self._request.write.required_acks
+        now_s = selector.ctx.stopwatch_s()
         stragglers, _ = detector.find(awaited, needed, self._route.preference)
         reachable = [node for node in self._nodes if node in selector.view.reachable]
         left = [node for node in reachable if node not in stragglers]
@@ -120,7 +122,8 @@ class _Selection:
         return self._on_selected is not None
 
     def _may_do_without(self, stragglers: list[NodeId]) -> bool:
-        request, quorum = self._request, self._request.write
+        request = self._request
+        quorum = self._request.write
         is_primary = self._route.can_coordinate(self._selector.ctx.me)
         if not is_primary and (quorum.pw or not quorum.sloppy):
             return False
@@ -135,14 +138,18 @@ class _Selection:
         If most primaries are down, the write waits for the others only after it has been sent. A
         slow coordinator would add several round trips, and still would not reach a majority.
         """
-        selector, request, preference = self._selector, self._request, self._route.preference
+        selector = self._selector
+        request = self._request
+        preference = self._route.preference
         if len(stragglers) < majority(len(preference.replica_sets[0])):
             return False
         wait = request.new_primary_wait(selector.ctx, selector.detector, request.write, preference)
         return wait is not None and bool(wait.poll(frozenset(), {*stragglers}))
 
     def _finish(self, node: NodeId | None) -> None:
-        selector, request, on_selected = self._selector, self._request, self._on_selected
+        selector = self._selector
+        request = self._request
+        on_selected = self._on_selected
         assert on_selected is not None, "nothing calls back a finished selection"
         self._on_selected = None
         selector.ctx.deadlines.remove(self)

@@ -72,7 +72,8 @@ class DetachedWriteCache:
     def make_remembered_write(self, key: bytes, make_state: MakeState) -> Siblings:
         """Make a write that keeps concurrent values, and remember it. Returns the state to send."""
         before = self._writes.get(key) or _DetachedWrites(self._draw_actor(), b"")
-        state, actor = decode_siblings(before.state), before.actor
+        state = decode_siblings(before.state)
+        actor = before.actor
         after = make_state(state, actor, 0)
         is_sent_again = after.entries.get(actor) == state.entries.get(actor)
         self.forget(key)

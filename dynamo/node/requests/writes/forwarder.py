@@ -97,7 +97,8 @@ class WriteForwarder:
         on_reply: OnReply[Any],
     ) -> None:
         """Forward a request without effect, and treat it as lost if its coordinator goes silent."""
-        detector, awaited = self._senders.stragglers, {node: self._ctx.stopwatch_s()}
+        detector = self._senders.stragglers
+        awaited = {node: self._ctx.stopwatch_s()}
 
         def reply_once(node: NodeId, reply: WriteDone | DynamoError) -> None:
             if awaited.pop(node, None) is not None:
@@ -177,7 +178,8 @@ class WriteForwarder:
         self, request: AnyWriteRequest, route: Route, refusal: DynamoError
     ) -> bool:
         """Whether this node should coordinate a write that the primaries before it have refused."""
-        is_primary, quorum = route.can_coordinate(self._ctx.me), request.write
+        is_primary = route.can_coordinate(self._ctx.me)
+        quorum = request.write
         if isinstance(refusal, QuorumError):  # this node may reach more replicas
             may_waive = quorum.preferred_acks and not request.attempt.waives_preferred_acks
             if may_waive and request.steps.needs_local_copy(request):
@@ -246,9 +248,11 @@ class WriteForwarder:
         ctx = self._ctx
         reply: Any
         if isinstance(request.phase, ForwardedPhase):
-            reply, request.phase = request.phase.reply, QUEUED
+            reply = request.phase.reply
+            request.phase = QUEUED
         else:
-            sent_s, remaining_s = ctx.stopwatch_s(), request.deadline_s - ctx.loop.time()
+            sent_s = ctx.stopwatch_s()
+            remaining_s = request.deadline_s - ctx.loop.time()
             if remaining_s <= 0:
                 raise DeadlineExceeded(definite=True)
             message: Request[Any] = self._build_message(request, node, epoch, to_message)
@@ -291,12 +295,14 @@ class WriteForwarder:
         """Build the message that forwards a write to `node`, and count it in the metrics."""
         if request.forwarded is not None:
             self._ctx.freezes.require_fresh(request.forwarded.sent_s)
-        me, w = self._ctx.me, request.write
+        me = self._ctx.me
+        w = request.write
         self._ctx.counters.coord_redirs += 1
         request.reply_trace = partial(QuorumTrace, coordinator=node, forwarded_by=me)
         if request.trace is not None:
             request.trace.record_forward(node, me)
-        dw, preferred = w.dw, []
+        dw = w.dw
+        preferred = []
         if w.preferred_acks and not request.attempt.waives_preferred_acks:
             if self._view.level >= Feature.PREFERRED_ACKS.level:
                 preferred = [w.preferred_acks]
@@ -312,7 +318,8 @@ class WriteForwarder:
 
 def _waive_preferred_acks(request: AnyWriteRequest, refusal: DynamoError) -> bool:
     """Let a write that the primaries have refused try again without the built-in `dw`, once."""
-    attempt, is_short = request.attempt, isinstance(refusal, QuorumError) and refusal.definite
+    attempt = request.attempt
+    is_short = isinstance(refusal, QuorumError) and refusal.definite
     if not (is_short and request.write.preferred_acks) or attempt.waives_preferred_acks:
         return False
     attempt.waives_preferred_acks = True

@@ -92,7 +92,8 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
             put.context = await self.expand_context(
                 put.key, put.context, request.write, request.deadline_s
             )
-            request.phase, request.attempt.sends_until_s = ROUTED, math.inf
+            request.phase = ROUTED
+            request.attempt.sends_until_s = math.inf
             await self._writer.wait_for_space_and_prefetch(request)
             # 2. Give the new version its dot, and store it here (4.4).
             # 3. Send it to the other nodes of the first N that can be reached (4.5).
@@ -120,7 +121,8 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
             return False
         # Read the new state if it was too large for the coordinator's reply.
         if request.return_state and not request.attempt.written:
-            n, sloppy = request.write.n, request.write.sloppy
+            n = request.write.n
+            sloppy = request.write.sloppy
             read = ReadQuorum(n=n, r=n - request.confirmed_acks + 1, sloppy=sloppy)
             try:
                 request.state = await make_extra_read(request, read, request.deadline_s)
@@ -137,7 +139,9 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         return LAST_PRIMARY_SILENCE if not is_primary and is_touch(request.change.value) else 0
 
     def to_message(self, request: _Put, quorum: list[int], epoch: int) -> ForwardPut:
-        put, returns, is_traced = request.change, request.return_state, request.trace is not None
+        put = request.change
+        returns = request.return_state
+        is_traced = request.trace is not None
         context = encode_context(put.context) if put.context else b""
         return ForwardPut(
             put.key,
@@ -162,7 +166,8 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
         request = PutRequest(
             self._begin, self._reply, key, put.key, incoming.deadline_s, steps=self, change=put
         )
-        request.write, request.return_state = quorum, message.return_state
+        request.write = quorum
+        request.return_state = message.return_state
         request.conflicts = put.conflicts
         request.forwarded = ForwardingPeer(incoming.node, message, incoming.sent_s)
         return request

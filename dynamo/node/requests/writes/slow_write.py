@@ -182,7 +182,8 @@ class SlowPathWrite:
             QuorumError: there is no other stand-in, and the other nodes are too few. The request
                 had no effect (`definite`).
         """
-        me, primary = self._ctx.me, self._stands_in_for.get(self._ctx.me)
+        me = self._ctx.me
+        primary = self._stands_in_for.get(self._ctx.me)
         if primary is None:
             return
         try:
@@ -207,11 +208,13 @@ class SlowPathWrite:
 
         That is this node if it commits the write itself, and reports the result to `on_reply`.
         """
-        self._state, self._stamp = state, stamp
+        self._state = state
+        self._stamp = stamp
         self._counts_own_copy = stored_by is not None
         if self._trace_recorder is not None:
             self._note_start(self._trace_recorder)
-        ctx, request = self._ctx, ReplicaPut(self._key, state, "", self.route.epoch, stamp)
+        ctx = self._ctx
+        request = ReplicaPut(self._key, state, "", self.route.epoch, stamp)
         for node, stands_in_for in self._stands_in_for.items():
             if stands_in_for is not None:
                 self._ask(node, stands_in_for)
@@ -230,7 +233,9 @@ class SlowPathWrite:
         hints_in_flight: int,
     ) -> None:
         """Instead of `start`: take over a write that a batch has sent, and its acks (`stored`)."""
-        self._state, self._stamp, self.began_s = state, stamp, began_s
+        self._state = state
+        self._stamp = stamp
+        self.began_s = began_s
         self._counts_own_copy = True
         self._hints.in_flight = hints_in_flight
         self._replies |= stored
@@ -382,7 +387,8 @@ class SlowPathWrite:
 
     def _replace(self, failed: NodeId, action: Action) -> None:
         """Send a failed node's copy of the write to a stand-in, or keep it here as a hint."""
-        me, primary = self._ctx.me, self._primary_of(failed)
+        me = self._ctx.me
+        primary = self._primary_of(failed)
         if action is Action.KEEP_HINT:
             self._tally.record_no_stand_in(primary)
         elif self._ask_stand_in(primary, failed):

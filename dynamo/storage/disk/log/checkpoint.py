@@ -115,7 +115,8 @@ class Checkpoint:
         except Exception as error:  # every error must reach the writer
             failure = error
         with self._progress:
-            self._has_ended, self._error = True, failure
+            self._has_ended = True
+            self._error = failure
             self._progress.notify()
 
 
@@ -191,6 +192,7 @@ def _split_into_steps(rows: Iterable[Row], *, is_dense: bool = False) -> Iterato
         size_bytes += len(row[1] or b"")
         if len(step) == keys_max or size_bytes >= bytes_max:
             yield step
-            step, size_bytes = [], 0
+            step = []
+            size_bytes = 0
     if step:
         yield step

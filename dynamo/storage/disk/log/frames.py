@@ -97,7 +97,9 @@ def read_generation(content: bytes, salt: bytes, generation: int) -> LogSegment:
             batches += _decode_body(body)
         except msgspec.DecodeError as error:
             raise Corrupted(f"the frame at byte {end} does not decode: {error}") from error
-        last, end, end_before = end, body_end + -body_end % BLOCK_BYTES, head.end_before
+        last = end
+        end = body_end + -body_end % BLOCK_BYTES
+        end_before = head.end_before
     _require_block_at(content, end)
     _require_last(content, end, salt, generation)
     # Recognise a damaged frame header: with one flipped bit, its salt or its offset is still right.

@@ -124,7 +124,8 @@ class LogWriter:
         The last frame may be only in the page cache, which may even count it as written if its
         flush failed. So it is written again, because reads will show it and later frames follow it.
         """
-        last, self.end = found.frames.last, found.frames.end
+        last = found.frames.last
+        self.end = found.frames.end
         if found.frames.is_torn:
             log.warning(
                 "discarding an incomplete frame at the end of the log, probably left by a crash",
@@ -152,12 +153,14 @@ class LogWriter:
         _write(self._files[turn], data, self.end)
         if self._needs_flush:
             fsync_descriptor(self._files[turn])
-        self.end, self.has_failed_frame = end, False
+        self.end = end
+        self.has_failed_frame = False
 
     def rotate(self) -> None:
         """Switch to the other log file for the next generation, overwriting its old frames."""
         self.position = CheckpointPosition(self.position.generation + 1, self.position.salt)
-        self._end_before, self.end = self.end, BLOCK_BYTES
+        self._end_before = self.end
+        self.end = BLOCK_BYTES
 
     def _grow(self, turn: int, needed_bytes: int) -> None:
         if needed_bytes > (size := self._sizes[turn]):

@@ -185,7 +185,8 @@ class LoggedStore:
         if self._await_checkpoint(log, needed) and needed >= 1:
             self._rotate(log)
         body = encode_body(batches)
-        keys, size_bytes = sum(map(len, batches)), len(body)
+        keys = sum(map(len, batches))
+        size_bytes = len(body)
         for memtable in self.overlay.memtables:
             keys += memtable.keys
             size_bytes += memtable.size_bytes
@@ -294,7 +295,8 @@ class LoggedStore:
         return True
 
     def _join_checkpoint(self) -> None:
-        checkpoint, self._checkpoint = self._checkpoint, None
+        checkpoint = self._checkpoint
+        self._checkpoint = None
         if checkpoint is not None:
             with suppress(NoDiskSpace):
                 checkpoint.wait(1)
@@ -321,7 +323,8 @@ class LoggedStore:
 
     def _open_log(self) -> None:
         """Open the log if there is space for two full log files, so that it will stay open."""
-        limits, space = self._limits, self._store.space
+        limits = self._limits
+        space = self._store.space
         self._retry_at_s = time.monotonic() + limits.rest_s
         log_bytes = 2 * limits.bytes_max
         if space.free_bytes < log_bytes + space.needed_bytes(2 * limits.keys_max, log_bytes):
@@ -355,7 +358,8 @@ class LoggedStore:
         self._retry_at_s = time.monotonic() + self._limits.rest_s
 
     def _forget_log(self) -> None:
-        log, self._log = self._log, None
+        log = self._log
+        self._log = None
         self._is_stuck = False
         self.overlay.memtables = ()
         if log is not None:

@@ -53,7 +53,8 @@ class _SortedKeys:
     def keys_from(self, start: bytes) -> Iterator[bytes]:
         prefixes = self._prefixes
         for index in range(bisect_left(prefixes, start[:_RUN_BYTES]), len(prefixes)):
-            run, keys = self._runs[prefixes[index]], self._sorted.get(prefixes[index], [])
+            run = self._runs[prefixes[index]]
+            keys = self._sorted.get(prefixes[index], [])
             if len(keys) < len(run):
                 # A new list, because a checkpoint and a scan may be here at the same time.
                 keys = self._sorted[prefixes[index]] = sorted(keys + run[len(keys) :])
@@ -99,7 +100,8 @@ class Memtable:
         size_bytes = self.size_bytes
         for batch in batches:
             for operation in batch:
-                values, key = tables[operation.table], operation.key
+                values = tables[operation.table]
+                key = operation.key
                 if key in values:
                     size_bytes -= len(values[key] or b"")
                 else:

@@ -57,7 +57,8 @@ class MemtableOverlay:
         memtables = self.memtables
         if not memtables:
             return self._store.get_all(table, keys, {}, {})
-        newer, older = memtables[0].values[table], memtables[-1].values[table]
+        newer = memtables[0].values[table]
+        older = memtables[-1].values[table]
         return self._store.get_all(table, keys, newer, older)
 
     def keys_not_in_memtables(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
@@ -192,7 +193,8 @@ class MemtableOverlay:
         """The memtables that were removed since the last call."""
         if self._visible_memtables is self.memtables:
             return []
-        before, self._visible_memtables = self._visible_memtables, self.memtables
+        before = self._visible_memtables
+        self._visible_memtables = self.memtables
         return [memtable for memtable in before if memtable not in self._visible_memtables]
 
     def _count(self, batches: Sequence[Batch]) -> None:

@@ -28,7 +28,8 @@ async def channel_share_status(
     ctx: NodeContext, view: ClusterView, local: LocalRegion, link: RegionLink
 ) -> list[ChannelShareStatus]:
     """The status of all channel shares. An unreachable region is reported elsewhere."""
-    region_config, theirs = local.config, dict[RegionId, tuple[bytes, ...]]()
+    region_config = local.config
+    theirs = dict[RegionId, tuple[bytes, ...]]()
     shares = view.regions.channels.regions_by_prefix(region_config)
     for region in sorted({region for others in shares.values() for region in others}):
         with suppress(DynamoError):

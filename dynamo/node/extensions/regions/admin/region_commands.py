@@ -67,7 +67,8 @@ class RegionCommands(Part):
         return {ReadChangeReadiness: immediate_handler(self._readiness)}
 
     def _readiness(self, request: ReadChangeReadiness) -> RegionChangeReadiness:
-        stores, prefix = self._services.stores, request.prefix
+        stores = self._services.stores
+        prefix = request.prefix
         if prefix and not (stores.hints.is_empty and stores.refill.has_all_data):
             raise NotReady("replica repair is still in progress; try again")
         partitions = range(self._view.ring.partitions if prefix else 0)
@@ -78,7 +79,9 @@ class RegionCommands(Part):
 
     async def status(self) -> Regions:
         """The status of all regions, combined from the reports of this region's nodes."""
-        ctx, reports, silent = self._ctx, [], []
+        ctx = self._ctx
+        reports = []
+        silent = []
         requests = dict.fromkeys(
             sorted(self._view.peers() if self._local.config.me else ()), ReadChangeReadiness(b"")
         )
@@ -112,10 +115,8 @@ class RegionCommands(Part):
                 "no node is listening for connections from other regions; set [node] link_port and"
                 " restart"
             )
-        addresses, authority = (
-            _checked_addresses(request.addresses or own[:ADDRESSES_MAX]),
-            self._wire.authority(),
-        )
+        addresses = _checked_addresses(request.addresses or own[:ADDRESSES_MAX])
+        authority = self._wire.authority()
         await self._local.publish_config(
             changes.with_region_name(self._local.config, request.name, identity)
         )
@@ -132,7 +133,8 @@ class RegionCommands(Part):
         """Link with the region that `card` describes, or update its addresses and CA."""
         self._view.require_feature(Feature.REGIONS)
         _checked_addresses([*card.addresses])
-        region_config, partitions = self._local.config, self._cluster.partitions
+        region_config = self._local.config
+        partitions = self._cluster.partitions
         await self._local.publish_config(
             changes.with_card(region_config, card, partitions, has_tls=self._wire.has_tls)
         )
@@ -161,10 +163,8 @@ class RegionCommands(Part):
         Raises:
             DeadlineExceeded: the region has not caught up in time.
         """
-        region, since_s = (
-            changes.other_region_id(self._local.config, request.region),
-            self._ctx.clock_s(),
-        )
+        region = changes.other_region_id(self._local.config, request.region)
+        since_s = self._ctx.clock_s()
         while obstacle := await self._why_not_delivered(region, request.region, since_s):
             if self._ctx.clock_s() > since_s + request.timeout_s:
                 why = f"{request.region} may still be missing writes: {obstacle}"

@@ -67,8 +67,10 @@ class RegionReporter(Part):
         return report if names_keys else report.without_key_names()
 
     def _status_of(self, region: RegionId) -> RegionStatus:
-        ctx, channels = self._ctx, self._channels.streams_to_region(region)
-        known, lag_s = self._local.config.regions[region], self._channels.lag_s(region)
+        ctx = self._ctx
+        channels = self._channels.streams_to_region(region)
+        known = self._local.config.regions[region]
+        lag_s = self._channels.lag_s(region)
         compared = [channel.anti_entropy.compared_s for channel in channels]
         ago_ms = [None if at_s is None else ctx.ms_since(at_s) for at_s in compared]
         until_s = None if known.is_removed else self._wire.valid_until_s(known.card)
@@ -96,10 +98,8 @@ class RegionReporter(Part):
     def _problem_with(self, share: Share, region: RegionId) -> str:
         if not self._link.is_up(region):
             return ""
-        terms, name = (
-            self._remote_statuses[region].terms.get(share.origin),
-            self._local.config.name_of(region),
-        )
+        terms = self._remote_statuses[region].terms.get(share.origin)
+        name = self._local.config.name_of(region)
         if terms is None:
             return f"{name} does not share it; run `dynamo region share` there, or `unshare` here"
         if terms == self._local.share_settings_hash(share):
@@ -118,7 +118,8 @@ class RegionReporter(Part):
 
     def _own_problem(self, share: Share) -> str:
         """Why this region's bucket properties no longer fit the share; "" if they do."""
-        registry, region = self._view.properties, self._local.config.name
+        registry = self._view.properties
+        region = self._local.config.name
         if registry.properties_of(share.bucket) is None:
             return (
                 f"its bucket type is not active in {region}; restore the type in [cluster]"
@@ -128,7 +129,8 @@ class RegionReporter(Part):
         return "" if found is None else f"in {region}, {found}"
 
     def _share_status(self, share: Share) -> ShareStatus:
-        region_config, others = self._local.config, self._local.config.other_regions_of(share)
+        region_config = self._local.config
+        others = self._local.config.other_regions_of(share)
         bucket_type, bucket = share.type_and_bucket
         return ShareStatus(
             bucket_type=bucket_type,
@@ -150,7 +152,9 @@ class RegionReporter(Part):
         )
 
     def metrics(self) -> Sequence[Metric]:
-        ctx, counts, report = self._ctx, self._local.counts, self.report
+        ctx = self._ctx
+        counts = self._local.counts
+        report = self.report
 
         def lag_s() -> float:
             worst_s = max(map(self._channels.lag_s, self._local.config.linked_regions), default=0.0)

@@ -74,7 +74,8 @@ class ShareChanger:
                 this region is to take over deciding conditional writes such as SET NX, and may
                 still lack some that succeeded elsewhere.
         """
-        before, fences = self._local.config, self._view.regions.fences
+        before = self._local.config
+        fences = self._view.regions.fences
         if not request.among and request.prefix in fences.prefixes_fenced_by_restore:
             await self._publisher.publish(
                 fences.lift_restore_fence_fact(request.prefix), peers_max=FACTS_MAX
@@ -105,7 +106,8 @@ class ShareChanger:
         Returns False if the region config changed while other nodes were asked, as when another
         shared bucket finished its first copy.
         """
-        ctx, region_config = self._ctx, self._local.config
+        ctx = self._ctx
+        region_config = self._local.config
         share = changes.draft_share(
             region_config, request, self._properties(request), self._rng.randbytes(8)
         )
@@ -171,7 +173,8 @@ class ShareChanger:
 
         Otherwise a second client could win the same SET NX here.
         """
-        ctx, barrier = self._ctx, RegionBarrier(share.origin, 1 + self._rng.getrandbits(62))
+        ctx = self._ctx
+        barrier = RegionBarrier(share.origin, 1 + self._rng.getrandbits(62))
         until_s = ctx.clock_s() + CATCH_UP_S_MAX
         for region in regions:
             while not await self._has_synced(region, barrier):
@@ -190,7 +193,8 @@ class ShareChanger:
             return False
 
     def _properties(self, request: ShareRequest) -> Properties:
-        registry, names = self._view.properties, request.type_and_bucket
+        registry = self._view.properties
+        names = request.type_and_bucket
         if (properties := registry.properties_of(names)) is None:
             raise UnknownBucketType(names.bucket_type)
         if properties.consistent:
@@ -221,16 +225,15 @@ class ShareChanger:
 
         All its shares are fetched, so that the prefix is not revealed to it.
         """
-        link, until_s = self._link, self._ctx.clock_s() + DIAL_S_MAX
+        link = self._link
+        until_s = self._ctx.clock_s() + DIAL_S_MAX
         while not link.is_up(region) and self._ctx.clock_s() < until_s:  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         try:
             held = await link.call(region, RegionShares())
         except DynamoError as error:
-            name, why = (
-                self._local.config.name_of(region),
-                link.connection_state(region).problem or error,
-            )
+            name = self._local.config.name_of(region)
+            why = link.connection_state(region).problem or error
             raise NotReady(f"region {name} cannot be reached: {why}") from error
         shares = (decode_region_record(encoded, Share) for encoded in held.shares)
         return next((share for share in shares if share.prefix == prefix), None)

@@ -120,7 +120,8 @@ class RegionAntiEntropy:
         self._local = services.local
         self._link = services.link
         self._flusher = flusher
-        self._origin, self._prefix = share.origin, share.prefix
+        self._origin = share.origin
+        self._prefix = share.prefix
         self._region = region
         self._outbox = outbox
         self._rng = ctx.rng
@@ -170,7 +171,9 @@ class RegionAntiEntropy:
         These are the partitions whose first reachable replica is this node or, with `is_pass`, all
         that it holds. Returns whether each differing key was delivered or queued as a large key.
         """
-        ctx, view, began_s = self._ctx, self._view, self._ctx.clock_s()
+        ctx = self._ctx
+        view = self._view
+        began_s = self._ctx.clock_s()
         if is_pass:
             self.passes_begun += 1
         losses = self._outbox.large_keys.losses
@@ -193,7 +196,8 @@ class RegionAntiEntropy:
             self.problem = str(error)
             return False
         if is_whole := is_whole and is_refilled:
-            self.compared_s, self.problem = began_s, ""
+            self.compared_s = began_s
+            self.problem = ""
             self._ending_pass = (
                 _FinishedPass(ctx.clock_s(), losses) if is_pass else self._ending_pass
             )
@@ -221,7 +225,8 @@ class RegionAntiEntropy:
         return found
 
     async def _compare_with(self, partner: ComparisonPartner, partitions: list[int]) -> bool:
-        is_whole, node = True, "" if partner.is_quorum else partner.name
+        is_whole = True
+        node = "" if partner.is_quorum else partner.name
         try:
             differing = await self._differing_tree_nodes(partner, partitions)
             async for listed in self._list_keys(partitions, differing):
@@ -233,7 +238,8 @@ class RegionAntiEntropy:
                     key for key, digest in zip(keys, theirs, strict=True) if digest != listed[key]
                 ]
                 if not await self._send(lacking):
-                    is_whole, self.problem = False, self._outbox.problem
+                    is_whole = False
+                    self.problem = self._outbox.problem
         except DynamoError as error:  # go on with the other partners, which may answer
             self.problem = str(error)
             return False
@@ -251,10 +257,8 @@ class RegionAntiEntropy:
         if not partner.name:
             name = self._local.config.name_of(self._region)
             raise NotReady(f"too few primaries in {name} are up; run `dynamo status` there")
-        nodes, bits = (
-            self._tree(partitions).nodes,
-            partitions_to_bits(partitions, self._view.ring.partitions),
-        )
+        nodes = self._tree(partitions).nodes
+        bits = partitions_to_bits(partitions, self._view.ring.partitions)
         descent = TreeDescent(nodes, breadth_max=nodes, turn=0)
         while tree_nodes := descent.asked:
             ours: list[int] = []
@@ -276,7 +280,8 @@ class RegionAntiEntropy:
         await self._window.admit(TrafficLane.COMPARISON)
         if not self._link.can_replicate_to(self._origin, self._region, keys):
             raise NotReady("the region link is closed")
-        link, size_bytes = self._link, _DIGEST_BYTES * len(requested) + sum(map(len, keys))
+        link = self._link
+        size_bytes = _DIGEST_BYTES * len(requested) + sum(map(len, keys))
         digests = (
             await link.call_in_window(self._region, request, TrafficLane.COMPARISON, size_bytes)
         ).digests
@@ -290,12 +295,15 @@ class RegionAntiEntropy:
         self, partitions: list[int], nodes: list[int]
     ) -> AsyncIterator[dict[bytes, int]]:
         """Pages of this node's shared keys below some tree nodes, with their digests."""
-        trees, tree = self._stores.trees, self._tree(partitions)
+        trees = self._stores.trees
+        tree = self._tree(partitions)
         room_bytes = self._local.message_bytes_max(self._region)
         page: dict[bytes, int] = {}
         read = 0
         for span in (span for node in nodes if tree.digest(node) for span in tree.spans(node)):
-            partition, after, more = partitions[span.tree], b"", True
+            partition = partitions[span.tree]
+            after = b""
+            more = True
             while more:
                 entries, more = await self._stores.objects.steps.run(
                     trees.index.entries_between_positions,
@@ -314,7 +322,8 @@ class RegionAntiEntropy:
                         room_bytes -= len(key) + _DIGEST_BYTES
                     if len(page) == LISTED_MAX or room_bytes < 0:
                         yield page
-                        page, room_bytes = {}, self._local.message_bytes_max(self._region)
+                        page = {}
+                        room_bytes = self._local.message_bytes_max(self._region)
                 if (read := read + 4 + len(entries)) >= LISTED_MAX:
                     await self._ctx.pacer.admit()
                     await asyncio.sleep(read := 0)

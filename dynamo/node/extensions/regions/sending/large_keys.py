@@ -158,19 +158,23 @@ class LargeKeySender:
 
     def _due_keys(self, keys: dict[bytes, _UnsentKey]) -> Iterator[bytes]:
         """The next key that is due, and as many more as fit the current congestion window."""
-        now_s, free_bytes, count = self._ctx.clock_s(), self._contact.window.size_bytes, 0
+        now_s = self._ctx.clock_s()
+        free_bytes = self._contact.window.size_bytes
+        count = 0
         if not self._link.can_replicate_to(self._origin, self._region):
             return
         for key, large_key in keys.items():
             if large_key.due_s <= now_s:
-                free_bytes, count = free_bytes - large_key.size_bytes, count + 1
+                free_bytes = free_bytes - large_key.size_bytes
+                count = count + 1
                 if count > KEYS_MAX or (free_bytes < 0 and count > 1):
                     return
                 yield key
 
     async def _try_send(self, key: bytes, keys: dict[bytes, _UnsentKey]) -> float:
         """Try once to send a key, and requeue it last if needed. Returns how long to pause."""
-        waiting, began_s = keys[key], self._ctx.clock_s()
+        waiting = keys[key]
+        began_s = self._ctx.clock_s()
         try:
             await self._send(key, waiting)
             pause_s = 0.0
@@ -185,11 +189,15 @@ class LargeKeySender:
         return pause_s
 
     def _record_failure(self, waiting: _UnsentKey, error: DynamoError, took_s: float) -> float:
-        ctx, transfer = self._ctx, waiting.transfer
+        ctx = self._ctx
+        transfer = waiting.transfer
         if transfer and (transfer.arrived_bytes > waiting.arrived_bytes or not transfer.is_wanted):
-            waiting.arrived_bytes, waiting.failures, waiting.problem = transfer.arrived_bytes, 0, ""
+            waiting.arrived_bytes = transfer.arrived_bytes
+            waiting.failures = 0
+            waiting.problem = ""
             return RETRY_S
-        pause_s, waiting.problem = RETRY_S, str(error)
+        pause_s = RETRY_S
+        waiting.problem = str(error)
         if isinstance(error, PeerLost) and self._view.level < pieces.LEVEL:
             pause_s = max(took_s, RETRY_S)
             waiting.problem = (
@@ -201,7 +209,8 @@ class LargeKeySender:
         return self._rng.uniform(0, 3 * pause_s)
 
     async def _send(self, key: bytes, waiting: _UnsentKey) -> None:
-        ctx, window = self._ctx, self._contact.window
+        ctx = self._ctx
+        window = self._contact.window
         await self._local.prefetch([key])
         has_it = waiting.size_bytes > window.size_bytes and await self._region_has_key(key, waiting)
         if not has_it:
@@ -233,12 +242,15 @@ class LargeKeySender:
                     return
                 self._local.counts.keys_sent += 1
         waiting.since_s = waiting.again_s
-        waiting.failures, waiting.problem, waiting.arrived_bytes = 0, "", 0
+        waiting.failures = 0
+        waiting.problem = ""
+        waiting.arrived_bytes = 0
 
     def _read(self, key: bytes, waiting: _UnsentKey) -> bytes:
         """The state of a key; b"" if only other replicas have it."""
         state = self._local.state_of(key)
-        waiting.size_bytes, waiting.again_s = bytes_with_chunks(state), math.inf
+        waiting.size_bytes = bytes_with_chunks(state)
+        waiting.again_s = math.inf
         return state
 
     async def _region_has_key(self, key: bytes, waiting: _UnsentKey) -> bool:

@@ -108,7 +108,8 @@ class RegionPubSubBridge(Part):
                     self._dropped_count += len(shared.messages)
 
     async def _send(self, region: RegionId, batch: DeliverMessages) -> None:
-        unconfirmed, now_s = self._unconfirmed[region], self._ctx.clock_s()
+        unconfirmed = self._unconfirmed[region]
+        now_s = self._ctx.clock_s()
         if unconfirmed.is_full(now_s) or not self._link.is_up(region):
             self._dropped_count += len(batch.messages)
             return

@@ -161,7 +161,8 @@ class Outbox:
 
         Returns whether each key has arrived or was handed to the sender of large keys.
         """
-        is_whole, is_paced = True, lane is TrafficLane.COMPARISON
+        is_whole = True
+        is_paced = lane is TrafficLane.COMPARISON
         # Anti-entropy keeps finding the large keys that are already queued. Skip them unread.
         if is_paced:
             for key in filter(self.large_keys.__contains__, keys):
@@ -213,7 +214,8 @@ class Outbox:
         if not page.keys:
             await asyncio.sleep(0)  # yield after reading a large state
             return True
-        is_paced, is_whole = lane is TrafficLane.COMPARISON, True
+        is_paced = lane is TrafficLane.COMPARISON
+        is_whole = True
         try:
             refused = await self._local.send_states(self._region, page, lane, is_paced=is_paced)
         except DynamoError as error:

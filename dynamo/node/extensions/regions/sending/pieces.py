@@ -116,7 +116,8 @@ class RegionStateTransfer:
         if assembled.is_taken or (self.arrived_bytes and not assembled.size_bytes):
             return False
         self._offset = min(max(assembled.size_bytes, 0), len(self._state) - 1)
-        self.arrived_bytes, self._problems = max(self.arrived_bytes, self._offset), []
+        self.arrived_bytes = max(self.arrived_bytes, self._offset)
+        self._problems = []
         await asyncio.gather(*(self._send_pieces(is_paced) for _ in range(PIECES_MAX)))
         if self._problems:
             raise NotReady(self._problems[0])
@@ -128,10 +129,8 @@ class RegionStateTransfer:
             await self._link.connection_state(self._region).window.admit(TrafficLane.LARGE)
             if self._problems or self._offset == len(self._state):
                 return
-            offset, size_bytes = (
-                self._offset,
-                self._local.message_bytes_max(self._region, is_paced=is_paced),
-            )
+            offset = self._offset
+            size_bytes = self._local.message_bytes_max(self._region, is_paced=is_paced)
             data = self._state[offset : offset + size_bytes]
             self._offset += len(data)
             try:
@@ -146,7 +145,8 @@ class RegionStateTransfer:
                 await self._local.pause_after_sending([data])
 
     async def _send(self, piece: RegionPutPiece) -> LargeStateProgress:
-        ctx, now_s = self._ctx, self._ctx.clock_s()
+        ctx = self._ctx
+        now_s = self._ctx.clock_s()
         if not self.is_wanted or now_s > self._recorded_s + in_flight_wait_s(
             ctx.cluster.stragglers_s_max
         ):
@@ -192,7 +192,8 @@ class RegionStateAssembler(Part):
 
     def forward(self, piece: RegionPutPiece, incoming: IncomingCall) -> None:
         """Forward a piece from another region to the key's first reachable primary."""
-        ctx, began_s = self._ctx, self._ctx.clock_s()
+        ctx = self._ctx
+        began_s = self._ctx.clock_s()
         primaries = write_quorum_of(self._view, piece.key).primaries
         node = next((primary for primary in primaries if primary in self._view.reachable), None)
         if node is None:
@@ -216,8 +217,10 @@ class RegionStateAssembler(Part):
         self._stored_s = {name: at_s for name, at_s in self._stored_s.items() if at_s > lately_s}
 
     def _receive_piece(self, piece: RegionPutPiece, incoming: IncomingCall) -> None:
-        ctx, state = self._ctx, self._incoming_states.get(piece.key)
-        lately_s, name = ctx.clock_s() - ctx.cluster.stragglers_s_max, piece.checksum + piece.key
+        ctx = self._ctx
+        state = self._incoming_states.get(piece.key)
+        lately_s = ctx.clock_s() - ctx.cluster.stragglers_s_max
+        name = piece.checksum + piece.key
         is_sent_by_other = state and state.heard_s > lately_s and state.sender != piece.sender
         # Refuse the piece if another node is sending this key, or if this very state was just
         # stored. The sender asks again later, and stops once this region has the state.

@@ -81,7 +81,8 @@ class ReplicationStreams(Part):
 
         Returns the tasks of the dropped streams, which the caller must close.
         """
-        region_config, before = self._services.local.config, self._channels
+        region_config = self._services.local.config
+        before = self._channels
         self._channels = {
             (origin, region): before.pop((origin, region))
             if (origin, region) in before

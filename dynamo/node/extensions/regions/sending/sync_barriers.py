@@ -81,7 +81,8 @@ class SyncBarriers:
         except DynamoError as error:
             self.obstacle = str(error)
         else:
-            self.synced_s, self.obstacle = began_s, ""
+            self.synced_s = began_s
+            self.obstacle = ""
             self._outbox.record_synced(began_s)
         await asyncio.sleep(RETRY_S)
 
