@@ -94,7 +94,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             unanswered_pairs=sorted(
                 {pair for how in cuts for pair in unanswered_pairs(cuts[how], how)}
             ),
-            unsteady=sorted(pair for pair in unsteady if nodes.keys() >= {*pair}),
+            unsteady=sorted(pair for pair in unsteady if nodes.keys() >= set(pair)),
             bad_disks=[node for node, fault in of_nodes if fault.scope is FaultScope.DISK],
         )
 
@@ -133,7 +133,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         """
         if not self.can_reach(source, target):
             return False
-        is_unsure = (source, target) in self.unsteady or {source, target} & {*self.bad_disks}
+        is_unsure = (source, target) in self.unsteady or {source, target} & set(self.bad_disks)
         return None if is_unsure else True
 
     def describe_faults(self) -> list[str]:

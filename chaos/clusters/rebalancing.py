@@ -30,7 +30,9 @@ class Rebalancing(Struct, frozen=True):
         moves = [
             ReplicaMove(partition, source, target)
             for partition, (old, new) in enumerate(zip(before, after, strict=True))
-            for source, target in zip_longest(sorted({*old} - {*new}), sorted({*new} - {*old}))
+            for source, target in zip_longest(
+                sorted(set(old) - set(new)), sorted(set(new) - set(old))
+            )
             if target
         ]
         total = sum(map(len, after))

@@ -55,7 +55,7 @@ class _VerbCommand(click.Command):
         host = url.removeprefix("http://")
         try:
             with closing(HTTPConnection(host, timeout=_ANSWER_S_MAX)) as connection:
-                connection.request("POST", "/verbs", json.dumps({"words": [*self._words(ctx)]}))
+                connection.request("POST", "/verbs", json.dumps({"words": list(self._words(ctx))}))
                 answer = json.load(connection.getresponse())
         except (OSError, HTTPException, ValueError) as error:
             raise LabError(

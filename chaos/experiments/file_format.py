@@ -254,8 +254,8 @@ def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
         parse_groups(file.clients, file.names)
     except SettingError as error:
         raise SettingError(f"clients: {error}") from None
-    staying = {*file.member_names} ^ {*file.members.leaving}
-    if not staying <= {*file.member_names}:
+    staying = set(file.member_names) ^ set(file.members.leaving)
+    if not staying <= set(file.member_names):
         raise SettingError(
             f"[members]: leaving nodes must be among the members: {', '.join(file.member_names)}"
         )
@@ -374,7 +374,7 @@ def _value(kind: Any, value: object, where: str, key: str) -> object:  # noqa: A
     try:
         converted = msgspec.convert(value, kind)
         words = converted if isinstance(converted, tuple) else [converted]
-        if key not in _CHOICES or {*words} <= {*_CHOICES[key]}:
+        if key not in _CHOICES or set(words) <= set(_CHOICES[key]):
             return converted
         wanted = _either(_CHOICES[key])
     except msgspec.ValidationError:

@@ -109,7 +109,7 @@ class FileExperiment(Experiment):
         members = self.file.members
         specs = [file.make_fault(timed) for timed in file.faults]
         splits = [fault.groups for fault in specs if fault.kind == "split"] or [(file.names,)]
-        groups = [*map(tuple, parse_groups(file.clients, file.names) or splits[0])]
+        groups = list(map(tuple, parse_groups(file.clients, file.names) or splits[0]))
         sides = dict(zip(ascii_uppercase if groups[1:] else ["all"], groups, strict=False))
         # An application's clients would fail over. The lab's clients do not, so they avoid the
         # nodes that will be killed or paused, or leave.

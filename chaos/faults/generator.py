@@ -75,11 +75,11 @@ def _separate_clients(aim: FaultTarget) -> Fault:
     sides = [[aim.node, *aim.rng.sample(rest, count)] for _ in range(4)]
     # Prefer a split with a primary of the key on each side, since a client may decline to update a
     # key when it reaches no primary.
-    return aim.make_split(max(sides, key=lambda side: 0 < len({*side} & {*aim.primaries}) < 3))
+    return aim.make_split(max(sides, key=lambda side: 0 < len(set(side) & set(aim.primaries)) < 3))
 
 
 def _other_primaries(aim: FaultTarget) -> Group:
-    return aim.in_cluster_order({*aim.primaries} - {aim.node} or aim.nodes_except(aim.node))
+    return aim.in_cluster_order(set(aim.primaries) - {aim.node} or aim.nodes_except(aim.node))
 
 
 def _cut_one_way(aim: FaultTarget) -> Fault:

@@ -71,7 +71,7 @@ def _modulo(nodes: Sequence[NodeId]) -> list[Replicas]:
 
 def _percent_new(before: Sequence[Replicas], after: Sequence[Replicas]) -> float:
     """The share of replicas that are on a node which did not have them."""
-    new = sum(len({*now} - {*then}) for then, now in zip(before, after, strict=True))
+    new = sum(len(set(now) - set(then)) for then, now in zip(before, after, strict=True))
     return 100 * new / sum(map(len, after))
 
 

@@ -280,8 +280,8 @@ class _RedisTap(RequestTap):
         with suppress(Failure, IndexError):
             row = find_command(words)
             keys, is_write = (
-                [*key_arguments_of(row, words)],
-                not {*(row.needs or ())} <= {Permission.GET},
+                list(key_arguments_of(row, words)),
+                not set(row.needs or ()) <= {Permission.GET},
             )
         key = Key(REDIS_TYPE, self._database, keys[0]) if len(keys) == 1 else None
         shown = 8 if name == b"set" else 4  # SET has its condition and expiry after the value

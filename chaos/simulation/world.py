@@ -509,9 +509,9 @@ class World:
         return name
 
     def _config(self, machine: Machine) -> NodeConfig:
-        seeds = machine.seeds or {name: name for name in [*self.machines][: self.options.seeds]}
+        seeds = machine.seeds or {name: name for name in list(self.machines)[: self.options.seeds]}
         shared = self.options.shared
-        number = [*self.machines].index(machine.node_id) if shared else 0
+        number = list(self.machines).index(machine.node_id) if shared else 0
         own: dict[str, Any] = {"machine": f"m{number % shared + 1}" if shared else ""}
         return replace(
             self.options.settings,

@@ -34,7 +34,7 @@ def walk_processes(roots: Iterable[int]) -> Iterator[int]:
 
 def kill_processes(roots: Iterable[int]) -> None:
     """Send SIGKILL to these processes and their descendants."""
-    for pid in [*walk_processes(roots)]:
+    for pid in list(walk_processes(roots)):
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, signal.SIGKILL)
 

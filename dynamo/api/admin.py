@@ -202,8 +202,8 @@ class AdminReports:
         return KeyLocation(
             partition=self._view.ring.partition_of(encode_key(key)),
             n_val=n,
-            primaries=[*map(self._describe_holder, preferred.primaries)],
-            stand_ins=[*map(self._describe_holder, preferred.stand_ins)],
+            primaries=list(map(self._describe_holder, preferred.primaries)),
+            stand_ins=list(map(self._describe_holder, preferred.stand_ins)),
             coordinator=coordinator,
             term=term,
         )

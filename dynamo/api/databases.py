@@ -173,7 +173,7 @@ class DatabaseService:
         try:
             await node.flusher.flush(databases)
         except NotReady:
-            if not (merging := [*filter(self._merges_concurrent_writes, databases)]):
+            if not (merging := list(filter(self._merges_concurrent_writes, databases))):
                 raise
             if strict := [database for database in databases if database not in merging]:
                 await node.flusher.flush(strict)

@@ -162,7 +162,7 @@ class DumpService:
                 for key in given.keys:
                     self._view.regions.check_bucket_is_served(key)
             generations = self._view.generations
-            keys = [*map(generations.add_generation_tag, given.keys)]
+            keys = list(map(generations.add_generation_tag, given.keys))
             if self._view.regions.region_config.prefixes:
                 for key in keys:
                     self._view.regions.check_bucket_is_served(key)

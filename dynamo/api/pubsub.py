@@ -148,10 +148,10 @@ class PubSub:
         if fact.name[:1] != USER or not self._logins.is_required:
             return
         user = fact.name[1:].decode()
-        for recipient, held in [*self._subscriptions.items()]:
+        for recipient, held in list(self._subscriptions.items()):
             of_user = ((login, to) for to, login in held.items() if login and login.user == user)
             if not all(self._is_granted(login, topic) for login, topic in of_user):
-                self.unsubscribe(recipient, [*held])
+                self.unsubscribe(recipient, list(held))
                 recipient.close()
 
     def _is_granted(self, credentials: LoginCredentials, topic: Topic) -> bool:

@@ -89,7 +89,7 @@ class UserAdmin:
         return UserChanged(
             user=user.info if user else None,
             password=password,
-            unaware=[*unaware],
+            unaware=list(unaware),
             warnings=warnings_about_user_change(
                 change, user, self._properties.active_flag_by_type()
             )

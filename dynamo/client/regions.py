@@ -41,7 +41,9 @@ class RegionAdmin:
             addresses: The `host:port` addresses to list on the card, if other regions cannot
                 connect to the nodes' advertised addresses.
         """
-        return await self._ask(_post("card", CardRequest(name=name, addresses=[*addresses])), Card)
+        return await self._ask(
+            _post("card", CardRequest(name=name, addresses=list(addresses))), Card
+        )
 
     async def add(self, card: Card) -> Regions:
         """Link with the region that `card` describes, or update its addresses and CA."""
@@ -82,7 +84,7 @@ class RegionAdmin:
         asked = ShareRequest(
             bucket_type=bucket_type,
             bucket=bucket,
-            among=[*among],
+            among=list(among),
             claims=claims,
             deletes=deletes,
             even_if_paused=even_if_paused,
@@ -95,7 +97,7 @@ class RegionAdmin:
         `among` lists the participating regions, including this one. An empty list stops the
         sharing.
         """
-        asked = ChannelSharing(prefix=prefix, among=[*among])
+        asked = ChannelSharing(prefix=prefix, among=list(among))
         return await self._ask(_post("channels", asked), Regions)
 
     async def wait(self, region: str, timeout_s: float = 60.0) -> Regions:

@@ -141,7 +141,7 @@ Examples:
   dynamo cert rotate certs finish  # stop trusting the old CA"""
 )
 @click.argument("directory", type=click.Path(file_okay=False, path_type=Path))
-@click.argument("step", type=click.Choice([*_ROTATION_STEPS]), metavar="STEP")
+@click.argument("step", type=click.Choice(list(_ROTATION_STEPS)), metavar="STEP")
 def rotate(directory: Path, step: str) -> None:
     """Replace the CA without downtime.
 

@@ -33,7 +33,7 @@ _json_option = click.option("--json", "as_json", is_flag=True, help="Print the o
 
 
 def _parse_names(_ctx: click.Context, _option: click.Parameter, given: Sequence[str]) -> list[str]:
-    return [*map(_parse_node, _split_commas(given))]
+    return list(map(_parse_node, _split_commas(given)))
 
 
 def _split_commas(given: Sequence[str]) -> list[str]:

@@ -122,7 +122,7 @@ class DumpClient(Client):
         """
         shape: Any = list[Outcome] | dict[Outcome, int]
         done = await self.post("/admin/restore/pages", given, shape)
-        return done if isinstance(done, list) else [*Counter[Outcome](done).elements()]
+        return done if isinstance(done, list) else list(Counter[Outcome](done).elements())
 
 
 class KeysInConflict(click.ClickException):

@@ -59,7 +59,7 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
     To see both sides of a network partition, specify a node from each side with --node. In a local
     cluster, all nodes are queried automatically.
     """
-    reports = asyncio.run(_ask([*urls_of_local_cluster(urls).values()] or urls))
+    reports = asyncio.run(_ask(list(urls_of_local_cluster(urls).values()) or urls))
     nodes = _in_order(member.node for report in reports.values() for member in report.members)
     if as_json:
         print_json(msgspec.to_builtins({node: reports.get(node) for node in nodes}))
@@ -87,7 +87,7 @@ async def _ask(urls: Sequence[str]) -> _Reports:
     if not asked:
         raise next(answer for answer in answers if isinstance(answer, DynamoError))
     reports = {report.node: report for report in asked.values()}
-    tried = {*reports}
+    tried = set(reports)
     for url, report in asked.items():
         if report.digest and not (reached := _believed_up(report)) <= tried:
             with suppress(DynamoError):
@@ -119,7 +119,7 @@ async def _report_of_node(url: str) -> GossipReport | DynamoError:
 
 
 def _in_order(nodes: Iterable[NodeId]) -> list[NodeId]:
-    return sorted({*nodes}, key=lambda node: (len(node), node))
+    return sorted(set(nodes), key=lambda node: (len(node), node))
 
 
 def _believed_up(report: GossipReport) -> frozenset[NodeId]:
@@ -161,7 +161,7 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
     for node, change in sorted(entries, key=lambda entry: entry[1].learned_at_ms):
         learned.setdefault(change.id, {}).setdefault(node, change)
     table = new_table("change", "age", *(columns or ("first", "last", "known to")))
-    for by_node in [*learned.values()][-last:]:
+    for by_node in list(learned.values())[-last:]:
         (origin, first), *later = by_node.items()
         # A node that does not list the change still has it if its digest (a hash of all that it
         # knows by gossip) equals that of a node which does list it.

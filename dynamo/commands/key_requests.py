@@ -223,7 +223,7 @@ def _value_json(value: Value, ttl_s: float | None) -> Json:
     shown: dict[str, Json] = {"content_type": value.content_type, "deleted": value.deleted}
     shown["meta"] = dict(value.meta)
     if value.indexes:
-        shown["indexes"] = [[*entry] for entry in value.indexes]
+        shown["indexes"] = [list(entry) for entry in value.indexes]
     if ttl_s is not None:
         shown["ttl_s"] = ttl_s
     try:

@@ -56,7 +56,7 @@ def print_move_status(status: MoveStatus) -> None:
         )
         if silent := ",".join(node.node for node in status.nodes if node.bytes_now is None):
             notes.append(("", f"no response from {silent}"))
-    if waiting := ",".join(sorted({*status.waiting} - {*_nodes_in_state(status, "joining")})):
+    if waiting := ",".join(sorted(set(status.waiting) - set(_nodes_in_state(status, "joining")))):
         join = suggested_command_line("cluster", "change", "--join", waiting)
         notes.append(("not joined", f"{waiting}: {join}"))
     if shared := status.zones_shared:

@@ -85,7 +85,7 @@ def _describe_slow_key(slow: SlowKey) -> str:
 
 def region_problem_messages(report: Regions) -> list[str]:
     """The problems in a status report, one message for each."""
-    found = [*report.fenced]
+    found = list(report.fenced)
     found += [
         f"{node} is not responding, so the replication lag is unknown" for node in report.silent
     ]

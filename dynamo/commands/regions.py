@@ -117,7 +117,7 @@ def _confirm_change(
             risks["takeover"] = f"{conditional_takeover_warning(paused)} Take over the claims?"
     for question in risks.values():
         click.confirm(escape_unprintable(question), abort=True)
-    return {*risks}
+    return set(risks)
 
 
 def _warn(report: Regions, confirmed: set[str]) -> None:

@@ -257,7 +257,7 @@ async def _restore(
 
     async def send(_has_failed: bool) -> list[Outcome]:
         given = RestorePageRequest(
-            header.origin, [*left], [*left.values()], undelete, pieces, replaces
+            header.origin, list(left), list(left.values()), undelete, pieces, replaces
         )
         return await client.restore(given)
 

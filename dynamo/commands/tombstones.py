@@ -35,7 +35,7 @@ def tombstones(urls: list[str], as_json: bool) -> None:
         numbers = (
             (node, str(report.held), str(report.owned)) if report else (node, "no response", "")
         )
-        first, *others = (report and [*_wait_reason_rows(report)]) or [()]
+        first, *others = (report and list(_wait_reason_rows(report))) or [()]
         table.add_row(*numbers, *map(escape_unprintable, first))
         for row in others:
             table.add_row("", "", "", *map(escape_unprintable, row))

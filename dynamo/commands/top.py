@@ -140,7 +140,7 @@ def _table(heading: Sequence[str], rows: Sequence[Sequence[str]], if_empty: str)
     if not rows:
         yield f"{heading[0]}: {if_empty}"
         return
-    table = [heading, *([*map(escape_unprintable, row)] for row in rows)]
+    table = [heading, *(list(map(escape_unprintable, row)) for row in rows)]
     widths = [max(1, *map(cell_len, column)) for column in zip(*table, strict=True)]
     widths = [min(width, _COLUMNS // 3) for width in widths]
     widths[0] = _COLUMNS - sum(width + 2 for width in widths[1:])

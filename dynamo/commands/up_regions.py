@@ -82,7 +82,7 @@ def _print_first_steps(regions: Mapping[str, LocalCluster], console: Console) ->
         ports = (node.config.redis_port for node in cluster.nodes.values())
         redis = ", ".join(str(port) for port in ports if port) or "none"
         console.print(f"{name}: HTTP on {', '.join(cluster.urls)}; Redis on port {redis}")
-    nodes = [*map(first_node_of, regions.values())]
+    nodes = list(map(first_node_of, regions.values()))
     configs = [f"--config {shlex.quote(str(node.settings_path))}" for node in nodes]
     console.print(
         "\nThe regions are linked. In another terminal, replicate a bucket and write to it:"

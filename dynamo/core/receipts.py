@@ -226,9 +226,9 @@ def _encode(receipt: Receipt) -> str:
     }
     lists = {
         "stragglers": receipt.stragglers,
-        "forwards": [*map(_forward_json, receipt.forwards)],
-        "earlier_reads": [*map(_trace_json, receipt.earlier_reads)],
-        "earlier_writes": [*map(_trace_json, receipt.earlier_writes)],
+        "forwards": list(map(_forward_json, receipt.forwards)),
+        "earlier_reads": list(map(_trace_json, receipt.earlier_reads)),
+        "earlier_writes": list(map(_trace_json, receipt.earlier_writes)),
     }
     shown |= {name: entries for name, entries in lists.items() if entries}
     if receipt.is_abridged:

@@ -108,7 +108,7 @@ class PathTable(Generic[_T]):
         for parts, found in self._templates:
             if len(parts) != len(given) + 1:
                 continue
-            pairs = [*zip(parts, given, strict=False)]
+            pairs = list(zip(parts, given, strict=False))
             if all(part in _FIELDS or part == word for part, word in pairs):
                 names = {
                     _FIELDS[part]: decode_path_part(word) for part, word in pairs if part in _FIELDS

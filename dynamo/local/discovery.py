@@ -29,7 +29,7 @@ def running_clusters(under: Path = Path()) -> list[Path]:
             if _runs(directory / MARKER)
         ]
         # A symbolic link to a cluster's directory does not count as a second cluster.
-        return [*{directory.resolve(): directory for directory in found}.values()]
+        return list({directory.resolve(): directory for directory in found}.values())
     return []
 
 
@@ -76,7 +76,7 @@ def node_urls(directory: Path) -> dict[str, str]:
 def urls_of_local_cluster(urls: Collection[str]) -> dict[str, str]:
     """The `node_urls` of the running cluster that has all of `urls`; empty if there is none."""
     clusters = map(node_urls, running_clusters())
-    return next((nodes for nodes in clusters if {*urls} <= {*nodes.values()}), {})
+    return next((nodes for nodes in clusters if set(urls) <= set(nodes.values())), {})
 
 
 def node_url(config: NodeConfig) -> str:

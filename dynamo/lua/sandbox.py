@@ -215,7 +215,9 @@ class Sandbox:
             return None, b"ERR"
 
     def _lua_table(self, elements: Sequence[Reply]) -> object:
-        table = self._runtime.table_from([*map(self._reply_to_lua, elements[:_ELEMENTS_AT_ONCE])])
+        table = self._runtime.table_from(
+            list(map(self._reply_to_lua, elements[:_ELEMENTS_AT_ONCE]))
+        )
         for at in range(_ELEMENTS_AT_ONCE, len(elements)):
             if at % _ELEMENTS_AT_ONCE == 0:
                 self._left_s()

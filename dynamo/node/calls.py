@@ -144,4 +144,4 @@ async def call_all(
     send: Send, requests: Mapping[NodeId, Request[R]], timeout_s: float
 ) -> dict[NodeId, R | DynamoError]:
     """`fan_out` with one request for each node. Returns the replies by node."""
-    return dict(zip(requests, await fan_out(send, [*requests.items()], timeout_s), strict=True))
+    return dict(zip(requests, await fan_out(send, list(requests.items()), timeout_s), strict=True))

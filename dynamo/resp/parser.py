@@ -118,9 +118,9 @@ class Parser:
         lines = rest.split(b"\r\n", 2 * count)
         unread = lines.pop()
         words = lines[1::2]
-        lengths = [*map(len, words)]
+        lengths = list(map(len, words))
         size_bytes = sum(lengths) + count * WORD_BYTES
-        if len(words) < count or [*map(_HEADERS.get, lines[::2])] != lengths:
+        if len(words) < count or list(map(_HEADERS.get, lines[::2])) != lengths:
             return None
         if size_bytes > limits.bytes_max:
             return None

@@ -65,7 +65,7 @@ def find_candidates(
         return _within(engine, query, len(prefix), *_bounds(query, prefix, CUT_BYTES), expected)
     start, stop = _bounds(query, query.bucket, CUT_BYTES - PARTITION_BYTES)
     ranges = [(prefix + start, prefix + stop) for prefix in map(partition_prefix, partitions)]
-    ranges = [*compress(ranges, engine.may_hold(Table.OBJECTS, ranges))]
+    ranges = list(compress(ranges, engine.may_hold(Table.OBJECTS, ranges)))
     row_at = PARTITION_BYTES + len(query.bucket)
     each = expected // max(len(ranges), 1)
     count = min(each + 2, _STORAGE_KEYS_AT_ONCE_MAX)

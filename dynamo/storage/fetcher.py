@@ -130,7 +130,7 @@ class ObjectPrefetcher:
 
         Keys that were just fetched count as cached. `written` are the keys that will be written.
         """
-        missing = self._uncached_among([*filterfalse(self._ready.__contains__, keys)], ())
+        missing = self._uncached_among(list(filterfalse(self._ready.__contains__, keys)), ())
         if written := [key for key in written if key not in missing and key not in self._ready]:
             missing |= self._uncached_among((), written)
         return missing
@@ -139,7 +139,7 @@ class ObjectPrefetcher:
         return {
             rows[storage_key]
             for table, rows in self._small_rows(keys, written).items()
-            for storage_key in self._engine.uncached_keys(table, [*rows])
+            for storage_key in self._engine.uncached_keys(table, list(rows))
         }
 
     def _small_rows(
@@ -152,8 +152,8 @@ class ObjectPrefetcher:
         rows = {}
         if written and (hints := self.hint_rows(written)):
             rows[Table.HINTS] = hints
-        if self._large.exist and (large := [*filter(self._large.__contains__, keys)]):
-            keys = [*filterfalse({*large}.__contains__, keys)]
+        if self._large.exist and (large := list(filter(self._large.__contains__, keys))):
+            keys = list(filterfalse(set(large).__contains__, keys))
             if self._engine.is_cold:
                 rows[Table.META] = {size_and_clock_row_key(key): key for key in large}
                 written = [*written, *large]
@@ -175,12 +175,12 @@ class ObjectPrefetcher:
     def _require_rows(self, keys: Sequence[bytes]) -> None:
         if self.steps.may_restart:
             for table, rows in self._small_rows(keys, ()).items():
-                self.steps.require_cached(table, [*rows])
+                self.steps.require_cached(table, list(rows))
 
     def require_tree_index_cached(self, keys: Iterable[bytes]) -> None:
         """In a restartable read, raise `PageMiss` unless the keys' hash tree rows are cached."""
         if self.steps.may_restart:
-            self.steps.require_cached(Table.TREES, [*map(self._index.storage_key, keys)])
+            self.steps.require_cached(Table.TREES, list(map(self._index.storage_key, keys)))
 
     def fetch(
         self,
@@ -199,20 +199,20 @@ class ObjectPrefetcher:
                 waiting for the disk, and so can a task that it wakes.
             written: the keys that will be written, as for `keys_to_fetch`.
         """
-        large = [*filter(self._large.__contains__, keys)] if self._large.exist else []
+        large = list(filter(self._large.__contains__, keys)) if self._large.exist else []
         fetch = _Fetch(keys, large[0] if large else None, until_s, on_done)
         rows = self._small_rows(keys, written)
         for key in large[1:]:
             rows.setdefault(Table.OBJECTS, {})[self._storage_key(key)] = key
         engine = self._engine
         if engine.is_cold and not any(
-            engine.uncached_keys(table, [*rows[table]]) for table in rows
+            engine.uncached_keys(table, list(rows[table])) for table in rows
         ):
             rows = {}
         self._prefetch(fetch, rows)
 
     def _prefetch(self, fetch: _Fetch, rows: dict[Table, dict[bytes, bytes]]) -> None:
-        if keys := {table: [*some] for table, some in rows.items()}:
+        if keys := {table: list(some) for table, some in rows.items()}:
             self._engine.prefetch(keys, _BYTES_MAX, partial(self._read_large, fetch))
         else:
             self._read_large(fetch)
@@ -234,7 +234,7 @@ class ObjectPrefetcher:
 
         Requests for large objects are never batched.
         """
-        small = [*filterfalse(self._large.__contains__, keys)] if self._large.exist else keys
+        small = list(filterfalse(self._large.__contains__, keys)) if self._large.exist else keys
         fetch = _Fetch(small, None, until_s, lambda _is_in_time: then())
         self._prefetch(fetch, self._small_rows(keys, written))
 

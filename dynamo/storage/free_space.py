@@ -92,7 +92,7 @@ class FreeSpaceTracker:
         self.is_near = is_nearly_full(free_bytes, wanted_bytes)
         if free_bytes >= wanted_bytes:
             self._waits_below_bytes = math.inf
-        for name, waiting in [*self._waiting.items()]:
+        for name, waiting in list(self._waiting.items()):
             if free_bytes - waiting.size_bytes >= wanted_bytes // 2:
                 free_bytes -= waiting.size_bytes
                 self._end_wait(name)
@@ -212,7 +212,7 @@ class FreeSpaceTracker:
         """
         free_bytes, wanted_bytes = self._measured()
         self._waits_below_bytes = -math.inf if 16 * free_bytes < wanted_bytes else free_bytes // 2
-        for name in [*self._waiting]:
+        for name in list(self._waiting):
             self._end_wait(name)
 
     def _end_wait(self, name: object) -> None:

@@ -86,7 +86,7 @@ class ObjectReader:
 
     def storage_keys_of(self, keys: Iterable[bytes]) -> list[bytes]:
         """`storage_key` for each key."""
-        return [*map(self._storage_key, keys)]
+        return list(map(self._storage_key, keys))
 
     def _storage_key(self, key: bytes) -> bytes:
         prefix = self._partition_of(key).to_bytes(PARTITION_BYTES)

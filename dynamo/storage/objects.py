@@ -191,7 +191,7 @@ class ObjectStore(ObjectReader):
         """
         if not self._pending or not 0 < delay_s <= self._engine.commit_delay_s:
             return {}
-        wanted = {*map(partition_prefix, partitions)}
+        wanted = set(map(partition_prefix, partitions))
         return {
             key: state
             for storage_key, (state, _, key) in self._pending.items()
@@ -254,7 +254,7 @@ class ObjectStore(ObjectReader):
             Overloaded: the disk write queue is full; likewise.
             StorageError: the disk cannot be read; likewise.
         """
-        states = [*states]
+        states = list(states)
         if len(states) >= _RANGE_KEYS_MIN and (new := self._changes_if_range_empty(states)):
             self._commit(new, on_done, {})
             return
@@ -534,7 +534,7 @@ class ObjectStore(ObjectReader):
         """
         pending = self._pending
         changes: list[ObjectChange] = []
-        operations = [*self.extra_operations]
+        operations = list(self.extra_operations)
         for change in batch:
             storage_key = change.storage_key
             before = change.before

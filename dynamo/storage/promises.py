@@ -105,7 +105,7 @@ class PaxosPromiseStore:
                 if not change.after:
                     lost += stamps_in(change.before)
                 elif not are_all_stamped(change.after):
-                    lost += {*stamps_in(change.before)}.difference(stamps_in(change.after))
+                    lost += set(stamps_in(change.before)).difference(stamps_in(change.after))
         lost_us = latest_timestamp_us(lost) if lost else 0
         if lost_us <= self._durable_floor_us:
             return None

@@ -121,7 +121,7 @@ class SecondaryIndex:
         )
 
     def _require_lists(self, object_storage_keys: Iterable[bytes]) -> None:
-        self._engine.steps.require_cached(_TABLE, [*map(_list_storage_key, object_storage_keys)])
+        self._engine.steps.require_cached(_TABLE, list(map(_list_storage_key, object_storage_keys)))
 
     def _listed(self, object_storage_key: bytes) -> list[bytes]:
         """The storage keys of an object's durable entries; none if their list is damaged."""

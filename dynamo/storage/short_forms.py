@@ -76,7 +76,7 @@ def _form(tag: bytes, template: bytes) -> ShortForm:
         re.compile(state, re.DOTALL).fullmatch,
         re.compile(re.escape(tag) + b"".join(groups.values()), re.DOTALL).fullmatch,
         b"%b".join(constants),
-        itemgetter(*map([*groups].index, uses)),
+        itemgetter(*map(list(groups).index, uses)),
     )
 
 

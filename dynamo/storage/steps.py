@@ -206,5 +206,5 @@ class RestartableReadRunner:
     def require_ranges_cached(self, *ranges: KeyRange) -> None:
         """As `require_cached`, for scans."""
         engine = self._engine
-        if self.may_restart and (missing := [*filterfalse(engine.is_range_cached, ranges)]):
+        if self.may_restart and (missing := list(filterfalse(engine.is_range_cached, ranges))):
             raise PageMiss(partial(engine.prefetch_ranges, missing))

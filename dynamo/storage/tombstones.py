@@ -169,7 +169,7 @@ class DeadKeyList:
             StorageError: the disk cannot be read.
         """
         rows, end = self._rows(partition, after, limit)
-        return [*filter(None, starmap(self._decoded, rows))], end
+        return list(filter(None, starmap(self._decoded, rows))), end
 
     def page_of_due_entries(
         self, partition: int, after: bytes, limit: int, now_ms: int

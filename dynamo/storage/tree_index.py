@@ -171,7 +171,7 @@ class TreeIndex:
         if self.journal.is_on:
             both = zip(map(self.journal.record_at, storage_keys), records, strict=True)
             records = [stored if newer == b"" else newer for newer, stored in both]
-        return [*map(_digest, storage_keys, records)]
+        return list(map(_digest, storage_keys, records))
 
     def is_up_to_date(self, key: bytes, state: bytes | None) -> bool:
         """Whether the durable entry of a key matches this state.

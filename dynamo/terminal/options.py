@@ -164,7 +164,7 @@ def _default_urls() -> list[str]:
         try:
             socket.create_connection((default.hostname, default.port or 80), timeout=1).close()
         except ConnectionRefusedError:
-            return [*node_urls(clusters[0]).values()] or [URL_DEFAULT]
+            return list(node_urls(clusters[0]).values()) or [URL_DEFAULT]
         except OSError:
             pass  # the request itself will report this error
     return [URL_DEFAULT]
@@ -223,7 +223,7 @@ class RepeatableCommand(click.Command):
     """A command that keeps its arguments for `current_command_with_option`."""
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
-        ctx.meta[_ARGUMENTS_META_KEY] = [*args]
+        ctx.meta[_ARGUMENTS_META_KEY] = list(args)
         return super().parse_args(ctx, args)
 
 

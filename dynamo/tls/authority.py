@@ -153,12 +153,12 @@ class CertificateAuthority:
 
     def issue_for_balancer(self, hosts: Sequence[str], home: Path) -> datetime:
         """Like `issue`, for a load balancer. Its certificate cannot authenticate it as a node."""
-        names = [*map(subject_alt_name_of, hosts)]
+        names = list(map(subject_alt_name_of, hosts))
         usages = [ExtendedKeyUsageOID.SERVER_AUTH]
         return self._write_certificate("load balancer", names, usages, home / BALANCER_FILE)
 
     def _issue(self, node: str, hosts: Sequence[str], home: Path) -> datetime:
-        names = [*map(subject_alt_name_of, dict.fromkeys([*hosts, *LOOPBACK]))]
+        names = list(map(subject_alt_name_of, dict.fromkeys([*hosts, *LOOPBACK])))
         uri = x509.UniformResourceIdentifier(node_uri(self.cluster, node))
         usages = [ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH]
         return self._write_certificate(node, [uri, *names], usages, home / NODE_FILE)

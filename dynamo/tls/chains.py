@@ -80,7 +80,7 @@ def with_renewed_authorities(known_pem: str, offered_pem: str) -> str:
         return max([old, *renewals], key=lambda certificate: certificate.not_valid_after_utc)
 
     try:
-        successors = [*map(latest, known)]
+        successors = list(map(latest, known))
     except (ValueError, UnsupportedAlgorithm):  # a name or key that cannot be read
         return known_pem
     return known_pem if successors == known else to_pem(successors)

@@ -190,7 +190,7 @@ def test_write_with_w_1_succeeds_with_one_live_node() -> None:
         assert written.acks == 1
         world.crash(names.e)
         await world.start_all()
-        await until(lambda: holders(world, K) == {*names[:3]}, within_s=30)
+        await until(lambda: holders(world, K) == set(names[:3]), within_s=30)
 
     in_world(1, FIVE, scenario)
 

@@ -59,7 +59,7 @@ def test_node_owns_multiple_ranges_on_the_ring():
 
 def test_removed_node_load_is_spread_evenly():
     for gone in cluster(8).nodes:
-        assert {*without(cluster(8), gone).partition_counts(3).values()} == {109, 110}
+        assert set(without(cluster(8), gone).partition_counts(3).values()) == {109, 110}
 
 
 def test_new_node_takes_equal_load_from_all_others():
@@ -154,7 +154,7 @@ def test_load_balancing_efficiency_exceeds_90_percent(size: int) -> None:
 def test_join_moves_partitions_only_to_the_new_node():
     joined = with_seats(cluster(8), t=PlacementMember())
     for before, after in zip(cluster(8).placement.replicas, joined.placement.replicas, strict=True):
-        assert {*after} <= {*before, "t"}
+        assert set(after) <= {*before, "t"}
     assert joined.partition_counts(1)["t"] == pytest.approx(Q / 9, abs=1)
 
 
@@ -162,4 +162,4 @@ def test_leave_moves_only_the_leaving_nodes_partitions():
     for gone in cluster(8).nodes:
         left = without(cluster(8), gone).placement
         for before, after in zip(cluster(8).placement.replicas, left.replicas, strict=True):
-            assert {*before} <= {*after, gone}
+            assert set(before) <= {*after, gone}

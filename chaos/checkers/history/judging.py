@@ -72,7 +72,7 @@ def judge_history(history: History) -> HistoryRuleOutcomes:
     count = sum(map(is_answered_read, history.operations))
     if not count:
         return HistoryRuleOutcomes(_undecided(HistoryRule, "no read succeeded"))
-    invented = [*find_phantom_values(history)]
+    invented = list(find_phantom_values(history))
     written = HistoryRule.NO_PHANTOM_VALUES.to_safety_rule("read").judge(
         None, count, breaches=invented
     )

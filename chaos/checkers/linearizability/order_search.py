@@ -53,7 +53,7 @@ class OrderSearch(ABC, Generic[_Call, _State]):
         self.calls = sorted(calls, key=lambda call: span(call)[1] == math.inf)
         self.placed = self.steps = 0
         self._initial = initial
-        spans = [*map(span, self.calls)]
+        spans = list(map(span, self.calls))
         self._bounded = sum(until_s < math.inf for _, until_s in spans)
         self._returned_calls_mask = (1 << self._bounded) - 1
         # Event n is the invocation of call n, and event n + len(calls) is its return. The last two

@@ -78,7 +78,9 @@ def can_be_answered(
 
     def has_quorum(coordinator: str, nodes: int, primaries: int) -> bool:
         asked = _slots(placement, mode, coordinator, reaches)
-        return len(asked) >= max(nodes, 1) and len({*asked} & {*placement.primaries}) >= primaries
+        return (
+            len(asked) >= max(nodes, 1) and len(set(asked) & set(placement.primaries)) >= primaries
+        )
 
     if action == READ:
         return has_quorum(node, mode.r, mode.pr)
@@ -121,7 +123,7 @@ def reachability_in_trial(trial: Trial) -> Reaches:
     cut = set[tuple[str, str]]()
     for fault in trial.head.faults:
         if fault.kind in ("kill", "pause"):
-            down |= {*fault.targets}
+            down |= set(fault.targets)
         elif fault.kind == "cut":
             kind = CutKind(trial.head.cut or CutKind.DROP)
             cut |= unanswered_pairs(map(Direction.parse, fault.targets), kind)

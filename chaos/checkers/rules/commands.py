@@ -137,7 +137,7 @@ class _CommandSearch(OrderSearch[Operation, int]):
         self.steps += len(options) - 1
         # The two lowest values since the last assignment that unplaced commands have seen.
         finders = self._finders.get(state // STRIDE, ())
-        waiting = [*islice((finder for finder in finders if not finder[1] & self.placed), 2)]
+        waiting = list(islice((finder for finder in finders if not finder[1] & self.placed), 2))
         for call, command in _reads_first(options, state).items():
             found, leaves = _effect(command, state)
             wanted = next((number for number, bit in waiting if bit != 1 << call), None)

@@ -41,7 +41,7 @@ def check(trial: Trial) -> RuleOutcome:
         history = [op for op in (*own, *final) if op.is_answered or op.outcome is Outcome.INFO]
         if any(op.is_answered for op in history):
             checked += 1
-        match find_unexplained_response([*_to_requests(history, contexts)]):
+        match find_unexplained_response(list(_to_requests(history, contexts))):
             case int(position):
                 breaches.append(_describe_breach(history[position], own, contexts))
             case SearchGivenUp():

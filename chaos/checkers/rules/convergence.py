@@ -27,7 +27,7 @@ def check(trial: Trial) -> RuleOutcome:
         place: objects.final_state_of(place, states.get(place, ()), placed.get(place), n)
         for place in sorted(asked | placed.keys() | states.keys())
     }
-    breaches = [*_too_late(trial)]
+    breaches = list(_too_late(trial))
     for place, end in endings.items():
         breaches += _apart(place, end, states.get(place, ()))
     numbers = {

@@ -50,7 +50,7 @@ def _acked(trial: Trial) -> Iterator[Breach]:
 
 def _shown(trial: Trial, failed: Mapping[tuple[Place, str | None], Operation]) -> Iterator[Breach]:
     for operation in (*trial.operations, *trial.last_reads):
-        texts: list[str | None] = [*(operation.shown or ())]
+        texts: list[str | None] = list(operation.shown or ())
         if operation.shown_deleted:
             texts.append(None)
         for text in texts:

@@ -432,7 +432,7 @@ def _clock_differs(window: _Window) -> Numbers:
     """Values written through the node have timestamps that are off from the others."""
     trial = window.scene.trial
     wrong = {node for f in trial.head.faults if f.kind == "clock" for node in f.targets}
-    stamps = [*_stamps(trial)]
+    stamps = list(_stamps(trial))
     # A node may raise a timestamp above that of an earlier value, but never lowers one.
     usual_ms = min((s.off_ms + s.doubt_ms for s in stamps if s.node not in wrong), default=None)
     if usual_ms is None:

@@ -56,7 +56,7 @@ def check(trial: Trial) -> RuleOutcome:
 def _reachable(trial: Trial, request: Operation) -> set[str]:
     """The nodes that the request's node could reach, directly or through other nodes."""
     faults = [fault for fault in trial.head.faults if _lasted_through(fault, request)]
-    ways = [*map(Direction.parse, _targets(faults, "cut"))]
+    ways = list(map(Direction.parse, _targets(faults, "cut")))
     # It is not known here whether the cut drops bytes or refuses connections, so take the pairs of
     # nodes that are separated in both cases.
     apart = unanswered_pairs(ways, CutKind.DROP) & unanswered_pairs(ways, CutKind.REFUSE)

@@ -165,7 +165,8 @@ def describe_unread_keys(trial: Trial, places: Iterable[Place]) -> list[str]:
     """Describe the keys that cannot be checked, because none of their final reads succeeded."""
     answered = {read.bucket_and_key for read in trial.last_reads if read.outcome is Outcome.OK}
     return [
-        f"{key_path(place)} has no successful final read" for place in sorted({*places} - answered)
+        f"{key_path(place)} has no successful final read"
+        for place in sorted(set(places) - answered)
     ]
 
 
@@ -206,7 +207,7 @@ def final_state_of(
         if absent
         else "",
         # Equal digests are enough, since a value may expire between the reads of two replicas.
-        is_equal=min(len({*map(_tag, primaries)}), len({primary.digest for primary in primaries}))
+        is_equal=min(len(set(map(_tag, primaries))), len({primary.digest for primary in primaries}))
         <= 1,
         is_hinted=any(state.hinted_for for state in states),
     )

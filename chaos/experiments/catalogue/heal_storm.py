@@ -70,7 +70,9 @@ def check_clients_are_served(trial: Trial) -> Iterator[Finding]:
     The baseline is the time before the partition.
     """
     healed_s = trial.head.event_time_s("healed") or 0.0
-    storm = [*Window(healed_s, min(healed_s + STORM_S, load_end_s(trial) - TAIL_S)).select(trial)]
+    storm = list(
+        Window(healed_s, min(healed_s + STORM_S, load_end_s(trial) - TAIL_S)).select(trial)
+    )
     calm = [op for op in fault_free_window(trial).select(trial) if op.note != PRELOAD]
     before_ms = latency_quantile_ms(calm, 0.99)
     after_ms = latency_quantile_ms(storm, 0.99)

@@ -35,7 +35,7 @@ class LostZone(Experiment):
     expect = (measure_requests_by_phase, check_all_answered)
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        dead = Random(seed).choice([*ZONES])
+        dead = Random(seed).choice(list(ZONES))
         plan = TrialPlan(
             name="zone",
             title=f"zone {dead} is down",

@@ -93,7 +93,7 @@ def measure_lost_additions(trial: Trial) -> Iterator[Finding]:
     """The additions that each variant lost, and why."""
     found = {variant: variant.outcome(trial) for variant in VARIANTS}
     kept = additions.check_no_addition_lost(
-        trial, [*_untried(trial, _with(found, Conflicts.SIBLINGS))]
+        trial, list(_untried(trial, _with(found, Conflicts.SIBLINGS)))
     )
     yield from (kept, _lost(trial, found), *_lanes(trial, found), _table(trial, found))
     for variant, outcome in found.items():

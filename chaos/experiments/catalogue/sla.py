@@ -125,7 +125,9 @@ def measure_sla(trials: Sequence[Trial]) -> Iterator[Finding]:
         " Stale reads and lost updates are counted in the bucket without siblings.",
         [
             {"trial": trial.head.title, "fault": fault.description}
-            | _summarize(trial, [*possible_fault_span(fault, trial.head.duration_s).select(trial)])
+            | _summarize(
+                trial, list(possible_fault_span(fault, trial.head.duration_s).select(trial))
+            )
             for trial in trials
             for fault in trial.head.faults
         ],

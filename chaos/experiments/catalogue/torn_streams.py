@@ -170,7 +170,7 @@ def _after(trial: Trial) -> list[Operation]:
     quiet_s = trial.head.event_time_s("quiet")
     if healed_s is None or quiet_s is None:
         return []
-    return [*Window(healed_s + RECOVERED_S, quiet_s - TAIL_S).select(trial)]
+    return list(Window(healed_s + RECOVERED_S, quiet_s - TAIL_S).select(trial))
 
 
 def _classified(trial: Trial) -> RuleOutcome:

@@ -85,7 +85,7 @@ def check_predicted_availability(
     # Leave out consistent buckets: the prediction assumes that the receiving node coordinates a
     # read.
     trials = [
-        select_by_conflict_mode(trial, *{*Conflicts} - {Conflicts.CONSISTENT}) for trial in trials
+        select_by_conflict_mode(trial, *set(Conflicts) - {Conflicts.CONSISTENT}) for trial in trials
     ]
     rows = measure_availability(trials, tail_s=tail_s)
     rules = [

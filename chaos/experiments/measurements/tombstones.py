@@ -120,7 +120,7 @@ def _all_there(trial: Trial) -> RuleOutcome:
     for state in trial.final:
         texts = held.setdefault((state.bucket, state.key), set())
         texts |= {value.text for value in state.values if state.primary and not value.deleted}
-    looks = [*filter(_is_look, trial.operations)]
+    looks = list(filter(_is_look, trial.operations))
     breaches = [
         Breach(f"{look.label} did not return the value that the primaries hold", (look.index,))
         for look in looks

@@ -107,7 +107,7 @@ def _estimate(percentages: Sequence[float]) -> Estimate:
 def conclude(results: Results) -> SectionReport:
     """Compare the results with the paper's Figures 6 and 8."""
     measured = {
-        keys: [*map(ring.imbalance_percent, rounds)] for keys, rounds in results.stored.items()
+        keys: list(map(ring.imbalance_percent, rounds)) for keys, rounds in results.stored.items()
     }
     imbalances = (
         (REAL, _REAL_NODES, measured),
@@ -162,7 +162,7 @@ def conclude(results: Results) -> SectionReport:
             title=f"Nodes out of balance, of {nodes} (%)",
             x_label="active keys, with Zipfian popularity",
             groups=[f"{keys:,}" for keys in by_keys],
-            series={"out of balance": [*map(_mean, by_keys.values())]},
+            series={"out of balance": list(map(_mean, by_keys.values()))},
             source=source,
         )
         for source, nodes, by_keys in imbalances
@@ -172,7 +172,7 @@ def conclude(results: Results) -> SectionReport:
         x_label="ring entries (tokens or partitions)",
         groups=[f"{entries:,}" for entries in results.efficiency_percent[ring.THIS_STORE]],
         series={
-            name: [*map(_mean, by_size.values())]
+            name: list(map(_mean, by_size.values()))
             for name, by_size in results.efficiency_percent.items()
         },
         source=CALCULATED,

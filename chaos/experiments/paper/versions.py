@@ -214,7 +214,7 @@ def conclude(results: Results) -> SectionReport:
         Panel(
             title=f"Reads with {label} (%)",
             x_label="writers per key",
-            groups=[*map(str, healthy)],
+            groups=list(map(str, healthy)),
             series={
                 fault: [_percent_with(versions, reads) for reads in by_writers.values()]
                 for fault, by_writers in results.reads.items()

@@ -32,7 +32,7 @@ async def probe_for_leaks(deployment: Deployment, heartbeat_interval_s: float) -
     """
     cluster = deployment.cluster
     clients = sorted(all_links(cluster.nodes, cluster.clients) - all_links(cluster.nodes))
-    sides = [*cluster.nodes, cluster.clients] if clients else [*cluster.nodes]
+    sides = [*cluster.nodes, cluster.clients] if clients else list(cluster.nodes)
     await cluster.inject(Fault.of("split", *sides, how=CutKind.REFUSE), "leak test")
     try:
         reached = await asyncio.gather(*(_leads_somewhere(deployment, link) for link in clients))

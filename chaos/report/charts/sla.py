@@ -91,7 +91,7 @@ def _draw_trial(panels: Sequence[Axes], trial: Trial, limit_ms: float) -> None:
 
     for axes, group in zip(count_panels, (failed, stale, lost), strict=True):
         counts = Counter((request.invoked_s - start_s) // _BIN_S * _BIN_S for request in group)
-        axes.bar([*counts], [*counts.values()], _BIN_S, align="edge", color=style.FAIL)
+        axes.bar(list(counts), list(counts.values()), _BIN_S, align="edge", color=style.FAIL)
         axes.yaxis.set_major_locator(MaxNLocator(3, integer=True))
     panels[-1].set_xlabel("Seconds since the load began")
     _shade_faults(panels, trial, start_s, end_s)

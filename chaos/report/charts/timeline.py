@@ -238,7 +238,7 @@ def _strips(
     axes: Axes, edges_s: Sequence[float], shares: Mapping[str, Sequence[float | None]]
 ) -> None:
     """Draw a labelled colour strip for each series of percentages, in cells between `edges_s`."""
-    cells = np.array([*shares.values()], dtype=float)
+    cells = np.array(list(shares.values()), dtype=float)
     rows = np.arange(len(shares) + 1)
     axes.pcolormesh(
         edges_s, rows, cells, cmap=style.ANSWERED, clim=(0, 100), zorder=-7, rasterized=True
@@ -246,7 +246,7 @@ def _strips(
     for place in rows[1:-1]:
         axes.axhline(place, color=style.PAPER, linewidth=1.5)
     axes.set_ylim(len(shares), 0)
-    axes.set_yticks(rows[:-1] + 0.5, [*shares])
+    axes.set_yticks(rows[:-1] + 0.5, list(shares))
     axes.tick_params(axis="y", length=0, labelcolor=style.INK)
     axes.spines["left"].set_visible(False)
 

@@ -208,9 +208,11 @@ def _prepare_imports(fixture: str) -> None:
 def _locate(package: str) -> list[str]:
     """The directories of the package that `import` would load, or the file of a plain module."""
     if module := sys.modules.get(package):
-        return [*getattr(module, "__path__", [getattr(module, "__file__", None) or repr(module)])]
+        return list(
+            getattr(module, "__path__", [getattr(module, "__file__", None) or repr(module)])
+        )
     spec = find_spec(package)
-    return [*(spec.submodule_search_locations or [str(spec.origin)])] if spec else []
+    return list(spec.submodule_search_locations or [str(spec.origin)]) if spec else []
 
 
 def _share_name_chaos(places: list[str]) -> bool:

@@ -102,7 +102,7 @@ def parse_replay(text: str, nodes: Sequence[str]) -> tuple[FaultCase, str]:
 
 
 def _parse_placed_fault(words: str, at: int, lasts_s: float, nodes: Sequence[str]) -> PlacedFault:
-    if words in [*CallerFault]:
+    if words in list(CallerFault):
         if not at or bool(lasts_s) != (words == CallerFault.PAUSE):
             duration = " for 5s" if words == CallerFault.PAUSE else ""
             raise SettingError(
@@ -204,7 +204,7 @@ class RunResult:
 
         False if, for example, `under_faults` returned before the request at which one was due.
         """
-        return {*self.case.faults} <= {span.placed for span in self.spans}
+        return set(self.case.faults) <= {span.placed for span in self.spans}
 
     @property
     def replay_string(self) -> str:
@@ -236,4 +236,4 @@ class RunResult:
 
     @property
     def affected_requests(self) -> list[SeenRequest]:
-        return [*filter(self.is_affected, self.requests)]
+        return list(filter(self.is_affected, self.requests))

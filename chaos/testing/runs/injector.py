@@ -83,10 +83,10 @@ class FaultInjector:
             began_s=self._began_s,
             ended_s=self._now_s(),
             requests=sorted(map(replace, self.log.requests), key=lambda request: request.sent_s),
-            work=[*map(replace, self._work)],
-            work_intervals_s=[*self._work_intervals_s],
-            spans=[*map(replace, self._intervals.values())],
-            recoveries=[*self._recoveries],
+            work=list(map(replace, self._work)),
+            work_intervals_s=list(self._work_intervals_s),
+            spans=list(map(replace, self._intervals.values())),
+            recoveries=list(self._recoveries),
         )
 
     # -- faults requested by the test ------------------------------------------------------------
@@ -162,7 +162,7 @@ class FaultInjector:
         if self._is_counting:
             self._work_intervals_s[-1] = (self._work_intervals_s[-1][0], self._now_s())
         self._is_working = False
-        for placed in [*self._endings]:
+        for placed in list(self._endings):
             self._end(placed)
 
     @property
@@ -172,7 +172,7 @@ class FaultInjector:
     def _take_due_faults(self) -> list[PlacedFault]:
         due = [fault for fault in self._pending if fault.at_request <= len(self._work)]
         self._pending = [fault for fault in self._pending if fault not in due]
-        return [*dict.fromkeys(due)]
+        return list(dict.fromkeys(due))
 
     def _on_sent(self, request: SeenRequest, connection: Endpoint) -> None:
         if not self._is_counting:
@@ -217,7 +217,7 @@ class FaultInjector:
         return True
 
     def _on_ended(self, request: SeenRequest) -> None:
-        for placed, (_, ending_request) in [*self._endings.items()]:
+        for placed, (_, ending_request) in list(self._endings.items()):
             if ending_request is request:
                 self._end(placed)
 

@@ -122,7 +122,7 @@ class RealCallers:
         if self._are_mortal and not isinstance(loop, KillableLoop):
             raise SettingError("kill-caller requires synchronous functions or an `async def` test")
         token = _death.set(death)
-        tasks = [*map(asyncio.ensure_future, work)]
+        tasks = list(map(asyncio.ensure_future, work))
         died = loop.create_future()
         _death.reset(token)
 
@@ -138,9 +138,9 @@ class RealCallers:
         self, list_running: Callable[[], Sequence[object]], *, is_inline: bool = False
     ) -> Iterator[None]:
         """Count the threads or tasks started in the block, plus the block if `is_inline`."""
-        older = {*list_running()}
-        self._older_children = {*list_children(os.getpid())}
-        self._count_running = lambda: len({*list_running()} - older) + (1 if is_inline else 0)
+        older = set(list_running())
+        self._older_children = set(list_children(os.getpid()))
+        self._count_running = lambda: len(set(list_running()) - older) + (1 if is_inline else 0)
         try:
             yield
         finally:
@@ -168,7 +168,9 @@ class RealCallers:
     def are_several_running(self) -> bool:
         """Whether `under_faults` may be running several callers. A process may contain several."""
         running = self._count_running()
-        return running > 1 or bool(running and {*list_children(os.getpid())} - self._older_children)
+        return running > 1 or bool(
+            running and set(list_children(os.getpid())) - self._older_children
+        )
 
     def kill(self) -> bool:
         """Kill the threads, tasks and processes of `under_faults`. False if that is impossible.
@@ -182,7 +184,7 @@ class RealCallers:
         stacks = sys._current_frames().items()
         busy = {thread for thread, frame in stacks if find_application_line(walk_stack(frame))}
         self._dead_threads |= busy | self._threads
-        kill_processes({*list_children(os.getpid())} - self._older_children)
+        kill_processes(set(list_children(os.getpid())) - self._older_children)
         self.has_killed = True
         report_death()
         return True
@@ -203,7 +205,7 @@ class RealCallers:
             own = (
                 stack for stack in map(list, stacks) if not any(map(_is_waiting_for_work, stack))
             )
-            if lines := {*map(find_application_line, own)} - {""}:
+            if lines := set(map(find_application_line, own)) - {""}:
                 return "" if len(lines) > 1 else lines.pop()
         return ""
 

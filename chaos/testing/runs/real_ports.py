@@ -36,7 +36,7 @@ class RealPortsFixture(SimulationFixture):
     _client_options = MappingProxyType({**SimulationFixture._client_options, "hedge_s": None})
 
     def __init__(self, ports: NodePorts, orders: Connection, callers: RealCallers) -> None:
-        super().__init__([*ports.http])
+        super().__init__(list(ports.http))
         self._ports = ContextVar("ports", default=ports)
         self._ports_beside: dict[str, NodePorts] = {}
         self._orders = orders

@@ -244,7 +244,7 @@ class VirtualTimeEnvironment(RunEnvironment):
                     error = Hang(f"the test was still waiting here after {waited}")
                     error.__traceback__ = (raised.__context__ or raised).__traceback__
             self._record_run()
-            self._escapes = [*world.loop.seal.escapes]
+            self._escapes = list(world.loop.seal.escapes)
             dead = self._callers.dead
             await cancel_tasks(
                 [task for task in watcher.tasks if process_of_task(task) not in dead]

@@ -84,7 +84,7 @@ class _Target:
         by_count: dict[int, Fault] = {}
         for partner in self.nodes:
             if partner not in (node, opposite):
-                count = len({node, partner} & {*self.primaries})
+                count = len({node, partner} & set(self.primaries))
                 by_count.setdefault(count, self.split_off([node, partner]))
         return [by_count[count] for count in (1, 0) if count in by_count]
 
@@ -126,9 +126,9 @@ class FaultPlanner:
                 early = _choose_early_faults(target)
                 for rank, fault in enumerate(fault for fault in early if fault.kind in self._kinds):
                     ranked.append(((False, rank + 2, 0), (PlacedFault(fault, 0, _LONG_S),)))
-        return [
-            *dict.fromkeys(placement for _, placement in sorted(ranked, key=lambda entry: entry[0]))
-        ]
+        return list(
+            dict.fromkeys(placement for _, placement in sorted(ranked, key=lambda entry: entry[0]))
+        )
 
     def list_second_faults(self, run: RunResult) -> Iterator[tuple[int, list[Placement]]]:
         """For each request after the run's last fault has begun: its number, and its faults."""

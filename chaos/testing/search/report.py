@@ -179,7 +179,7 @@ def _fault_lines(run: RunResult) -> Iterator[str]:
 
 
 def _describe_effect(span: FaultInterval, run: RunResult) -> str:
-    affected = [*filter(span.affects_request, run.requests)]
+    affected = list(filter(span.affects_request, run.requests))
     failed = sum(not request.is_answered for request in affected)
     how = f"{failed or 'none'} of which failed"
     how = how if len(affected) > 1 else f"which {'failed' if failed else 'succeeded'}"
@@ -278,7 +278,7 @@ def _request_rows(run: RunResult) -> Iterator[_Row]:
     if met and len(requests) > _UNABRIDGED_REQUESTS_MAX:
         shown |= {met[0] - 1, met[-1] + 1, met[-1] + 2}
     else:
-        shown |= {*range(len(requests) - _UNABRIDGED_REQUESTS_MAX, len(requests))}
+        shown |= set(range(len(requests) - _UNABRIDGED_REQUESTS_MAX, len(requests)))
     hidden: list[SeenRequest] = []
     for at, request in enumerate(requests):
         mark = "*" if at in met else " "

@@ -201,7 +201,7 @@ class Search:
         reply that causes it, since the stored data then differs. The pairs are all the others, in
         random order.
         """
-        known = {*map(request_signature, baseline.work)}
+        known = set(map(request_signature, baseline.work))
         followed: set[object] = set()
         follow_ups: list[Placement] = []
         pairs: list[Placement] = []
@@ -220,7 +220,7 @@ class Search:
         likely = [
             pair for pair in pairs if pair[0].lasts_s and pair[-1].fault.kind == "lose-replies"
         ]
-        return follow_ups, [*dict.fromkeys(likely[: self.settings.pairs // 2] + pairs)]
+        return follow_ups, list(dict.fromkeys(likely[: self.settings.pairs // 2] + pairs))
 
     def _try_seeds(self) -> Iterator[RunResult]:
         settings = self.settings

@@ -208,8 +208,8 @@ def _has_time_field(model: type) -> bool:
 
 def _schema_parts(model: type) -> list[object]:
     if _uses_pydantic(model):
-        return [*parts_by_path(_validator(model).core_schema).values()]
-    return [*parts_by_path(msgspec.inspect.type_info(model)).values()]
+        return list(parts_by_path(_validator(model).core_schema).values())
+    return list(parts_by_path(msgspec.inspect.type_info(model)).values())
 
 
 def _classes_in_schema(model: type) -> list[type]:

@@ -87,7 +87,7 @@ class Merge:
                 return self._merge_object(stored, original, modified, part, path)
             if isinstance(stored, list) and isinstance(part, msgspec.Struct):
                 first, second, third = (dict(enumerate(x)) for x in (stored, original, modified))
-                return [*self._merge_object(first, second, third, part, path).values()]
+                return list(self._merge_object(first, second, third, part, path).values())
             if isinstance(stored, list):
                 return self._merge_list(stored, original, modified, part, path)
         if not _is_same(original, modified):
@@ -161,7 +161,7 @@ class Merge:
         is_reencoded = self.unchanged is Unchanged.REENCODED
         sources = _stored_positions(stored, original, may_guess=not is_reencoded)
         origins = self._original_positions(original, modified, items, path)
-        is_rearranged = [*sources.values()] != [*range(len(stored))]
+        is_rearranged = list(sources.values()) != list(range(len(stored)))
         is_rewritten = is_reencoded or self.drop_undeclared
         if is_rearranged and not self.drop_undeclared:
             self.divergent.append(path)

@@ -90,7 +90,7 @@ def loss_in(part: Part, content: Json, read: Part = None) -> Cause | None:
     if (secret := _unwrap_secret(part)) is not part and not are_equal(content, secret):
         return Cause.LOST if content in (str(part), "**********", b"**********") else None
     is_smaller = isinstance(part, dict) and isinstance(content, dict) and len(content) < len(part)
-    if is_smaller and len({*map(type, part)}) > 1:  # keys such as 1 and "1" collide
+    if is_smaller and len(set(map(type, part))) > 1:  # keys such as 1 and "1" collide
         return Cause.LOST
     layout = layout_of(part)
     theirs = children(read)
@@ -189,16 +189,16 @@ def _are_columns_equal(ours: list[Part], theirs: list[Part]) -> bool:
     if other_kinds:
         return ours == theirs
     if kind is list:
-        return [*map(len, ours)] == [*map(len, theirs)] and _are_columns_equal(
-            [*chain.from_iterable(ours)], [*chain.from_iterable(theirs)]
+        return list(map(len, ours)) == list(map(len, theirs)) and _are_columns_equal(
+            list(chain.from_iterable(ours)), list(chain.from_iterable(theirs))
         )
     layout = class_layout(ours[0].__class__)
     if not layout or layout.excluded or not hasattr(kind, EXTRA_FIELDS):
         return ours == theirs
-    names = [*layout.attributes.values()]
+    names = list(layout.attributes.values())
     if all(type(getattr(ours[0], name)) in SCALARS for name in names):
         names = ["__dict__"]
     return all(
-        _are_columns_equal([*map(getter, ours)], [*map(getter, theirs)])
+        _are_columns_equal(list(map(getter, ours)), list(map(getter, theirs)))
         for getter in map(attrgetter, [*names, EXTRA_FIELDS])
     )

@@ -120,7 +120,7 @@ class UnknownFields(Generic[T]):
         elif [sibling.original for sibling in self._siblings] == [body]:
             _warn(merge.divergent, "changed nothing; pass rewrite=True to encode {} again")
         _warn(merge.lost, "cannot keep the stored JSON of {}, which the function did not change")
-        _warn([*merge.removed.values()], "removes the old field {}, which would undo the change")
+        _warn(list(merge.removed.values()), "removes the old field {}, which would undo the change")
         _warn(
             merge.shortened,
             "removes the stored items of {} that the codec's class discards on reading",

@@ -142,8 +142,8 @@ def prepare(
     renew the certificates, run `dynamo cert create NAME`.
     """
     wish = PrepareArguments(
-        machines=[*map(parse_machine, machines)],
-        balancers=[*map(parse_host, balancers)],
+        machines=list(map(parse_machine, machines)),
+        balancers=list(map(parse_host, balancers)),
         without=without,
         fixed={name: value for name, value in fixed.items() if value is not None},
         processes=processes,
@@ -207,7 +207,7 @@ def _new_site(directory: Path, wish: PrepareArguments) -> PreparedCluster:
     if not (sys.stdin and sys.stdin.isatty()):
         raise click.UsageError(f"a new cluster requires --partitions. {_PARTITIONS_ADVICE}")
     shown = [f"Preparing new cluster {name}. The cluster and node names cannot be changed later."]
-    shown += [*_node_lines(site, [*site.nodes]), _PARTITIONS_ADVICE]
+    shown += [*_node_lines(site, list(site.nodes)), _PARTITIONS_ADVICE]
     click.echo("\n".join(map(click.wrap_text, shown)), err=True)
     return new_deployment(
         name, wish, click.prompt("Partitions", usual, value_proc=_parse_partitions, err=True)
@@ -237,7 +237,7 @@ def _ports_line(site: PreparedCluster) -> str:
 
 def _new_cluster_lines(directory: Path, site: PreparedCluster) -> Iterator[str]:
     yield f"Prepared cluster {site.name} with {site.fixed['partitions']} partitions."
-    yield from _node_lines(site, [*site.nodes], directory)
+    yield from _node_lines(site, list(site.nodes), directory)
     yield f"  {directory / 'logins'}: credentials for the users {', '.join(USERS)}"
     yield _ports_line(site)
     yield f"Applications need {directory / 'logins/app.login'} and {directory / 'ca.pem'}."

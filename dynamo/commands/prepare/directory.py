@@ -153,7 +153,7 @@ def create_cluster_directory(directory: Path, site: PreparedCluster) -> WrittenF
         for user in USERS:
             _write_login(draft / f"logins/{user}.login", user)
         written = _fill_draft(
-            draft, directory, site, cluster, new=[*site.nodes], seeds=[*site.nodes]
+            draft, directory, site, cluster, new=list(site.nodes), seeds=list(site.nodes)
         )
         written.files += _draft_balancer_secrets(draft, directory, None, site)
         if is_there:

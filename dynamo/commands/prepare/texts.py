@@ -83,7 +83,7 @@ def unit_with_processes(unit: str, processes: int) -> str:
     Raises:
         ConfigError: the unit's command is not recognized, or it starts more processes.
     """
-    commands = [*re.finditer(r"(?m)^[ \t]*ExecStart *=.*\bdynamo serve\b[^\r\n]*", unit)]
+    commands = list(re.finditer(r"(?m)^[ \t]*ExecStart *=.*\bdynamo serve\b[^\r\n]*", unit))
     unrecognized = ConfigError(
         "cannot set the process count; write the command as one line of the form"
         " `ExecStart=/opt/dynamo/bin/dynamo serve ...`, without quotes or variables"

@@ -64,9 +64,9 @@ def find_header(
         fitting = []
         for row, dialect, count in ahead.rows(position):
             names = [cell.strip() for cell in row.cells]
-            if any(names) and {*map(normalize_column_name, wanted)} <= {
-                *map(normalize_column_name, column_labels(names))
-            }:
+            if any(names) and set(map(normalize_column_name, wanted)) <= set(
+                map(normalize_column_name, column_labels(names))
+            ):
                 fitting.append((HeaderRow(number, names, dialect), count))
         if fitting:
             if titles:
@@ -104,7 +104,7 @@ def header_from_column_names(
             number,
             f"cannot detect the separator: {cause} the {len(names)} cells listed in --columns",
         )
-    return HeaderRow(number, [*names], Dialect(fitting[0])), ahead.rest(0)
+    return HeaderRow(number, list(names), Dialect(fitting[0])), ahead.rest(0)
 
 
 class _LookaheadBuffer:

@@ -103,7 +103,7 @@ class Importer:
                         if not tell(at_work.popleft()[1].result()):
                             return
                     self.pacer.wait_to_send(len(page))
-                    at_work.append(([*page], threads.submit(self._store, page)))
+                    at_work.append((list(page), threads.submit(self._store, page)))
             finally:
                 for _, outcomes in at_work:
                     tell(outcomes.result())
@@ -115,7 +115,7 @@ class Importer:
         for_redis: list[bytes] = []
         large: list[tuple[bytes, ImportedValue, Found]] = []
         deletes: list[tuple[bytes, Context]] = []
-        for key, found in retry_failed_items(self._get, [*page], self._retry_s):
+        for key, found in retry_failed_items(self._get, list(page), self._retry_s):
             if isinstance(found, DynamoError):
                 outcomes[key] = found
                 continue

@@ -52,7 +52,7 @@ def as_record_value(held: RedisValue) -> Value:
     if isinstance(held, bytes):
         return Value(body=held, content_type=BINARY_TYPE)
     if isinstance(held, list):
-        body = to_json([*map(_text, held)])
+        body = to_json(list(map(_text, held)))
     else:
         shown = (
             _text(element) if isinstance(element, bytes) else score_as_json(element)
@@ -92,7 +92,7 @@ def as_redis_value(value: Value) -> RedisValue:
                 ranking = sorted((_score(text), _bytes(name)) for name, text in said.items())
                 return {name: score for score, name in ranking}
             case kind, list(members) if members and kind == SET_TYPE:
-                return sorted({*map(_bytes, members)})
+                return sorted(set(map(_bytes, members)))
             case kind, list(members) if members and kind == LIST_TYPE:
                 return ListElements(map(_bytes, members))
     except (ValueError, RecursionError):

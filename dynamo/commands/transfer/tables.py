@@ -98,7 +98,7 @@ def read_table(
         header, lines = find_header(lines, wanted, note, "" if layout else f". {OTHER_LAYOUT}")
     names = _column_names(header, layout, wanted)
     key, value = (
-        names[[*map(normalize_column_name, names)].index(normalize_column_name(column))]
+        names[list(map(normalize_column_name, names)).index(normalize_column_name(column))]
         for column in (wanted[0], wanted[-1])
     )
     unnamed = {name for name, written in zip(names, header.names, strict=False) if not written}
@@ -147,7 +147,7 @@ def _column_names(
     return (
         column_labels(header.names)
         if layout
-        else [*map(normalize_column_name, column_labels(header.names))]
+        else list(map(normalize_column_name, column_labels(header.names)))
     )
 
 

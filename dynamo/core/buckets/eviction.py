@@ -22,7 +22,7 @@ ALLOWED_EVICTION: Final = '"noeviction", "volatile-ttl" or "allkeys-random"'
 
 def eviction_errors(given: Mapping[str, object]) -> dict[str, str]:
     """The error, keyed by property name, if `eviction` is not a known policy."""
-    is_valid = given.get("eviction", EvictionPolicy.NONE) in [*EvictionPolicy]
+    is_valid = given.get("eviction", EvictionPolicy.NONE) in list(EvictionPolicy)
     return {} if is_valid else {"eviction": f"must be {ALLOWED_EVICTION}"}
 
 

@@ -167,8 +167,8 @@ def json_fields_of(value: Value) -> _Fields:
         value.content_type,
         value.content_encoding,
         dict(value.meta) if value.meta else None,
-        [*value.indexes] if value.indexes else None,
-        [*map(_link_texts, value.links)] if value.links else None,
+        list(value.indexes) if value.indexes else None,
+        list(map(_link_texts, value.links)) if value.links else None,
     )
 
 

@@ -295,7 +295,7 @@ class ChunkWorkspace:
         ]
         kept = {*used, *awaited[-_UNUSED_PROGRESS_MAX:]}
         self.progress = {key: progress for key, progress in self.progress.items() if key in kept}
-        self.searched = dict([*self.searched.items()][-len(kept) :])
+        self.searched = dict(list(self.searched.items())[-len(kept) :])
 
     def _slices(self, work: Iterator[None]) -> Iterator[None]:
         for _ in work:

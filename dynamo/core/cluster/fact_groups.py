@@ -41,7 +41,7 @@ class FactGroups:
 
     def put(self, names: list[bytes], digests: list[bytes]) -> None:
         """Record the digests of new or changed facts."""
-        leaves = [*map(_leaf_of, names)]
+        leaves = list(map(_leaf_of, names))
         for leaf, name, digest in zip(leaves, names, digests, strict=True):
             self._leaves[leaf][name] = digest
         self._changed_leaves.update(leaves)

@@ -216,7 +216,7 @@ class Placement:
     def machines(self) -> Mapping[NodeId, str]:
         """The machine of each member; empty if no two members share one."""
         machines = {node: site.machine for node, site in self.failure_domains.items()}
-        return machines if len({*machines.values()}) < len(machines) else {}
+        return machines if len(set(machines.values())) < len(machines) else {}
 
     @cached_property
     def quorum_machines_max(self) -> int:
@@ -309,7 +309,7 @@ class Placement:
             members=sorted(self.members.items()),
             replicas=[[numbers[node] for node in nodes] for nodes in self.replicas],
             targets={p: [numbers[node] for node in self.targets[p]] for p in sorted(self.targets)},
-            changed=[*self.changed],
+            changed=list(self.changed),
             counts=[(prefix, *count) for prefix, count in sorted(self.counts.items())],
             resizing=sorted(self.resizing),
             copies_done=self.copies_done,

@@ -348,7 +348,7 @@ class Ring:
         else:
             start = (partition * _HASH_MULTIPLIER >> 7) % max(len(staying), 1)
             others = staying[start:] + staying[:start]
-        walk = [*dict.fromkeys((*listed, *others))]
+        walk = list(dict.fromkeys((*listed, *others)))
         return [*listed, *spread_over_domains(walk, placement.failure_domains.__getitem__)]
 
 

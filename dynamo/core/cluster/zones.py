@@ -114,12 +114,12 @@ class ReplicaSpreadRule:
     def __init__(self, sites: Iterable[FailureDomains], copies: int) -> None:
         """The rule for `copies` replicas. `sites` has the zone and machine of each node."""
         sizes = Counter(sites)
-        self.machines = ReplicasPerDomain.distribute([*sizes.values()], copies)
+        self.machines = ReplicasPerDomain.distribute(list(sizes.values()), copies)
         self._in_last_round = Counter(
             site.zone for site, size in sizes.items() if size >= self.machines.most
         )
         self.zones = ReplicasPerDomain.distribute(
-            [*self._in_last_round.values()], self.machines.last
+            list(self._in_last_round.values()), self.machines.last
         )
 
     def full_machine_count_bounds(self, zone: str) -> tuple[int, int]:

@@ -81,7 +81,9 @@ def answer_pubsub_command(
         case [b"channels", *given] if len(given) <= 1:
             pattern = GlobPattern(given[0] if given else b"*", work)
             names = subscriptions.subscribed_names(of_patterns=False, prefix=pattern.prefix)
-            return [*filter(grants.may_see_subscribers, pattern.select(names) if given else names)]
+            return list(
+                filter(grants.may_see_subscribers, pattern.select(names) if given else names)
+            )
         case [b"numsub", *channels]:
             counts: list[Reply] = []
             for channel in channels:

@@ -99,7 +99,7 @@ def lpos(caller: CommandCaller, words: Words) -> CommandPlan:
     query = EqualTo(Kind.LIST, words[2], rank < 0, skipped + count if count else None, within)
 
     def render(selected: MemberQueryResult) -> Reply:
-        ranks = [*selected.ranks[skipped:]]
+        ranks = list(selected.ranks[skipped:])
         return ranks if b"COUNT" in options else next(iter(ranks), None)
 
     return member_query_plan(caller, words[1], query, render)

@@ -138,7 +138,7 @@ def _move(*, has_ends: bool, blocks: bool) -> PopParser:
 def _keys(caller: CommandCaller, names: Words) -> list[Key]:
     if len(names) > KEYS_MAX:
         raise unsupported_error(f"a pop command accepts at most {KEYS_MAX} keys")
-    return [*map(caller.key, dict.fromkeys(names))]
+    return list(map(caller.key, dict.fromkeys(names)))
 
 
 def _is_end(kind: Kind, word: bytes) -> bool:

@@ -60,7 +60,7 @@ def apply_in_bulk(draft: Draft, update: op.Update) -> Iterator[Result | None]:
     for (kind, removes), group in groupby(
         update.operations, lambda operation: _group_of(operation, update)
     ):
-        operations = [*group]
+        operations = list(group)
         if kind is not None and _is_bulk(draft, kind, operations, removes=removes):
             yield from _applied(draft, kind, operations, update)
         else:
@@ -147,7 +147,7 @@ def _split(operation: Operation) -> Iterator[tuple[bytes, Operation]]:
 def _is_bulk(draft: Draft, kind: Kind, operations: Sequence[Operation], *, removes: bool) -> bool:
     content = draft.content
     workspace = draft.update_context.workspace
-    counts = [*map(_count, operations)]
+    counts = list(map(_count, operations))
     if workspace is None or kind not in CHUNKED_KINDS or not draft.has_one_incarnation:
         return False
     if content is not None and content.kind is not kind:

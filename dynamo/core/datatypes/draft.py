@@ -313,7 +313,7 @@ class Draft(ListEditor):
         Also drop content that had expired before the winner created the key anew. That content was
         kept because a delayed TTL extension could have revived it.
         """
-        incarnations = [*filter(None, (*self.expired, self.content))]
+        incarnations = list(filter(None, (*self.expired, self.content)))
         dot = (won.actor, won.counter)
         for incarnation in incarnations:
             for name, node in [

@@ -138,7 +138,7 @@ def incarnations_of(versions: Sequence[DatatypeVersion], now_ms: int) -> list[Co
     `now_ms` matters only if all versions were written at feature level 2.
     """
     if not versions or (len(versions) == 1 and len(versions[0].incarnations) < 2):
-        return [*versions[0].incarnations] if versions else []
+        return list(versions[0].incarnations) if versions else []
     if all(version.level < 3 for version in versions):
         return (
             [incarnation]

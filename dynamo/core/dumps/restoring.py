@@ -317,7 +317,7 @@ def _can_merge(
     # has the counter 1. That marks a value to which an earlier restore gave a new dot, as the only
     # write of a new actor.
     unseen = [at for actor, at in live.seen.items() if at > old.seen.get(actor, 0)]
-    return conflicts is Conflicts.SIBLINGS or (is_own and bool(common) and {*unseen} == {1})
+    return conflicts is Conflicts.SIBLINGS or (is_own and bool(common) and set(unseen) == {1})
 
 
 def _merged(dumped: Siblings, held: Siblings, *, is_own: bool) -> Siblings:

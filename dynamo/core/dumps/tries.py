@@ -31,7 +31,7 @@ def expected_chunk_ids(awaited: Sequence[ChunkId], chunks: Iterable[bytes]) -> l
         # Skip children that were already seen, since a key's siblings share chunks.
         if isinstance(chunk := decode_chunk(data), InnerChunk):
             left |= {child.id: None for child in chunk.slots.values() if child.id not in seen}
-    return [*left]
+    return list(left)
 
 
 class ChunkOrderChecker:

@@ -96,14 +96,14 @@ def _ended_with_winners(values: list[tuple[Dot, Value]]) -> list[tuple[Dot, Valu
                 left[dot] = _with_expiry(value, until_ms)
         elif value.policy is Conflicts.LATEST:
             until_ms = dead_from_ms(value)
-    return [*left.items()]
+    return list(left.items())
 
 
 def _not_outranked(siblings: list[tuple[Dot, Encoded]]) -> list[tuple[Dot, Encoded]]:
     if len(siblings) < 2:
         return siblings
     stamps = [stamp_of(value) for _, value in siblings]
-    return [*compress(siblings, map(winning_stamps(stamps).__contains__, stamps))]
+    return list(compress(siblings, map(winning_stamps(stamps).__contains__, stamps)))
 
 
 def _with_expiry(value: Value, at_ms: int) -> Value:

@@ -192,7 +192,7 @@ class GenerationRegistry:
 
         These are the buckets last flushed before this region began to share them (an earlier era).
         """
-        for known in [*self.known.values()]:
+        for known in list(self.known.values()):
             if (first := self._first_generation(known.bucket)) > known:
                 yield first.to_fact()
 

@@ -114,7 +114,7 @@ def _translate_pattern(pattern: str) -> tuple[str, int]:
             last = max(counts.pop(), 1) if len(counts) > 1 else 0
             counts[-1] += last
         else:
-            items = [*_translate_items(token)]
+            items = list(_translate_items(token))
             parts += items
             counts[-1], last = counts[-1] + len(items), 1 if items else last
         if sum(counts) > ITEMS_MAX:

@@ -120,7 +120,7 @@ def choose_primaries(
             spanned = requirement.count_acks(set(chosen))
             if spanned < requirement.count_acks({*chosen, node}) <= requirement.count:
                 chosen.append(node)
-    return [*dict.fromkeys(chosen)]
+    return list(dict.fromkeys(chosen))
 
 
 def requirements_of(

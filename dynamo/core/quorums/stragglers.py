@@ -93,7 +93,7 @@ def span_enough_machines(
     The processes of a machine that has lost its network still reach each other.
     """
     spanned = {machines.get(node, node) for node in witnesses}
-    return len(spanned) >= min(needed, len({*machines.values()}) - 1)
+    return len(spanned) >= min(needed, len(set(machines.values())) - 1)
 
 
 class _Reply(NamedTuple):

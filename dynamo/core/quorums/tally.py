@@ -44,7 +44,7 @@ class Tally:
     ) -> None:
         """Count replies from `slots`. `PreferenceList.new_tally` supplies the other arguments."""
         self._stands_in_for = dict(slots)
-        self._slots = [*self._stands_in_for.items()]
+        self._slots = list(self._stands_in_for.items())
         self._requirements_for = partial(
             requirements_of, quorum, sets=sets, machines=machines or {}, machines_max=machines_max
         )

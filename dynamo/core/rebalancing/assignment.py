@@ -144,7 +144,7 @@ def _assign(
     if not copies:
         return _Assignment([()] * len(now), [])
     weights = [members[node].weight for node in ids]
-    sites = [*failure_domains_of(members).values()]
+    sites = list(failure_domains_of(members).values())
     numbers = {node: number for number, node in enumerate(ids)}
     nobody = len(ids)
     period = _repeating_period(now, max(_PERIOD_MIN, _OWNED_MIN * sum(weights) // min(weights)))

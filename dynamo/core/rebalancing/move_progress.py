@@ -136,7 +136,7 @@ def estimate_replica_bytes(placement: Placement, told: Mapping[NodeId, MoveProgr
 def median_copy_bytes_per_s(told: Mapping[NodeId, MoveProgress]) -> int:
     """The median copy rate of the nodes that have measured theirs; 0 if none has."""
     return median_low(
-        [*filter(None, (progress.copy_bytes_per_s for progress in told.values()))] or [0]
+        list(filter(None, (progress.copy_bytes_per_s for progress in told.values()))) or [0]
     )
 
 
@@ -307,7 +307,7 @@ def _fair_copies(
     sites = failure_domains_of(seats)
     loads = fair_loads(
         [seats[node].weight for node in sites],
-        [*sites.values()],
+        list(sites.values()),
         len(placement.replicas),
         min(placement.n_max, len(seats)),
     )

@@ -147,9 +147,9 @@ def has_avoidable_shared_machine(
     sites = failure_domains_of(
         {node: seat for node, seat in members.items() if seat.takes_partitions}
     )
-    machines = len({*sites.values()})
+    machines = len(set(sites.values()))
     return machines < len(sites) and any(
-        len({*map(sites.get, nodes[:machines])}) < len(nodes[:machines]) for nodes in replicas
+        len(set(map(sites.get, nodes[:machines]))) < len(nodes[:machines]) for nodes in replicas
     )
 
 

@@ -282,7 +282,7 @@ def _holders(placement: Placement, told: Mapping[NodeId, MoveProgress]) -> list[
     """
     refilling = {node for node, progress in told.items() if progress.refills}
     return [
-        next((left for n in placement.n_vals_in_use if (left := {*nodes[:n]} - refilling)), set())
+        next((left for n in placement.n_vals_in_use if (left := set(nodes[:n]) - refilling)), set())
         for nodes in placement.replicas
     ]
 
@@ -348,7 +348,7 @@ def _obstacles(
 ) -> dict[NodeId, str]:
     """The nodes that block a partition's move, each with the reason."""
     told = survey.progress_by_node
-    old = {*copy_sources_of(survey.placement, partition)} - survey.removed
+    old = set(copy_sources_of(survey.placement, partition)) - survey.removed
     if silent := old.union(behind) - told.keys() - survey.removed:
         return dict.fromkeys(silent, "does not answer")
     found = {}
@@ -415,7 +415,7 @@ def _notes(after: Placement) -> list[str]:
         domain_of = {
             node: getattr(after.failure_domains[node], level) for node in after.staying_members
         }
-        domains = {*domain_of.values()}
+        domains = set(domain_of.values())
         joined = {domain_of[node] for node in after.joining_members}
         relieved = {domain_of[node] for node in givers & after.staying_members}
         if len(domains) <= after.n_max and relieved and relieved <= joined < domains:

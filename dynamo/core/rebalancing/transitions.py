@@ -81,10 +81,10 @@ def begin_rebalance(
         alignment: which copies to place in lanes.
     """
     loads = _member_loads(members)
-    wanted = [*placement.target_replicas]
+    wanted = list(placement.target_replicas)
     # Cancel a running move if a target node no longer takes partitions, or now replaces another
     # member and so gets that member's slots instead.
-    receivers = {*loads, *successors} - {*successors.values()}
+    receivers = {*loads, *successors} - set(successors.values())
     for partition in placement.targets:
         if not receivers.issuperset(placement.incoming_replicas(partition)):
             wanted[partition] = placement.replicas[partition]
@@ -147,8 +147,8 @@ def finish_moves(placement: Placement, members: Members, partitions: Collection[
     """The next placement, in which only the new replicas serve these partitions."""
     assert placement.queued.isdisjoint(partitions), "a move is joint before it ends"
     after = with_members(placement, members)
-    replicas = [*after.replicas]
-    changed = [*after.changed]
+    replicas = list(after.replicas)
+    changed = list(after.changed)
     targets = {**after.targets}
     for partition in partitions:
         replicas[partition] = targets.pop(partition)

@@ -57,7 +57,7 @@ def split_into_waves(after: Placement, survey: ClusterMoveProgress, bytes_max: i
     )
     copies = Counter[tuple[NodeId, bool]]()
     queued = set()
-    changed = [*after.changed]
+    changed = list(after.changed)
     for partition in sorted(after.targets, key=lambda p: (p not in before.joint_replicas, p)):
         can_end = _can_finish_move(after, partition, survey.progress_by_node)
         waves = [(node, can_end) for node in after.incoming_replicas(partition)]
@@ -81,7 +81,7 @@ def _can_finish_move(
     placement: Placement, partition: int, told: Mapping[NodeId, MoveProgress]
 ) -> bool:
     """Whether a partition's move can finish now: each new replica reaches each old one."""
-    old = {*copy_sources_of(placement, partition)}
+    old = set(copy_sources_of(placement, partition))
     return old <= told.keys() and all(
         node in told and old.isdisjoint(told[node].failing) for node in placement.targets[partition]
     )
@@ -100,7 +100,7 @@ def _awaits_chunks(after: Placement, partition: int, survey: ClusterMoveProgress
     # anyway), or are not a majority of the old set (writes fail anyway).
     live = copy_sources_of(after, partition)
     if len(live) < len(old) and (
-        len(live) < majority(len(old)) or len({*live} & {*new}) >= majority(len(new))
+        len(live) < majority(len(old)) or len(set(live) & set(new)) >= majority(len(new))
     ):
         return False
     progress = next((told[node] for node in live if node in told), None)

@@ -77,7 +77,7 @@ class SharedChannels:
             raise BadRequest(
                 "this prefix is not shared: run `dynamo region status` to list the shares"
             )
-        if asked.among and (region_config.name not in asked.among or len({*asked.among}) < 2):
+        if asked.among and (region_config.name not in asked.among or len(set(asked.among)) < 2):
             raise BadRequest(
                 f"a share must include this region ({region_config.name or 'unnamed'}) and at least"
                 " one other region"

@@ -129,7 +129,7 @@ class HealthSummary:
                 self.live[n][min(len(nodes & sound), n)] += partitions
         self.fewest_replicas = min(min(live) for live in self.live.values())
         self.machines = {health.node: health.machine or health.node for health in situation.nodes}
-        self.unit = "node" if len({*self.machines.values()}) == len(self.machines) else "machine"
+        self.unit = "node" if len(set(self.machines.values())) == len(self.machines) else "machine"
         self.fewest_machines = min(
             min(len({self.machines[node] for node in nodes & sound}), n)
             for n, sets in situation.replica_sets.items()

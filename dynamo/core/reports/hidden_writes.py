@@ -119,7 +119,7 @@ def describe_hidden_writes(
     """Build the report for these buckets, with a summary sentence and the remedies."""
     if not buckets:
         return HiddenWrites(silent=silent)
-    clauses = [*map(_describe_bucket, buckets[:_NAMED_MAX])]
+    clauses = list(map(_describe_bucket, buckets[:_NAMED_MAX]))
     if others := buckets[_NAMED_MAX:]:
         writes = sum(bucket.writes for bucket in others)
         clauses.append(f"{writes:,} in {pluralize(len(others), 'other bucket')}")

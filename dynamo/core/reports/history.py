@@ -82,7 +82,7 @@ def history_of(
         until_ms=now_ms,
         step_ms=STEP_MS,
         steps=[
-            _combine_steps(number, [*by_number[number].values()]) for number in sorted(by_number)
+            _combine_steps(number, list(by_number[number].values())) for number in sorted(by_number)
         ],
         events=[event for event in events if first * STEP_MS <= event.at_ms <= now_ms],
         silent=[node for node, steps in recorded.items() if steps is None],

@@ -302,7 +302,7 @@ def compare_copies(
             values=sum(not value.deleted for value in values),
             modified_at_ms=max((value.modified_at_ms for value in values), default=None),
             clock=names.name_clock(excerpt.state().version_vector()),
-            dots=[*map(names.name_dot, excerpt.siblings())],
+            dots=list(map(names.name_dot, excerpt.siblings())),
         )
 
     copies = [copy(node, target) for node, target in dict.fromkeys([*asked_slots, *excerpts])]

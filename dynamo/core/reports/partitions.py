@@ -155,7 +155,7 @@ def partitions_report_of(
     return Partitions(
         epoch=ring.epoch,
         n_val=n,
-        replicas=[*map(_serving_nodes, preferences)],
+        replicas=list(map(_serving_nodes, preferences)),
         stand_ins=[
             {primary: node for node, primary in preference.sloppy_slots_among(reachable) if primary}
             for preference in preferences

@@ -198,7 +198,7 @@ class QuorumOutlook:
         self._evidence = seen
         self.counted = "machines" if seen.situation.quorum_machines_max > 1 else "nodes"
         # If only some links are broken, judge by the node that reaches the fewest others.
-        cut_off = {node: {*vitals.unreached} - seen.away for node, vitals in seen.vitals.items()}
+        cut_off = {node: set(vitals.unreached) - seen.away for node, vitals in seen.vitals.items()}
         worst = max(cut_off, key=lambda node: len(cut_off[node]), default=seen.situation.me)
         lost = seen.away | cut_off.get(worst, set())
         self._at = f" at {worst}" if lost != seen.away else ""
@@ -228,7 +228,7 @@ class QuorumOutlook:
         up = {health.node for health in situation.nodes} - lost
         staying = {health.node for health in situation.nodes if health.state in _STAND_IN_STATES}
         return {
-            n: [*_supplies(sets, machines, up, staying, refilling)]
+            n: list(_supplies(sets, machines, up, staying, refilling))
             for n, sets in situation.replica_sets.items()
         }
 

@@ -156,12 +156,12 @@ def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Tra
     clients = busiest(row for part in parts for row in part.clients)
     return Traffic(
         requests_s=round(sum(part.requests_s for part in parts), 2),
-        hot=[*hot.values()],
+        hot=list(hot.values()),
         notable=shown,
         silent=[node for node in reports if node not in told],
         at_ms=now_ms,
         period_s=round(max((part.period_s or 0 for part in parts), default=0), 1),
-        keys=busiest_keys([row for part in parts for row in part.keys], [*hot]),
+        keys=busiest_keys([row for part in parts for row in part.keys], list(hot)),
         buckets=[BusyBucket(*name, load) for name, load in buckets],
         clients=[BusyClient(*name, load) for name, load in clients],
         large_values=[

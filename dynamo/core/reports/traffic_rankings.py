@@ -214,7 +214,7 @@ def highest_per_key(maxima: Iterable[NodeMaximum]) -> list[NodeMaximum]:
             highest[first.name] = NodeMaximum(
                 first.name, first.amount, first.age_ms, maximum.client
             )
-    return [*highest.values()][:ROWS_MAX]
+    return list(highest.values())[:ROWS_MAX]
 
 
 def failures_per_code(failures: Iterable[NodeFailures]) -> list[NodeFailures]:

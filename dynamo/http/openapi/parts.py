@@ -75,7 +75,7 @@ def _replace_tuples(part: object) -> None:
         if items := part.pop("prefixItems", None):
             distinct = [item for at, item in enumerate(items) if item not in items[:at]]
             part["items"] = distinct[0] if len(distinct) == 1 else {"anyOf": distinct}
-        part = [*part.values()]
+        part = list(part.values())
     if isinstance(part, list):
         for inner in part:
             _replace_tuples(inner)

@@ -256,7 +256,7 @@ class BucketHandlers:
     ) -> HttpReply:
         try:
             listed = await self.buffered_lists.join_pages(
-                [*map(name_as_text, page)] async for page in pages
+                list(map(name_as_text, page)) async for page in pages
             )
         except DynamoError as error:
             return self._failed_listing_reply(error)

@@ -152,12 +152,12 @@ class HttpRoute:
             "summary": description.partition(". ")[0].rstrip("."),
             "description": description,
         }
-        if parameters := [*dict.fromkeys([*placeholders_in(self.path), *self.parameters])]:
+        if parameters := list(dict.fromkeys([*placeholders_in(self.path), *self.parameters])):
             operation["parameters"] = parameter_refs(parameters)
         if self.body is not None:
             operation["requestBody"] = self.body
         if self.needs is not None:
-            operation["x-permissions"] = [*self.needs]
+            operation["x-permissions"] = list(self.needs)
         return {**operation, "responses": dict(sorted(answers.items()))}
 
 

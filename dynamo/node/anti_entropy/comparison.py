@@ -106,12 +106,12 @@ class HashTreeRequestHandler(Part):
             BadRequest: the request is not valid.
         """
         partitions = self._partitions(request)
-        comparable = self._view.ring.partitions_of(self._view.me, request.n) - {
-            *self._trees.unloaded_partitions()
-        }
+        comparable = self._view.ring.partitions_of(self._view.me, request.n) - set(
+            self._trees.unloaded_partitions()
+        )
         if self._is_deferred(request):
             comparable = frozenset()
-        absent = [] if comparable.issuperset(partitions) else sorted({*partitions} - comparable)
+        absent = [] if comparable.issuperset(partitions) else sorted(set(partitions) - comparable)
         digests = []
         if not absent:
             tree = self._tree(partitions, request.n)
@@ -154,7 +154,7 @@ class HashTreeRequestHandler(Part):
 
     def common_partitions_with(self, peer: NodeId, n: int) -> list[int]:
         """The partitions of which this node and a peer are primaries, in order."""
-        return [*self._view.ring.common_partitions(self._view.me, n).get(peer, ())]
+        return list(self._view.ring.common_partitions(self._view.me, n).get(peer, ()))
 
     def _partitions(self, request: ReadTrees | ListTreeKeys) -> Sequence[int]:
         partitions = self._view.ring.partitions

@@ -53,7 +53,7 @@ class LostKeyVerifier(Part):
         added.clear()
         if not self._is_serving():
             return
-        for key in [*keys]:
+        for key in list(keys):
             with suppress(DynamoError):
                 await self._verify(key)
 

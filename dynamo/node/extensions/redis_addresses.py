@@ -113,7 +113,7 @@ class RedisAddresses(Part):
         }
         due = sorted(peers, key=lambda node: (self._last_asked_round.get(node, -math.inf), node))
         if len(due) > PEERS_AT_ONCE:
-            later = {*[*filter(self._is_steady, due)][STEADY_AT_ONCE:]}
+            later = set(list(filter(self._is_steady, due))[STEADY_AT_ONCE:])
             due = [node for node in due if node not in later][:PEERS_AT_ONCE]
         self._rounds += 1
         self._last_asked_round |= dict.fromkeys(due, self._rounds)

@@ -34,7 +34,7 @@ async def forget_original_starts(tracker: LineageTracker, fact_store: FactStore)
         Overloaded: too many writes wait for the disk.
     """
     if tracker.lineage.knows_originals:
-        facts = [*fact_store.load()]
+        facts = list(fact_store.load())
         # First store which buckets are blocked (fenced), then clear the region config naming them.
         for changed in (_fences(facts), _without_starts(facts)):
             await asyncio.gather(*map(fact_store.write, changed))

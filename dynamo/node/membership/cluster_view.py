@@ -448,7 +448,7 @@ class ClusterView:
         if self.reachable.issuperset(primaries) and self.lagging.isdisjoint(primaries):
             return Route(preference.slots, preference, ring.epoch)
         if self._detours_valid_for != (ring, self.reachable, self.lagging):
-            self._detours_valid_for = ring, {*self.reachable}, {*self.lagging}
+            self._detours_valid_for = ring, set(self.reachable), set(self.lagging)
             self._detours.clear()
         # The ring keeps its preference lists, so their ids are stable and bound the cache's size.
         route = self._detours.get((id(preference), sloppy))

@@ -125,7 +125,7 @@ class Gossip(Part):
         returned = self._returned.intersection(connected)
         self._returned = set()
         if returned:
-            chosen = [*dict.fromkeys([self._rng.choice(sorted(returned)), *chosen])]
+            chosen = list(dict.fromkeys([self._rng.choice(sorted(returned)), *chosen]))
         for node in chosen:
             try:
                 await self.exchange(node)
@@ -174,7 +174,7 @@ class Gossip(Part):
                     raise _unexpected(node, reply)
             theirs.update(zip(reply.names, reply.versions, strict=True))
             if not differing or len(theirs) >= PENDING_NAMES_MAX:
-                exchange = FactExchange(facts, [*theirs], [*theirs.values()], groups=listed)
+                exchange = FactExchange(facts, list(theirs), list(theirs.values()), groups=listed)
                 await self._exchange_pieces(node, exchange, deadline_s)
                 listed = []
                 theirs = {}

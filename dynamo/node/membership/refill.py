@@ -67,7 +67,7 @@ class RefillTracker:
         self._has_joined = False
         self._has_warned = False
         stored = (engine.get(Table.META, _META_KEY) or b"").decode("ascii", "replace").split()
-        self._sources_left = {*stored} - {_ANYWHERE}
+        self._sources_left = set(stored) - {_ANYWHERE}
         self._asks_all = _ANYWHERE in stored
         self._listed = asyncio.Event()
         view.on_placement.append(self._on_placement)
@@ -168,7 +168,7 @@ class RefillTracker:
 
     def _list_sources(self) -> None:
         view = self._view
-        self._sources_left = {*map(str, view.peers() if self._asks_all else view.co_replicas())}
+        self._sources_left = set(map(str, view.peers() if self._asks_all else view.co_replicas()))
         self._listed.set()
         log.warning(
             "data is missing: this node does not count towards read quorums until it has been"

@@ -66,7 +66,7 @@ class NodeRemover(Part):
         ]
         rivals = [node for node in self._gate.split_brain_nodes if view.is_removed(node)]
         self._vacated |= dict.fromkeys(vacated)
-        latest = set([*self._vacated][-_RECENT_REMOVALS:])
+        latest = set(list(self._vacated)[-_RECENT_REMOVALS:])
         recent = [node for node in vacated if node in latest]
         self._probes += 1
         due = {nodes[self._probes % len(nodes)] for nodes in (recent, vacated, rivals) if nodes}

@@ -95,7 +95,7 @@ class RestoredBackupCheck:
         """Refill from all nodes if the new placement assigns a partition that was never copied."""
         before = self._placement
         now = self._view.placement
-        self._placement, copied = now, {*self._copied()}
+        self._placement, copied = now, set(self._copied())
         if any(
             self._view.me in nodes and partition not in copied
             for partition, nodes in enumerate(now.replicas)

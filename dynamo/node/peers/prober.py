@@ -90,7 +90,7 @@ class Prober:
             self.on_answer()
         else:
             self.log.record_failure(node, self._ctx.stopwatch_s())
-        for on_probed, since_s in [*waiters.items()]:
+        for on_probed, since_s in list(waiters.items()):
             if since_s <= sent_s and waiters.pop(on_probed, None) is not None:
                 on_probed(node, is_answered)
         if waiters:

@@ -125,7 +125,7 @@ def split_batch_reply(reply: Reply | DynamoError, count: int) -> list[Done | Dyn
     if not isinstance(reply, PutsFailed):
         return [reply if isinstance(reply, DynamoError) else DONE] * count
     columns: tuple[Sized, ...] = astuple(reply)
-    if len({*map(len, columns)}) != 1 or not all(0 <= at < count for at in reply.positions):
+    if len(set(map(len, columns))) != 1 or not all(0 <= at < count for at in reply.positions):
         return [PeerLost("malformed reply to a write batch")] * count
     replies: list[Done | DynamoError] = [DONE] * count
     for position, code, text, definite in zip(*astuple(reply), strict=True):

@@ -234,7 +234,7 @@ class Handoff(Part):
 
     async def _deliver_some(self, rows: Sequence[HintRow]) -> list[_Outcome]:
         """Send as many of `rows` as fit in `BATCH_BYTES`, at least one, and await the results."""
-        sizes_bytes = [*accumulate(row.size_bytes for row in rows)]
+        sizes_bytes = list(accumulate(row.size_bytes for row in rows))
         count = max(bisect_right(sizes_bytes, BATCH_BYTES), 1)
         await self._pacer.admit(
             min(max(count / UNIT_HINTS, sizes_bytes[count - 1] / UNIT_BYTES), count)

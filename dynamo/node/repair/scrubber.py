@@ -248,7 +248,7 @@ class Scrubber(Part):
             objects.storage_keys, partition, after, OBJECTS_AT_ONCE
         ):
             keys = [await objects.fetch_key_at(storage_key) for storage_key in storage_keys]
-            if unindexed := await self._run_step(self._unindexed, [*filter(None, keys)]):
+            if unindexed := await self._run_step(self._unindexed, list(filter(None, keys))):
                 await self._fetch(unindexed)
             for key in unindexed:
                 await self._check(key)

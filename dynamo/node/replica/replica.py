@@ -274,7 +274,7 @@ class Replica(Part):
         if self.fetcher.is_cold and not self.fetcher.steps.may_restart:
             is_plain = is_plain and not self.fetcher.uncached_keys(keys, ())
         if not is_plain or (states := self._objects.try_get_states_in_bulk(keys)) is None:
-            return [*map(self.own_copy, keys, version_only)]
+            return list(map(self.own_copy, keys, version_only))
         self._counters.vnode_gets += len(keys)
         return [
             clock_of(state) if only else state

@@ -299,5 +299,5 @@ class ClusterReports(Part):
                 PeerStatusReport(node=node, opinion=str(opinion(node)), since_ms=since_ms.get(node))
                 for node in sorted({view.me, *view.peers()})
             ],
-            changes=[*journal.changes],
+            changes=list(journal.changes),
         )

@@ -49,7 +49,7 @@ def _retry(generations: GenerationRegistry, on_done: _OnDone, first: AnyKeyReque
         first.error = rejection
         on_done(first)
         return
-    input_fields = {*first.__struct_fields__}.difference(_PROGRESS_FIELDS, first.RESULT_FIELDS)
+    input_fields = set(first.__struct_fields__).difference(_PROGRESS_FIELDS, first.RESULT_FIELDS)
     again = type(first)(**{name: getattr(first, name) for name in input_fields})
     again.encoded = generations.encode_key(first.key)
     again.owner = first.owner

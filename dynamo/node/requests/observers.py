@@ -38,7 +38,7 @@ _STATE = attrgetter("state")
 
 # The gaps between samples vary. Otherwise a client that cycles through its keys would seem to use
 # only a few of them.
-_GAPS = [*range(1, 2 * SAMPLE_EVERY)] * 32 + [SAMPLE_EVERY - 1]
+_GAPS = list(range(1, 2 * SAMPLE_EVERY)) * 32 + [SAMPLE_EVERY - 1]
 random.Random(0).shuffle(_GAPS)
 
 

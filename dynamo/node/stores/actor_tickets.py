@@ -168,5 +168,5 @@ class ActorKeeper:
             # This commit ends after all earlier ones, each of which renews the actor if it fails.
             await await_commit(partial(self._engine.commit, [DELETE_TICKET]))
             if (actor := self._objects.retire_actor()) is not None:
-                ticket = ActorTicket(*deposit, self._start, actor, [*self._ordered_databases()])
+                ticket = ActorTicket(*deposit, self._start, actor, list(self._ordered_databases()))
                 await await_commit(partial(self._engine.commit, [ticket_row(ticket)]))

@@ -112,7 +112,7 @@ class RemovalTracker:
     ) -> set[bytes]:
         """The storage keys at which a value may have been removed after the moment `since`."""
         if since.process != self.process:
-            return {*storage_keys}
+            return set(storage_keys)
         slots = self._slots
         since_s = since.clock_ms // 1000
         return {

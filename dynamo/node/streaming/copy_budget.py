@@ -83,6 +83,6 @@ class CopyBudget:
         if not self._view.ring.is_moving(partition):
             return True
         placement = self._view.placement
-        live = {*placement.replicas[partition]} - placement.departed_members
+        live = set(placement.replicas[partition]) - placement.departed_members
         is_resized = partition in placement.resizing
         return len(live) < len((placement.replicas if is_resized else placement.targets)[partition])

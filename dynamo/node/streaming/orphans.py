@@ -281,7 +281,7 @@ class OrphanCleaner(Part):
             more = bool(after)
             for node in primaries:
                 confirmed = await self._confirmed_by(node, confirmed)
-            keys = [*confirmed]
+            keys = list(confirmed)
             for start in range(0, len(keys), DROP_KEYS_MAX):
                 some = keys[start : start + DROP_KEYS_MAX]
                 await self._pacer.admit(len(some) / UNIT_KEYS)
@@ -338,7 +338,7 @@ class OrphanCleaner(Part):
 
     async def _confirmed_by(self, node: NodeId, digests: dict[bytes, int]) -> dict[bytes, int]:
         """Send a primary the keys whose digests differ there. Returns the keys that it now has."""
-        keys = [*digests]
+        keys = list(digests)
         held: list[int] = []
         count = len(keys)
         while batch := keys[len(held) : len(held) + count]:

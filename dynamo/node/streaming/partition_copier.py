@@ -124,7 +124,7 @@ class PartitionCopier:
         cursor.is_sampled = True
         if cursor.to_stream is not None:
             return 0
-        lacking = [*compress(page.keys, await self._objects.steps.run(self._are_lacking, page))]
+        lacking = list(compress(page.keys, await self._objects.steps.run(self._are_lacking, page)))
         fetched = await self._puller.pull(source, lacking, self._budget.transfer_kind_of(partition))
         cursor.after, cursor.is_compared = page.last, not page.last
         return fetched

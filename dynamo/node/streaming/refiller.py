@@ -119,7 +119,9 @@ class Refiller(Part):
                     await self._copy(partition, node)
 
         await asyncio.gather(*(work() for _ in range(PARTITIONS_AT_ONCE)))
-        unheard = {n for p, nodes in sources.items() for n in {*nodes} - self._partitions[p].copied}
+        unheard = {
+            n for p, nodes in sources.items() for n in set(nodes) - self._partitions[p].copied
+        }
         for source in left:
             if source not in unheard and ring is self._view.ring:
                 self._refill.record_source_done(source)

@@ -107,7 +107,7 @@ class StatePuller(Part):
             DynamoError: the peer did not reply, a state is malformed, or the write failed.
         """
         pulled = start = 0
-        while page := [*keys[start : start + PAGE_KEYS_MAX]]:
+        while page := list(keys[start : start + PAGE_KEYS_MAX]):
             request = ReadStates(page, pace is TransferKind.REFILL)
             held = await self.ask_and_merge(peer, request, partial(_states_in, page), pace)
             states = held.states or [await self.pull_large(peer, page[0], pace)]

@@ -199,7 +199,7 @@ class TombstoneRequestHandler(Part):
         )
         if hinted:
             objects.steps.require_cached(
-                Table.HINTS, [*self._hints.possible_hint_storage_keys(keys)]
+                Table.HINTS, list(self._hints.possible_hint_storage_keys(keys))
             )
         if unquiet or hinted:
             for at, storage_key in enumerate(storage_keys):

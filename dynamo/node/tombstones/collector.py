@@ -301,7 +301,7 @@ class TombstoneCollector(Part):
             # A scan over millions of keys takes long, so switch to each newer poll of the nodes'
             # clocks whose grace period has passed. Measured from an old poll, every key would look
             # recently changed, due to writes of other keys or a restart (`removal_tracker.py`).
-            for proof, check in [*checks.items()]:
+            for proof, check in list(checks.items()):
                 if check is None or check.settled is not (proof or self._rounds).settled:
                     await finish(proof)
             found.add_uncollected(len(listed), page.oldest_ms)
@@ -327,7 +327,7 @@ class TombstoneCollector(Part):
                         check.questions, check.collectable[:KEYS_MAX], found
                     )
                     del check.collectable[:KEYS_MAX]
-        for proof in [*checks]:
+        for proof in list(checks):
             await finish(proof)
 
     def _proof_of(self, key: bytes) -> SharedBucketCheck | None:

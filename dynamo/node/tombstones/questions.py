@@ -150,7 +150,7 @@ class LocalTombstoneInquiry:
         for partition, primaries, keys, digests in self._groups(collectable):
             if not primaries:
                 waits |= dict.fromkeys(keys, "bucket type is unknown to this node")
-            if self._view.ring.is_moving(partition) or not clocks.keys() >= {*primaries}:
+            if self._view.ring.is_moving(partition) or not clocks.keys() >= set(primaries):
                 waits |= dict.fromkeys(keys, "partition is being transferred")
                 continue
             for node in dict.fromkeys([*primaries, *holders[partition]]):

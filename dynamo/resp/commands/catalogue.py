@@ -77,7 +77,7 @@ class CommandCatalogue:
                 raise unsupported_error("COMMAND LIST supports only the PATTERN filter")
             pattern = words[4].lower()
         matches = GlobPattern(pattern, client.work_counter).matches_key
-        return CommandPlan((), lambda _: [*filter(matches, self._rows_by_name)])
+        return CommandPlan((), lambda _: list(filter(matches, self._rows_by_name)))
 
     def keys(self, _: RedisClient, words: Words) -> CommandPlan:
         """COMMAND GETKEYS command [argument ...]."""
@@ -111,12 +111,12 @@ def _numkeys_index(row: CommandSpec[Any]) -> int:
 
 
 def _key_positions(row: CommandSpec[Any]) -> tuple[int, int, int]:
-    return row.keys or ((1, 1, 1) if row.needs and {*row.needs} <= _KEY_PERMISSIONS else _NO_KEYS)
+    return row.keys or ((1, 1, 1) if row.needs and set(row.needs) <= _KEY_PERMISSIONS else _NO_KEYS)
 
 
 def _description(row: CommandSpec[Any]) -> list[Reply]:
     """Name, arity, flags, first key, last key, step, ACL categories, tips, key specifications."""
-    needs = {*(row.needs or ())}
+    needs = set(row.needs or ())
     writes = bool(needs & _WRITES) and Permission.SCRIPT not in needs
     reads = row.name.endswith("_ro") or (bool(needs & _READS) and not writes)
     has = {
@@ -130,7 +130,7 @@ def _description(row: CommandSpec[Any]) -> list[Reply]:
     categories = [StatusReply(_CATEGORIES[flag]) for flag in flags if flag in _CATEGORIES]
     specifications = _key_specifications(row, b"RO" if reads else b"RW")
     name = row.name.encode()
-    shown = [*map(StatusReply, flags)]
+    shown = list(map(StatusReply, flags))
     return [name, row.arity, shown, *_key_positions(row), categories, [], specifications]
 
 

@@ -54,7 +54,7 @@ async def list_clients(client: RedisClient, words: Words) -> Reply:
     is_wanted = _parse_filter(words[2:])
     sees_all = client.has_permission(Permission.OBSERVE)
     lines = []
-    for other, backlog in [*client.totals.clients.values()]:
+    for other, backlog in list(client.totals.clients.values()):
         if is_wanted(other) and (sees_all or _user(other) == _user(client)):
             lines.append(_client_line(other, backlog()))
             client.memory.add(len(lines[-1]))

@@ -55,7 +55,7 @@ def prefetch_key_counts(
             await check
         await client.api.databases.refresh_key_counts()
 
-    return count() if {"Keyspace", "Dynamo"} & {*_section_titles(words)} else check
+    return count() if {"Keyspace", "Dynamo"} & set(_section_titles(words)) else check
 
 
 def _section_titles(words: Words) -> list[str]:

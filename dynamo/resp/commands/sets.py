@@ -44,14 +44,14 @@ async def _intersections(
     found, refused = await _read(client, names, ByName(Kind.SET, tuple(sorted(members))))
     if refused:
         raise too_many_members_error()
-    return [*found.values()]
+    return list(found.values())
 
 
 async def _read(
     client: RedisClient, names: Words, query: MemberQuery
 ) -> tuple[dict[bytes, set[bytes]], list[bytes]]:
     """The selected members of each key, and the keys whose selection would be too large."""
-    names = [*dict.fromkeys(names)]
+    names = list(dict.fromkeys(names))
     small = {}
     large = []
     steps = [(client.key(name), [ReadKey(query)]) for name in names]

@@ -33,7 +33,7 @@ def add(client: RedisClient, calls: Sequence[Call], took_s: float) -> None:
             took_us=round(took_s * 1e6),
             name=name,
             database=client.database,
-            keys=[*map(_truncate_key, _keys_of(call))],
+            keys=list(map(_truncate_key, _keys_of(call))),
             arguments=len(call[1]) - len(name),
             address=client.socket.peer,
             client_name=client.name or b"",
@@ -45,7 +45,7 @@ def add(client: RedisClient, calls: Sequence[Call], took_s: float) -> None:
 def _keys_of(call: Call) -> Sequence[bytes]:
     command, words, plan = call
     if plan is not None:  # an EXEC's plan has all its keys; a queued command's plan has none
-        return [*dict.fromkeys(key.key for key, _ in plan.steps[:KEYS_MAX])]
+        return list(dict.fromkeys(key.key for key, _ in plan.steps[:KEYS_MAX]))
     lists_keys = Permission.LIST_KEYS in (command.needs or ())
     return (words[1:] if lists_keys else key_arguments_of(command, words))[:KEYS_MAX]
 
@@ -63,14 +63,14 @@ def get(client: RedisClient, words: Words) -> CommandPlan:
         raise Failure(_WRONG_COUNT)
 
     def render(_: object) -> Reply:
-        entries = [*islice(client.totals.activity.slow, None if count < 0 else count)]
+        entries = list(islice(client.totals.activity.slow, None if count < 0 else count))
         return LazyArray(len(entries), (_entry_reply(client, entry) for entry in entries))
 
     return CommandPlan((), render)
 
 
 def _entry_reply(client: RedisClient, entry: SlowCommand) -> Reply:
-    words = [*entry.name]
+    words = list(entry.name)
     if client.has_permission(Permission.LIST_KEYS, entry.database):
         words += entry.keys
     if (more := entry.arguments + len(entry.name) - len(words)) > 0:

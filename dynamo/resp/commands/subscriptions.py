@@ -187,7 +187,7 @@ def renew_login(client: RedisClient) -> None:
 
 def unsubscribe_all(client: RedisClient) -> bool:
     """End a connection's subscriptions. Returns whether any of them was cluster-wide."""
-    topics = [*client.subscriptions]
+    topics = list(client.subscriptions)
     client.subscriptions = {}
     return _end(client, topics)
 

@@ -31,7 +31,7 @@ async def watch(client: RedisClient, words: Words) -> Reply:
     before = client.watched
     kept = before if before and before.version is not None else None
     client.watched = WatchedKey(key, None)
-    if len({*words[1:]}) > 1 or (kept and kept.key != key):
+    if len(set(words[1:])) > 1 or (kept and kept.key != key):
         raise unsupported_error(f"a connection can WATCH only one key, {_ACROSS_KEYS}")
     if kept is None:
         deadline_s = asyncio.get_running_loop().time() + TIMEOUT_S

@@ -101,7 +101,7 @@ class ChunkCache:
         Chunks that do not fit must be copied separately: later calls do not offer them again.
         """
         receivers = self.receivers
-        waiting = [*roots]
+        waiting = list(roots)
         found = []
         while waiting:
             got = receivers.get(chunk_id := waiting.pop())

@@ -197,7 +197,7 @@ class KeyChunks:
         """Like `require_cached`, for the trie paths to the first `SLICE_CHUNKS` of these keys."""
         if not self._table.engine.steps.may_restart:
             return
-        level = {root: [*map(trie_path_of, islice(keys, SLICE_CHUNKS))]}
+        level = {root: list(map(trie_path_of, islice(keys, SLICE_CHUNKS)))}
         while level:
             self.require_cached(
                 [chunk_id for chunk_id in level if self._cache.get_decoded(chunk_id) is None]
@@ -259,13 +259,13 @@ class KeyChunks:
         """
         added = self._added(before, after)
         puts = self._reached(after, self._unconfirmed | added) if self._unconfirmed else added
-        batch = ChunkBatch(after, puts, added={*added})
+        batch = ChunkBatch(after, puts, added=set(added))
         if self.pins:
             batch.retired += before
             return batch
         walk = TrieWalk(before)
         try:
-            batch.deletes = [*self.next_chunks_of_walk(walk, TrieSet(self.load, after))]
+            batch.deletes = list(self.next_chunks_of_walk(walk, TrieSet(self.load, after)))
         except DynamoError:
             walk = TrieWalk(before)
         if walk.lacking:
@@ -276,7 +276,7 @@ class KeyChunks:
     def _reached(self, roots: Roots, chunks: dict[ChunkId, bytes]) -> dict[ChunkId, bytes]:
         """Remove and return the `chunks` that `roots` reach by way of these chunks only."""
         found = {}
-        waiting = [*roots]
+        waiting = list(roots)
         while waiting:
             if (data := chunks.pop(chunk_id := waiting.pop(), None)) is not None:
                 found[chunk_id] = data
@@ -382,7 +382,7 @@ class KeyChunks:
         """
         walk = self.garbage
         try:
-            ids = [*self.next_chunks_of_walk(walk, self.tries_to_keep())]
+            ids = list(self.next_chunks_of_walk(walk, self.tries_to_keep()))
             if ids:
                 self.commit(ChunkBatch(None, deletes=ids), on_done)
         except DynamoError:
@@ -424,8 +424,8 @@ class KeyChunks:
         if batch.roots is not None:
             self._unconfirmed = batch.puts
             self.last_copy = None
-            for roots, pin in [*self.pins.items()]:
-                if pin.awaits_head and {*roots} <= {*batch.roots}:
+            for roots, pin in list(self.pins.items()):
+                if pin.awaits_head and set(roots) <= set(batch.roots):
                     del self.pins[roots]
         self._table.on_change(self)
 
@@ -439,7 +439,7 @@ class KeyChunks:
             # After a failed removal, unpin all tries, so that its retry can free the chunks that it
             # replaces.
             if batch.is_removal:
-                for roots in [*self.pins]:
+                for roots in list(self.pins):
                     self.unpin(roots)
         if not self._pending_heads():
             self._unconfirmed = {}

@@ -79,10 +79,10 @@ class ChunkStore:
 
     async def unpin_and_await_deletion(self, evicted: Iterable[bytes], timeout_s: float) -> None:
         """Unpin the chunks of evicted keys (encoded), and wait until they are deleted."""
-        keys = [*filter(None, map(self.busy.get, map(self._storage_key_of, evicted)))]
+        keys = list(filter(None, map(self.busy.get, map(self._storage_key_of, evicted))))
         for chunks in keys:
             if not chunks.newest_roots():
-                for roots in [*chunks.pins]:
+                for roots in list(chunks.pins):
                     chunks.unpin(roots)
         for _ in range(int(timeout_s / _POLL_S)):
             if not (keys := [chunks for chunks in keys if chunks.has_chunks_to_delete]):

@@ -52,7 +52,7 @@ def sweep_rows(
         Overloaded: the disk write queue is full.
         StorageError: the disk cannot be read.
     """
-    by_key = [(name, [*own]) for name, own in groupby(rows, lambda row: storage_key_in(*row))]
+    by_key = [(name, list(own)) for name, own in groupby(rows, lambda row: storage_key_in(*row))]
     store.engine.steps.require_cached(
         Table.OBJECTS, [name for name, _ in by_key if name is not None]
     )

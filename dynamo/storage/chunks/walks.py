@@ -120,7 +120,7 @@ class TrieWalk:
         """
         rows: list[bytes] = []
         scout = TrieWalk()
-        scout.waiting = dict(reversed([*islice(reversed(self.waiting.items()), count)]))
+        scout.waiting = dict(reversed(list(islice(reversed(self.waiting.items()), count))))
         while scout.waiting and count > 0 and bytes_max > 0:
             try:
                 for _, data in islice(scout.next_chunks_not_in(others, chunks, bytes_max), count):

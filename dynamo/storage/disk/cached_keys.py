@@ -25,7 +25,7 @@ class CachedKeys:
         if cached.issuperset(keys):
             return ()
         stored = self._overlay.keys_not_in_memtables(
-            table, [*filterfalse(cached.__contains__, keys)]
+            table, list(filterfalse(cached.__contains__, keys))
         )
         missing = stored and self._pages.uncached_keys(table, stored)
         cached.update(stored)

@@ -39,7 +39,7 @@ _OTHER_BYTES: Final = 2**20  # LMDB's own pages, and what a writer changes while
 def compacted_size_bytes(env: lmdb.Environment) -> int:
     """An upper bound on the size of a copy of a store without its unused pages."""
     with env.begin() as reading:
-        names = [*reading.cursor().iternext(values=False)]
+        names = list(reading.cursor().iternext(values=False))
         tables = [env.open_db(name, reading, create=False) for name in names]
         return table_pages_bytes(reading, tables) + _OTHER_BYTES
 

@@ -160,7 +160,7 @@ class LmdbEngine:
             on_done()
 
     def prefetch_ranges(self, ranges: Sequence[KeyRange], on_done: Callable[[], None]) -> None:
-        stored = [*map(self._overlay.lmdb_range_for_scan, ranges)]
+        stored = list(map(self._overlay.lmdb_range_for_scan, ranges))
         self._readers.run(partial(self._lmdb.load_ranges_into_cache, stored), lambda _: on_done())
 
     def read(

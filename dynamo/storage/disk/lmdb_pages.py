@@ -82,19 +82,19 @@ class PageLoader:
             left = [(walker, key) for table, walker in walkers.items() for key in keys[table]]
             for _ in range(_ROUNDS_MAX):
                 found = [walker.missing_pages_for_key(key, value_bytes_max) for walker, key in left]
-                if not (left := [*compress(left, found)]):
+                if not (left := list(compress(left, found))):
                     return
-                self._read({*filter(None, found)})
+                self._read(set(filter(None, found)))
 
     def load_ranges(self, ranges: Sequence[KeyRange]) -> None:
         """Read the pages of some scans. This blocks."""
         with suppress(*_ERRORS), self._env.begin() as reading:
             left = [(self._walker(reading, rows.table), rows) for rows in ranges]
             for _ in range(_ROUNDS_MAX):
-                found = [[*walker.missing_pages_in_range(rows)] for walker, rows in left]
-                if not (left := [*compress(left, found)]):
+                found = [list(walker.missing_pages_in_range(rows)) for walker, rows in left]
+                if not (left := list(compress(left, found))):
                     return
-                self._read({*chain.from_iterable(found)})
+                self._read(set(chain.from_iterable(found)))
 
     def forget_parsed_branch_pages(self) -> None:
         """Forget the parsed branch pages, since they may have been evicted from the page cache."""

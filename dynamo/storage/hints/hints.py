@@ -227,7 +227,7 @@ class HintStore(HintReader):
     def end_restarts(self, names: Iterable[Name]) -> None:
         """In a restartable read, wait until these hints are cached, and then forbid restarts."""
         if self.steps.may_restart:
-            self.steps.require_cached(Table.HINTS, [*starmap(self._storage_key, names)])
+            self.steps.require_cached(Table.HINTS, list(starmap(self._storage_key, names)))
             self.steps.may_restart = False
 
     def require_room_for_merge(self, target: NodeId, key: bytes, incoming: bytes) -> int:
@@ -294,7 +294,7 @@ class HintStore(HintReader):
         # After a failed batch the disk may be full, so try the removals alone, which may still fit.
         merges = {} if self._has_failed and self._removals else self._merges
         removals_max = max(self._engine.size.room_bytes // _REMOVAL_BYTES, _REMOVALS_MIN)
-        names = [*dict.fromkeys((*islice(self._removals, removals_max), *merges))]
+        names = list(dict.fromkeys((*islice(self._removals, removals_max), *merges)))
         if self._engine.is_cold:
             del names[_COLD_HINTS_MAX:]
         self.steps.start(partial(self._commit, partial(self._fill, names, merges)))

@@ -183,7 +183,7 @@ class TopologyDiscovery:
             )
         server = self._server(Address(master.get("ip", ""), int(master["port"])))
         found.name = f"the master {name} at {server.address}"
-        if {"s_down", "o_down", "failover_in_progress"} & {*master.get("flags", "").split(",")}:
+        if {"s_down", "o_down", "failover_in_progress"} & set(master.get("flags", "").split(",")):
             found.gaps.append(f"the Sentinel reports {found.name} as down. Wait for the failover")
         self._add(found, Shard(server), read_info_fields(server))
 

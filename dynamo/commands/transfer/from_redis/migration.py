@@ -160,7 +160,7 @@ class RedisMigration:
                 pacer.wait_to_send(len(page))
                 read = partial(self._targets[database].bucket.get_each, sloppy_quorum=False)
                 began_s = time.time()
-                for key, found in read_all_or_raise(read, [*page], self._retry_s):
+                for key, found in read_all_or_raise(read, list(page), self._retry_s):
                     holds = partial(self._targets[database].importer.large.has_same_members, key)
                     if why := _difference(
                         page[key].siblings[0], found, holds, began_s, time.time()

@@ -91,14 +91,16 @@ class _TrieSearch:
                     yield
             else:
                 waiting.append((ref.id, len(self.found)))
-                waiting += [*chunk.slots.values()][:: -self._ranks.step]
+                waiting += list(chunk.slots.values())[:: -self._ranks.step]
 
     def _read(self, leaf: LeafChunk) -> bool | bytes:
         text = self._text
         ranks = self._ranks
         equal = [
             (at, name)
-            for at, (name, value) in enumerate([*leaf.items.items()][:: ranks.step], self._passed)
+            for at, (name, value) in enumerate(
+                list(leaf.items.items())[:: ranks.step], self._passed
+            )
             if text in value and decode_member(value).text == text
         ]
         self.found += [FoundElement(ranks[at], name) for at, name in equal if at < len(ranks)]

@@ -67,7 +67,7 @@ def cancellations_after_delete(
         KeyCreations(_origins_of(version).dots, -1) for version in versions if version.incarnations
     ]
     before = [version.ended for version in versions if version.ended]
-    return _highest([*before, *found, KeyCreations([*context.items()], until_ms)])
+    return _highest([*before, *found, KeyCreations(list(context.items()), until_ms)])
 
 
 def origins_after_update(
@@ -94,7 +94,7 @@ def origins_after_update(
         for version in found
         if update_context.read_at_ms < version.incarnations[-1].expiry_ms
     ]
-    all_origins = [*map(_origins_of, alive or found)]
+    all_origins = list(map(_origins_of, alive or found))
     # Of each actor's dots that created the key, keep only the first and the last. A delete that
     # cancels any of them cancels the first, and one that cancels the last cancels all.
     dots = sorted({dot for origins in all_origins for dot in origins.dots})

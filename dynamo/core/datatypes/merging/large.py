@@ -40,7 +40,7 @@ def join_children(
     """
     if any(map(lacks_chunk_source, roots.values())):
         return _outline([roots[tree] for tree in chosen])
-    inputs = dict(zip(roots, as_rewrite_inputs([*roots.values()]), strict=True))
+    inputs = dict(zip(roots, as_rewrite_inputs(list(roots.values())), strict=True))
     base, *own = sorted((inputs[tree] for tree in chosen), key=len, reverse=True)
     others = [members for tree, members in inputs.items() if tree not in chosen]
     changed = trie_keys_of_all(base, own)
@@ -53,7 +53,7 @@ def join_children(
     name = (name, tuple(roots), tuple(chosen))
     kept = trie_keys_of_all(base, own)
     return rewrite_collection(
-        CollectionRewrite(name, rule, [*inputs.values()], base, changed, kept)
+        CollectionRewrite(name, rule, list(inputs.values()), base, changed, kept)
     )
 
 

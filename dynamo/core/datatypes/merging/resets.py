@@ -280,7 +280,7 @@ def _rebased(version: DatatypeVersion, newest: Mapping[RunId, CounterReset]) -> 
         replace(incarnation, root=rebased_root(incarnation.root))
         for incarnation in version.incarnations
     ]
-    return version._replace(incarnations=incarnations, resets=[*own.values()])
+    return version._replace(incarnations=incarnations, resets=list(own.values()))
 
 
 def _map_runs(

@@ -83,7 +83,7 @@ class SiblingTrees:
         leaving out a text never uncovers an older one.
         """
         if len(self._seen) == len(chosen) == 1 and not hidden:  # a single sibling: nothing to join
-            return JoinResult(self._roots[chosen[0]], {*chosen})
+            return JoinResult(self._roots[chosen[0]], set(chosen))
         holders: set[int] = set()
         is_of_all = len({self._owners[tree] for tree in chosen}) == len(self._seen)
 
@@ -147,7 +147,7 @@ class SiblingTrees:
         for tree in filter(nodes.__contains__, chosen):
             for entry in nodes[tree].entries:
                 copies.setdefault(_name(entry), {})[tree] = entry
-        if not nodes.keys() <= {*chosen}:
+        if not nodes.keys() <= set(chosen):
             counters = {counter for _, counter, _ in copies}
             for tree, node in nodes.items():
                 for entry in node.entries:
@@ -156,7 +156,7 @@ class SiblingTrees:
         survivors = []
         for _, held in sorted(copies.items()):
             if trees := [tree for tree in chosen if tree in held]:
-                entry = _latest([*held.values()])
+                entry = _latest(list(held.values()))
                 if self.does_entry_survive(entry, held):
                     survivors.append((entry, trees))
         return survivors

@@ -91,7 +91,7 @@ def schemas() -> Mapping[str, Json]:
     # All fields are marked as required, since a node always sends them. The structs have defaults
     # only to decode the reports of older nodes.
     reports = {
-        name: {**schema, "required": [*schema["properties"]], "additionalProperties": False}
+        name: {**schema, "required": list(schema["properties"]), "additionalProperties": False}
         if "properties" in schema
         else schema
         for name, schema in _schemas_of_structs(_REPORTS).items()
@@ -129,7 +129,7 @@ def _publish_names(part: object) -> None:
             if isinstance(text := part.get(field), str):
                 path, slash, name = text.rpartition("/")
                 part[field] = path + slash + _PUBLISHED_NAMES.get(name, name)
-        part = [*part.values()]
+        part = list(part.values())
     if isinstance(part, list):
         for inner in part:
             _publish_names(inner)

@@ -189,13 +189,13 @@ class WaitQueues(Part):
 
     def _end_lease(self, node: NodeId) -> None:
         if (lease := self._leases.pop(node, None)) is not None:
-            for number in [*lease.tickets]:
+            for number in list(lease.tickets):
                 self._remove(node, lease, number)
 
     async def _expire_leases(self) -> None:
         await self._has_leases.wait()
         await asyncio.sleep(RENEWAL_S)
-        for node, lease in [*self._leases.items()]:
+        for node, lease in list(self._leases.items()):
             if lease.until_s < self._ctx.clock_s():
                 self._end_lease(node)
         if not self._leases:
@@ -219,11 +219,11 @@ class WaitQueues(Part):
             self._are_all_due = False
             self._due_keys |= dict.fromkeys(self._queues)
         self._objects.steps.start(
-            partial(self._check_keys, [*islice(self._due_keys, _KEYS_AT_ONCE)])
+            partial(self._check_keys, list(islice(self._due_keys, _KEYS_AT_ONCE)))
         )
 
     def _check_keys(self, keys: list[bytes]) -> None:
-        self._objects.fetcher.require_cached([*filter(self._queues.__contains__, keys)])
+        self._objects.fetcher.require_cached(list(filter(self._queues.__contains__, keys)))
         self._objects.steps.may_restart = self._is_check_under_way = False
         numbers = defaultdict[NodeId, list[int]](list)
         for key in keys:
@@ -252,7 +252,7 @@ class WaitQueues(Part):
             if content is None:
                 return []
             fitting = (turn for turn in queue.turns if turn.kind == content.kind)
-            first = [*islice(fitting, min(len(content.root.children), _WOKEN_MAX))]
+            first = list(islice(fitting, min(len(content.root.children), _WOKEN_MAX)))
         turns = [turn for turn in first if turn not in queue.woken]
         queue.woken.update(turns)
         return turns

@@ -205,7 +205,7 @@ class BlockedPopRegistry(Part):
         route = self._view.route(encoded, properties.n_val, sloppy=False)
         nodes = [node for node, _ in route.slots]
         needs = majority_requirements(route.preference.replica_sets)
-        are_majority = all(need.count_acks({*nodes}) >= need.count for need in needs)
+        are_majority = all(need.count_acks(set(nodes)) >= need.count for need in needs)
         return nodes if route.preference.sets else choose_primaries(needs, nodes), are_majority
 
     def _withdraw(self, issued: _IssuedTicket) -> None:
@@ -218,7 +218,7 @@ class BlockedPopRegistry(Part):
     async def _renew(self) -> None:
         await self._has_tickets.wait()
         await wait_for_event(self._view_changed, RENEWAL_S)
-        for node, feed in [*self._feeds.items()]:
+        for node, feed in list(self._feeds.items()):
             feed.has_failed = False
             if feed.tickets:
                 self._send_soon(node, feed)
@@ -229,7 +229,7 @@ class BlockedPopRegistry(Part):
         if self._view_changed.is_set() or self._reachable != self._view.reachable:
             self._view_changed.clear()
             self._reachable = set(self._view.reachable)
-            for done, number in enumerate([*self._issued_tickets], 1):
+            for done, number in enumerate(list(self._issued_tickets), 1):
                 if number in self._issued_tickets:
                     self._route(self._issued_tickets[number])
                 if done % _ROUTED_AT_ONCE == 0:

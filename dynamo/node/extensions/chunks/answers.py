@@ -87,7 +87,7 @@ class ChunkRequestHandler(Part):
             # Ask for no more chunks until those received are on disk; new ones would evict them
             # from the cache.
             most = 0 if pin.walk.waiting else key_chunks.SLICE_CHUNKS
-            ids = [*islice(reversed(pin.walk.lacking), most)][::-1]
+            ids = list(islice(reversed(pin.walk.lacking), most))[::-1]
             has_nothing = len(chunks.pins) == 1 and not chunks.newest_roots()
             return MissingChunksReply(pin.is_complete, ids, has_nothing)
 
@@ -117,7 +117,7 @@ class ChunkRequestHandler(Part):
                     waiting += children
             elif request.roots == chunks.newest_roots():
                 chunks.sweep_later()
-        page = [*found.values()]
+        page = list(found.values())
         return ChunksReply(
             page, charge_transfer_ms(self._ctx, request.pace, state_cost_units(page))
         )

@@ -88,7 +88,7 @@ class ChunkSupplyingSender:
         reply: Reply | DynamoError,
     ) -> None:
         if type(reply) in (ChunksMissing, PutsFailed) and self._waiting < WAITING_MAX:
-            outcomes = split_batch_reply(reply, len([*_writes(request)]))
+            outcomes = split_batch_reply(reply, len(list(_writes(request))))
             if any(type(outcome) is ChunksMissing for outcome in outcomes):
                 with suppress(Overloaded):
                     again = self._put_again(node, request, outcomes, sent_s, timeout_s, on_reply)
@@ -108,7 +108,7 @@ class ChunkSupplyingSender:
     ) -> None:
         pace = TransferKind.REPAIR if request.epoch == ANY_EPOCH else TransferKind.NONE
         supply = partial(self._supply, node, pace, sent_s + timeout_s * 3 / 4, timeout_s)
-        writes = [*_writes(request)]
+        writes = list(_writes(request))
         try:
             for _ in range(SENDS_MAX):
                 # If several states of a key were refused, copy the chunks of the last one only: it
@@ -124,9 +124,9 @@ class ChunkSupplyingSender:
                 if all(supplied) or (left_s := sent_s + timeout_s - self._clock_s()) <= 0:
                     break
                 reply = (await call_all(self._send, {node: request}, left_s))[node]
-                outcomes = [
-                    *map(_combined_outcome, outcomes, split_batch_reply(reply, len(writes)))
-                ]
+                outcomes = list(
+                    map(_combined_outcome, outcomes, split_batch_reply(reply, len(writes)))
+                )
         finally:
             self._waiting -= 1
         on_reply(node, outcomes[0] if type(request) is ReplicaPut else _as_one_reply(outcomes))
@@ -198,7 +198,7 @@ def _as_one_reply(outcomes: _Outcomes) -> Done | PutsFailed:
         return DONE
     codes = [failure.code for failure in failed.values()]
     texts = [failure.text for failure in failed.values()]
-    return PutsFailed([*failed], codes, texts, [failure.definite for failure in failed.values()])
+    return PutsFailed(list(failed), codes, texts, [failure.definite for failure in failed.values()])
 
 
 def _ignore(_node: NodeId, _reply: object) -> None:

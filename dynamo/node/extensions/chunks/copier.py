@@ -106,7 +106,7 @@ class ChunkCopier(Part):
         """The nodes to ask for chunks of a key, in order."""
         view = self._view
         primaries = filter(view.reachable.__contains__, view.sort_lagging_last(view.primaries(key)))
-        return [*dict.fromkeys((*first, view.me, *primaries))]
+        return list(dict.fromkeys((*first, view.me, *primaries)))
 
     async def read_page(self, sources: list[NodeId], request: ReadChunks) -> ChunksReply:
         """The answer of the first source that has any of the chunks.
@@ -151,11 +151,11 @@ class ChunkCopier(Part):
             if page and (
                 size_bytes > self.page_bytes_max or len(page) >= 2 * key_chunks.SLICE_CHUNKS
             ):
-                await self.store_page_at(node, StoreChunks(key, [*roots], page, pin_s))
+                await self.store_page_at(node, StoreChunks(key, list(roots), page, pin_s))
                 page = []
                 size_bytes = len(data)
             page.append(data)
-        await self.store_page_at(node, StoreChunks(key, [*roots], page, pin_s))
+        await self.store_page_at(node, StoreChunks(key, list(roots), page, pin_s))
 
     async def copy(
         self,
@@ -173,7 +173,7 @@ class ChunkCopier(Part):
             # briefly.
             is_long = pages >= SHORT_PAGES and began_s > unpaused_until_s
             pin_s = PIN_S_MAX if is_long else PIN_S_MIN
-            missing = await fill(StoreChunks(key, [*roots], chunks, pin_s))
+            missing = await fill(StoreChunks(key, list(roots), chunks, pin_s))
             self.copied += len(chunks)
             if missing.is_complete:
                 return
@@ -182,7 +182,7 @@ class ChunkCopier(Part):
             # Most collections fit into one page, so the first read pins no chunks at the source.
             pin_s = pin_s if pages else 0
             read_request = ReadChunks(
-                key, [*roots], missing.ids, missing.has_nothing, self.page_bytes_max, pin_s
+                key, list(roots), missing.ids, missing.has_nothing, self.page_bytes_max, pin_s
             )
             chunks = await read(read_request) if missing.ids else []
 
@@ -325,6 +325,6 @@ class ChunkCopier(Part):
         """
         is_long = misses > SHORT_PAGES
         request = ReadChunks(
-            key, [*roots], [*ids], is_long, self.page_bytes_max, PIN_S_MIN if is_long else 0
+            key, list(roots), list(ids), is_long, self.page_bytes_max, PIN_S_MIN if is_long else 0
         )
         self.store.cache.receive((await self.read_page(sources, request)).chunks)

@@ -101,7 +101,7 @@ class ChunkDumper:
         copier = self._copier
         is_first = begun is None
         awaited = begun.awaited if begun else roots
-        sources = [*dict.fromkeys([*copier.chunk_sources(key), *sorted(self._view.reachable)])]
+        sources = list(dict.fromkeys([*copier.chunk_sources(key), *sorted(self._view.reachable)]))
         while awaited and not have_enough_chunks_for_page(pieces):
             # Most collections fit into the first batch of chunks, so the first read pins none.
             pin_s = 0 if is_first else PIN_S_MAX
@@ -132,11 +132,13 @@ class ChunkDumper:
                 key = own[0].key
                 nodes = [node for node in view.primaries(key) if node in view.reachable]
                 nodes = [node for node in nodes if node not in view.lagging] or nodes
-                failed = [*filter(None, await asyncio.gather(*(self._give(n, own) for n in nodes)))]
+                failed = list(
+                    filter(None, await asyncio.gather(*(self._give(n, own) for n in nodes)))
+                )
                 if not nodes or 2 * len(failed) > len(nodes):
                     errors.extend(failed or [NotReady("none of the key's primaries is reachable")])
 
-        by_key = ([*own] for _, own in groupby(pieces, lambda piece: piece.key))
+        by_key = (list(own) for _, own in groupby(pieces, lambda piece: piece.key))
         await asyncio.gather(*map(work, [by_key] * KEYS_AT_ONCE))
         if errors and isinstance(errors[0], CodecError):
             raise BadRequest(f"cannot restore a large collection: {errors[0]}")

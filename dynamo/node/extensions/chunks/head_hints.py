@@ -77,9 +77,9 @@ class CollectionHints(Part):
             state, held = await self._current(node, target, key)
             if state.is_empty:
                 return
-            if is_first and not {*root_chunk_ids_in_siblings(state)} <= {
-                *root_chunk_ids_in_siblings(held)
-            }:
+            if is_first and not set(root_chunk_ids_in_siblings(state)) <= set(
+                root_chunk_ids_in_siblings(held)
+            ):
                 await self._copier.copy_chunks_to(
                     node, key, root_chunk_ids_in_siblings(state), pace=TransferKind.REPAIR
                 )
@@ -114,7 +114,7 @@ class CollectionHints(Part):
         if held.clock().covers(hint.clock()):
             return held, held
         joined = state.merge(hint)
-        if {*root_chunk_ids_in_siblings(joined)} <= {*root_chunk_ids_in_siblings(state)}:
+        if set(root_chunk_ids_in_siblings(joined)) <= set(root_chunk_ids_in_siblings(state)):
             return joined, held
         for primary in primaries:
             if not (view.is_removed(primary) or _has_answered(replies.get(primary))):

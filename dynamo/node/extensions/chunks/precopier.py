@@ -139,7 +139,7 @@ class ChunkPrecopier(Part):
             self._changed.clear()
             await self._changed.wait()
             return
-        for partition in await self._engine.steps.run(lambda: [*self._partitions_with_chunks()]):
+        for partition in await self._engine.steps.run(lambda: list(self._partitions_with_chunks())):
             targets = placement.targets.get(partition, ())
             if partition not in self._rounds and self._is_due(partition, targets):
                 rounds = self._rounds[partition] = _PrecopyProgress(targets)

@@ -106,8 +106,8 @@ class ChunkUpkeep(Part):
             self._has_sweeps.set()
         if (now_s := self._clock_s()) >= self._checks_at_s:
             self._checks_at_s = now_s + CHECK_S
-            for chunks in [*store.busy.values()]:
-                for roots, pin in [*chunks.pins.items()]:
+            for chunks in list(store.busy.values()):
+                for roots, pin in list(chunks.pins.items()):
                     if pin.until_s <= now_s:
                         await self._run_step(self._expire_pin, chunks, roots)
         slices: list[asyncio.Event] = []
@@ -156,7 +156,7 @@ class ChunkUpkeep(Part):
             del store.sweeps[prefix]
             cursors[prefix] = prefix
         try:
-            for prefix in [*cursors]:
+            for prefix in list(cursors):
                 await self._sweep_page(prefix)
         except DynamoError as error:
             log.warning("chunk sweep failed", extra={"reason": str(error)})
@@ -207,7 +207,7 @@ class ChunkUpkeep(Part):
     async def _repair(self) -> None:
         await self._has_missing.wait()
         self._has_missing.clear()
-        for missing_chunk in [*self._missing]:
+        for missing_chunk in list(self._missing):
             await self._pacer.admit()
             try:
                 if await self._is_needed(missing_chunk):

@@ -54,7 +54,7 @@ class _MemoryChunkOverlay(ChunksInMemory):
     def load_next_chunks(self, walk: TrieWalk) -> int:
         """Load the trie walk's next chunks that are not in the local copy. Returns their size."""
         own = TrieSet(self._stored.load, partial=self._stored.newest_roots())
-        walk.requeue_missing_chunks([*walk.lacking])
+        walk.requeue_missing_chunks(list(walk.lacking))
         found = self._stored.next_chunks_of_walk(walk, own)
         if walk.lacking and not found:
             raise ChunksMissing(ids=tuple(walk.lacking)[-SLICE_CHUNKS:])

@@ -133,7 +133,7 @@ class DumpReader:
                 break
         # Strip the flush generation from the keys, so that a dump can be restored into any
         # generation.
-        current = [*map(self._view.generations.is_in_current_generation, page.keys)]
+        current = list(map(self._view.generations.is_in_current_generation, page.keys))
         keys = map(without_generation_tag, compress(page.keys, current))
         states = compress(page.states, current)
         pieces = [replace(piece, key=without_generation_tag(piece.key)) for piece in page.pieces]

@@ -142,13 +142,15 @@ class DumpRestorer:
                 outcomes |= await self._restore_by_updates(
                     dict(updates[at : at + UPDATES_AT_ONCE]), groups
                 )
-        return [*outcomes.values()]
+        return list(outcomes.values())
 
     def _needs_update(
         self, group: _RestoreGroup, dumped: DumpedState, held: MergedKeyCopies, outcome: Outcome
     ) -> bool:
         """Whether a key must be restored by an update at its coordinator, not by a plain write."""
-        may_race = group.is_ordered and (outcome == "restored" or len({*held.clocks.values()}) > 1)
+        may_race = group.is_ordered and (
+            outcome == "restored" or len(set(held.clocks.values())) > 1
+        )
         may_compare = bool(held.state) and outcome != "kept"
         return (
             (

@@ -126,11 +126,11 @@ class KeyCounter(Part):
                 needs,
                 [node for node in view.sort_lagging_last(replicas.primaries) if node in askable],
             )
-            if first_unmet_requirement(needs, {*nodes}):
+            if first_unmet_requirement(needs, set(nodes)):
                 break
             counts = await asyncio.gather(*(self._ask(node, request, failed) for node in nodes))
             if failed.isdisjoint(nodes):
-                is_agreed = len({*counts}) == 1 and view.generations.is_in_current_generation(
+                is_agreed = len(set(counts)) == 1 and view.generations.is_in_current_generation(
                     prefix
                 )
                 return counts[0][0] if is_agreed and counts[0] else None
@@ -161,7 +161,7 @@ class KeyCounter(Part):
     def _answer(self, request: CountKeys, incoming: IncomingCall) -> None:
         if not (
             0 <= request.partition < self._view.ring.partitions
-            and request.policy in [*Conflicts]
+            and request.policy in list(Conflicts)
             and is_within_one_bucket(request.bucket)
             and len(request.bucket) < CUT_BYTES
             and len(request.start) <= KEY_BYTES_MAX

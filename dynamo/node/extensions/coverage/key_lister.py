@@ -145,7 +145,7 @@ class KeyLister(Part):
                     return
             async with aclosing(self._scanned_keys(coverage, partitions)) as pages:
                 async for page in pages:
-                    yield [*filter(query.contains_row, page)] if prefix is not None else page
+                    yield list(filter(query.contains_row, page)) if prefix is not None else page
 
         coverage = self._coverage(whole.bucket, quorum, conflicts, timeout_s)
         coverage.step_timeout_s = step_timeout_s

@@ -96,7 +96,7 @@ class IndexSearch:
             if timeout_s <= 0:
                 raise DeadlineExceeded(definite=True)
             chosen = self._choose_nodes()
-            requests = [*self._requests(chosen, limit)]
+            requests = list(self._requests(chosen, limit))
             replica_client = BulkReplicaClient(
                 coverage.view.me, coverage.send, replica_timeout_s=timeout_s
             )
@@ -146,7 +146,7 @@ class IndexSearch:
         )
         needs = [*require_in_each_replica_set([need], coverage.quorum.n, preference.sets), need]
         needs += preference.machine_requirements(need)
-        if shortfall := first_unmet_requirement(needs, {*usable}):
+        if shortfall := first_unmet_requirement(needs, set(usable)):
             self._mark_partial_or_raise(coverage.quorum_error(*shortfall))
         return choose_primaries(needs, view.sort_lagging_last(usable))
 
@@ -202,7 +202,7 @@ class IndexSearch:
                 found.append(row)
             else:
                 contested[name].add(row.removesuffix(name))
-        names = [*contested]
+        names = list(contested)
         for at in range(0, len(names), READS_AT_ONCE):
             some = names[at : at + READS_AT_ONCE]
             read = await asyncio.gather(*map(self._read_starts, some), return_exceptions=True)

@@ -138,7 +138,7 @@ class IndexRowsCache:
             return ObjectIndexRows(held, NO_ROWS.held)
         rows = ObjectIndexRows(held, shown)
         if len(starts) >= _CACHED_TERMS_MIN:
-            size_bytes = _ENTRY_BYTES + len(key) + sum(row.size_bytes for row in {*rows} if row)
+            size_bytes = _ENTRY_BYTES + len(key) + sum(row.size_bytes for row in set(rows) if row)
             cached = _CachedRows(
                 rows, hash(state), expiries_ms, expired, size_bytes, self._clock_s()
             )

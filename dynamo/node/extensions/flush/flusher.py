@@ -59,16 +59,16 @@ class Flusher(Part):
         """
         self._check(buckets)
         generations = self._generations
-        encoded = [*map(encode_bucket, buckets)]
+        encoded = list(map(encode_bucket, buckets))
         shared = self._shared(encoded)
-        known = [*map(generations.current_generation, encoded)]
+        known = list(map(generations.current_generation, encoded))
         await self._store(known)
-        if (latest := [*map(generations.current_generation, encoded)]) != known:
+        if (latest := list(map(generations.current_generation, encoded))) != known:
             await self._store(latest)
         self._check(buckets)
         self._check_shared(encoded, shared)
         try:
-            await self._store([*map(generations.next_generation, latest)])
+            await self._store(list(map(generations.next_generation, latest)))
             self._check_shared(encoded, shared)
         except DynamoError as error:
             raise OutcomeUnknown(
@@ -93,7 +93,7 @@ class Flusher(Part):
                 )
 
     def _shared(self, buckets: Sequence[bytes]) -> list[Share | None]:
-        return [*map(self._view.regions.region_config.share_of, buckets)]
+        return list(map(self._view.regions.region_config.share_of, buckets))
 
     def _check_shared(self, buckets: Sequence[bytes], before: list[Share | None]) -> None:
         if self._shared(buckets) != before:
@@ -120,7 +120,7 @@ class Flusher(Part):
         try:
             if not region_config.may_replicate_keys(shared.origin, region, [bucket]):
                 raise NotReady("the region link is paused")
-            request = RegionGeneration(shared.origin, bucket, number, [*among])
+            request = RegionGeneration(shared.origin, bucket, number, list(among))
             held = await self._ask_region(region, request, ROUND_S_MAX + 1)
             if held.number > number:
                 self._view.merge_fact(_numbered(generation, held.number).to_fact())
@@ -184,9 +184,9 @@ class Flusher(Part):
                 f"{region_config.name} does not share the bucket with this region;"
                 " run `dynamo region share` there, or see `dynamo region status`"
             )
-        if request.among and not {
-            *region_config.other_regions_of(region_config.shares[request.origin])
-        } <= {*request.among}:
+        if request.among and not set(
+            region_config.other_regions_of(region_config.shares[request.origin])
+        ) <= set(request.among):
             raise NotReady(f"{region_config.name} replicates the bucket with additional regions")
 
 

@@ -249,7 +249,7 @@ class TermRegistry(Part):
         needed = majority(len(primaries))
         preference = view.preference_list(key, len(primaries))
         verdict = self._stragglers.find({view.me: since_s}, needed, preference, is_write=True)
-        return len(verdict.responsive & {*primaries}) >= needed
+        return len(verdict.responsive & set(primaries)) >= needed
 
     async def _end_others(self, key: bytes, partition: int) -> tuple[bytes, int]:
         """Ask the primaries and the last coordinator to end their Paxos terms for a partition.

@@ -200,7 +200,7 @@ class Broker(Part):
         table = self.table
         steps_before = self.table.work.steps
         topics = table.matching_topics(channel)
-        nodes = {*self.polls.unsynced_peers()}
+        nodes = set(self.polls.unsynced_peers())
         receivers = sum(map(table.count_subscribers, topics))
         nodes.update(*map(table.counts_by_node, topics))
         for node in sorted(nodes):

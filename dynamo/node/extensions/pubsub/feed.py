@@ -100,7 +100,7 @@ class SubscriptionFeed(Part):
     def close(self) -> None:
         """Fail the peers' open polls for subscriptions, or a stopping node would wait for them."""
         self._is_closed = True
-        for follower in [*self._followers.values()]:
+        for follower in list(self._followers.values()):
             self._drop(follower)
 
     def _on_poll(self, poll: PollSubscriptions, incoming: IncomingCall) -> None:

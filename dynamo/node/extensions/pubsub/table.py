@@ -78,7 +78,7 @@ class SubscriptionTable:
 
     def clear(self, node: NodeId) -> None:
         """Drop all subscriptions of a node."""
-        for topic in [*self._topics[node]]:
+        for topic in list(self._topics[node]):
             self.record_subscriber_count(node, topic, 0)
         del self._topics[node]
 

@@ -212,7 +212,9 @@ class RegionRequestHandler(Part):
     def _answer_shares(self, region: RegionId) -> messages.SharedBucketsReply:
         shares = (share for share in self._local.config.shares.values() if region in share.among)
         return messages.SharedBucketsReply(
-            [*map(msgspec.msgpack.encode, shares)], [*self._local.removed_nodes], self._authority()
+            list(map(msgspec.msgpack.encode, shares)),
+            list(self._local.removed_nodes),
+            self._authority(),
         )
 
     def _answer_owners(
@@ -225,11 +227,11 @@ class RegionRequestHandler(Part):
                 for partition in range(view.ring.partitions)
             ]
         elif share := self._local.config.share_with_region(request.origin, RegionId(incoming.node)):
-            owners = [*map("+".join, quorums_by_partition(view, share))]
+            owners = list(map("+".join, quorums_by_partition(view, share)))
         else:
             raise self._not_shared_error()
-        places = {name: place for place, name in enumerate(sorted({*filter(None, owners)}))}
-        found = messages.OwnersReply([*places], [places.get(name, -1) for name in owners])
+        places = {name: place for place, name in enumerate(sorted(set(filter(None, owners))))}
+        found = messages.OwnersReply(list(places), [places.get(name, -1) for name in owners])
         return replace(found, are_quorums=True, epoch=view.ring.epoch) if request.origin else found
 
     async def _answer_round(
@@ -273,7 +275,7 @@ class RegionRequestHandler(Part):
             return DigestsReply([_MISMATCH_DIGEST] * len(request.nodes))
         columns = zip(*(reply.digests for reply in held.values()), strict=False)
         return DigestsReply(
-            [column[0] if len({*column}) == 1 else _MISMATCH_DIGEST for column in columns]
+            [column[0] if len(set(column)) == 1 else _MISMATCH_DIGEST for column in columns]
         )
 
     async def _digests_of_nodes(

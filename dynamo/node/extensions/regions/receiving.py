@@ -104,4 +104,4 @@ class _Confirmations:
         if self._on_end is not None and not (self._open and self._positions):
             on_end = self._on_end
             self._on_end = None
-            on_end([*self._open])
+            on_end(list(self._open))

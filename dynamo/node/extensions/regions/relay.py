@@ -64,7 +64,7 @@ class TombstoneRelay:
             terms,
             fingerprint,
             members,
-            [*clocks],
+            list(clocks),
             [clock.process for clock in clocks.values()],
             [clock.clock_ms for clock in clocks.values()],
             round(1000 * ctx.cluster.stragglers_s_max),
@@ -74,7 +74,7 @@ class TombstoneRelay:
         """For each deleted or expired key, why this region cannot collect it yet; "" if it can."""
         if not len(request.nodes) == len(request.processes) == len(request.clocks_ms):
             raise BadRequest("invalid request: expected one clock per node")
-        if {*request.nodes} != {self._view.me, *self._view.peers()}:
+        if set(request.nodes) != {self._view.me, *self._view.peers()}:
             raise NotReady(f"the membership of {self._local.config.name} changed during the check")
         moments = map(ProcessTimestamp, request.processes, request.clocks_ms)
         settled = ClockPoll(
@@ -91,11 +91,11 @@ class TombstoneRelay:
         """
         collectable = self._collectable(request.keys, request.digests)
         return TombstonesKept(
-            [
-                *await self._questions(collectable, ClockPoll(b"", {})).purge_on_all_primaries(
+            list(
+                await self._questions(collectable, ClockPoll(b"", {})).purge_on_all_primaries(
                     collectable
                 )
-            ]
+            )
         )
 
     def _collectable(self, keys: Sequence[bytes], digests: Sequence[bytes]) -> list[CollectableKey]:
@@ -103,7 +103,7 @@ class TombstoneRelay:
             raise BadRequest(
                 f"request must contain at most {KEYS_MAX} keys, with one digest per key"
             )
-        return [*map(CollectableKey, keys, map(self._view.ring.partition_of, keys), digests)]
+        return list(map(CollectableKey, keys, map(self._view.ring.partition_of, keys), digests))
 
     def _questions(
         self, collectable: Sequence[CollectableKey], settled: ClockPoll

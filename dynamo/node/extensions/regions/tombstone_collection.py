@@ -260,7 +260,7 @@ class CrossRegionTombstoneCheck:
             self._origin,
             *self._keys_and_digests(region, collectable),
             self._members[region],
-            [*clocks],
+            list(clocks),
             [since.process for since in clocks.values()],
             [since.clock_ms for since in clocks.values()],
         )
@@ -281,5 +281,5 @@ class CrossRegionTombstoneCheck:
             self._origin, *self._keys_and_digests(region, collectable)
         )
         if region == self._me:
-            return {*(await self._relay.collect(request)).keys}
-        return {*(await self._link.call(region, request)).keys} & {*request.keys}
+            return set((await self._relay.collect(request)).keys)
+        return set((await self._link.call(region, request)).keys) & set(request.keys)

@@ -129,7 +129,7 @@ class Evictor:
         """
         objects = self._stores.objects
         hints = self._stores.hints
-        objects.steps.require_cached(Table.HINTS, [*hints.possible_hint_storage_keys([key])])
+        objects.steps.require_cached(Table.HINTS, list(hints.possible_hint_storage_keys([key])))
         own = decode_siblings(objects.newest_state(key) or b"")
         if not merged.clock().covers(own.clock()):
             return

@@ -59,7 +59,7 @@ def nodes_have_all_ttl_extensions(view: ClusterView, key: bytes, nodes: Set[Node
     if (properties := view.properties.properties_of(decode_key(key)[:2])) is None:
         return False
     preference = view.preference_list(key, properties.n_val)
-    if nodes >= {*preference.primaries}:
+    if nodes >= set(preference.primaries):
         return True
     if first_unmet_requirement(majority_requirements(preference.replica_sets), nodes) is not None:
         return False
@@ -124,7 +124,7 @@ class EvictionReplicaReader:
 
     async def _ask_about(self, key: bytes, reports: HintReports) -> ReplicaClocks | None:
         # Ask stand-ins first, or a hint could be handed to a primary between the two requests.
-        stand_ins = self._view.reachable.intersection(reports) - {*self._view.primaries(key)}
+        stand_ins = self._view.reachable.intersection(reports) - set(self._view.primaries(key))
         if (hints := await self._ask_stand_ins(key, stand_ins, reports)) is None:
             return None
         now_s = self._clock_s()
@@ -169,7 +169,7 @@ class EvictionReplicaReader:
         if eviction_policy_of(view, key) is EvictionPolicy.NONE:
             return nodes_have_all_ttl_extensions(view, key, sure | stand_ins)
         has_majority = 2 * len(sure.intersection(primaries := view.primaries(key))) > len(primaries)
-        return has_majority or copies.keys() >= {*self.other_primaries(key)}
+        return has_majority or copies.keys() >= set(self.other_primaries(key))
 
     async def _ask_primaries(
         self, nodes: list[NodeId], key: bytes, timeout_s: float

@@ -49,7 +49,7 @@ class SettledKeyChecker:
         """Whether `seen` certainly covers every write below `ballot` that can still take effect."""
         view = self._view
         epoch = view.ring.epoch
-        primaries = {*view.primaries(key)}
+        primaries = set(view.primaries(key))
         members = {view.me, *view.peers()}
         is_recent = self._clock_s() < self._placed_at_s + self._stragglers_s_max
         if (

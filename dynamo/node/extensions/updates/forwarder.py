@@ -91,7 +91,7 @@ class UpdateForwarder:
         me = self._ctx.me
         newcomers = route.preference.newcomers
         slots = sorted(route.slots, key=lambda slot: slot.stands_in_for is not None)
-        earlier = [*takewhile(me.__ne__, (node for node, _ in slots if node not in newcomers))]
+        earlier = list(takewhile(me.__ne__, (node for node, _ in slots if node not in newcomers)))
         remaining = await self._takeover.skip_silent(earlier, deadline_s)
         candidates = [Slot(node, None) for node in remaining]
         own = [slot for slot in slots if slot.node == me]
@@ -104,7 +104,7 @@ class UpdateForwarder:
         """
         ctx = self._ctx
         primaries = self._view.sort_lagging_last(route.preference.primaries)
-        earlier = [*takewhile(ctx.me.__ne__, primaries)]
+        earlier = list(takewhile(ctx.me.__ne__, primaries))
         if self._view.reachable.issuperset(earlier) and not request.attempt.has_bypassed_primary:
             return False
         later = [node for node in primaries[len(earlier) + 1 :] if node in self._view.reachable]
@@ -122,11 +122,9 @@ class UpdateForwarder:
         Only the node that received the update from the client may do so, or the update could go
         round in a circle. Returns False if certainly no primary has tried the update.
         """
-        later = [
-            *dropwhile(
-                self._ctx.me.__ne__, self._view.sort_lagging_last(route.preference.primaries)
-            )
-        ][1:]
+        later = list(
+            dropwhile(self._ctx.me.__ne__, self._view.sort_lagging_last(route.preference.primaries))
+        )[1:]
         nodes = [node for node in later if node in self._view.reachable]
         with suppress(StaleEpoch):
             return await self._forwarder.forward_to_any(request, nodes, route)
@@ -138,9 +136,9 @@ class UpdateForwarder:
         Raises:
             NotReady: no primary before the sender has tried the update.
         """
-        earlier = [
-            *takewhile(sender.__ne__, self._view.sort_lagging_last(route.preference.primaries))
-        ]
+        earlier = list(
+            takewhile(sender.__ne__, self._view.sort_lagging_last(route.preference.primaries))
+        )
         nodes = [node for node in primaries_before_me(self._ctx.me, route) if node in earlier]
         try:
             if await self._forwarder.forward_to_any(request, nodes, route):

@@ -121,7 +121,7 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         if type(operation := self.object_operation) is ReplaceObject:
             deletes_all = operation.context is None and is_tombstone(operation.value)
             return deletes_all or operation.conflicts is not Conflicts.SIBLINGS
-        kinds = {*map(type, self.change.operations)}
+        kinds = set(map(type, self.change.operations))
         if self.key.bucket_type == REDIS_TYPE:
             return not kinds <= ADDITIONS
         return self.change.context is None and not kinds.isdisjoint(REMOVALS)

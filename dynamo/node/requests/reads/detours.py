@@ -62,9 +62,9 @@ class ReadRouter:
             return False
         usable = read.answered_nodes().union(responsive)
         usable = usable.difference(stragglers, read.failures(), self._excluded)
-        if not quorum.sloppy or self._meet_quorum(usable & {*preference.primaries}, preference):
+        if not quorum.sloppy or self._meet_quorum(usable & set(preference.primaries), preference):
             usable.intersection_update(preference.primaries)
-        primaries = {*preference.primaries}.difference(preference.newcomers, self._excluded)
+        primaries = set(preference.primaries).difference(preference.newcomers, self._excluded)
         if usable.isdisjoint(primaries) and not self._detector.are_silent(
             primaries & self._view.reachable, LAST_PRIMARY_SILENCE
         ):

@@ -397,7 +397,7 @@ class ReadBatches:
         )
         request.phase = ReadingPhase(of_all)
         request.reply_trace = of_all.reply_trace
-        sources = {*read.sources}
+        sources = set(read.sources)
         if needs_object:
             sources.update(unasked[:1])
         of_all.continue_from_batch(request.began_s, sources, read.answers, unasked)

@@ -243,14 +243,14 @@ class _Search:
                 found_late.set_result(None)
 
         found_late: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self.regions = {*abroad}
+        self.regions = set(abroad)
         searches = [
             asyncio.ensure_future(coroutine) for coroutine in (at_home, *map(search, abroad))
         ]
         try:
             for read in rerouted:
                 read.report_late_replies(merge_late_reply)
-            running = {*searches}
+            running = set(searches)
             while running and not self._has_all():
                 ended, _ = await asyncio.wait(
                     [*running, found_late], return_when=asyncio.FIRST_COMPLETED

@@ -52,7 +52,7 @@ class BatchedWrite(Struct, eq=False):
     def needs_collection_hint(self, hooks: WriteHooks) -> bool:
         """Whether it is a large collection with a primary down, whose hint awaits the quorum."""
         is_root = hooks.is_collection_root(self.request.attempt.written)
-        return is_root and {*self.route.slots} != {*self.route.preference.slots}
+        return is_root and set(self.route.slots) != set(self.route.preference.slots)
 
     def stored_and_awaited(self) -> tuple[set[NodeId], set[NodeId]]:
         """The nodes that have stored the write, and those that have not replied."""

@@ -75,7 +75,7 @@ class _Selection:
         self._nodes = nodes
         self._on_selected: OnSelected | None = on_selected
         self._began_s = now_s
-        self._awaited = {*nodes}
+        self._awaited = set(nodes)
         self._unprobed = nodes[1:]
 
     def start(self) -> None:
@@ -144,7 +144,7 @@ class _Selection:
         if len(stragglers) < majority(len(preference.replica_sets[0])):
             return False
         wait = request.new_primary_wait(selector.ctx, selector.detector, request.write, preference)
-        return wait is not None and bool(wait.poll(frozenset(), {*stragglers}))
+        return wait is not None and bool(wait.poll(frozenset(), set(stragglers)))
 
     def _finish(self, node: NodeId | None) -> None:
         selector = self._selector

@@ -330,4 +330,4 @@ def primaries_before_me(me: NodeId, route: Route) -> list[NodeId]:
     """The primaries that precede `me` in the route, except those still copying the partition."""
     newcomers = route.preference.newcomers
     nodes = [node for node, primary in route.slots if primary is None and node not in newcomers]
-    return [*takewhile(me.__ne__, nodes)]
+    return list(takewhile(me.__ne__, nodes))

@@ -64,7 +64,7 @@ class MemtableOverlay:
     def keys_not_in_memtables(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:
         """The keys that no memtable has, so that a read of them looks into LMDB."""
         for memtable in self.memtables:
-            keys = [*filterfalse(memtable.values[table].__contains__, keys)]
+            keys = list(filterfalse(memtable.values[table].__contains__, keys))
         return keys
 
     def lmdb_range_for_scan(self, rows: KeyRange) -> KeyRange:
@@ -132,7 +132,7 @@ class MemtableOverlay:
         ]
         with self._store.rows(table, start, stop, values=values) as stored:
             if not memtables and bytes_max is None:
-                return [*islice(stored, limit)]
+                return list(islice(stored, limit))
             rows: Iterable[Row] = stored
             for memtable in reversed(memtables):
                 rows = merge_rows(memtable.rows(table, start), rows)
@@ -171,7 +171,7 @@ class MemtableOverlay:
                 for operation in batch
                 if operation.table is table
             ]
-            for table in [*self._counts]
+            for table in list(self._counts)
         }
         self._store.pages.load_keys(
             {table: self.keys_not_in_memtables(table, keys[table]) for table in keys}, 0
@@ -208,13 +208,13 @@ class MemtableOverlay:
                 for operation in counted
                 if operation.table is table
             }
-            counts[table] += sum(exists.values()) - self._count_held(table, {*exists})
+            counts[table] += sum(exists.values()) - self._count_held(table, set(exists))
 
     def _count_held(self, table: Table, keys: set[bytes]) -> int:
         held = 0
         for memtable in self.memtables:
             values = memtable.values[table]
-            changed = [*filter(values.__contains__, keys)]
+            changed = list(filter(values.__contains__, keys))
             held += sum(values[key] is not None for key in changed)
             keys.difference_update(changed)
         return held + (self._store.count_existing(table, keys) if keys else 0)

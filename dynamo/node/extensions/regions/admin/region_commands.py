@@ -132,7 +132,7 @@ class RegionCommands(Part):
     async def add_region(self, card: Card) -> Regions:
         """Link with the region that `card` describes, or update its addresses and CA."""
         self._view.require_feature(Feature.REGIONS)
-        _checked_addresses([*card.addresses])
+        _checked_addresses(list(card.addresses))
         region_config = self._local.config
         partitions = self._cluster.partitions
         await self._local.publish_config(

@@ -61,8 +61,8 @@ class RegionReporter(Part):
             map(self._status_of, region_config.regions),
             key=lambda status: (status.name, status.state),
         )
-        shares = [*map(self._share_status, region_config.shares.values())]
-        fenced = [*self._view.regions.fenced.values()]
+        shares = list(map(self._share_status, region_config.shares.values()))
+        fenced = list(self._view.regions.fenced.values())
         report = Regions(name=region_config.name, regions=regions, shares=shares, fenced=fenced)
         return report if names_keys else report.without_key_names()
 

@@ -113,7 +113,7 @@ class ShareChanger:
         )
         changes.check_conditional_takeover(region_config, share, request)
         before = region_config.shares.get(share.origin)
-        is_growing = before is None or not {*share.among} <= {*before.among}
+        is_growing = before is None or not set(share.among) <= set(before.among)
         offered = {
             region: await self._offered_share(region, share.prefix)
             for region in region_config.other_regions_of(share)

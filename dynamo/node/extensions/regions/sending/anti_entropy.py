@@ -230,7 +230,7 @@ class RegionAntiEntropy:
         try:
             differing = await self._differing_tree_nodes(partner, partitions)
             async for listed in self._list_keys(partitions, differing):
-                keys = [*filterfalse(self._stores.objects.is_flushed, listed)]
+                keys = list(filterfalse(self._stores.objects.is_flushed, listed))
                 theirs = await self._digests(
                     RegionReadDigests(self._origin, node, keys), keys, keys
                 )

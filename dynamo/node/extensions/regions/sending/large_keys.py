@@ -148,7 +148,7 @@ class LargeKeySender:
             while keys:
                 # All shared buckets use one lock per size class, which bounds the states in memory.
                 async with self._contact.turns[size_class]:
-                    due = [*self._due_keys(keys)]
+                    due = list(self._due_keys(keys))
                     pauses_s = await asyncio.gather(*(self._try_send(key, keys) for key in due))
                 await asyncio.sleep(max(pauses_s, default=RETRY_S / 2))
         finally:

@@ -73,7 +73,7 @@ class RegionPubSubBridge(Part):
         return {
             RegionDeliver: self._receive,
             RegionChannels: lambda _, incoming: incoming.respond(
-                ChannelPrefixes([*self._shared_channels.prefixes(incoming.node)])
+                ChannelPrefixes(list(self._shared_channels.prefixes(incoming.node)))
             ),
         }
 
