@@ -80,6 +80,7 @@ async def test_racing_creates_share_a_coordinator_even_if_it_is_slow(cluster):
     cluster.delay("A", "BCDE", 0.3)
     creates = [cluster.put(node, "v", SIBLINGS, headers=CREATE) for node in "ABC"]
     assert sorted(reply.status for reply in await asyncio.gather(*creates)) == [204, 412, 412]
+    assert {line[0] for line in cluster.transcript if "write" in line} == {"A"}
     assert cluster.world.sum_counters()["coordinators_bypassed"] == 0
 
 
