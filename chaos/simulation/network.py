@@ -100,7 +100,8 @@ class Network:
         """Cut the direction from `source` to `target`."""
         link = self.link(source, target)
         self._reopen(link)
-        link.cut, link.changed_s = mode, self.loop.time()
+        link.cut = mode
+        link.changed_s = self.loop.time()
         if mode is Cut.REFUSE:
             self.reset(source, target)
 
@@ -148,7 +149,8 @@ class Network:
 
     def _reopen(self, link: Link) -> None:
         if link.cut is not None:
-            link.cut, link.changed_s = None, self.loop.time()
+            link.cut = None
+            link.changed_s = self.loop.time()
         self._release(link)
 
     def _release(self, link: Link) -> None:

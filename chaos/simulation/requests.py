@@ -289,7 +289,8 @@ class _RedisTap(RequestTap):
         if len(words) > shown:
             text += " ..."
         request = self._seen(text, self._log.now_s())
-        request.is_write, request.is_blocking = is_write, bool(_BLOCKING_COMMANDS.fullmatch(name))
+        request.is_write = is_write
+        request.is_blocking = bool(_BLOCKING_COMMANDS.fullmatch(name))
         options = [word.lower() for word in words[3:]] if name == b"set" else []
         for unit, amount in pairwise(options if b"nx" in options else ()):
             request.lease_s += _LEASE_UNITS_S.get(unit, 0) * _parse_amount(amount)

@@ -272,7 +272,8 @@ class World:
             queued_bytes_max=self.options.settings.queued_bytes_max,
         )
         if read_s := self.options.read_s:
-            engine.is_cold, engine.read_s = True, lambda: disk_rng.uniform(*read_s)
+            engine.is_cold = True
+            engine.read_s = lambda: disk_rng.uniform(*read_s)
         machine.engine = engine
 
         async def boot() -> None:

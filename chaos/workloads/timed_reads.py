@@ -56,7 +56,8 @@ class TimedReads(Registers):
             for reader, lag_s in self._readers:
                 due_s = acknowledged_s + lag_s
                 await asyncio.sleep(due_s - writer.history.clock_s())
-                target, lane = self.target(key, rng.choice(others)), _lane(reader, writer)
+                target = self.target(key, rng.choice(others))
+                lane = _lane(reader, writer)
                 group.create_task(lane.get(target, intended_s=due_s, note=format_lag_note(lag_s)))
 
 

@@ -62,7 +62,8 @@ class BulkRequests:
     ) -> list[ObjectView | DynamoError]:
         """Read objects. A key fails if its value would take the answer beyond `BYTES_MAX`."""
         self._checked_properties(bucket).read_quorum(options)
-        left_bytes, sizes_bytes = BYTES_MAX, dict[bytes, int]()
+        left_bytes = BYTES_MAX
+        sizes_bytes = dict[bytes, int]()
 
         def take(size_bytes: int, beyond_bytes: int = 0) -> None:
             nonlocal left_bytes

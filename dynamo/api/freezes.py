@@ -107,7 +107,8 @@ class FreezeGuard:
         """Watch a listening port. Freezes are detected as long as there is at least one."""
         self._ports[port] = None
         if self._timer is None:
-            self._active_at_s, self._used_cpu_s = self._clock_s(), self._cpu_s()
+            self._active_at_s = self._clock_s()
+            self._used_cpu_s = self._cpu_s()
             self._fence.detect = self.check
             self._tick()
 

@@ -100,7 +100,8 @@ async def _preload(plan: BenchPlan, env: BenchEnvironment, shares: list[list[byt
         ):
             await asyncio.sleep(_PROGRESS_S)
             if tally.ok > stored:
-                stored, stored_at_s = tally.ok, env.now_s()
+                stored = tally.ok
+                stored_at_s = env.now_s()
             env.progress("preload", tally.ok / plan.keys, tally.ok)
         carrying.cancel()
     if refusal := max(phase.refusal for phase in phases):

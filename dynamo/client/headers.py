@@ -48,7 +48,8 @@ def headers_for_put(value: Value, context: Context | None) -> dict[str, str]:
         headers[VCLOCK] = str(context)
     headers.update((_META + name, text) for name, text in value.meta)
     for field, given in value.indexes:
-        name, term = _INDEX + field, _sendable_term(given)
+        name = _INDEX + field
+        term = _sendable_term(given)
         headers[name] = f"{headers[name]}, {term}" if name in headers else term
     if value.links:
         headers["link"] = ", ".join(_link_text(link) for link in value.links)

@@ -261,7 +261,9 @@ async def _restore(
         )
         return await client.restore(given)
 
-    header, prefix, may_lack = reader.header, selection.encoded_key_prefix(), False
+    header = reader.header
+    prefix = selection.encoded_key_prefix()
+    may_lack = False
     if prefix:
         entries = [entry for entry in header.buckets if selection.includes(entry.name)]
         header = replace(header, selection=selection, buckets=entries)

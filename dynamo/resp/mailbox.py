@@ -182,7 +182,9 @@ class SubscriberBuffer:
 
 
 def _encode_delivery(delivery: Delivery, protocol: int) -> Sequence[bytes]:
-    (name, is_pattern), channel, message = delivery.topic, delivery.channel, delivery.message
+    name, is_pattern = delivery.topic
+    channel = delivery.channel
+    message = delivery.message
     head = b">" if protocol == 3 else b"*"
     if is_pattern:
         head += b"4\r\n$8\r\npmessage\r\n$%d\r\n%b\r\n" % (len(name), name)

@@ -141,7 +141,9 @@ class Parser:
                 raise MalformedCommand(
                     f"invalid multibulk length: the maximum is {limits.words_max}"
                 )
-            self._offset, self._words, self._words_left = start, [], max(count, 0)
+            self._offset = start
+            self._words = []
+            self._words_left = max(count, 0)
         while self._words_left:
             if self._offset == len(data):
                 return None
@@ -198,7 +200,8 @@ class Parser:
             self._wanted_bytes = len(data) - at + 1
             return None
         words = _split_inline(data[at:end].strip())
-        self._offset, self.command_bytes = end + 1, end - at + WORD_BYTES * len(words)
+        self._offset = end + 1
+        self.command_bytes = end - at + WORD_BYTES * len(words)
         if len(words) > limits.words_max or self.command_bytes > limits.bytes_max:
             raise MalformedCommand("too big inline request")
         return words

@@ -88,7 +88,8 @@ class PeerLink:
             takes_turn = was_silent and self._node not in self._peers.urgent
             async with self._peers.redials if takes_turn else nullcontext():
                 self.attempt = self.attempt or self._loop.create_future()
-                began_s, caller = self._loop.time(), await self._dial()
+                began_s = self._loop.time()
+                caller = await self._dial()
             was_silent = caller is None and self._loop.time() - began_s >= _SILENT_S
             # A connection that lasted less than `REDIAL_S_MAX` counts as a failed dial.
             if caller is not None and await self._hold(caller) >= REDIAL_S_MAX:

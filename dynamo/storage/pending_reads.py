@@ -19,7 +19,8 @@ class PendingReads:
     def record_end(self, began_s: float, now_s: float) -> None:
         """Record that a read has ended."""
         self.count -= 1
-        self._progress_at_s, self._last_duration_s = now_s, now_s - began_s
+        self._progress_at_s = now_s
+        self._last_duration_s = now_s - began_s
 
     @property
     def delay_s(self) -> float:

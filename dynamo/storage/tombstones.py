@@ -178,7 +178,8 @@ class DeadKeyList:
 
         It also lowers `earliest_ms` to the earliest time of all the entries that it has read.
         """
-        (rows, end), later = self._rows(partition, after, limit), _time(max(now_ms, 0) + 1)
+        rows, end = self._rows(partition, after, limit)
+        later = _time(max(now_ms, 0) + 1)
         if rows:
             self.earliest_ms = min(self.earliest_ms, _earliest_ms(rows))
         return DueEntriesPage([row for row in rows if row[1] < later], len(rows), end)

@@ -37,7 +37,8 @@ async def _describe_siblings(client: Client) -> str:
     with suppress(TimeoutError, DynamoError):
         async with asyncio.timeout(_CONFLICT_SEARCH_S_MAX):
             async for key in _keys_in_conflict(client):
-                named, count = sorted([*named, key])[:_NAMED_MAX], count + 1
+                named = sorted([*named, key])[:_NAMED_MAX]
+                count = count + 1
         is_complete = True
     sentence = f"{pluralize(count, 'key is', 'keys are') if count else 'No keys are'} in conflict"
     if not is_complete:

@@ -144,7 +144,8 @@ class _Page:
     def _note_last_command(self) -> None:
         history = self._cluster.history
         if history and history[-1] is not self._last_command:
-            self._last_command, self._last = history[-1], CommandResult(*history[-1])
+            self._last_command = history[-1]
+            self._last = CommandResult(*history[-1])
 
     def _reply_with(self, answer: CommandResult) -> web.Response:
         # Note any new `dynamo demo` command first, or the next poll would show it in place of this

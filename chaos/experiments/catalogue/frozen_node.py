@@ -119,7 +119,8 @@ def _waiting(trial: Trial, pause: RecordedFault, window: Window, action: str) ->
 
     The prediction is the percentage that did not need the paused node.
     """
-    [frozen], modes = pause.targets, {mode.name: mode for mode in trial.head.modes}
+    [frozen] = pause.targets
+    modes = {mode.name: mode for mode in trial.head.modes}
     asked = _requests_to_others(trial, pause, window, action)
     possible = sum(_can_succeed(trial, frozen, op, modes[op.mode]) for op in asked)
     name = f"{action}s_answered_in_the_first_second_percent"

@@ -47,7 +47,8 @@ HOLDERS_DELIVER_INDEPENDENTLY: Final = Rule(
 def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
     """Check that hints alone repaired the dead primary, and survived their holder's crash."""
     hang, primary, crash = trial.head.faults
-    [dead], [holder] = primary.targets, crash.targets
+    [dead] = primary.targets
+    [holder] = crash.targets
     before = [sample for sample in trial.samples if sample.at_s <= crash.began.from_s]
     hinted = counters.hints_held(before[-1]) if before else 0.0
     kept, delivered = _kept_by(trial, crash)
@@ -174,7 +175,9 @@ def _kept_by(trial: Trial, crash: RecordedFault) -> tuple[float, float]:
     before = [figures for at_s, figures in seen if at_s <= crash.began.from_s]
     if not before:
         return 0.0, 0.0
-    (_, last), then, [name] = seen[-1], before[-1], counters.HINTS_DELIVERED
+    _, last = seen[-1]
+    then = before[-1]
+    [name] = counters.HINTS_DELIVERED
     return then["hints_held"], last[name] - then[name]
 
 

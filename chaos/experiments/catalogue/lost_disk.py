@@ -62,7 +62,8 @@ _SENT: Final = ("peer_bytes_out_total",)
 def check_repair_traffic(trial: Trial) -> Iterator[Finding]:
     """Compare the keys and bytes that anti-entropy sent with what the node lacked."""
     kill = next(fault for fault in trial.head.faults if fault.kind == "kill")
-    [node], back_s = kill.targets, certain_fault_span(kill, kill.began.until_s).until_s
+    [node] = kill.targets
+    back_s = certain_fault_span(kill, kill.began.until_s).until_s
     held = {place for place, where in placements_by_key(trial).items() if node in where.primaries}
     later = Window(kill.began.from_s, trial.head.duration_s).select(trial)
     missed = {op.bucket_and_key for op in later if op.is_write and op.outcome is not Outcome.FAIL}

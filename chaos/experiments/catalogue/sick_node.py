@@ -52,7 +52,8 @@ def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
     if len(trials) <= 1:
         return
     for protocol, mode in (("HTTP", SLOPPY), ("Redis", REDIS)):
-        (sick, dead), asked = trials, _requests(trials[0], mode)
+        sick, dead = trials
+        asked = _requests(trials[0], mode)
         answered = percent_answered(asked) or 0.0
         sick_ms, dead_ms = (
             latency_quantile_ms(_requests(trial, mode), 0.99) or 0.0 for trial in trials

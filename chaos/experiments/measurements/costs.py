@@ -158,7 +158,8 @@ def _check_expectation(
     Above the maximum, every affected request is a violation. Below the minimum no single request is
     to blame, so the last unaffected one serves as the example.
     """
-    (least, most), share = quorum.expect.ranges()[cost], _affected_percent(cases)
+    least, most = quorum.expect.ranges()[cost]
+    share = _affected_percent(cases)
     examples = []
     if share is not None and share > most:
         examples = [case for case in cases if case.is_affected]

@@ -112,7 +112,8 @@ def _measure_sections(run: SavedRun, directory: Path, console: Console) -> None:
     bar = ProgressBar(console)
     with bar.show():
         for index, number in enumerate(run.sections, start=1):
-            section, started_s = SECTIONS[number], time.monotonic()
+            section = SECTIONS[number]
+            started_s = time.monotonic()
             bar.begin_section(f"[{index}/{len(run.sections)}] {number} {section.title}")
             rng = Random(f"{run.seed} {number}")
             testbed = Testbed(

@@ -117,7 +117,8 @@ class Runner:
         self, cluster: StartedCluster, test: Test, case: FaultCase, timeout_s: float, *, forks: bool
     ) -> RunResult:
         __tracebackhide__ = True
-        (orders, orders_there), (questions, questions_there) = Pipe(), Pipe()
+        orders, orders_there = Pipe()
+        questions, questions_there = Pipe()
         lead = WallClockOffset()
         is_mortal = self._is_mortal or any(
             placed.fault is CallerFault.KILL for placed in case.faults

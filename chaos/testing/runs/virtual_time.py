@@ -227,7 +227,8 @@ class VirtualTimeEnvironment(RunEnvironment):
             lambda task: getattr(process_of_task(task), "name", "") not in world.machines
         )
         with application(world) as app, watcher.watch(world.loop):
-            app.watch, app.node_ports = self._injector.log.watch, ports.targets if ports else {}
+            app.watch = self._injector.log.watch
+            app.node_ports = ports.targets if ports else {}
             fixture = VirtualTimeFixture(world, ports, app, self._injector, self._callers)
             limit = asyncio.timeout(self._timeout_s)
             try:

@@ -260,7 +260,8 @@ class LabClient:
         joined = cast("BucketClient", BulkBucket(self._bucket(target), owner))
         client = copy.copy(self)
         which = (target.node, target.mode.bucket_type, target.bucket)
-        client.nodes, client._buckets = (target.node,), {which: joined}
+        client.nodes = (target.node,)
+        client._buckets = {which: joined}
         return client
 
     def draw_node(self, rng: Random) -> str:
@@ -356,7 +357,8 @@ class LabClient:
         )
         door = self._bucket(target, on_receipt)
         options = _write_options(target.mode)
-        options["ttl_s"], options["session"] = ttl_s, self._session(target)
+        options["ttl_s"] = ttl_s
+        options["session"] = self._session(target)
         if returning:
             shows = door.put_returning(
                 key, value, context=context, if_none_match=if_none_match, **options

@@ -185,7 +185,8 @@ class BulkCall(Generic[_Given, _Done]):
                     yield entry, error
                 return
             self._is_begun = True
-            left_s, endpoints = left_s - (time.monotonic() - began_s), endpoints - 1
+            left_s = left_s - (time.monotonic() - began_s)
+            endpoints = endpoints - 1
             failed = []
             left_out = []
             unreached = []
@@ -199,7 +200,8 @@ class BulkCall(Generic[_Given, _Done]):
                 else:
                     yield entry, self._decode_result(result)
             for at in range(0, len(unreached), _SINGLE_READS_MAX):
-                batch, began_s = unreached[at : at + _SINGLE_READS_MAX], time.monotonic()
+                batch = unreached[at : at + _SINGLE_READS_MAX]
+                began_s = time.monotonic()
                 reads = await self._client_parts.connections.gather(
                     self._read_again(*pair, began_s + left_s) for pair in batch
                 )
@@ -215,7 +217,8 @@ class BulkCall(Generic[_Given, _Done]):
             page = [entry for entry, _ in failed] + left_out + page[at_once:]
             # Not all values fitted in one response. Ask next for twice as many keys as did fit.
             if len(page) > len(failed):
-                left_s, at_once = self._timeout_s, 2 * (len(asked) - len(left_out))
+                left_s = self._timeout_s
+                at_once = 2 * (len(asked) - len(left_out))
 
     async def _read_again(
         self, entry: BulkEntry[_Given], result: BulkResult, until_s: float

@@ -65,7 +65,8 @@ async def put_many(
         item = PutItem(
             text, binary, *json_fields_of(with_index_entries(encode_with(value, codec), indexes))
         )
-        item.ttl_s, item.context = ttl_s, _context_token(context)
+        item.ttl_s = ttl_s
+        item.context = _context_token(context)
         return name, to_json(item)
 
     def alone(given: tuple[Name, Any] | Put) -> Awaitable[None]:

@@ -247,7 +247,8 @@ def _move_all(paths: list[str], draft: Path, directory: Path) -> None:
     """Move `paths` from the draft into the directory. On an error, undo the moves."""
     with ExitStack() as undo:
         for path in paths:
-            target, former = directory / path, draft / f"{path}.former"
+            target = directory / path
+            former = draft / f"{path}.former"
             if not target.parent.exists():
                 target.parent.mkdir(DIRECTORY_MODE)
                 undo.callback(target.parent.rmdir)

@@ -48,7 +48,8 @@ class ImportDestination:
         except Denied as error:
             if error.status != 403:
                 raise
-            properties, why = {}, f"the bucket's properties cannot be read ({error})"
+            properties = {}
+            why = f"the bucket's properties cannot be read ({error})"
         else:
             why = "the bucket would keep only one; enable allow_mult and disable last_write_wins"
         if properties.get("datatype"):

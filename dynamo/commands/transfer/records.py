@@ -113,7 +113,8 @@ def group_records_by_key(records: Iterable[tuple[int, Record]]) -> Iterator[Impo
     rest = iter(records)
     for line, record in rest:
         try:
-            key, sibling = check_key(record.name()), _sibling_of(record)
+            key = check_key(record.name())
+            sibling = _sibling_of(record)
         except (BadRequest, ValueError) as error:
             raise BadLine(line, error) from None
         if record.parts > 1:
@@ -203,7 +204,8 @@ def records_of_siblings(
             yield Record(text, binary, siblings=count, deleted=True)
             continue
         record = Record(text, binary, *json_fields_of(value))
-        record.siblings, record.object = count, is_redis and not is_redis_value(value)
+        record.siblings = count
+        record.object = is_redis and not is_redis_value(value)
         if ttl_s is not None:
             record.expires_at = format_timestamp(now_s + ttl_s)
         elif says_never and (record.object or not is_redis):

@@ -85,7 +85,8 @@ def root_chunk_ids_in_encoded(encoded: bytes) -> list[ChunkId]:
     The siblings are decoded only if one of them is marked as a large collection.
     """
     try:
-        at, end = 4 + _length_at(encoded)[0], len(encoded)
+        at = 4 + _length_at(encoded)[0]
+        end = len(encoded)
         while at < end:
             if encoded.startswith(_TYPE_TAG, at + 8):
                 return root_chunk_ids_in_siblings(decode_siblings(encoded))

@@ -263,7 +263,8 @@ class _MemberParts(Struct):
         self, draft: Draft, base: ChunkedMembers, name: bytes, nodes: list[ContentNode | None]
     ) -> ContentNode | None:
         """Apply one member's operations to a draft that has only this member. A `MemberRule`."""
-        (node,), parts = nodes, self.by_name.get(name, ())
+        (node,) = nodes
+        parts = self.by_name.get(name, ())
         old_bytes = len(pack(node))
         draft.content = Content(base.kind, ContentNode((), {name: node})) if node else None
         draft.is_changed = False

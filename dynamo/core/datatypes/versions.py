@@ -150,7 +150,8 @@ def decode_version(value: Value, workspace: ChunkWorkspace | None = None) -> Dat
     Raises:
         CodecError: the value is not a valid data type.
     """
-    (stamp, level, state), at_ms = _parts_of(value), value.modified_at_ms
+    stamp, level, state = _parts_of(value)
+    at_ms = value.modified_at_ms
     incarnations: list[Content] = []
     if not value.deleted:
         if value.content_type == CHUNKED:

@@ -86,7 +86,8 @@ def object_view_of(
     A large collection is shown without members, unless `seen` supplies the members that were read.
     With `key_hash`, the view's causal context is valid only for this key (`api/contexts.py`).
     """
-    values, context = visible_values(state, conflicts), encoded_context_of(state, key_hash)
+    values = visible_values(state, conflicts)
+    context = encoded_context_of(state, key_hash)
     exists = may_expire = is_typed = False
     for _, value in values:
         exists = exists or not value.deleted

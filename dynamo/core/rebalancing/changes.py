@@ -172,7 +172,8 @@ def _check_names(changes: MembershipChanges, survey: ClusterMoveProgress) -> Non
 def _members_after(
     changes: MembershipChanges, survey: ClusterMoveProgress, dead: set[NodeId]
 ) -> dict[NodeId, PlacementMember]:
-    members, n = survey.members, survey.placement.n_max
+    members = survey.members
+    n = survey.placement.n_max
     for node in (*changes.join, *changes.replace.values()):
         members[node] = members.get(node, survey.progress_by_node[node].seat)._replace(
             state=PlacementRole.STAYS

@@ -103,7 +103,8 @@ class UserRegistry:
             CodecError: it is malformed; nothing has changed.
         """
         name, record = decode_user(fact)
-        self._records[name], self._sizes_bytes[name] = record, len(fact.body)
+        self._records[name] = record
+        self._sizes_bytes[name] = len(fact.body)
         self._used_bytes[name] = _used_bytes(name, record)
         if record.is_removed:
             self.users.pop(name, None)

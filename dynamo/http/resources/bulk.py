@@ -200,7 +200,8 @@ def render_failure(
     # Rendered as for a GET, so that the text lacks the sentence on whether a write may still take
     # effect. The result's fields `definite` and `acks` say that instead.
     reply = reply_for_error(error, "GET")
-    result.status, result.code = reply.status, reply.error_code.value
+    result.status = reply.status
+    result.code = reply.error_code.value
     is_html = isinstance(error, ConditionFailed)
     result.error = str(error) if is_html else reply.body.decode("utf-8", "replace").strip()
     if isinstance(error, RequestError) and error.explanation:

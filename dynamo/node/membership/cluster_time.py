@@ -226,7 +226,8 @@ class ClusterTime(Part):
             self._ask_again = self._peer_offsets.keys() - {node}
         elif before is not None:
             offset = offset.intersect_with(before.offset, _DRIFT_MS_PER_S * (came_s - before.at_s))
-        self._own_ms, self._peer_offsets[node] = own_ms, _OffsetSample(offset, came_s)
+        self._own_ms = own_ms
+        self._peer_offsets[node] = _OffsetSample(offset, came_s)
         # Recompute the cluster time immediately if this reply may change it. Otherwise
         # `compare_clocks` does so after all replies.
         if before is None or has_moved or has_jumped or self._why_unsynchronised:

@@ -82,7 +82,8 @@ class RequestWatcher:
             self._set_timer(min(at_s if at_s > run_s else again_s for at_s in self._due_s.values()))
 
     def _run_due_checks(self) -> None:
-        self._is_rerun_queued, now_s = False, self._now_s()
+        self._is_rerun_queued = False
+        now_s = self._now_s()
         due = [check for check, due_s in self._due_s.items() if due_s <= now_s + TIMER_SLACK_S]
         if not due:
             return

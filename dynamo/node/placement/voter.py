@@ -62,7 +62,8 @@ class VoteRecord:
         try:
             self.disk_id, self.promises = row[:_ID_BYTES], decode_acceptor_state(row[_HEAD_BYTES:])
         except CodecError:
-            self.disk_id, self.promises = b"", AcceptorState()
+            self.disk_id = b""
+            self.promises = AcceptorState()
         self.born_ms = int.from_bytes(row[_ID_BYTES:_HEAD_BYTES], "big")
 
     def store_promises(self, disk_id: bytes, on_commit: OnCommit) -> None:
@@ -155,7 +156,8 @@ class Voter(Part):
             if (proposed.epoch, proposed.born_ms, len(proposed.replicas)) != next_one:
                 raise CodecError(f"proposed placement does not follow epoch {now.epoch}")
         if self.record.born_ms != now.born_ms:
-            self.record.born_ms, self.record.promises = now.born_ms, AcceptorState()
+            self.record.born_ms = now.born_ms
+            self.record.promises = AcceptorState()
         try:
             self.record.promises, vote = self.record.promises.vote(request)
         except ValueError as error:

@@ -124,7 +124,8 @@ class BatchRequestHandler(Part):
 
         A full disk still accepts deletes.
         """
-        awaited, failed = len(request.keys), PutsFailed([], [], [], [])
+        awaited = len(request.keys)
+        failed = PutsFailed([], [], [], [])
 
         def ended(position: int, error: DynamoError | None) -> None:
             nonlocal awaited

@@ -45,7 +45,9 @@ class MoveMeter:
 
     def begin(self) -> None:
         """Start measuring a new move."""
-        self._copies, self._copying_s, self._timed_s = 0, 0.0, self._clock_s()
+        self._copies = 0
+        self._copying_s = 0.0
+        self._timed_s = self._clock_s()
         self._held_bytes = self._engine.size.held_bytes
 
     def record_stall(self) -> None:

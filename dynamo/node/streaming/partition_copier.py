@@ -126,7 +126,8 @@ class PartitionCopier:
             return 0
         lacking = list(compress(page.keys, await self._objects.steps.run(self._are_lacking, page)))
         fetched = await self._puller.pull(source, lacking, self._budget.transfer_kind_of(partition))
-        cursor.after, cursor.is_compared = page.last, not page.last
+        cursor.after = page.last
+        cursor.is_compared = not page.last
         return fetched
 
     def _to_stream(self, partition: int, sample: PartitionPage) -> StorageKeyRange | None:

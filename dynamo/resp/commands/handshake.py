@@ -128,7 +128,10 @@ async def select(client: RedisClient, words: Words) -> Reply:
 
 async def reset(client: RedisClient, _: Words) -> Reply:
     """RESET: restore the state of a new connection. The session has already discarded any MULTI."""
-    client.name, client.protocol, client.database, client.credentials = None, 2, DATABASES[0], None
+    client.name = None
+    client.protocol = 2
+    client.database = DATABASES[0]
+    client.credentials = None
     if subscriptions.unsubscribe_all(client):
         await client.api.pubsub.confirmed()
     return StatusReply(b"RESET")

@@ -124,7 +124,8 @@ class TrieWalk:
         while scout.waiting and count > 0 and bytes_max > 0:
             try:
                 for _, data in islice(scout.next_chunks_not_in(others, chunks, bytes_max), count):
-                    count, bytes_max = count - 1, bytes_max - len(data)
+                    count = count - 1
+                    bytes_max = bytes_max - len(data)
                 break
             except PageMiss as miss:
                 scout.waiting.popitem()

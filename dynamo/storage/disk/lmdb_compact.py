@@ -96,8 +96,10 @@ def _copy(store: Path, new: Path) -> None:
 def _append_tables(env: lmdb.Environment, copy: lmdb.Environment) -> None:
     with env.begin() as reading:
         for name in list(reading.cursor().iternext(values=False)):
-            table, new = env.open_db(name, reading, create=False), copy.open_db(name)
-            lacking, rows = reading.stat(table)["entries"], iter(reading.cursor(table))
+            table = env.open_db(name, reading, create=False)
+            new = copy.open_db(name)
+            lacking = reading.stat(table)["entries"]
+            rows = iter(reading.cursor(table))
             while some := _next_rows(rows):
                 with copy.begin(new, write=True) as writing:
                     _, added = writing.cursor().putmulti(some, append=True)

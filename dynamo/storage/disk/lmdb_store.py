@@ -300,7 +300,8 @@ class LmdbStore:
             )
             with self._env.begin(write=True) as writing:
                 for table, rows in changes.items():
-                    db, joins_pages = self._tables[table], is_tight and table is Table.OBJECTS
+                    db = self._tables[table]
+                    joins_pages = is_tight and table is Table.OBJECTS
                     for key, value in rows:
                         if value is None or (joins_pages and len(value) <= _SHRUNK_BYTES_MAX):
                             writing.delete(key, db=db)

@@ -184,7 +184,8 @@ class IncarnationJoiner:
             for at, incarnation in enumerate(self._incarnations)
         ]
         for expiry_rank, _, at in sorted(ranked, reverse=True):
-            incarnation, updated_ms = self._incarnations[at], self._updated_ms(at)
+            incarnation = self._incarnations[at]
+            updated_ms = self._updated_ms(at)
             near = [group for group in groups if self._may_join(at, expiry_rank, group)]
             lapsed = [group for group in near if group.incarnation.expiry_ms <= updated_ms]
             if homes := [group for group in near if updated_ms < group.incarnation.expiry_ms]:

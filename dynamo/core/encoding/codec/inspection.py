@@ -80,10 +80,12 @@ def latest_stored_expiry_ms(encoded: bytes) -> int | None:
                 if not deleted and at_ms is None:
                     lasting_count += 1
                 elif not deleted and at_ms is not None:
-                    latest_ms, is_typed = max(at_ms, latest_ms, 1), is_typed or state_bytes > 0
+                    latest_ms = max(at_ms, latest_ms, 1)
+                    is_typed = is_typed or state_bytes > 0
             elif encoded[at + 7 + head] != MSGPACK_TRUE:
                 lasting_count += 1
-            at, count = at + U32_BYTES + size, count + 1
+            at = at + U32_BYTES + size
+            count = count + 1
             if at >= end:
                 break
     except (struct.error, IndexError, CodecError):

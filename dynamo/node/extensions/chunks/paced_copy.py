@@ -66,7 +66,8 @@ class ChunkCopyRateLimiter:
                 pace=self._pace,
             )
         held = await source(request)
-        self._pause_ms, self._is_source_pinned = held.pause_ms, request.pin_s > 0
+        self._pause_ms = held.pause_ms
+        self._is_source_pinned = request.pin_s > 0
         if self._on_pulled:
             self._on_pulled(sum(map(len, held.chunks)))
             own_ms = charge_transfer_ms(self._ctx, self._pace, state_cost_units(held.chunks))

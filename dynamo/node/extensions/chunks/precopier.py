@@ -167,7 +167,8 @@ class ChunkPrecopier(Part):
             log.debug(
                 "failed to send chunks ahead of a partition transfer", extra={"reason": str(error)}
             )
-            rounds.caught_up_until_s, rounds.failures = -math.inf, rounds.failures + 1
+            rounds.caught_up_until_s = -math.inf
+            rounds.failures = rounds.failures + 1
             return
         took_s = self._clock_s() - began_s
         before_s = rounds.last_s

@@ -120,7 +120,8 @@ class ChunkWorkspaceProvider(Part):
         ):
             workspace.progress = dict(work.workspace.progress)
             workspace.has_paused = True
-            workspace.searched, workspace.minted = work.workspace.searched, work.workspace.minted
+            workspace.searched = work.workspace.searched
+            workspace.minted = work.workspace.minted
             workspace.made = dict(work.workspace.made)
         return workspace
 

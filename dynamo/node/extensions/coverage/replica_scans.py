@@ -72,7 +72,9 @@ class ReplicaScan:
         if isinstance(reply, DynamoError) or not is_valid(reply) or not self._goes_on(reply):
             self.has_failed = True
         elif self.slot.stands_in_for is None:
-            self._live_keys, self._dead_keys, self.last = reply.keys, reply.dead, reply.last
+            self._live_keys = reply.keys
+            self._dead_keys = reply.dead
+            self.last = reply.last
             self.has_page = True
         else:
             self._gather_hints(reply)

@@ -68,7 +68,8 @@ class CollectionTransfer:
 
     async def run(self, *, is_paced: bool) -> None:
         """Send the chunks that the region lacks, then the root record. Raises `DynamoError`."""
-        [key], roots = self._head.keys, root_chunk_ids_in_encoded(self._head.states[0])
+        [key] = self._head.keys
+        roots = root_chunk_ids_in_encoded(self._head.states[0])
         sources = self._services.chunks.chunk_sources(key)
 
         async def read(request: ReadChunks) -> list[bytes]:

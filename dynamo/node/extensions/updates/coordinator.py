@@ -203,7 +203,8 @@ class DataTypeCoordinator(Coordinator):
             scope = scope.with_timeout(deadline_s - self._clock_s())
             reading = self.get(key, read, scope)
             reading.decides_change = conflicts is not Conflicts.SIBLINGS
-            state, now_ms = await reading, sure_ms()
+            state = await reading
+            now_ms = sure_ms()
             if not any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts)):
                 replication = Replication(is_from_stand_ins=not reading.primaries)
                 return TouchResult(was_there=False, replication=replication)

@@ -379,7 +379,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
             if request.attempt.hidden and not getattr(request.error, "definite", False):
                 self._count_hidden(request.encoded, request.attempt.hidden)
         if request.error is None and (updated := request.attempt.updated) is not None:
-            request.results, request.clock = updated.results, clock_of(request.attempt.written)
+            request.results = updated.results
+            request.clock = clock_of(request.attempt.written)
             if updated.due_ms is not None and self._time.now_ms() > updated.due_ms:
                 reason = (
                     "the update was stored too late: the previous TTL had expired, or a claim took"

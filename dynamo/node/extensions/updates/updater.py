@@ -441,7 +441,8 @@ class Updater:
             if won.confirm is not None:
                 second = request.make_follow_up_update(Update((won.confirm,)))
                 second.state = found
-                second.phase, second.attempt = HAS_READ, UpdateAttempt(sends_until_s=sends_until_s)
+                second.phase = HAS_READ
+                second.attempt = UpdateAttempt(sends_until_s=sends_until_s)
                 await write(second)
                 # If the second write found nothing to confirm, a rival may have replaced the first.
                 if second.attempt.minted_by is None and second.attempt.updated is not None:

@@ -235,7 +235,8 @@ class LoggedStore:
             if any(taken):
                 log.append(encode_body(taken), use_spare=True)
         except NoDiskSpace as error:
-            refusal, errors = error, [error] * len(batches)
+            refusal = error
+            errors = [error] * len(batches)
         refusal.may_be_logged = log.has_failed_frame
         return errors
 

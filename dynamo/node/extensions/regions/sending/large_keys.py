@@ -205,7 +205,8 @@ class LargeKeySender:
                 f" pieces from feature level {pieces.LEVEL} (run `dynamo cluster upgrade`)"
             )
         backoff = 2 ** min(waiting.failures, DOUBLINGS_MAX) * self._rng.uniform(1, 2)
-        waiting.failures, waiting.due_s = waiting.failures + 1, ctx.clock_s() + backoff * pause_s
+        waiting.failures = waiting.failures + 1
+        waiting.due_s = ctx.clock_s() + backoff * pause_s
         return self._rng.uniform(0, 3 * pause_s)
 
     async def _send(self, key: bytes, waiting: _UnsentKey) -> None:

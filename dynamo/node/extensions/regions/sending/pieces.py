@@ -140,7 +140,8 @@ class RegionStateTransfer:
                 self._problems.append(str(error))
                 return
             if offset + len(data) > self.arrived_bytes:
-                self.arrived_bytes, self._advanced_s = offset + len(data), ctx.clock_s()
+                self.arrived_bytes = offset + len(data)
+                self._advanced_s = ctx.clock_s()
             if is_paced:
                 await self._local.pause_after_sending([data])
 
@@ -235,7 +236,8 @@ class RegionStateAssembler(Part):
         end = piece.offset + len(piece.data)
         if not 0 <= piece.offset <= len(state.data) or end > state.size_bytes:
             raise NotReady("earlier pieces of the key state are missing")
-        state.sender, state.heard_s = piece.sender, ctx.clock_s()
+        state.sender = piece.sender
+        state.heard_s = ctx.clock_s()
         state.data[piece.offset : end] = piece.data
         if end < state.size_bytes:
             incoming.respond(LargeStateProgress(len(state.data)))
