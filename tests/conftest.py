@@ -15,10 +15,13 @@ from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
 from tests.search import GARBAGE_OBJECTS_MIN, SEARCH
+from tests.support.extended import ThoroughDependencies
+from tests.support.extras import installation_hint, missing_test_packages
 from tests.support.selection import (
-    CORE_FOLDERS,
+    CORE_PATHS,
     QUICK_FOLDERS,
     TESTS,
+    is_core,
     is_in_folders,
     parse_shard,
     sample_combinations,
@@ -28,6 +31,7 @@ pytest_plugins = [
     "tests.isolation.plugin",
     "tests.isolation.exclusive",
     "tests.chaos.support.summary",
+    "tests.support.folder_durations",
 ]
 
 IS_DEFAULT_RUN = pytest.StashKey[bool]()
@@ -80,8 +84,8 @@ def pytest_configure(config):
         _draw_no_constants_from_modules(config)
     if not (options.thorough or options.file_or_dir or options.markexpr or options.keyword):
         config.stash[IS_DEFAULT_RUN] = True
-        config.args = [str(TESTS / folder) for folder in CORE_FOLDERS]
-        options.markexpr = "quick"
+        config.args = [str(TESTS / path) for path in CORE_PATHS]
+        options.markexpr = "quick and core"
 
 
 def _draw_no_constants_from_modules(config):
@@ -121,7 +125,7 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker("thorough")
         elif folder in QUICK_FOLDERS and not is_slow:
             item.add_marker("quick")
-        if is_in_folders(item.path, *CORE_FOLDERS):
+        if is_core(item.path, item.originalname):
             item.add_marker("core")
         if folder == "chaos":
             item.add_marker("chaos")
@@ -131,6 +135,18 @@ def pytest_collection_modifyitems(config, items):
         (kept if is_wanted else left_out).append(item)
     config.hook.pytest_deselected(items=left_out)
     items[:] = kept
+    if "extended" in config.option.markexpr:  # the analysis takes several seconds
+        _mark_extended(items)
+
+
+def _mark_extended(items):
+    dependencies = ThoroughDependencies(TESTS.parent)
+    for item in items:
+        test_class = item.getparent(pytest.Class)
+        name = test_class.name if test_class else item.originalname
+        is_thorough = item.get_closest_marker("thorough")
+        if is_thorough or dependencies.affects_test(item.path, name, item.fixturenames):
+            item.add_marker("extended")
 
 
 def _mark_further_combinations(items):
@@ -166,12 +182,16 @@ def pytest_runtest_setup(item):
 
 
 def pytest_terminal_summary(terminalreporter, config):
+    has_failed = terminalreporter.stats.keys() & {"failed", "error"}
+    if has_failed and IS_DEFAULT_RUN not in config.stash and missing_test_packages():
+        terminalreporter.write_line(installation_hint(), red=True)
     if SEARCH.is_thorough:
         return
     if IS_DEFAULT_RUN in config.stash:
         terminalreporter.write_line(
             "Left out: slow tests, and most tests of features beyond the Dynamo paper."
-            " Run them with .ci/run, or name a folder: pytest tests/unit/client"
+            " Run them with .ci/run, or install the test extra and name a folder:"
+            " pip install -e '.[test]' && pytest tests/unit/client"
         )
     terminalreporter.write_line(
         "Left out: further seeds and long searches. Run them with pytest --thorough"

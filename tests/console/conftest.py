@@ -3,9 +3,12 @@
 import pytest_asyncio
 
 from dynamo.client.client import Client
-from tests.console.browser import WIDE, Tab, chromium
+from tests.support.extras import needs_test_extra
 from tests.support.forked_cluster import ForkedCluster
 from tests.support.processes import free_base_port
+
+with needs_test_extra():
+    from tests.console.browser import WIDE, Tab, chromium
 
 shared = pytest_asyncio.fixture(scope="package", loop_scope="session")
 

@@ -10,19 +10,55 @@ TESTS = Path(__file__).parents[1]
 QUICK_FOLDERS = ("chaos", "paper", "simulation", "unit")
 """Their tests are quick unless marked `slow` or `thorough`. The lab's unit tests are all slow."""
 
-CORE_FOLDERS = (
+CORE_PATHS = (
     "chaos",
     "paper",
     "simulation/membership",
     "simulation/rebalancing",
     "simulation/repair",
+    "unit/client/network/test_failover.py",
+    "unit/client/test_client.py",
+    "unit/client/test_sync_client.py",
     "unit/core/cluster",
     "unit/core/quorums",
     "unit/core/versioning",
+    "unit/http/resources/test_contexts.py",
+    "unit/http/resources/test_objects.py",
+    "unit/http/resources/test_stand_ins.py",
     "unit/node",
     "unit/storage",
 )
-"""The folders that test the paper's techniques. A plain `pytest` runs their quick tests."""
+"""The tests of the paper's techniques, and of the basics of the HTTP API and the Python client.
+
+A plain `pytest` runs the quick ones, so these modules may import only what `test-core` installs.
+"""
+
+LEFT_TO_CI = (
+    "simulation/membership/test_ageing.py::test_history_does_not_multiply_the_cost_of_changes_and_restarts",
+    "simulation/membership/test_seed_discovery.py::test_sides_reconnect_after_all_addresses_change_during_partition",
+    "simulation/membership/test_upgrade.py::test_new_cluster_is_not_healthy_until_feature_level_is_raised",
+    "simulation/rebalancing/test_alignment.py",
+    "simulation/rebalancing/test_quorum_unit.py",
+    "simulation/rebalancing/test_stuck_moves.py",
+    "simulation/repair/test_switches.py::test_missed_write_and_delete_are_repaired_only_once_a_mechanism_is_enabled",
+    "unit/node/anti_entropy/test_anti_entropy.py::test_invalid_replies_end_exchange_without_changes",
+    "unit/node/reports/test_traffic_rankings.py",
+    "unit/node/stores/test_disk_space.py",
+    "unit/node/test_tombstone_waits.py::test_model_detects_shortened_grace_period",
+    "unit/storage/disk/test_lmdb_check.py",
+    "unit/storage/disk/test_lmdb_pages.py",
+    "unit/storage/hints/test_hint_repair.py",
+)
+"""Files and functions in `CORE_PATHS` that run only in the full quick tier.
+
+They are costly, and either repeat one scenario many times or test operations beyond the paper.
+"""
+
+
+def is_core(path, function):
+    file = path.relative_to(TESTS).as_posix()
+    is_left_to_ci = file in LEFT_TO_CI or f"{file}::{function}" in LEFT_TO_CI
+    return is_in_folders(path, *CORE_PATHS) and not is_left_to_ci
 
 
 @cache

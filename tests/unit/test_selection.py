@@ -6,9 +6,12 @@ from itertools import product
 
 import pytest
 
+from tests.support.extended import ThoroughDependencies
 from tests.support.selection import (
-    CORE_FOLDERS,
+    CORE_PATHS,
+    LEFT_TO_CI,
     TESTS,
+    is_core,
     is_in_folders,
     parse_shard,
     sample_combinations,
@@ -20,7 +23,48 @@ def test_core_folders_contain_the_test_of_each_technique_in_the_paper():
     table = architecture.partition("## The paper's techniques")[2].partition("\n## ")[0]
     cited = re.findall(r"`tests/(\S+\.py)`", table)
     assert cited
-    assert [name for name in cited if not is_in_folders(TESTS / name, *CORE_FOLDERS)] == []
+    assert [name for name in cited if not is_core(TESTS / name, function=None)] == []
+
+
+def test_entries_left_to_ci_exist_in_the_folders_of_the_quick_step():
+    for entry in LEFT_TO_CI:
+        file, _, function = entry.partition("::")
+        assert is_in_folders(TESTS / file, *CORE_PATHS)
+        assert is_in_folders(TESTS / file, "simulation", "unit")
+        assert (f"def {function}(" if function else "def test_") in (TESTS / file).read_text()
+
+
+HELPERS = """
+from tests.search import sized
+KEYS = sized(1, thorough=2)
+def varying(): return KEYS
+def constant(): return constant
+"""
+
+
+@pytest.mark.parametrize(
+    ("source", "fixtures", "is_affected"),
+    [
+        ("from tests.helpers import varying as keys\ndef test(): keys()", [], True),
+        ("from tests.helpers import constant, varying\ndef test(): constant()", [], False),
+        ("from tests import helpers\ndef test(): helpers.varying()", [], True),
+        ("from tests.helpers import KEYS\npytestmark = mark(KEYS)\ndef test(): ...", [], True),
+        ("def test():\n from tests.search import SEARCH\n SEARCH.seed", [], True),
+        ("from hypothesis import given\n@given()\ndef test(): ...", [], True),
+        ("import random\ndef test(): random.random()", [], True),
+        ("import random\ndef test(): random.Random(1)", [], False),
+        ("from dynamo.client import Client\ndef test(): Client()", [], True),
+        ("def test(): ...", ["varying"], True),
+        ("def test(): ...", ["constant"], False),
+    ],
+)
+def test_extended_follows_helpers_fixtures_and_seeds(tmp_path, source, fixtures, is_affected):
+    path = tmp_path / "tests/unit/test_example.py"
+    path.parent.mkdir(parents=True)
+    path.write_text(source)
+    path.with_name("conftest.py").write_text(HELPERS)
+    (tmp_path / "tests/helpers.py").write_text(HELPERS)
+    assert ThoroughDependencies(tmp_path).affects_test(path, "test", fixtures) == is_affected
 
 
 @pytest.mark.parametrize("count", [1, 9, 30])
