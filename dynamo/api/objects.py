@@ -2,7 +2,7 @@
 
 Arguments that all requests have:
 
-    asked        the parts of the quorum that the client chose; the bucket gives the others
+    options      the parts of the quorum that the client chose; the bucket gives the others
     scope        the timeout, with any trace (`new_trace`) and session (`decode_session_token`)
 
 A write takes an `attempt` if it is retryable. The caller checks that its bucket supports retries
@@ -58,7 +58,7 @@ NO_VALUE_FOUND: Final = (
     f"{WarningCode.NO_VALUE_FOUND}: some nodes did not respond, so a tombstone was stored in"
     " case they have a value"
 )
-"""The warning for a precautionary delete. Clients match on its first word."""
+"""The warning for a precautionary delete. Clients match on its code."""
 
 REDUCED_DURABILITY: Final = (
     f"{WarningCode.REDUCED_DURABILITY}: the write met its w, but fewer than a majority of"
@@ -505,15 +505,16 @@ class ObjectService:
         if attempt is not None and self._needs_record(attempt, properties):
             delete = partial(self.delete, key, context, options, condition=condition)
             return await self._retry_if_recorded(delete, key, attempt, options, scope)
-        is_decided = properties.consistent
+        # An update lets the key's coordinator check the condition and delete in one step.
+        is_update = properties.consistent
         alias = None if attempt is None or properties.consistent else attempt.alias
-        if condition is not None and not is_decided:
-            is_decided = self.serializes_conditions and not is_context_of_other_key(context, key)
-            if scope.session is not None or not is_decided:
+        if condition is not None and not is_update:
+            is_update = self.serializes_conditions and not is_context_of_other_key(context, key)
+            if scope.session is not None or not is_update:
                 scope, _ = await self._check_by_read(
-                    key, condition, options, scope, attempt if is_decided else None
+                    key, condition, options, scope, attempt if is_update else None
                 )
-        if is_decided:
+        if is_update:
             now_ms = self._node.wall_ms()
             tombstone = Value(body=b"", content_type="", modified_at_ms=now_ms, deleted=True)
             encoded = encode_value(tombstone, policy=properties.conflicts, alias=alias)

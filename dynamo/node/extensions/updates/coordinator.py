@@ -273,6 +273,7 @@ class DataTypeCoordinator(Coordinator):
                 seen = state.version_vector()
         else:
             deletion.found.has_target = True
+            # The key is not read, so assume that it holds a data type if its bucket allows one.
             if conflicts is Conflicts.SIBLINGS and self._view.level >= Feature.DATA_TYPES.level:
                 seen = await self._put_steps.expand_context(encoded, context, write, deadline_s)
         deletion.found.has_seen_dots = bool(seen)
@@ -302,6 +303,7 @@ class DataTypeCoordinator(Coordinator):
             case DeleteAction.UPDATE_OR_TOMBSTONE:
                 if (result := await self._try_delete_update(deletion, seen)) is not None:
                     return result
+        # The action is TOMBSTONE, or the update had no effect. None selects a plain tombstone.
         tombstone = encode_version(DatatypeVersion(seen), self._ctx.wall_ms()) if seen else None
         putting = steps.make_put(self, deletion, tombstone)
         self.late_attempts.admit(putting, attempt)
