@@ -142,7 +142,7 @@ class DatatypeHandlers:
             reply = self._json_reply(made, kind, found, parameters)
         else:
             reply = HttpReply(204, CHANGED.head + ttl_header_line(found.left_ms))
-        reply = report_replication(request, reply, found.replication, with_header=bool(target.key))
+        reply = report_replication(request, reply, found.replication)
         if target.key:
             return reply
         return reply._replace(status=201, head=f"Location: {object_path(made)}\r\n{reply.head}")

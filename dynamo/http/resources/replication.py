@@ -7,11 +7,11 @@ from dynamo.http.request import HttpRequest
 
 
 def report_replication(
-    request: HttpRequest, reply: HttpReply, replication: Replication, *, with_header: bool = True
+    request: HttpRequest, reply: HttpReply, replication: Replication
 ) -> HttpReply:
     """Add any durability warning to `request`, and return `reply` with any stand-in header."""
     if replication.is_less_durable:
         request.warnings += (REDUCED_DURABILITY,)
-    if replication.is_from_stand_ins and with_header:
+    if replication.is_from_stand_ins:
         return with_stand_in_header(reply)
     return reply

@@ -39,6 +39,7 @@ async def python_client(node):
         (("PUT", "/types/multi/buckets/b/keys/k", IF_ABSENT, b"x"), 204),
         (("POST", "/types/sets/buckets/b/datatypes/k", JSON, b'{"remove":"x"}'), 412),
         (("POST", "/types/counters/buckets/b/datatypes/k?returnbody=true", JSON, b"1"), 200),
+        (("POST", "/types/counters/buckets/b/datatypes", JSON, b"1"), 201),
         (("GET", "/buckets/b/count"), 200),
         (("GET", "/buckets/b/keys?keys=true&prefix=k"), 200),
         (("GET", "/buckets?buckets=true"), 200),
