@@ -247,9 +247,8 @@ class DatatypeService:
             found = await self.read(
                 key, options, RequestScope(scope.timeout_s, session=scope.session)
             )
-            replication = Replication(
-                is_from_stand_ins=found.replication.is_from_stand_ins,
-                is_less_durable=replication.is_less_durable,
+            replication = request.replication(
+                is_read_from_stand_ins=found.replication.is_from_stand_ins
             )
             return found._replace(replication=replication)
         except DynamoError as error:

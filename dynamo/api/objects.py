@@ -522,9 +522,11 @@ class ObjectService:
             operation = with_attempt(operation, attempt, tombstone)
             request = self._object_requests.update(key, operation, read, write, scope, attempt)
             result = await request
-            replication = Replication(
-                is_from_stand_ins=result.is_from_stand_ins, is_less_durable=request.is_less_durable
-            )
+            replication = request.replication(is_read_from_stand_ins=result.is_from_stand_ins)
+            if not result.existed:  # clients raise an error for a 404 that no primary confirmed
+                replication = structs.replace(
+                    replication, is_from_stand_ins=result.is_from_stand_ins
+                )
             return DeleteResult(result.existed, replication)
         # The context was read from another key, so delete nothing. In a bucket without siblings, a
         # tombstone would still win against the key's value.

@@ -10,7 +10,8 @@ class Replication(Struct, frozen=True, kw_only=True):
 
     Attributes:
         is_from_stand_ins: no primary took part in its read or in its write, so the primaries may
-            hold other values. A touch reports this only for its read.
+            hold other values. A touch or conditional delete that finds no value reports this only
+            for its read, because clients raise an error if no primary confirmed the absence.
         is_less_durable: fewer disks have stored its write than the built-in `dw` waits for.
     """
 

@@ -215,7 +215,7 @@ class DataTypeCoordinator(Coordinator):
                 updating = self.update(key, update, read, write, scope)
                 _, [result], _ = await updating
                 if result.refusal is None:
-                    return TouchResult(bool(result.number), _touch_replication(reading, updating))
+                    return _touch_result(reading, updating, was_there=bool(result.number))
             marker = make_touch_marker(expires_at_ms)
             try:
                 scope = scope.with_timeout(deadline_s - self._clock_s())
@@ -230,7 +230,7 @@ class DataTypeCoordinator(Coordinator):
             else:  # the values may have been deleted or have expired since the read
                 values = [value for _, value in visible_values(state, conflicts)]
                 is_set = any(not v.deleted and v.expires_at_ms == expires_at_ms for v in values)
-                return TouchResult(is_set, _touch_replication(reading, putting))
+                return _touch_result(reading, putting, was_there=is_set)
 
     async def delete(
         self,
@@ -336,10 +336,14 @@ class DataTypeCoordinator(Coordinator):
         return deletion.result(updating) if result.refusal is None else None
 
 
-def _touch_replication(reading: AnyKeyRequest, written: AnyWriteRequest) -> Replication:
-    return Replication(
-        is_from_stand_ins=not reading.primaries, is_less_durable=written.is_less_durable
+def _touch_result(
+    reading: AnyKeyRequest, written: AnyWriteRequest, *, was_there: bool
+) -> TouchResult:
+    is_from_stand_ins = not reading.primaries or (was_there and written.is_at_stand_ins_only)
+    replication = Replication(
+        is_from_stand_ins=is_from_stand_ins, is_less_durable=written.is_less_durable
     )
+    return TouchResult(was_there, replication)
 
 
 def _applied_update(request: AnyUpdateRequest) -> AppliedUpdate:
