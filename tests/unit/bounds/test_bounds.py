@@ -91,7 +91,7 @@ async def redis_costs(commands, size_bytes, settings, only=None):
                 sent = redis_requests.in_database(database, request)
                 end = None if command.name == "quit" else redis_requests.END
                 if command.name == "quit":
-                    sent += redis_requests.encoded("QUIT")
+                    sent += redis_requests.encode_command("QUIT")
                 cost = await cost_of(exchange(at.server.port, sent, end))
                 assert cost.answer.startswith(b"+OK"), (command.name, name)
                 costs[command.name, name] = cost
@@ -146,6 +146,6 @@ async def test_costliest_routes_stay_within_bounds_at_full_size():
 
 async def test_multi_key_command_yields_to_event_loop():
     async with front_end() as at:
-        request = redis_requests.in_database(0, redis_requests.encoded("MGET", *range(2000)))
+        request = redis_requests.in_database(0, redis_requests.encode_command("MGET", *range(2000)))
         cost = await cost_of(exchange(at.server.port, request, redis_requests.END))
         assert cost.turn_calls < 120_000
