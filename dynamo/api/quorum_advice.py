@@ -36,7 +36,7 @@ def weaker_quorums(
 ) -> dict[str, int]:
     """The parameters to override; empty if none are known to work.
 
-    If the key's name is empty, the advice holds for every key of its bucket.
+    If the key's name is empty, the advice applies to every key in its bucket.
 
     Raises:
         QuorumTooLarge: one of the bucket's own quorums exceeds N.

@@ -63,7 +63,7 @@ def check_minority_fails(trial: Trial) -> RuleOutcome:
         and partition.contains(request.returned_s)
     ]
     breaches = [
-        Breach(f"{request.label} succeeded with only one primary in reach", (request.index,))
+        Breach(f"{request.label} succeeded with only one reachable primary", (request.index,))
         for request in requests
         if request.is_answered
     ]
