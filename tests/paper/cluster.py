@@ -48,18 +48,23 @@ OPTIONS = WorldOptions(
 )
 
 
-def on_cluster(scenario):
-    """Turn a coroutine function into a test. Its first argument is a new `Cluster`."""
+def on_cluster(scenario, *, options=OPTIONS, prepare=None):
+    """Turn a coroutine function into a test. Its first argument is a new `Cluster`.
+
+    `prepare` is called with the world before the nodes start.
+    """
 
     @wraps(scenario)
     def test(**parameters):
         async def run(world):
+            if prepare is not None:
+                prepare(world)
             cluster = Cluster(world)
             with cluster.intercept_messages():
                 await cluster.start()
                 await scenario(cluster, **parameters)
 
-        in_world(1, OPTIONS, run)
+        in_world(1, options, run)
 
     _, *parameters = inspect.signature(scenario).parameters.values()
     test.__signature__ = inspect.Signature(parameters)
@@ -119,7 +124,7 @@ class Cluster:
         self.reject(set(self.names) - set(nodes), WRITES, NotReady)
         assert (await self.put(nodes[0], value, key, w=len(nodes), dw=1)).status == 204
         await asyncio.sleep(0.02)
-        self._rejections.clear()
+        self.stop_rejecting()
         self.transcript.clear()
 
     def stored(self, key="k"):
@@ -167,6 +172,9 @@ class Cluster:
     def reject(self, nodes, message_types, error_type):
         """Fail these messages to the nodes, instead of delivering them."""
         self._rejections.update(dict.fromkeys(product(nodes, message_types), error_type))
+
+    def stop_rejecting(self):
+        self._rejections.clear()
 
     def _links(self, side, other_side):
         for near, far in product(side, other_side):

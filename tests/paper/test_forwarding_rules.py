@@ -1,11 +1,31 @@
 """Forwarding (Dynamo §4.5) keeps a write's meaning, and applies the write at most once."""
 
 import asyncio
+from functools import partial
+from unittest.mock import patch
 
+from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.world import until
+from dynamo.core.cluster.ring import PreferenceList, Route, Slot
 from dynamo.errors import NotReady, PeerLost, StaleEpoch
+from dynamo.node.requests.writes.forwarder import primaries_before_me
+from dynamo.node.requests.writes.put import PutSteps
+from dynamo.process.ticks import FREEZE_S_MIN
 from tests.paper.cluster import FORWARDS, SIBLINGS, WRITES, context_of, on_cluster
 from tests.simulation.support.checks import Outcome
+
+on_cluster_with_freeze_guard = partial(on_cluster, prepare=serve_clients)
+
+
+def test_write_is_offered_only_to_earlier_primaries_with_a_complete_copy():
+    preference = PreferenceList(
+        primaries=("A", "B", "C", "new"), newcomers=("new",), stand_ins=("D", "E"), slots=()
+    )
+    route = Route((Slot("D", "A"), Slot("B"), Slot("C"), Slot("new")), preference, epoch=1)
+    assert primaries_before_me("B", route) == []
+    assert primaries_before_me("C", route) == ["B"]
+    for node in ("D", "E", "new"):
+        assert primaries_before_me(node, route) == ["B", "C"]
 
 
 @on_cluster
@@ -93,3 +113,39 @@ async def test_write_that_timed_out_at_a_paused_coordinator_cannot_replace_a_new
     assert (await cluster.put("B", "new")).status == 204
     await asyncio.sleep(1)
     assert (await cluster.get("B", r=3)).body == b"new"
+
+
+@on_cluster_with_freeze_guard
+async def test_write_that_failed_while_its_coordinator_was_frozen_is_not_applied(cluster):
+    receive = PutSteps.from_message
+
+    def receive_and_freeze(*arguments):
+        cluster.world.pause(cluster.names["A"])
+        return receive(*arguments)
+
+    with patch.object(PutSteps, "from_message", receive_and_freeze):
+        write = asyncio.create_task(cluster.put("E", "old", timeout=5000))
+        await asyncio.sleep(0.02)
+    cluster.world.network.reset(cluster.names["E"], cluster.names["A"])
+    assert (await write).outcome is Outcome.UNKNOWN
+    assert (await cluster.put("B", "new")).status == 204
+    await asyncio.sleep(FREEZE_S_MIN)
+    cluster.world.resume(cluster.names["A"])
+    await asyncio.sleep(0.1)
+    assert (await cluster.get("B", pr=3)).body == b"new"
+    assert "A -> B  write k" not in cluster.transcript
+
+
+@on_cluster
+async def test_only_reads_give_up_on_a_coordinator_that_stalls_after_receiving_them(cluster):
+    await cluster.put("A", "v", "consistent/k")
+    cluster.delay("A", "BC", 0.005)
+    paths = [{"trace": False}, {"trace": True}]
+    writes = asyncio.gather(*(cluster.put("E", "v", SIBLINGS, **path) for path in paths))
+    reads = asyncio.gather(
+        *(cluster.get("E", "consistent/k", timeout=800, **path) for path in paths)
+    )
+    await asyncio.sleep(0.005)
+    cluster.pause("A", for_s=0.9)
+    assert [reply.status for reply in await reads] == [200, 200]
+    assert [reply.status for reply in await writes] == [204, 204]

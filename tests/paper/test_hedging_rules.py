@@ -96,3 +96,20 @@ async def test_paxos_write_is_not_relayed_without_its_ballot(cluster):
     cluster.delay("A", "BC", 0.2)
     assert (await cluster.put("A", "v", "consistent/k", trace=True)).status == 204
     assert not any("relay" in line for line in cluster.transcript)
+
+
+@on_cluster
+async def test_strict_create_does_not_bypass_its_stalled_coordinator(cluster):
+    cluster.pause("A", for_s=0.4)
+    assert (await cluster.put("E", "v", headers=CREATE, sloppy_quorum=False)).status == 204
+    assert {line[0] for line in cluster.transcript if "write" in line} == {"A"}
+
+
+@on_cluster
+async def test_create_does_not_read_from_stand_ins_instead_of_stalled_primaries(cluster):
+    keys = {"A": "siblings/local", "E": "siblings/forwarded"}
+    for key in keys.values():
+        await cluster.store_only_on("BC", "old", key)
+    cluster.pause("BC", for_s=0.9)
+    creates = [cluster.put(node, "new", key, headers=CREATE) for node, key in keys.items()]
+    assert [reply.status for reply in await asyncio.gather(*creates)] == [412, 412]

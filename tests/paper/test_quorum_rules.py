@@ -3,7 +3,7 @@
 import asyncio
 
 from chaos.simulation.world import until
-from dynamo.errors import NotReady, PeerLost
+from dynamo.errors import BadRequest, NotReady, PeerLost, StaleEpoch
 from tests.paper.cluster import READS, SIBLINGS, WRITES, context_of, on_cluster
 from tests.simulation.support.checks import Outcome
 
@@ -141,3 +141,19 @@ async def test_consistent_key_is_served_only_by_a_majority(cluster):
     assert (await cluster.put("B", "new", key, headers=context_of(old))).status == 204
     assert (await cluster.put("C", "stale", key, headers=context_of(old))).status == 412
     assert (await cluster.get("A", key, timeout=300)).status == 503
+
+
+@on_cluster
+async def test_write_at_a_stand_in_fails_definitely_only_if_it_can_never_appear(cluster):
+    await cluster.crash("ABC")
+    cluster.reject("DE", WRITES, BadRequest)
+    for key in ("k", SIBLINGS):
+        assert (await cluster.put("D", "rejected", key)).outcome is Outcome.FAILED
+    cluster.stop_rejecting()
+    await cluster.put("D", "next", SIBLINGS)
+    assert (await cluster.get("D", SIBLINGS)).body == b"next"
+
+    for key, error_type in (("refused", BadRequest), ("moved", StaleEpoch)):
+        cluster.reject("E", WRITES, error_type)
+        assert (await cluster.put("D", "partial", key, timeout=200)).outcome is Outcome.UNKNOWN
+        assert (await cluster.get("D", key)).body == b"partial"
