@@ -157,3 +157,12 @@ async def test_write_at_a_stand_in_fails_definitely_only_if_it_can_never_appear(
         cluster.reject("E", WRITES, error_type)
         assert (await cluster.put("D", "partial", key, timeout=200)).outcome is Outcome.UNKNOWN
         assert (await cluster.get("D", key)).body == b"partial"
+
+
+@on_cluster
+async def test_empty_stand_in_does_not_outvote_a_slower_primary(cluster):
+    await cluster.store_only_on("BC", "v", SIBLINGS)
+    await cluster.crash("C")
+    cluster.delay("A", "B", 0.03)
+    reads = [cluster.get("A", SIBLINGS, trace=trace) for trace in (False, True)]
+    assert [reply.status for reply in await asyncio.gather(*reads)] == [200, 200]
