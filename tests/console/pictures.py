@@ -3,7 +3,7 @@
     python -m tests.console.pictures DIRECTORY [--minutes 4]
 
 Five real nodes get traffic, and n2 is killed. Thirty nodes are canned answers. The picture in the
-README is `5-down-overview-1440-light.png`.
+manual is `5-down-overview-1440-light.png`.
 """
 
 import argparse
