@@ -78,7 +78,10 @@ def test_template_result_fits_one_screen_in_ascii_locale():
     lines = done.stdout.splitlines()
     assert len(lines) <= 40
     assert max(map(len, lines)) <= 80
-    assert re.search("failed requests +stale reads +lost writes", done.stdout)
+    heading = (
+        r"failed requests +stale reads +lost\nmode +side +during +after +during +after +writes"
+    )
+    assert re.search(heading, done.stdout)
     assert "Sides: A = n1, n2; B = n3, n4, n5." in lines
     assert "?" not in done.stdout
 
