@@ -37,19 +37,19 @@ class LargeReadLimiter:
     """Remembers the keys of large values, and limits the reads of them."""
 
     def __init__(self) -> None:
-        self._keys: OrderedDict[Key, None] = OrderedDict()
+        self.sizes: OrderedDict[Key, int] = OrderedDict()
         self._semaphore = asyncio.Semaphore(AT_ONCE_MAX)
 
     def is_known_large(self, key: Key) -> bool:
         """Whether the value of a key was large when it was last read or stored here."""
-        return bool(self._keys) and key in self._keys
+        return bool(self.sizes) and key in self.sizes
 
-    def remember_large(self, key: Key) -> None:
+    def remember_large(self, key: Key, size_bytes: int = VALUE_BYTES) -> None:
         """Remember that a key's value is large. Beyond `_KEYS_MAX`, the oldest key is forgotten."""
-        self._keys[key] = None
-        self._keys.move_to_end(key)
-        if len(self._keys) > _KEYS_MAX:
-            self._keys.popitem(last=False)
+        self.sizes[key] = size_bytes
+        self.sizes.move_to_end(key)
+        if len(self.sizes) > _KEYS_MAX:
+            self.sizes.popitem(last=False)
 
     async def run_limited(self, read: KeyRequest[_T]) -> _T:
         """Await a read once fewer than `AT_ONCE_MAX` large values are being read.

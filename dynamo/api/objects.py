@@ -107,6 +107,11 @@ class ObjectService:
         """Whether the feature level lets one node decide all conditional writes of a key."""
         return self._node.view.level >= Feature.CONDITIONS_AT_ONE_NODE.level
 
+    def expected_size_bytes(self, key: Key) -> int:
+        """The probable size of a key's values; 0 unless they are known to be large."""
+        sizes = self._large_reads.sizes
+        return sizes.get(key, 0) if sizes else 0
+
     def new_trace(self) -> Trace:
         """A record of what the replicas answer, from which a receipt is made."""
         return Trace(self._stopwatch_s, self._node.stragglers)
@@ -191,7 +196,7 @@ class ObjectService:
         if request.size_bytes > VALUE_BYTES and any(
             len(v.body) > VALUE_BYTES for _, v in view.values
         ):
-            self._large_reads.remember_large(request.key)
+            self._large_reads.remember_large(request.key, request.size_bytes)
         if view.exists:
             self._counters.read_hits += 1
         else:
@@ -218,7 +223,7 @@ class ObjectService:
             else request.query_results.found
         )
         if request.size_bytes > VALUE_BYTES and len(values[0].body) > VALUE_BYTES:
-            self._large_reads.remember_large(request.key)
+            self._large_reads.remember_large(request.key, request.size_bytes)
         if content is not None:
             self._counters.read_hits += 1
         else:
@@ -315,7 +320,7 @@ class ObjectService:
                 f"object size must be at most {self._bytes_max} bytes, got {size_bytes}"
             )
         if len(value.body) > VALUE_BYTES:
-            self._large_reads.remember_large(key)
+            self._large_reads.remember_large(key, size_bytes)
         if (at_ms := expires_at_ms(self._node, properties, options)) is not None:
             value = replace(value, expires_at_ms=at_ms)
         compress = properties.compression and self._node.view.level >= Feature.COMPRESSION.level

@@ -6,8 +6,7 @@ without a task, and calls `render_finished_request` when it ends.
 """
 
 import logging
-from collections.abc import Awaitable, Callable, Sequence
-from functools import partial
+from collections.abc import Awaitable, Sequence
 
 from dynamo.api.api import Api
 from dynamo.api.large_answers import LARGE_BYTES
@@ -32,6 +31,7 @@ from dynamo.http.failures import (
     without_auth_challenge,
 )
 from dynamo.http.flow.compression import Compressor
+from dynamo.http.flow.large_responses import LargeResponses
 from dynamo.http.negotiation import accepts_gzip
 from dynamo.http.paths import is_data_path
 from dynamo.http.pending import PendingReply
@@ -46,9 +46,6 @@ log = logging.getLogger(__name__)
 AT_ONCE_BYTES_MAX = 16 * 1024
 """An answer up to this size fits an empty write buffer, so it is sent without waiting."""
 
-OnSent = Callable[[], None]
-"""Called once an answer is sent, or never will be."""
-
 
 class Dispatcher:
     """Answers requests to one node.
@@ -56,7 +53,6 @@ class Dispatcher:
     Attributes:
         admission: how many requests may be in flight.
         freezes: identifies the writes that waited while this process was frozen.
-        large_answers: how many bytes of large answers may be in memory.
         metrics: what the HTTP interface counts.
         cors: which answers the pages of other sites may read.
     """
@@ -70,7 +66,6 @@ class Dispatcher:
         """
         self.admission = api.admission
         self.freezes = api.freezes
-        self.large_answers = api.large_answers
         self.new_client_source = api.new_client_source
         self.has_logins = api.logins.applies_to(())
         self._api = api
@@ -84,6 +79,7 @@ class Dispatcher:
         self._router = Router(api, self.metrics)
         self.cors = self._router.cors
         self._compressor = Compressor()
+        self._large_responses = LargeResponses(api, self._compressor, self._router.reply)
         self._date_s = -1
         self._date_lines = ""
         self._refusals: dict[tuple[str, bool], HttpReply] = {}
@@ -136,7 +132,7 @@ class Dispatcher:
             Gauge(
                 "http_large_answers_bytes",
                 "bytes of large responses that clients have not read yet",
-                lambda: self.large_answers.reserved_bytes,
+                lambda: self._api.large_answers.reserved_bytes,
             ),
         )
 
@@ -193,77 +189,31 @@ class Dispatcher:
 
     async def await_reply(
         self, request: HttpRequest, handled: Awaitable[HttpReply | StreamedReply]
-    ) -> tuple[HttpReply | StreamedReply, OnSent | None]:
-        """Await the result of `call_handler`.
-
-        Returns the reply, and a callback for after it is sent.
-        """
+    ) -> HttpReply | StreamedReply:
+        """Await the result of `call_handler`, and return the reply to send."""
         try:
+            takes_gzip = request.derived[_takes_gzip]
             try:
                 reply = await handled
+                del handled  # the finished request may still reference a large value
+                if (
+                    type(reply) is HttpReply
+                    and len(reply.body) > LARGE_BYTES
+                    and request.method != "HEAD"
+                ):
+                    preparing = self._large_responses.prepare(request, reply, takes_gzip)
+                    del reply  # the body must be freed if the response has to wait for memory
+                    reply = await preparing
+                    takes_gzip = False
             except Exception as error:
                 reply = self._failure_reply(request, error)
-            del handled  # the finished request may still reference a large value
             if type(reply) is HttpReply and reply.status >= 500:
                 self._count_server_error(request, reply)
-            if (
-                type(reply) is HttpReply
-                and (size := len(reply.body)) > LARGE_BYTES
-                and request.method != "HEAD"
-            ):
-                if self.large_answers.reserve(size):
-                    return await self._large_answer(request, reply, size)
-                del reply  # free the body while waiting for memory; it is read again later
-                return await self._large_answer_later(request, size)
-            if request.derived[_takes_gzip]:
+            if takes_gzip:
                 reply = await self._compressor.compress_reply(reply)
-            return reply, None
+            return reply
         finally:
             self.admission.count_ended()
-
-    async def _large_answer(
-        self, request: HttpRequest, reply: HttpReply | StreamedReply, size: int
-    ) -> tuple[HttpReply | StreamedReply, OnSent | None]:
-        """Return a large answer, gzipped if accepted, and a callback that releases its memory.
-
-        Of the `size` bytes reserved for it, those that compression saves are released at once.
-        """
-        try:
-            if request.derived[_takes_gzip]:
-                reply = await self._compressor.compress_reply(reply)
-        except BaseException:
-            self.large_answers.release(size)
-            raise
-        sent_bytes = len(reply.body) if type(reply) is HttpReply else 0
-        self.large_answers.release(size - sent_bytes)
-        return reply, partial(self.large_answers.release, sent_bytes)
-
-    async def _large_answer_later(
-        self, request: HttpRequest, size: int
-    ) -> tuple[HttpReply | StreamedReply, OnSent | None]:
-        """Wait until `size` bytes of answer memory are free, then run the read again.
-
-        A write cannot be repeated, so it gets an overload error with an unknown outcome.
-        """
-        try:
-            if request.method in WRITING:
-                raise self.large_answers.overload_error(definite=False)
-            await self.large_answers.wait_to_reserve(size)
-        except Overloaded as error:
-            return self.counted_error_reply(error, request.method), None
-        try:
-            reply = await self._router.reply(request)
-            if type(reply) is HttpReply and len(reply.body) > size:
-                self.large_answers.grow_reservation(size, len(reply.body))
-                size = len(reply.body)
-        except Exception as error:
-            reply = self._failure_reply(request, error)
-            if reply.status >= 500:
-                self._count_server_error(request, reply)
-        except BaseException:
-            self.large_answers.release(size)
-            raise
-        return await self._large_answer(request, reply, size)
 
     def counted_error_reply(self, error: Exception, method: str) -> HttpReply:
         """Like `error_reply`, for an error outside a handler. A 5xx counts as a server error."""

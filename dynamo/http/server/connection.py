@@ -19,7 +19,7 @@ from typing import Final, cast
 from dynamo.api.client_source import ClientSource
 from dynamo.api.logins import ConnectionOrigin, origin_of
 from dynamo.core.support.error_codes import ErrorCode
-from dynamo.errors import NotReady, OutcomeUnknown, RequestError
+from dynamo.errors import DeadlineExceeded, NotReady, OutcomeUnknown, RequestError
 from dynamo.http.credentials import credentials_in
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.failures import WRITING, reply_for_error
@@ -107,6 +107,7 @@ class HttpConnection(asyncio.Protocol):
         self._descriptor = -1 if socket is None else socket.fileno()
         self._origin = origin_of(transport)
         self._source = self._dispatcher.new_client_source("http", self._origin.host)
+        self._source.check_write = self._check_delayed_write
         self._sender = ReplySender(self._transport, self._source.record_failure)
         self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
         self._freezes.add(self, transport)
@@ -147,6 +148,7 @@ class HttpConnection(asyncio.Protocol):
         self._timer.cancel()
         self._reader.close()
         self._cancel_request()
+        self._source.check_write = None  # breaks the reference cycle
         self._freezes.remove(self)
         self._clients.remove(self)
 
@@ -269,6 +271,17 @@ class HttpConnection(asyncio.Protocol):
         else:
             self._wake_task()
 
+    def _check_delayed_write(self) -> None:
+        """Raise an error if the current request, which has had to wait, must no longer write."""
+        self._freezes.check()  # after a freeze, this answers and cancels the request
+        if self._descriptor >= 0 and is_reset(self._descriptor):
+            self.abort()
+        request = self._unanswered_request
+        if request is None or self._transport.is_closing():
+            raise DeadlineExceeded(definite=True)
+        if request.deadline is not None:
+            request.deadline.check()
+
     def _on_done(self, _key_request: object) -> None:
         request = self._admitted_request
         ended = self._pending_reply.pop()
@@ -302,11 +315,9 @@ class HttpConnection(asyncio.Protocol):
         self._source.bind_to_task()
         sender = self._sender
         while (request := self._admitted_request) is not None:
-            self._admitted_request = on_sent = None
+            self._admitted_request = None
             try:
-                reply, on_sent = await self._dispatcher.await_reply(
-                    request, self._pending_reply.pop()
-                )
+                reply = await self._dispatcher.await_reply(request, self._pending_reply.pop())
                 if not isinstance(reply, HttpReply):
                     await self._send_stream(request, reply)
                 elif self._origin.is_encrypted and len(reply.body) > TLS_PIECE_BYTES:
@@ -324,8 +335,8 @@ class HttpConnection(asyncio.Protocol):
                 self._is_ending = True
                 raise
             finally:
-                if on_sent is not None:
-                    on_sent()
+                if self._source.release_memory is not None:
+                    self._source.end_request()
                 self._is_busy = False
                 self._finish(request)
             del request

@@ -31,7 +31,7 @@ def _deadlines(monkeypatch):
 async def holding(*, room_for):
     """A server with a large value, and room for so many answers with it."""
     async with running(object_bytes_max=2**25) as node, serving(node) as server:
-        server.dispatcher.large_answers = LargeAnswerBudget(room_for * len(BODY))
+        server.dispatcher._api.large_answers = LargeAnswerBudget(room_for * len(BODY))
         async with connected(server) as client:
             await client.put(K, BODY)
             await client.put(f"{K}small", b"small")
@@ -48,7 +48,7 @@ def deaf(server, head=""):
 
 def reserved(server):
     """Bytes of large answers."""
-    return server.dispatcher.large_answers.reserved_bytes
+    return server.dispatcher._api.large_answers.reserved_bytes
 
 
 def in_line(server):
@@ -163,7 +163,7 @@ async def test_idle_connection_does_not_retain_last_response():
 @pytest.mark.parametrize(("others_bytes", "status"), [(0, 200), (50_000, 503)])
 async def test_reservation_uses_new_size_if_value_grows_while_waiting(node, others_bytes, status):
     async with serving(node) as server, connected(server) as client, connected(server) as writer:
-        room = server.dispatcher.large_answers = LargeAnswerBudget(200_000)
+        room = server.dispatcher._api.large_answers = LargeAnswerBudget(200_000)
         await writer.put(K, bytes(100_000))
         assert room.reserve(150_000)
         answer = asyncio.create_task(client.get(K))
