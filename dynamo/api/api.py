@@ -35,6 +35,7 @@ from dynamo.api.scripts import ScriptStore
 from dynamo.api.users import UserAdmin
 from dynamo.core.reports.traffic_rankings import ClientProtocol
 from dynamo.node.node import Node
+from dynamo.node.work_budget import WorkShare as WorkShare
 from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.tls.certificates import NodeCertificates
 
@@ -71,6 +72,7 @@ class Api:
         memory_bytes_max: the most memory for values that clients are sending. Large answers may
             take as much again.
         large_answers: limits the memory of large answers that clients have not read yet.
+        work_budget: limits the long computations of each event loop iteration.
         config: the node's settings.
         cluster_name: as in the settings.
         tls: returns the TLS context for the `Listener` of each front end; None without TLS.
@@ -104,6 +106,7 @@ class Api:
         self.random_bits = node.rng.getrandbits
         self.cluster_ms = node.cluster_ms
         self.stopwatch_s = node.stopwatch_s
+        self.work_budget = node.ctx.work_budget
         self.buckets = BucketService(node)
         self.queries = QueryService(node, self.buckets)
         self.admission = AdmissionControl(
@@ -116,7 +119,9 @@ class Api:
         )
         node.statistics.add(self.freezes.metrics())
         grace_s = min(config.primary_grace_s, config.replica_timeout_s)
-        self.keys = keys = MultiKeyRunner(self.admission, node.stopwatch_s, grace_s)
+        self.keys = keys = MultiKeyRunner(
+            self.admission, node.stopwatch_s, grace_s, self.work_budget
+        )
         self.objects = ObjectService(node, self.buckets)
         self.retries = RetryService(node, self.buckets)
         self.bulk = BulkRequests(self.objects, self.buckets, keys)

@@ -7,7 +7,6 @@ from typing import Final, cast
 
 from msgspec.structs import replace
 
-from dynamo.api.work_budget import WorkBudget
 from dynamo.core.buckets.property_rules import with_type_defaults
 from dynamo.core.cluster.features import Feature
 from dynamo.core.dumps.buckets import bucket_entries_of, plan_restore
@@ -151,7 +150,7 @@ class DumpService:
         """
         with self._limit_concurrency():
             states = []
-            work_counter = WorkBudget()
+            work_counter = self._node.ctx.work_budget.new_share()
             checked = iter_validated_states(given.keys, given.states, self._view.level)
             for state, encoded in zip(checked, given.states, strict=True):
                 states.append(state)

@@ -16,13 +16,13 @@ from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from dynamo.api.admission import AdmissionControl
 from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
-from dynamo.api.work_budget import WorkBudget
 from dynamo.core.quorums.grace import latest_grace_start_s
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import DeadlineExceeded, DynamoError, Overloaded
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.requests.key_request import KeyRequest as KeyRequest
 from dynamo.node.requests.sources import TASK_SOURCE
+from dynamo.node.work_budget import WorkBudget, WorkShare
 
 _T = TypeVar("_T")
 
@@ -54,11 +54,16 @@ class MultiKeyRunner:
     """Runs the multi-key requests of all front ends, under admission control."""
 
     def __init__(
-        self, admission: AdmissionControl, stopwatch_s: Callable[[], float], grace_s: float
+        self,
+        admission: AdmissionControl,
+        stopwatch_s: Callable[[], float],
+        grace_s: float,
+        work_budget: WorkBudget,
     ) -> None:
         self._admission = admission
         self._stopwatch_s = stopwatch_s
         self._grace_s = grace_s
+        self._work_budget = work_budget
 
     def grace_start_s(self, key_count: int, timeout_s: float) -> float:
         """The `KeyRequest.first_step_began_s` for the keys of a request that begins now."""
@@ -102,7 +107,8 @@ class MultiKeyRunner:
         if admission.in_flight - admitted >= admission.limit:
             raise Overloaded("this node has too many requests in flight")
         grace_start_s = self.grace_start_s(len(keys), timeout_s)
-        run = _MultiKeyRun(keys, work, is_read, order, join, timeout_s, grace_start_s)
+        share = self._work_budget.new_share()
+        run = _MultiKeyRun(keys, work, is_read, order, join, timeout_s, grace_start_s, share)
         left = len(keys)
         counted = 0
         try:
@@ -135,6 +141,7 @@ class _MultiKeyRun(Generic[_T]):
         join: Join | None,
         timeout_s: float,
         grace_start_s: float,
+        work_counter: WorkShare,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._work = work
@@ -147,7 +154,7 @@ class _MultiKeyRun(Generic[_T]):
         self._waiting_lanes: dict[int, list[int]] = {}
         self._deadline_s = self._loop.time() + timeout_s
         self._no_new_writes_s = max(timeout_s, 0) * _RESERVED_FRACTION
-        self._work_budget = WorkBudget()
+        self._work_counter = work_counter
         self._slow_read_slots = asyncio.Semaphore(_SLOW_READS_AT_ONCE_MAX)
         lanes: dict[Hashable, list[int]] = {}
         for at in reversed(range(len(keys))):
@@ -161,7 +168,7 @@ class _MultiKeyRun(Generic[_T]):
     async def step(self, at_once: int) -> int:
         """Start ready requests and collect results. Returns how many requests have ended."""
         count = 0
-        work_counter = self._work_budget
+        work_counter = self._work_counter
         while self._ready_lanes and len(self._running) < at_once and not work_counter.is_pause_due:
             work_counter.steps += _KEY_REQUEST_STEPS
             try:

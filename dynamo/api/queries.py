@@ -5,7 +5,6 @@ from contextlib import aclosing
 from typing import Final
 
 from dynamo.api.buckets import BucketService
-from dynamo.api.work_budget import WorkBudget
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Bucket
@@ -14,6 +13,7 @@ from dynamo.core.queries.rows import decode_row_term
 from dynamo.core.queries.term_patterns import TermPattern
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
+from dynamo.node.work_budget import WorkShare
 
 # Matching a row costs its bytes times the pattern's items. This much of that cost counts as one
 # step of the `WorkBudget`, about a microsecond.
@@ -23,15 +23,15 @@ _MATCHED_PER_STEP: Final = 128
 class IndexTermFilter:
     """Selects index terms by a regular expression, yielding to the event loop as it goes."""
 
-    def __init__(self, pattern: bytes) -> None:
+    def __init__(self, pattern: bytes, work_counter: WorkShare) -> None:
         """Raises `BadRequest` if the pattern is not valid, or too large."""
         self._pattern = TermPattern(pattern)
-        self._work_budget = WorkBudget()
+        self._work_counter = work_counter
 
     async def select(self, field: bytes, rows: list[bytes]) -> list[bytes]:
         """The rows in whose terms the pattern is found."""
         found = []
-        work_counter = self._work_budget
+        work_counter = self._work_counter
         for row in rows:
             if self._pattern.is_found_in(decode_row_term(field, row)):
                 found.append(row)
@@ -47,6 +47,7 @@ class QueryService:
     def __init__(self, node: Node, buckets: BucketService) -> None:
         self._view = node.view
         self._traffic = node.traffic
+        self._work_budget = node.ctx.work_budget
         self._key_lister = node.key_lister
         self._buckets = buckets
 
@@ -73,7 +74,9 @@ class QueryService:
         self._view.require_feature(Feature.QUERIES)
         properties = self._buckets.properties(*bucket)
         self._view.regions.check_bucket_is_served(query.bucket)
-        terms = None if term_regex is None else IndexTermFilter(term_regex)
+        terms = None
+        if term_regex is not None:
+            terms = IndexTermFilter(term_regex, self._work_budget.new_share())
         if terms and query.field.endswith(b"_int"):
             raise BadRequest("Can not use term regular expressions on integer queries")
         self._traffic.record_listing(bucket)

@@ -16,6 +16,7 @@ from dynamo.node.freezes import FreezeFence
 from dynamo.node.pacing import Pacer
 from dynamo.node.stats import Counters, Stats
 from dynamo.node.tasks import Tasks
+from dynamo.node.work_budget import WorkBudget
 from dynamo.settings.repair_switches import RepairSwitches
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 
@@ -36,6 +37,7 @@ class NodeContext:
         clock_s: the loop's clock, for deadlines and ages.
         tasks: owns the background tasks.
         pacer: limits the rate of background work.
+        work_budget: limits the long computations of each event loop iteration.
     """
 
     me: NodeId
@@ -54,6 +56,7 @@ class NodeContext:
     deadlines: Deadlines
     freezes: FreezeFence
     pacer: Pacer
+    work_budget: WorkBudget
 
     stats: Stats
     counters: Counters
@@ -96,6 +99,7 @@ def new_context(
             p99_s_max=config.foreground_p99_ms_max / 1000,
             wall_ms=wall_ms,
         ),
+        work_budget=WorkBudget(loop),
         stats=stats,
         counters=stats.counters,
     )

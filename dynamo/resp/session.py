@@ -240,6 +240,8 @@ class RedisSession:
         self._batch.clear()
         self._batch_bytes = 0
         self._refused = {}
+        if not self._parser.has_input:
+            client.work_counter.restart()
 
     def _count_error(self, at: int, reply: bytes) -> None:
         client = self._client

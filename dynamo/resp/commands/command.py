@@ -6,11 +6,10 @@ from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
 from dynamo.api.answer_memory import AnswerMemoryReservation
-from dynamo.api.api import Api
+from dynamo.api.api import Api, WorkShare
 from dynamo.api.databases import DATABASES
 from dynamo.api.logins import LOG_PAUSE_S, ConnectionOrigin, LoginCredentials
 from dynamo.api.pops import BlockedPop
-from dynamo.api.work_budget import WorkBudget
 from dynamo.core.commands.channels import Topic
 from dynamo.core.commands.command import Words
 from dynamo.core.commands.replies import Reply, ReplySequence
@@ -115,13 +114,16 @@ class RedisClient:
     is_node_stopping: bool = False
     waiter: BlockedPop | None = None
     on_wait: Callable[[], None] = lambda: None
-    work_counter: WorkBudget = field(default_factory=WorkBudget)
+    work_counter: WorkShare = field(init=False)
     subscriptions: dict[Topic, None] = field(default_factory=dict)
     outlet: SubscriberConnection | None = None
     mailbox: SubscriberBuffer | None = None
     published: int = 0
     has_failed_write: bool = False  # whether an earlier write of the current batch failed
     deliveries: list[asyncio.Event] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self.work_counter = self.api.work_budget.new_share()
 
     @property
     def is_in_subscriber_mode(self) -> bool:

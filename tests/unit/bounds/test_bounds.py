@@ -8,8 +8,9 @@ tried at full size, where one may take a minute.
 
 import pytest
 
-from dynamo.api import freezes, work_budget
+from dynamo.api import freezes
 from dynamo.core.datatypes import updates
+from dynamo.node import work_budget
 from dynamo.resp import connection, output, plans
 from dynamo.resp.commands.table import COMMANDS
 from tests.search import sized
@@ -57,6 +58,7 @@ def no_hurry(monkeypatch):
 def scaled_settings(monkeypatch, size_bytes):
     fraction = size_bytes / FULL_BYTES
     monkeypatch.setattr(work_budget, "TURN_STEPS", int(work_budget.TURN_STEPS * fraction))
+    monkeypatch.setattr(work_budget, "SLICE_STEPS", int(work_budget.SLICE_STEPS * fraction))
     monkeypatch.setattr(output, "REPLY_STEPS_MAX", int(output.REPLY_STEPS_MAX * fraction))
     monkeypatch.setattr(updates, "RANKED_MAX", int(updates.RANKED_MAX * fraction))
     return dict.fromkeys(("object_bytes_max", "queued_bytes_max"), int(50 * 2**20 * fraction))
