@@ -70,10 +70,10 @@ class AdmissionControl:
         self._burst_s_max = BURST_QUEUES * queue_s_max
         # How many requests the node can serve within `queue_s_max`.
         self._queue_length_max = min(IN_FLIGHT_MIN, in_flight_max)
-        self._peak_in_flight = 0  # most requests in flight since the last `update_limit`
+        self.peak_in_flight = 0  # most requests in flight since the last `update_limit`
         self._overloaded_s = 0.0
         self._late_s = 0.0  # moving average of the event loop's lag
-        self._finished_count = 0  # requests finished since the last `update_limit`
+        self.finished_count = 0  # requests finished since the last `update_limit`
         self._done_per_s = 0.0  # moving average of the throughput
         self._capacity_per_s = 0.0
 
@@ -95,22 +95,22 @@ class AdmissionControl:
     def count_started(self, requests: int = 1) -> None:
         """Count requests that were admitted."""
         self.in_flight += requests
-        if self.in_flight > self._peak_in_flight:
-            self._peak_in_flight = self.in_flight
+        if self.in_flight > self.peak_in_flight:
+            self.peak_in_flight = self.in_flight
             if self.on_request is not None:
                 self.on_request()
 
     def count_ended(self, requests: int = 1) -> None:
         """Count the end of admitted requests, whether they succeeded or not."""
         self.in_flight -= requests
-        self._finished_count += requests
+        self.finished_count += requests
 
     def update_limit(self, elapsed_s: float) -> None:
         """Recompute the limit. `elapsed_s` is the time since the last call, ideally `BEAT_S`."""
-        done = self._finished_count
-        self._finished_count = 0
-        peak = self._peak_in_flight
-        self._peak_in_flight = self.in_flight
+        done = self.finished_count
+        self.finished_count = 0
+        peak = self.peak_in_flight
+        self.peak_in_flight = self.in_flight
         if elapsed_s > STOOD_STILL_S:
             return
         late_s = min(max(elapsed_s - BEAT_S, 0.0), _LATE_S_MAX)

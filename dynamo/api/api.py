@@ -18,6 +18,8 @@ from dynamo.api.cluster import ClusterService
 from dynamo.api.databases import DatabaseService
 from dynamo.api.datatypes import DatatypeService
 from dynamo.api.dumps import DumpService
+from dynamo.api.fairness.gate import AdmissionGate
+from dynamo.api.fairness.scheduler import FairScheduler
 from dynamo.api.freezes import FreezeGuard
 from dynamo.api.keys import MultiKeyRunner
 from dynamo.api.large_answers import LargeAnswerBudget
@@ -68,6 +70,7 @@ class Api:
         users: changes users and their grants.
         logins: decides who may make a request.
         admission: how many requests may be in flight, at all front ends together.
+        gate: shares that capacity fairly between workloads.
         freezes: identifies the writes that waited while this process was frozen.
         memory_bytes_max: the most memory for values that clients are sending. Large answers may
             take as much again.
@@ -118,10 +121,10 @@ class Api:
             node.stopwatch_s, cpu_s, node.cluster.stragglers_s_max, node.ctx.freezes
         )
         node.statistics.add(self.freezes.metrics())
+        scheduler = FairScheduler(self.admission, is_fair=config.fair_admission)
+        self.gate = AdmissionGate(scheduler, self.freezes)
         grace_s = min(config.primary_grace_s, config.replica_timeout_s)
-        self.keys = keys = MultiKeyRunner(
-            self.admission, node.stopwatch_s, grace_s, self.work_budget
-        )
+        self.keys = keys = MultiKeyRunner(self.gate, node.stopwatch_s, grace_s, self.work_budget)
         self.objects = ObjectService(node, self.buckets)
         self.retries = RetryService(node, self.buckets)
         self.bulk = BulkRequests(self.objects, self.buckets, keys)
@@ -141,9 +144,9 @@ class Api:
             config.queued_bytes_max, _LARGEST_AT_ONCE_MIN * config.object_bytes_max
         )
         self.large_answers = LargeAnswerBudget(self.memory_bytes_max)
-        self.operations = OperationRunner(self.objects, self.datatypes, keys, self.admission)
+        self.operations = OperationRunner(self.objects, self.datatypes, keys, self.gate)
         # A separate instance, so that internal reads do not count as clients' hits or misses.
-        uncounted = OperationRunner(self.objects, self.datatypes, keys, self.admission)
+        uncounted = OperationRunner(self.objects, self.datatypes, keys, self.gate)
         self.databases = DatabaseService(node, uncounted, self.new_answer_memory)
         self.pops = PopRunner(node, self.databases)
         self.scripts = ScriptStore(node, self.databases)
@@ -186,6 +189,7 @@ class Api:
         """Start measuring the lag of the event loop, for admission control and monitoring."""
         self._stop_ticks()
         loop = asyncio.get_running_loop()
+        self.gate.scheduler.resume(loop.time())
         self._tick_timer = loop.call_later(BEAT_S, self._on_tick, loop.time())
 
     def stop(self) -> None:
@@ -202,9 +206,11 @@ class Api:
         now_s = asyncio.get_running_loop().time()
         self.start()
         self.admission.update_limit(now_s - since_s)
-        self._saturation.record_timer(since_s + BEAT_S, now_s)
+        self.gate.on_beat(now_s, now_s - since_s - BEAT_S)
+        self._saturation.record_timer(since_s + BEAT_S, now_s, self.gate.scheduler.longest_wait_s)
         self._node.statistics.last_minute.take_sample(now_s)
         if self.admission.is_idle:
+            self.gate.scheduler.forget_workloads()
             self._stop_ticks()
             self._schedule_idle_tick()
 

@@ -90,9 +90,7 @@ class BulkRequests:
                 queries=(EVERY_MEMBER,),
             )
 
-        views = await self._keys.run_requests(
-            names, get, timeout_s, admitted=1, is_read=lambda _: True
-        )
+        views = await self._keys.run_requests(names, get, timeout_s, is_read=lambda _: True)
         left_bytes = BYTES_MAX  # count again, now in request order and including repeated keys
         for at, name in enumerate(names):
             try:
@@ -116,9 +114,7 @@ class BulkRequests:
             return self._objects.put(Key(*bucket, name), value, context, own, RequestScope(left_s))
 
         names = [object_put.key for object_put in puts]
-        return await self._keys.run_requests(
-            names, put, timeout_s, admitted=1, at_once=BATCH_KEYS_MAX
-        )
+        return await self._keys.run_requests(names, put, timeout_s, at_once=BATCH_KEYS_MAX)
 
     async def delete_many(
         self,
@@ -140,7 +136,7 @@ class BulkRequests:
             )
 
         return await self._keys.run_requests(
-            [object_delete.key for object_delete in deletes], delete, timeout_s, admitted=1
+            [object_delete.key for object_delete in deletes], delete, timeout_s
         )
 
     def _checked_properties(self, bucket: Bucket) -> Properties:

@@ -1,8 +1,10 @@
-"""Tells the Traffic report and the log who uses a connection, and which errors they receive."""
+"""A client connection as the protocol-independent code sees it: its user, socket and request."""
 
+import asyncio
 from collections.abc import Callable
 from typing import cast
 
+from dynamo.api.fairness.workloads import Ticket
 from dynamo.api.logins import LoginChecker, LoginCredentials
 from dynamo.core.reports.traffic_rankings import ClientName, ClientProtocol
 from dynamo.node.reports.traffic_log import TrafficLog
@@ -14,6 +16,11 @@ class ClientSource:
 
     Attributes:
         credentials: those of the current request. The front end sets them if logins are enabled.
+        ticket: the current request's place in admission control.
+        transport: None if the client has no connection that could close.
+        descriptor: of the transport's socket; negative if there is none.
+        has_more_input: whether the client has sent anything after its current request.
+        input_ended_s: when the client closed its side of the connection, by the event loop's clock.
         check_write: set by the front end, and called before a write that has had to wait. It raises
             an error if the client has left, its deadline has passed, or the node was frozen.
         release_memory: releases the memory that the current request has reserved.
@@ -27,7 +34,12 @@ class ClientSource:
         "_verified",
         "check_write",
         "credentials",
+        "descriptor",
+        "has_more_input",
+        "input_ended_s",
         "release_memory",
+        "ticket",
+        "transport",
     )
 
     def __init__(
@@ -39,6 +51,11 @@ class ClientSource:
         self._address: ClientName = ("address", host.removeprefix("::ffff:"))
         self._verified: LoginCredentials | None = None
         self.credentials: LoginCredentials | None = None
+        self.ticket: Ticket | None = None
+        self.transport: asyncio.Transport | None = None
+        self.descriptor = -1
+        self.has_more_input: Callable[[], bool] = bool
+        self.input_ended_s: float | None = None
         self.check_write: Callable[[], None] | None = None
         self.release_memory: Callable[[], None] | None = None
 
@@ -57,6 +74,18 @@ class ClientSource:
             return self._address
         self._verified = credentials
         return "user", credentials.user
+
+    def verified_user(self) -> str:
+        """The user if the password is known to be correct; else the empty string."""
+        kind, name = self.identify()
+        return name if kind == "user" else ""
+
+    def attach(self, transport: asyncio.Transport, has_more_input: Callable[[], bool]) -> None:
+        """Provide what is needed to tell whether the client has abandoned a waiting request."""
+        self.transport = transport
+        socket = transport.get_extra_info("socket")
+        self.descriptor = -1 if socket is None else socket.fileno()
+        self.has_more_input = has_more_input
 
     def bind_to_task(self) -> None:
         """Attribute the key requests of the current task and its subtasks to this client."""

@@ -64,6 +64,7 @@ class FreezeGuard:
 
     Attributes:
         stale: the connections whose writes must be rejected. Call `check` before using it.
+        count: the freezes detected so far.
     """
 
     def __init__(
@@ -83,6 +84,7 @@ class FreezeGuard:
             fence: is told of each freeze, so that the node drops forwarded writes too.
         """
         self.stale: dict[WatchedConnection, None] = {}
+        self.count = 0
         self._clock_s = clock_s
         self._cpu_s = cpu_s
         self._limit_s = max(limit_s, FREEZE_S_MIN)
@@ -153,6 +155,7 @@ class FreezeGuard:
         self._used_cpu_s = used_cpu_s
         if stopped_s <= FREEZE_S_MIN and gap_s <= self._limit_s:
             return
+        self.count += 1
         self._frozen_s = gap_s
         self._resumed_at_s = now_s
         self._fence.record_freeze()

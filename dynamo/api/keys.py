@@ -14,11 +14,15 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-from dynamo.api.admission import AdmissionControl
+from dynamo.api.client_source import current_client
+from dynamo.api.fairness.gate import AdmissionGate
+from dynamo.api.fairness.key_windows import KeyWindow
+from dynamo.api.fairness.scheduler import SEAT_S
+from dynamo.api.fairness.workloads import Ticket
 from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
 from dynamo.core.quorums.grace import latest_grace_start_s
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
-from dynamo.errors import DeadlineExceeded, DynamoError, Overloaded
+from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.requests.key_request import KeyRequest as KeyRequest
 from dynamo.node.requests.sources import TASK_SOURCE
@@ -55,12 +59,12 @@ class MultiKeyRunner:
 
     def __init__(
         self,
-        admission: AdmissionControl,
+        gate: AdmissionGate,
         stopwatch_s: Callable[[], float],
         grace_s: float,
         work_budget: WorkBudget,
     ) -> None:
-        self._admission = admission
+        self._gate = gate
         self._stopwatch_s = stopwatch_s
         self._grace_s = grace_s
         self._work_budget = work_budget
@@ -80,7 +84,7 @@ class MultiKeyRunner:
         is_read: Callable[[int], bool] = lambda _at: False,
         order: PipelineOrder | None = None,
         at_once: int = AT_ONCE_MAX,
-        admitted: int = 0,
+        ticket: Ticket | None = None,
         join: Join | None = None,
     ) -> list[_T | DynamoError]:
         """Run one request for each item of `keys`. Returns the result or the error of each.
@@ -96,32 +100,45 @@ class MultiKeyRunner:
                 request may do either. A request that would do so before the earlier ones have
                 ended raises `PipelineOrderViolation`, and is retried after them.
             at_once: how many keys may be in flight.
-            admitted: how many requests the front end has already counted in admission control for
-                this call.
+            ticket: the admitted request. The default is the current request of the task's client.
             join: groups consecutive updates of a key into one write.
 
         Raises:
             Overloaded: nothing was begun.
         """
-        admission = self._admission
-        if admission.in_flight - admitted >= admission.limit:
-            raise Overloaded("this node has too many requests in flight")
+        scheduler = self._gate.scheduler
+        client = current_client()
+        if ticket is None and client is not None and (ticket := client.ticket) is not None:
+            # It was admitted before its body arrived, when it still counted as a single request.
+            self._gate.require_room(ticket.workload.name, counted=1)
+        window = None
+        if ticket and client and ticket is client.ticket and len(keys) > 1:
+            window = KeyWindow(self._gate, ticket, client, len(keys), timeout_s)
         grace_start_s = self.grace_start_s(len(keys), timeout_s)
         share = self._work_budget.new_share()
         run = _MultiKeyRun(keys, work, is_read, order, join, timeout_s, grace_start_s, share)
         left = len(keys)
-        counted = 0
+        ended = 0
         try:
             while left:
-                more = max(min(left, at_once) - admitted, 0) - counted
-                admission.count_started(more)
-                counted += more
-                ended = await run.step(at_once)
+                allowed = wanted = min(left, at_once)
+                stall_s = None
+                if window is not None:
+                    allowed = await window.keys_at_once(wanted)
+                    run.write_error = window.write_error
+                    if allowed < wanted:
+                        stall_s = min(SEAT_S, window.left_s)
+                if ticket is not None and len(keys) > 1:
+                    # Keys that are held back still count, so that an overload leads to rejections.
+                    weight = max(allowed, min(left, AT_ONCE_MAX))
+                    scheduler.set_weight(ticket, weight, finished_keys=ended)
+                ended = await run.step(wanted, allowed, stall_s)
                 left -= ended
-                admission.count_ended(ended := min(ended, counted))
-                counted -= ended
         finally:
-            admission.count_ended(counted)
+            if ticket is not None and ticket.weight > 1:
+                scheduler.set_weight(ticket, 1, finished_keys=ticket.weight - 1)
+            if window is not None:
+                window.close()
             run.cancel()
         return run.results
 
@@ -161,12 +178,19 @@ class _MultiKeyRun(Generic[_T]):
             lanes.setdefault(keys[at], []).append(at)
         self._ready_lanes = deque(sorted(lanes.values(), key=lambda lane: lane[-1]))
         self._running: dict[KeyRequest[_T] | asyncio.Task[_T], list[int]] = {}
+        self._stalled: set[KeyRequest[_T] | asyncio.Task[_T]] = set()  # running, without a seat
+        self.write_error: DynamoError | None = None
         self._ended_requests: deque[KeyRequest[_T] | asyncio.Task[_T]] = deque()
         self._wakeup: asyncio.Future[None] = self._loop.create_future()
         self.results: list[_T | DynamoError] = [DeadlineExceeded(definite=True)] * len(keys)
 
-    async def step(self, at_once: int) -> int:
-        """Start ready requests and collect results. Returns how many requests have ended."""
+    async def step(self, at_once: int, seats: int, stall_s: float | None) -> int:
+        """Start ready requests and collect results. Returns how many requests have ended.
+
+        At most `at_once` requests run, and at most `seats` that have not stalled. The running
+        requests count as stalled if none of them ends within `stall_s`.
+        """
+        at_once = min(at_once, seats + len(self._stalled))
         count = 0
         work_counter = self._work_counter
         while self._ready_lanes and len(self._running) < at_once and not work_counter.is_pause_due:
@@ -179,12 +203,18 @@ class _MultiKeyRun(Generic[_T]):
                 count += self._finish(lane, error.with_traceback(None))
         if self._running and not self._ended_requests:
             self._wakeup = self._loop.create_future()
-            await self._wakeup
+            timer = None if stall_s is None else self._loop.call_later(stall_s, self._on_stall)
+            try:
+                await self._wakeup
+            finally:
+                if timer is not None:
+                    timer.cancel()
         while self._ended_requests and not work_counter.is_pause_due:
             request = self._ended_requests.popleft()
             if isinstance(request, KeyRequest):
                 work_counter.steps += request.size_bytes // DECODED_BYTES_PER_STEP
             lane = self._running.pop(request)
+            self._stalled.discard(request)
             if type(request) is UpdateRequest and request.members:
                 count += self._finish_group(lane, request)
                 continue
@@ -203,6 +233,8 @@ class _MultiKeyRun(Generic[_T]):
         left_s = self._deadline_s - self._loop.time()
         if left_s <= (0 if self._is_read(at) else self._no_new_writes_s):
             raise DeadlineExceeded(definite=True)
+        if self.write_error is not None and not self._is_read(at):
+            raise self.write_error
         work = self._work(at, left_s)
         if isinstance(work, KeyRequest):
             work.is_timed = at % AT_ONCE_MAX == 0
@@ -221,6 +253,11 @@ class _MultiKeyRun(Generic[_T]):
 
     def _on_done(self, request: KeyRequest[_T] | asyncio.Task[_T]) -> None:
         self._ended_requests.append(request)
+        if not self._wakeup.done():
+            self._wakeup.set_result(None)
+
+    def _on_stall(self) -> None:
+        self._stalled.update(self._running)
         if not self._wakeup.done():
             self._wakeup.set_result(None)
 

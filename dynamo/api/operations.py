@@ -7,9 +7,11 @@ from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from dynamo.api.admission import AdmissionControl
 from dynamo.api.answer_memory import AnswerMemoryReservation
+from dynamo.api.client_source import ClientSource, current_client
 from dynamo.api.datatypes import DatatypeService
+from dynamo.api.fairness.gate import AdmissionGate
+from dynamo.api.fairness.workloads import LARGE, LARGE_BYTES, MULTI_KEY, SEAT_BYTES, SMALL, Ticket
 from dynamo.api.keys import KeyRequest, MultiKeyRunner, Work
 from dynamo.api.objects import ObjectService
 from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
@@ -33,8 +35,9 @@ from dynamo.core.datatypes.operations import (
     is_list_push,
 )
 from dynamo.core.ids import Key
-from dynamo.errors import DynamoError, OutcomeUnknown, Overloaded
+from dynamo.errors import DynamoError, OutcomeUnknown, RequestError
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
+from dynamo.node.requests.phases import ENDED
 from dynamo.node.requests.scope import RequestScope
 
 _ONLY_READ: Final = (READ_KEY,)
@@ -62,12 +65,13 @@ class OperationRunner:
         objects: ObjectService,
         datatypes: DatatypeService,
         keys: MultiKeyRunner,
-        admission: AdmissionControl,
+        gate: AdmissionGate,
     ) -> None:
         self._objects = objects
         self._datatypes = datatypes
         self._keys = keys
-        self._admission = admission
+        self._gate = gate
+        self._scheduler = gate.scheduler
         self.hits = self.misses = 0
 
     async def run(
@@ -76,11 +80,17 @@ class OperationRunner:
         timeout_s: float,
         memory: AnswerMemoryReservation | None,
         order: PipelineOrder | None = None,
+        input_bytes: int | None = None,
     ) -> list[Done]:
         """Run these reads and updates of keys. Returns the outcomes or the error of each.
 
         They run as in `MultiKeyRunner.run_requests`. An overloaded node begins none of them.
+
+        If they are the whole of a client's commands, `input_bytes` is the size of these commands.
+        Only then may admission control delay them, since a later step could be holding a state.
         """
+        if not steps:
+            return []
         orders = self._datatypes.has_linearizable_reads
         reads = [is_read(operations) and not orders(key) for key, operations in steps]
         looks = _merge_consecutive_reads(steps, reads)
@@ -112,13 +122,32 @@ class OperationRunner:
         ) -> AnyUpdateRequest:
             return self._datatypes.combine_updates(first, later(indexes, left_s))
 
+        client = current_client()
+        waiting_client = None if input_bytes is None else client
+        ticket = None
         try:
+            ticket = self._admit(steps, client, input_bytes)
+            if waiting_client is not None:
+                waiting_client.ticket = ticket
+                if not ticket.may_start:
+                    timeout_s -= await self._gate.wait_for_seats(ticket, waiting_client, timeout_s)
             keys = [key for key, _ in steps]
             done = await self._keys.run_requests(
-                keys, work, timeout_s, is_read=reads.__getitem__, order=order, join=join
+                keys,
+                work,
+                timeout_s,
+                is_read=reads.__getitem__,
+                order=order,
+                join=join,
+                ticket=ticket,
             )
-        except Overloaded as error:
+        except RequestError as error:
             return [error.with_traceback(None)] * len(steps)
+        finally:
+            if ticket is not None:
+                self._scheduler.finish(ticket)
+            if waiting_client is not None:
+                waiting_client.ticket = None
         return [
             self._count_lookups(outcome, len(operations))
             if is_seen and not isinstance(outcome, DynamoError)
@@ -126,12 +155,34 @@ class OperationRunner:
             for (_, operations), is_seen, outcome in zip(steps, reads, done, strict=True)
         ]
 
+    def _admit(
+        self, steps: Sequence[Step], client: ClientSource | None, input_bytes: int | None
+    ) -> Ticket:
+        """Admit steps as one request to the bucket of the first, or raise `Overloaded`."""
+        key = steps[0][0]
+        is_write = any(_may_change(operations) for _, operations in steps)
+        size_bytes = input_bytes or 0
+        if not is_write:
+            size_bytes += len(steps) * self._objects.expected_size_bytes(key)
+        kind = SMALL if len(steps) == 1 else MULTI_KEY
+        if size_bytes >= len(steps) * LARGE_BYTES:
+            kind = LARGE
+        name = (kind, key.bucket_type, key.bucket, client.verified_user() if client else "")
+        self._gate.require_room(name)
+        may_queue = kind is not MULTI_KEY and client is not None and input_bytes is not None
+        seats = 1 + size_bytes // SEAT_BYTES if may_queue else 0
+        ticket = self._scheduler.admit(name, seats, is_write)
+        ticket.size_bytes = size_bytes
+        return ticket
+
     def begin(
         self,
         key: Key,
         operation: Operation,
         timeout_s: float,
         memory: AnswerMemoryReservation,
+        client: ClientSource,
+        input_bytes: int,
         on_done: Callable[[KeyRequest[Sequence[Outcome]]], None],
     ) -> KeyRequest[Sequence[Outcome]] | None:
         """Start one operation without an asyncio task; the caller must call `end` afterwards.
@@ -144,15 +195,25 @@ class OperationRunner:
             return None
         if not isinstance(work, KeyRequest):
             work.close()
-        elif not self._admission.is_at_adaptive_limit:
-            self._admission.count_started()
+            return None
+        user = "" if client.credentials is None else client.verified_user()
+        name = (SMALL, key.bucket_type, key.bucket, user)
+        admission = self._scheduler.admission
+        if admission.in_flight >= admission.limit and self._scheduler.must_reject(name):
+            return None
+        is_write = type(operation) is not ReadKey
+        client.ticket = self._scheduler.admit(name, 1 + input_bytes // SEAT_BYTES, is_write)
+        if client.ticket.may_start or not self._gate.enqueue(
+            client.ticket, client, timeout_s, partial(_begin_after_wait, work, on_done)
+        ):
             work.begin(on_done)
-            return work
-        return None
+        return work
 
-    def end(self, request: KeyRequest[Sequence[Outcome]]) -> Done:
+    def end(self, request: KeyRequest[Sequence[Outcome]], client: ClientSource) -> Done:
         """The result of an operation from `begin`, which is cancelled if it is still running."""
-        self._admission.count_ended()
+        assert client.ticket is not None
+        self._scheduler.finish(client.ticket)
+        client.ticket = None
         if not request.is_over:
             request.cancel()
             return OutcomeUnknown("the request was cancelled before it completed")
@@ -226,6 +287,21 @@ class OperationRunner:
                         raise
                     raise OutcomeUnknown(f"the update was stored, but {error}") from error
         return request.results
+
+
+def _begin_after_wait(
+    request: KeyRequest[Any],
+    on_done: Callable[[KeyRequest[Any]], None],
+    _waited_s: float,
+    error: RequestError | None,
+) -> None:
+    """Start or fail a request that was queued. Its deadline dates from before the wait."""
+    if error is None:
+        request.begin(on_done)
+    else:
+        request.error = error
+        request.phase = ENDED
+        on_done(request)
 
 
 def is_read(operations: Sequence[Operation]) -> bool:

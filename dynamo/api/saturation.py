@@ -9,6 +9,7 @@ less than half of the window therefore cannot raise it above the lag of the othe
 
 The warning shares its threshold with admission control, which also requires a long queue before it
 rejects requests. As load grows gradually, the warning therefore comes first at any machine speed.
+Fair admission keeps the lag low by queueing requests, so a lasting queue raises the warning too.
 """
 
 from collections import deque
@@ -16,7 +17,7 @@ from collections.abc import Callable
 from statistics import fmean, median_low
 from typing import Final
 
-from dynamo.api.admission import LATE_S
+from dynamo.api.admission import BEAT_S, LATE_S
 from dynamo.core.support.metrics import Gauge, Metric
 
 WINDOW_S: Final = 30
@@ -33,6 +34,8 @@ class SaturationMeter:
         self._cpu_s = cpu_s
         self._cpu_times_s = deque([cpu_s()], maxlen=WINDOW_S + 1)
         self._means_s = deque([0.0] * WINDOW_S, maxlen=WINDOW_S)
+        self._waits_s = deque([0.0] * WINDOW_S, maxlen=WINDOW_S)
+        self._wait_s = 0.0  # the longest queueing delay in `_second`
         self._second = 0
         self._lags_s: list[float] = []  # the samples of `_second`
 
@@ -43,20 +46,24 @@ class SaturationMeter:
 
     @property
     def is_saturated(self) -> bool:
-        """Whether the node was busy, and its lag was high for more than half of the window."""
+        """Whether the node was busy, and lagged or queued for more than half of the window."""
         cores = (self._cpu_times_s[-1] - self._cpu_times_s[0]) / WINDOW_S
-        return self.lag_s > LATE_S and cores >= _BUSY_CORES_MIN
+        is_behind = self.lag_s > LATE_S or median_low(self._waits_s) > BEAT_S
+        return is_behind and cores >= _BUSY_CORES_MIN
 
-    def record_timer(self, due_s: float, now_s: float) -> None:
-        """Record that a timer has fired.
+    def record_timer(self, due_s: float, now_s: float, wait_s: float = 0.0) -> None:
+        """Record that a timer has fired, and how long the oldest queued request has waited.
 
         Seconds without a sample are skipped, so a stall of any length counts as one second.
         """
         if int(now_s) != self._second and self._lags_s:
             self._means_s.append(fmean(self._lags_s))
             self._lags_s.clear()
+            self._waits_s.append(self._wait_s)
+            self._wait_s = 0.0
             self._cpu_times_s.append(self._cpu_s())
         self._second = int(now_s)
+        self._wait_s = max(self._wait_s, wait_s)
         self._lags_s.append(max(now_s - due_s, 0.0))
 
     def metrics(self) -> list[Metric]:
@@ -69,7 +76,8 @@ class SaturationMeter:
             ),
             Gauge(
                 "saturated",
-                f"1 if the node is busy and its median event loop lag exceeds {1000 * LATE_S:g} ms",
+                "1 if the node is busy, and either requests keep queueing or its median event loop"
+                f" lag exceeds {1000 * LATE_S:g} ms",
                 lambda: int(self.is_saturated),
             ),
         ]

@@ -7,6 +7,7 @@ without a task, and calls `render_finished_request` when it ends.
 
 import logging
 from collections.abc import Awaitable, Sequence
+from functools import partial
 
 from dynamo.api.api import Api
 from dynamo.api.large_answers import LARGE_BYTES
@@ -21,6 +22,7 @@ from dynamo.errors import (
     Overloaded,
     QuorumError,
 )
+from dynamo.http.admission import HttpAdmission
 from dynamo.http.deadlines import DeadlinePassed
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.failures import (
@@ -36,7 +38,7 @@ from dynamo.http.negotiation import accepts_gzip
 from dynamo.http.paths import is_data_path
 from dynamo.http.pending import PendingReply
 from dynamo.http.render import http_date
-from dynamo.http.reply import HttpReply, StreamedReply, as_awaitable, coded_reply, text_reply
+from dynamo.http.reply import HttpReply, StreamedReply, as_awaitable, text_reply
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.retries import is_rejection_definite
 from dynamo.http.router import Router
@@ -52,6 +54,8 @@ class Dispatcher:
 
     Attributes:
         admission: how many requests may be in flight.
+        gate: makes requests wait while their workload has no free seats.
+        http_admission: classifies requests, and rejects those of overloaded workloads.
         freezes: identifies the writes that waited while this process was frozen.
         metrics: what the HTTP interface counts.
         cors: which answers the pages of other sites may read.
@@ -65,59 +69,31 @@ class Dispatcher:
             server_metrics: what the server counts itself.
         """
         self.admission = api.admission
+        self.gate = api.gate
+        self.http_admission = HttpAdmission(api)
         self.freezes = api.freezes
         self.new_client_source = api.new_client_source
         self.has_logins = api.logins.applies_to(())
         self._api = api
-        self._requests = 0
         self._refused_count = 0
-        self._shed_count = 0
-        self._shed_reads = 0
         self._failures = 0
         self._late_writes = 0
         self.metrics: Sequence[Metric] = (*self._own_metrics(), *server_metrics)
         self._router = Router(api, self.metrics)
+        self.admit_or_reply = partial(self.http_admission.admit_or_reply, self._router)
         self.cors = self._router.cors
         self._compressor = Compressor()
         self._large_responses = LargeResponses(api, self._compressor, self._router.reply)
         self._date_s = -1
         self._date_lines = ""
-        self._refusals: dict[tuple[str, bool], HttpReply] = {}
 
     def _own_metrics(self) -> tuple[Metric, ...]:
         return (
-            Gauge(
-                "http_requests_in_flight",
-                "HTTP requests currently in flight",
-                lambda: self.admission.in_flight,
-            ),
-            Gauge(
-                "http_requests_in_flight_limit",
-                "limit on HTTP requests in flight, above which requests are rejected",
-                lambda: self.admission.limit,
-            ),
-            CounterMetric(
-                "http_requests", "HTTP requests received from clients", lambda: self._requests
-            ),
+            *self.http_admission.metrics(),
             CounterMetric(
                 "http_refused",
                 "HTTP requests rejected because the node was overloaded or not ready",
-                lambda: self._refused_count,
-            ),
-            CounterMetric(
-                "http_shed",
-                "HTTP requests rejected because too many were in flight",
-                lambda: self._shed_count,
-            ),
-            CounterMetric(
-                "node_get_fsm_rejected",
-                "reads rejected because of overload",
-                lambda: self._shed_reads,
-            ),
-            CounterMetric(
-                "node_put_fsm_rejected",
-                "writes rejected because of overload",
-                lambda: self._shed_count - self._shed_reads,
+                lambda: self._refused_count + self.http_admission.rejected_count,
             ),
             CounterMetric(
                 "writes_rejected_after_deadline",
@@ -167,7 +143,6 @@ class Dispatcher:
             return as_awaitable(reply)
         if reply.status >= 500:
             self._count_server_error(request, reply)
-        self.admission.count_ended()
         return reply
 
     def _count_server_error(self, request: HttpRequest, reply: HttpReply) -> None:
@@ -191,29 +166,26 @@ class Dispatcher:
         self, request: HttpRequest, handled: Awaitable[HttpReply | StreamedReply]
     ) -> HttpReply | StreamedReply:
         """Await the result of `call_handler`, and return the reply to send."""
+        takes_gzip = request.derived[_takes_gzip]
         try:
-            takes_gzip = request.derived[_takes_gzip]
-            try:
-                reply = await handled
-                del handled  # the finished request may still reference a large value
-                if (
-                    type(reply) is HttpReply
-                    and len(reply.body) > LARGE_BYTES
-                    and request.method != "HEAD"
-                ):
-                    preparing = self._large_responses.prepare(request, reply, takes_gzip)
-                    del reply  # the body must be freed if the response has to wait for memory
-                    reply = await preparing
-                    takes_gzip = False
-            except Exception as error:
-                reply = self._failure_reply(request, error)
-            if type(reply) is HttpReply and reply.status >= 500:
-                self._count_server_error(request, reply)
-            if takes_gzip:
-                reply = await self._compressor.compress_reply(reply)
-            return reply
-        finally:
-            self.admission.count_ended()
+            reply = await handled
+            del handled  # the finished request may still reference a large value
+            if (
+                type(reply) is HttpReply
+                and len(reply.body) > LARGE_BYTES
+                and request.method != "HEAD"
+            ):
+                preparing = self._large_responses.prepare(request, reply, takes_gzip)
+                del reply  # the body must be freed if the response has to wait for memory
+                reply = await preparing
+                takes_gzip = False
+        except Exception as error:
+            reply = self._failure_reply(request, error)
+        if type(reply) is HttpReply and reply.status >= 500:
+            self._count_server_error(request, reply)
+        if takes_gzip:
+            reply = await self._compressor.compress_reply(reply)
+        return reply
 
     def counted_error_reply(self, error: Exception, method: str) -> HttpReply:
         """Like `error_reply`, for an error outside a handler. A 5xx counts as a server error."""
@@ -275,57 +247,10 @@ class Dispatcher:
             lines += f"{EPOCH}: {self.epoch}\r\n"
         return lines
 
-    # -- admission -------------------------------------------------------------------------------
-
-    def admit_or_reply(self, request: HttpRequest) -> HttpReply | None:
-        """Admit a request and return None, or return the reply that ends it at once.
-
-        That reply answers a CORS preflight, or refuses the request for overload.
-
-        An admitted request must be finished with `admission.count_ended`.
-        """
-        admission = self.admission
-        method = request.method
-        if method == "OPTIONS" and (
-            reply := self.cors.preflight_reply(
-                method, request.headers.get("Origin"), request.raw_path
-            )
-        ):
-            self._requests += 1
-            return reply
-        if admission.is_at_adaptive_limit and (
-            admission.is_at_fixed_limit or is_data_path(request.raw_path)
-        ):
-            return self.refuse_for_overload(method)
-        self._requests += 1
-        admission.count_started()
-        return None
-
     def reject_stale_write(self, method: str) -> HttpReply:
         """Count a write that waited during a freeze, and return its response."""
-        self._requests += 1
+        self.http_admission.count_request()
         return self.counted_error_reply(self.freezes.reject_write(), method)
-
-    def refuse_for_overload(self, method: str) -> HttpReply:
-        """Count a request that is not admitted, and return its answer."""
-        is_full = self.admission.is_at_fixed_limit
-        self._requests += 1
-        self._refused_count += 1
-        self._shed_count += 1
-        if method not in WRITING:
-            self._shed_reads += 1
-        refusal = self._refusals.get((method, is_full))
-        if refusal is None:
-            refusal = self._refusals[method, is_full] = self._overload_refusal(method)
-        return refusal
-
-    def _overload_refusal(self, method: str) -> HttpReply:
-        if self.admission.is_at_fixed_limit:
-            reason = f"too many requests in flight (limit: {self.admission.in_flight_max})\n"
-        else:
-            queue_s_max = self._api.config.queue_s_max
-            reason = f"node is overloaded: the request would be queued for over {queue_s_max:g} s\n"
-        return with_retry_headers(method, coded_reply(ErrorCode.OVERLOADED, reason), None)
 
 
 def _is_poll(request: HttpRequest, reply: HttpReply) -> bool:

@@ -57,6 +57,7 @@ class ObjectParameters(msgspec.Struct, frozen=True):
         return_value: like `return_body`, for a counter of Riak 1.4.
         include_context: whether a set or map is shown with its context.
         session: from the `X-Dynamo-Session` header; `parse_parameters` never sets it.
+        waited_s: how much of the timeout has passed before the handler was called.
     """
 
     options: RequestOptions = NO_OPTIONS
@@ -67,6 +68,7 @@ class ObjectParameters(msgspec.Struct, frozen=True):
     return_value: bool = False
     include_context: bool = True
     session: SessionState | None = None
+    waited_s: float = 0.0
 
     def reject_ttl_parameters(self) -> None:
         """Refuse `ttl_s` and `ttl_jitter` on a request that cannot set an expiry.
@@ -78,19 +80,20 @@ class ObjectParameters(msgspec.Struct, frozen=True):
             raise BadRequest("ttl_s and ttl_jitter are supported only on writes and POST .../touch")
 
     def request_timeout_s(self, otherwise_s: float) -> float:
-        """The timeout of the whole request in seconds.
+        """The time left for the whole request, in seconds.
 
         Args:
             otherwise_s: the timeout if none is given.
 
         Raises:
-            DeadlineExceeded: the timeout is 0.
+            DeadlineExceeded: the timeout is 0, or has passed.
         """
-        if self.timeout_ms is None:
-            return otherwise_s
-        if self.timeout_ms == 0:
+        timeout_s = otherwise_s
+        if self.timeout_ms is not None:
+            timeout_s = min(self.timeout_ms / 1000, TIMEOUT_S_MAX)
+        if timeout_s <= self.waited_s:
             raise DeadlineExceeded(definite=True)
-        return min(self.timeout_ms / 1000, TIMEOUT_S_MAX)
+        return timeout_s - self.waited_s
 
 
 NO_PARAMETERS = ObjectParameters()

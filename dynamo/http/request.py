@@ -1,7 +1,7 @@
 """A request as handlers see it."""
 
-from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from collections.abc import Awaitable, Callable, Mapping
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
 
 import msgspec
 
@@ -79,6 +79,10 @@ class HttpRequest(msgspec.Struct):
         warnings: ASCII texts about parts of the request that had no effect. They are sent with the
             response, whatever its status.
         cache_line: the `Cache-Control` header line for the response, whatever its status.
+        resolved: its entry in the router's table of paths, and its query. Admission sets it.
+        on_body: must be awaited between reading the body and acting on it, with the body's size and
+            the time at which the request times out. It waits for admission control.
+        waited_s: how much of its timeout was spent waiting for admission control.
     """
 
     method: str
@@ -95,3 +99,6 @@ class HttpRequest(msgspec.Struct):
     origin: ConnectionOrigin = _UNKNOWN
     warnings: tuple[str, ...] = ()
     cache_line: str = ""
+    resolved: tuple[Any, str] = (None, "")
+    on_body: Callable[["HttpRequest", int, float], Awaitable[None]] | None = None
+    waited_s: float = 0.0

@@ -5,6 +5,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from dynamo.api.api import Api
+from dynamo.api.fairness.workloads import RequestKind
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.metrics import Metric
 from dynamo.core.users.permissions import ANY
@@ -46,6 +47,8 @@ class _BoundRoute(NamedTuple):
     checker: InputChecker
     cache_line: str
     writes: bool
+    kind: RequestKind
+    takes_body: bool
 
 
 class Router:
@@ -53,6 +56,7 @@ class Router:
 
     Attributes:
         cors: which answers the pages of other sites may read.
+        paths: the routes of each path, by method.
     """
 
     def __init__(self, api: Api, metrics: Sequence[Metric]) -> None:
@@ -72,9 +76,17 @@ class Router:
                 always_exists=route.always_exists,
             )
             handler = route.handler(resources)
-            bound = _BoundRoute(route, handler, checker, route.cache_line, route.writes)
+            bound = _BoundRoute(
+                route,
+                handler,
+                checker,
+                route.cache_line,
+                route.writes,
+                route.kind,
+                takes_body=route.body is not None,
+            )
             by_path.setdefault(route.path, {}).update(dict.fromkeys(route.methods, bound))
-        self._paths = PathTable(by_path)
+        self.paths = PathTable(by_path)
 
     def reply(self, request: HttpRequest) -> Awaitable[HttpReply | StreamedReply]:
         """Answer a request, or say why there is no handler for it.
@@ -85,8 +97,8 @@ class Router:
             AccessRefused: the caller may not make the request.
             DynamoError: the handler failed.
         """
-        path, query = split_query(request.raw_path)
-        found = self._paths.resolve(path)
+        found: tuple[dict[str, _BoundRoute], PathNames] | None = request.resolved[0]
+        query = request.resolved[1]
         if found is None:
             return as_awaitable(UNKNOWN_PATH)
         methods, target = found
@@ -95,7 +107,7 @@ class Router:
                 return as_awaitable(NOT_IMPLEMENTED)
             allowed = [method for method, bound in methods.items() if bound.route.is_advertised]
             return as_awaitable(html_status_reply(405, f"Allow: {', '.join(allowed)}\r\n"))
-        route, handler, checker, cache_line, writes = methods[request.method]
+        route, handler, checker, cache_line, writes, _, _ = methods[request.method]
         is_allowed_page = self.cors.origins and self.cors.allows(
             request.headers.get("Origin"), request.raw_path
         )
@@ -125,7 +137,7 @@ class Router:
 
     def explain(self, request: HttpRequest, error: QuorumError) -> None:
         """Explain a quorum that the request's handler missed, in terms of its route."""
-        if found := self._paths.resolve(split_query(request.raw_path)[0]):
+        if found := self.paths.resolve(split_query(request.raw_path)[0]):
             methods, target = found
             route = methods[request.method].route
             is_read = route.method == "GET"
@@ -136,11 +148,11 @@ class Router:
             )
 
     def _has_route(self, raw_path: str) -> bool:
-        return self._paths.resolve(split_query(raw_path)[0]) is not None
+        return self.paths.resolve(split_query(raw_path)[0]) is not None
 
     def accepts_parameter(self, request: HttpRequest, parameter: str) -> bool:
         """Whether any route at a request's path accepts this query parameter or header."""
-        found = self._paths.resolve(split_query(request.raw_path)[0])
+        found = self.paths.resolve(split_query(request.raw_path)[0])
         return bool(
             found and any(parameter in endpoint.route.parameters for endpoint in found[0].values())
         )

@@ -117,6 +117,7 @@ class RedisConnection(asyncio.Protocol):
             on_wait=self._on_wait,
         )
         self._session = RedisSession(client, self._is_stale)
+        self._session.attach(self._transport)
         self._freezes.add(self, transport)
         self._task = self._loop.create_task(self._serve(self._session, client))
         self._clients.tasks.add(self._task)
@@ -165,6 +166,8 @@ class RedisConnection(asyncio.Protocol):
     def eof_received(self) -> bool:
         self._has_ended = True
         self._wake()
+        if self._session is not None:
+            self._api.gate.on_end_of_input(self._session.source)
         # Stay half open to answer the commands already received. TLS does not support that.
         return self._session is not None and self._transport.can_write_eof()
 

@@ -15,7 +15,9 @@ from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
 from dynamo.resp.failures import error_reply_for
 
 
-async def run(client: RedisClient, plans: Sequence[CommandPlan]) -> Iterable[Reply]:
+async def run(
+    client: RedisClient, plans: Sequence[CommandPlan], input_bytes: int | None = None
+) -> Iterable[Reply]:
     """Run the plans, and render replies lazily. A plan's operations on a key form one update."""
     of_plans = [_key_requests(plan) for plan in plans]
     key_requests = [key_request for some in of_plans for key_request in some]
@@ -28,7 +30,7 @@ async def run(client: RedisClient, plans: Sequence[CommandPlan]) -> Iterable[Rep
         ends = zip(accumulate(map(len, of_plans)), of_plans, strict=True)
         order = PipelineOrder([end for end, some in ends for _ in some])
     done = (
-        await client.api.operations.run(key_requests, TIMEOUT_S, client.memory, order)
+        await client.api.operations.run(key_requests, TIMEOUT_S, client.memory, order, input_bytes)
         if key_requests
         else []
     )

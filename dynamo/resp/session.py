@@ -10,10 +10,12 @@ refused, the following ones would run in the wrong database or outside the MULTI
 counts only keys, and if overload forces such a refusal, the connection is closed.
 """
 
+import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from dynamo.api.databases import DATABASES
+from dynamo.api.fairness.workloads import LARGE_BYTES
 from dynamo.api.keys import KeyRequest
 from dynamo.core.commands.command import CommandPlan, Words, constant_reply_plan
 from dynamo.core.commands.replies import (
@@ -134,6 +136,11 @@ class RedisSession:
         """Whether the client has to log in, and has not."""
         return self._logins.is_required and self._client.credentials is None
 
+    def attach(self, transport: asyncio.Transport) -> None:
+        """Let admission control watch the connection while it delays a command."""
+        parser = self._parser
+        self.source.attach(transport, lambda: parser.has_input)
+
     def begin_single_operation(self, on_done: Callable[[object], None]) -> bool:
         """Fast path: if the next batch is a single operation, start it without an asyncio task.
 
@@ -148,7 +155,7 @@ class RedisSession:
         ):
             key, operation = batch[0].steps[0]
             self._key_request = self._operations.begin(
-                key, operation, TIMEOUT_S, client.memory, on_done
+                key, operation, TIMEOUT_S, client.memory, self.source, self._batch_bytes, on_done
             )
             if self._key_request is not None:
                 self._key_request.source = self.source
@@ -166,7 +173,7 @@ class RedisSession:
         if key_request is None:
             return None
         plan = self._batch[0]
-        done = self._operations.end(key_request)
+        done = self._operations.end(key_request, self.source)
         if isinstance(done, DynamoError):
             ((key, operation),) = plan.steps
             reply = plans.render_plan_reply(client, plan, [(key, [operation])], [done])
@@ -205,8 +212,13 @@ class RedisSession:
         await client.work_counter.pause()
         if not replies and self._is_stale():
             self._reject_stale_writes()
+        if not replies and self._batch_bytes > LARGE_BYTES:
+            client.on_wait()  # resumes reading, so that a disconnect is noticed in the queue
         encoded = await output.encode_replies(
-            client, batch, replies or await plans.run(client, batch), self._count_error
+            client,
+            batch,
+            replies or await plans.run(client, batch, self._batch_bytes),
+            self._count_error,
         )
         while client.deliveries:
             await client.deliveries.pop().wait()

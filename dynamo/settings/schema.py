@@ -366,10 +366,13 @@ class NodeConfig:
             exceed it is rejected. Concurrent writes can still exceed the limit, in which case nodes
             transfer the key in parts of this size.
         requests_in_flight_max: Maximum number of concurrent client requests. Further requests are
-            rejected.
+            rejected, unless their workload has less than its share of this number.
         queue_s_max: Target for the maximum queueing delay of a client request, in seconds. Once the
             node has been overloaded for twice this long, it rejects requests that would wait
             longer.
+        fair_admission: Shares the node fairly between workloads, by delaying or rejecting only the
+            requests of those that cause the load. If disabled, requests start as they arrive, and
+            an overloaded node rejects whichever arrives next.
         hinted_handoff: Enables the delivery of hints. Hints are stored even if delivery is
             disabled.
         handoff_interval_s: Interval between checks for hints whose target has become reachable, in
@@ -445,6 +448,7 @@ class NodeConfig:
     siblings_bytes_max: _StateBytes = 60 * 2**20
     requests_in_flight_max: _Count = 4096
     queue_s_max: _Seconds = 0.35
+    fair_admission: _Switch = True
     hinted_handoff: _Switch = True
     handoff_interval_s: _Seconds = 2.0
     hints_bytes_max: _Bytes = 2**30

@@ -17,6 +17,7 @@ CORE_PATHS = (
     "simulation/rebalancing",
     "simulation/repair",
     "simulation/requests/test_frozen_coordinator.py",
+    "unit/api/fairness/test_scheduler.py",
     "unit/client/network/test_failover.py",
     "unit/client/test_client.py",
     "unit/client/test_sync_client.py",

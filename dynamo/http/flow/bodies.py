@@ -52,9 +52,12 @@ class BodyReader:
             Overloaded: the bodies that are arriving are too large together.
             DeadlinePassed: the request is a write that must no longer start.
         """
+        until_s = asyncio.get_running_loop().time() + within_s
         body = self.read_if_complete(request)
         if body is None:
             body = await self._wait_for_body(request, within_s)
+        if request.on_body is not None and isinstance(body, bytes):
+            await request.on_body(request, len(body), until_s)
         if request.deadline is not None and isinstance(body, bytes):
             request.deadline.check()
         return body

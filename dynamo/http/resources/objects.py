@@ -95,6 +95,8 @@ class ObjectHandlers:
             if not takes_ttl:
                 parameters.reject_ttl_parameters()
             warn_if_n_val_is_ignored(self._api, request, target, parameters)
+        if request.waited_s:
+            parameters = replace(parameters, waited_s=request.waited_s)
         if SESSION in request.headers:
             handle = partial(self._run_in_session, handle)
         if REQUEST_ID in request.headers:

@@ -123,7 +123,7 @@ class ImportExportHandlers:
         allowed, refusal = api.logins.charge_keys_up_to_rate_limit(
             request.derived[credentials_in], len(keys)
         )
-        done = await api.keys.run_requests(keys[:allowed], work, timeout_s, admitted=1)
+        done = await api.keys.run_requests(keys[:allowed], work, timeout_s)
         results = [bulk.BulkResult(*bulk.encode_text_or_binary(name)) for name, _ in page]
         done += [refusal] * (len(keys) - allowed) if refusal else []
         for result, write, outcome in zip(results, writes, done, strict=True):

@@ -4,6 +4,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import Final
 
+from dynamo.api.fairness.workloads import RequestKind
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
     ALWAYS,
@@ -91,6 +92,17 @@ class HttpRoute:
     def writes(self) -> bool:
         """Whether the route can change anything. A bulk read is a POST, but only reads."""
         return self.method != "GET" and not self.path.endswith("/bulk/get")
+
+    @property
+    def kind(self) -> RequestKind:
+        """How its requests are scheduled. A request for one key may turn out to be large."""
+        if not self.path.startswith(DATA_PATHS):
+            return RequestKind.OPERATOR
+        if "/bulk/" in self.path or self.path.endswith("/redis"):
+            return RequestKind.MULTI_KEY
+        if self.tag in (OBJECTS, DATATYPES) or "{key}" in self.path:
+            return RequestKind.SMALL
+        return RequestKind.BUCKET_WIDE
 
     @property
     def always_exists(self) -> bool:

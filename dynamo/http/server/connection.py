@@ -1,8 +1,8 @@
 """One client connection: its requests are answered one at a time, in order.
 
-A request is admitted or refused in the callback that reads it, so a refusal needs no task. Nor does
-a read or write of one key (a *key request*) with a small answer. All others run in one task that
-lives as long as the connection. Key request and task are cancelled when the client disconnects.
+A request is admitted, queued or rejected in the callback that reads it; that needs no task. Nor
+does a read or write of one key (a *key request*) with a small answer. All others run in one task
+that lives as long as the connection. Both are cancelled when the client disconnects.
 One timer bounds all waits between two requests; a request only moves its deadline.
 
 For example, for the GET of a small value, `data_received` parses the request, and `advance` admits
@@ -25,7 +25,7 @@ from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.failures import WRITING, reply_for_error
 from dynamo.http.paths import is_data_path, split_query
 from dynamo.http.pending import PendingReply
-from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, StreamedReply, text_reply
+from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, StreamedReply, as_awaitable, text_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.server.body import ArrivingBody
 from dynamo.http.server.clients import ClientConnections
@@ -79,12 +79,14 @@ class HttpConnection(asyncio.Protocol):
         self._dispatcher = dispatcher
         self._clients = clients
         self._freezes = dispatcher.freezes
+        self._admission = dispatcher.admission
+        self._scheduler = dispatcher.gate.scheduler
         self._overload_replies = shedding
         self._loop = asyncio.get_running_loop()
         self._reader = RequestReader(clients.heads, self._on_body_wanted)
         # The admitted request, until it is answered or handed to the `_serve` task.
         self._admitted_request: HttpRequest | None = None
-        # The pending answer to `_admitted_request`.
+        # The pending answer to `_admitted_request`; empty while that is waiting for seats.
         self._pending_reply: list[Awaitable[HttpReply | StreamedReply]] = []
         self._unanswered_request: HttpRequest | None = None  # until its response begins
         self._is_idle = True  # all input is answered, and the next byte begins a request
@@ -108,6 +110,7 @@ class HttpConnection(asyncio.Protocol):
         self._origin = origin_of(transport)
         self._source = self._dispatcher.new_client_source("http", self._origin.host)
         self._source.check_write = self._check_delayed_write
+        self._source.attach(self._transport, self._reader.has_unprocessed_input)
         self._sender = ReplySender(self._transport, self._source.record_failure)
         self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
         self._freezes.add(self, transport)
@@ -115,7 +118,7 @@ class HttpConnection(asyncio.Protocol):
             self.abort()
 
     def data_received(self, data: bytes) -> None:
-        if self._dispatcher.admission.is_at_adaptive_limit and self._shed_request(data):
+        if self._admission.in_flight >= self._admission.limit and self._shed_request(data):
             return
         if self._linger_until_s is not None and data:
             self._deadline_s = min(self._loop.time() + UNREAD_S_MAX, self._linger_until_s)
@@ -128,12 +131,16 @@ class HttpConnection(asyncio.Protocol):
             reader.requests or reader.unparsed or (self._is_busy and reader.arriving_body is None)
         )
         # Returning true keeps the connection open for the answers, which TLS does not allow.
-        if has_work and not (
-            self._dispatcher.admission.is_at_adaptive_limit or self._origin.is_encrypted
-        ):
+        if has_work and not (self._origin.is_encrypted or self._is_overloaded()):
             self._is_half_closed = True
             self._close_in(HALF_CLOSED_S_MAX)
+            self._dispatcher.gate.on_end_of_input(self._source)
         return self._is_half_closed
+
+    def _is_overloaded(self) -> bool:
+        if (ticket := self._source.ticket) is None:
+            return self._admission.is_at_adaptive_limit
+        return self._scheduler.must_reject(ticket.workload.name)
 
     def pause_writing(self) -> None:
         self._is_idle = False
@@ -154,9 +161,10 @@ class HttpConnection(asyncio.Protocol):
 
     def _cancel_request(self) -> None:
         if self._admitted_request is not None:
-            self._dispatcher.admission.count_ended()
+            self._finish_ticket()
             self._clients.heads.release(self._admitted_request.large_head_bytes)
-            if isinstance(handled := self._pending_reply.pop(), PendingReply):
+            handled = self._pending_reply.pop() if self._pending_reply else None
+            if isinstance(handled, PendingReply):
                 handled.key_request.cancel()
             elif isinstance(handled, Coroutine):
                 handled.close()
@@ -166,13 +174,17 @@ class HttpConnection(asyncio.Protocol):
         self._unanswered_request = None
         self._is_busy = False
 
+    def _finish_ticket(self) -> None:
+        if (ticket := self._source.ticket) is not None:
+            self._source.ticket = None
+            self._scheduler.finish(ticket)
+
     # -- called by the freeze guard --------------------------------------------------------------
 
     @property
     def has_buffered_input(self) -> bool:
         """Whether any part of a request has been received, but not processed."""
-        reader = self._reader
-        return bool(reader.requests or reader.unparsed) or not reader.is_between_requests
+        return self._reader.has_unprocessed_input()
 
     def on_freeze(self) -> None:
         """Cancel the write in progress, since its timeout may be longer than the freeze."""
@@ -182,7 +194,8 @@ class HttpConnection(asyncio.Protocol):
         body = cast("ArrivingBody", request.content)
         # A handler that takes a body has no effect until it has read all of it. Others ignore it.
         is_unread = body.unread_bytes or not body.is_eof()
-        if is_unread and (body.is_wanted or request.method == "PUT"):
+        is_queued = self._source.ticket is not None and not self._source.ticket.may_start
+        if is_queued or (is_unread and (body.is_wanted or request.method == "PUT")):
             error: RequestError = self._freezes.reject_write()
         elif is_data_path(request.raw_path):
             error = OutcomeUnknown("this node was frozen while it was executing the request")
@@ -227,7 +240,7 @@ class HttpConnection(asyncio.Protocol):
         """Under overload, refuse a simple request without parsing it. Returns whether it did."""
         if not self._is_idle or self._is_ending or self._clients.is_draining:
             return False
-        if (refusal := self._overload_replies.refuse_if_simple_request(data)) is None:
+        if (refusal := self._overload_replies.refuse_if_simple_request(data, self._source)) is None:
             return False
         self._freezes.clear_if_drained(self)
         self._source.record_failure(ErrorCode.OVERLOADED)
@@ -256,7 +269,7 @@ class HttpConnection(asyncio.Protocol):
         if self in self._freezes.stale and _is_write(request):
             refusal: HttpReply | None = self._dispatcher.reject_stale_write(request.method)
         else:
-            refusal = self._dispatcher.admit_or_reply(request)
+            refusal = self._dispatcher.admit_or_reply(request, self._source)
         if refusal is not None:
             self._sender.send(request.method, refusal, self._open_answer(request, closes=False))
             self._finish(request)
@@ -264,6 +277,25 @@ class HttpConnection(asyncio.Protocol):
         request.origin = self._origin
         self._admitted_request = self._unanswered_request = request
         self._is_busy = True
+        ticket = self._source.ticket
+        if ticket is not None and not ticket.may_start:
+            left_s = self._dispatcher.http_admission.time_left_s(request)
+            if self._dispatcher.gate.enqueue(ticket, self._source, left_s, self._on_turn):
+                return
+        self._start(request)
+
+    def _on_turn(self, waited_s: float, error: RequestError | None) -> None:
+        request = self._admitted_request
+        assert request is not None, "otherwise its ticket has left the queue"
+        request.waited_s = waited_s
+        if error is None:
+            self._start(request)
+        else:
+            reply = self._dispatcher.error_reply(error, request.method)
+            self._pending_reply.append(as_awaitable(reply))
+            self._wake_task()
+
+    def _start(self, request: HttpRequest) -> None:
         self._pending_reply.append(handled := self._dispatcher.call_handler(request))
         if type(handled) is PendingReply:
             handled.key_request.source = self._source
@@ -293,6 +325,7 @@ class HttpConnection(asyncio.Protocol):
             self._pending_reply.append(reply)
             self._wake_task()
             return
+        self._finish_ticket()
         self._admitted_request = None
         self._is_busy = False
         try:
@@ -318,6 +351,7 @@ class HttpConnection(asyncio.Protocol):
             self._admitted_request = None
             try:
                 reply = await self._dispatcher.await_reply(request, self._pending_reply.pop())
+                self._finish_ticket()  # a slow reader must not hold seats
                 if not isinstance(reply, HttpReply):
                     await self._send_stream(request, reply)
                 elif self._origin.is_encrypted and len(reply.body) > TLS_PIECE_BYTES:
@@ -335,6 +369,7 @@ class HttpConnection(asyncio.Protocol):
                 self._is_ending = True
                 raise
             finally:
+                self._finish_ticket()
                 if self._source.release_memory is not None:
                     self._source.end_request()
                 self._is_busy = False

@@ -98,6 +98,10 @@ class RequestReader:
         self._body_left_bytes = 0  # 0 if the body has no Content-Length
         self._skipped_framing = b""  # body framing headers of an `Upgrade` request
 
+    def has_unprocessed_input(self) -> bool:
+        """Whether any part of a request has been received, but not taken by the connection."""
+        return bool(self.requests or self.unparsed) or not self.is_between_requests
+
     def feed(self, data: bytes) -> None:
         """Parse `unparsed` and then `data`, until a request or body waits for its handler."""
         data = self.unparsed + data

@@ -87,5 +87,6 @@ class HttpServer:
     async def stop(self) -> None:
         """Stop listening, finish the requests in flight, and close all connections."""
         await self._listener.close()
+        self.dispatcher.gate.stop_queueing()
         await self.connections.drain()
         self.dispatcher.freezes.remove_port(self._listener)

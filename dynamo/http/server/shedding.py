@@ -2,12 +2,16 @@
 
 At three times its capacity a node refuses two requests for each one that it serves, so the cost of
 a refusal decides how much is left for serving. A read from a socket is refused here only if it is
-exactly one request. Anything else goes to the parser, and is refused after that.
+exactly one small request for one key. Anything else goes to the parser, and is refused after that.
 """
 
 import re
 from typing import Final
 
+from dynamo.api.client_source import ClientSource
+from dynamo.api.fairness.workloads import LARGE_BYTES, SMALL, WorkloadName
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE
+from dynamo.http.credentials import credentials_in
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.paths import DATA_PATHS
 from dynamo.http.server.sender import encode_reply
@@ -30,6 +34,12 @@ _HEAD: Final = re.compile(
     re.VERBOSE,
 )
 
+_KEY_PATH: Final = re.compile(
+    rb"[A-Z]+ (?:/types/([\w.:~-]+))?/buckets/([\w.:~-]+)/(?:keys|datatypes|counters)/[^/ ?#]"
+)
+_AUTHORIZATION: Final = re.compile(rb"(?:[^\r]+\r\n)+?authorization: *([ -~]*)", re.IGNORECASE)
+_CACHED_REPLIES_MAX: Final = 256
+
 
 def method_of_simple_request(data: bytes, epoch: int) -> str | None:
     """The HTTP method, if `data` is exactly one simple data request; else None.
@@ -51,20 +61,34 @@ class OverloadReplies:
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
         self._lines = ""
-        self._encoded_replies: dict[tuple[str, bytes], bytes] = {}
+        self._encoded_replies: dict[tuple[str, WorkloadName, bool], bytes] = {}
 
-    def refuse_if_simple_request(self, data: bytes) -> bytes | None:
+    def refuse_if_simple_request(self, data: bytes, client: ClientSource) -> bytes | None:
         """The encoded 503 for the request in `data`; None if the request needs the full parser."""
         dispatcher = self._dispatcher
+        name = self._workload_of(data, client)
+        if name is None or not dispatcher.gate.scheduler.must_reject(name):
+            return None
         if (method := method_of_simple_request(data, dispatcher.epoch)) is None:
             return None
-        reply = dispatcher.refuse_for_overload(method)
+        dispatcher.http_admission.count_rejection(method, name)
         lines = dispatcher.common_header_lines(None)
-        if lines != self._lines:
+        if lines != self._lines or len(self._encoded_replies) >= _CACHED_REPLIES_MAX:
             self._lines = lines
             self._encoded_replies = {}
-        if (refusal := self._encoded_replies.get((method, reply.body))) is None:
-            refusal = self._encoded_replies[method, reply.body] = b"".join(
-                encode_reply(method, reply, lines)
-            )
-        return refusal
+        cache_key = (method, name, dispatcher.admission.is_at_fixed_limit)
+        if cache_key not in self._encoded_replies:
+            reply = dispatcher.http_admission.rejection_reply(method, name)
+            self._encoded_replies[cache_key] = b"".join(encode_reply(method, reply, lines))
+        return self._encoded_replies[cache_key]
+
+    def _workload_of(self, data: bytes, client: ClientSource) -> WorkloadName | None:
+        """Classify each request separately, because a proxy's connection has several workloads."""
+        if len(data) >= LARGE_BYTES or (path := _KEY_PATH.match(data, 0, HEAD_BYTES_MAX)) is None:
+            return None
+        user = ""
+        if self._dispatcher.has_logins and (login := _AUTHORIZATION.match(data, 0, HEAD_BYTES_MAX)):
+            client.credentials = credentials_in({"Authorization": login[1].decode()})
+            user = client.verified_user()
+            client.credentials = None
+        return SMALL, path[1] or DEFAULT_BUCKET_TYPE, path[2], user

@@ -62,7 +62,9 @@ async def test_malformed_request_has_code(client, request_bytes, code):
 async def test_shed_request_has_code(node):
     async with serving(node) as server:
         replies = OverloadReplies(server.dispatcher)
-        response = replies.refuse_if_simple_request(f"GET {KEY} HTTP/1.1\r\n\r\n".encode())
+        server.dispatcher.admission.limit = 0
+        client = server.dispatcher.new_client_source("http", "127.0.0.1")
+        response = replies.refuse_if_simple_request(f"GET {KEY} HTTP/1.1\r\n\r\n".encode(), client)
     assert b"\r\nX-Dynamo-Error: overloaded\r\n" in response
 
 

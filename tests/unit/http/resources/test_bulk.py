@@ -201,7 +201,8 @@ async def test_each_key_counts_for_admission():
         held = HeldReads(node)
         reading = asyncio.create_task(bulk(one, f"{B}/bulk/get", ["k"] * 10))
         await until(lambda: held.waiting)
-        assert (await other.get(f"{B}/keys/k")).status == 503
+        page = b'{"keys": ["k"]}'
+        assert (await other.ask("POST", f"{B}/bulk/get", {}, page)).status == 503
         held.let_go.set()
         await reading
         assert (await other.get(f"{B}/keys/k")).status == 404

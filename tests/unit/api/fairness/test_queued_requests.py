@@ -1,0 +1,250 @@
+"""Requests of both protocols that wait for seats, on real sockets."""
+
+import asyncio
+import json
+import socket
+from contextlib import asynccontextmanager
+from types import SimpleNamespace
+
+import pytest
+
+from dynamo.api.api import Api
+from dynamo.api.fairness.workloads import LARGE, MULTI_KEY, SMALL
+from dynamo.http.server.server import HttpServer
+from dynamo.node.requests.key_request import WriteRequest
+from dynamo.resp.server import RespServer
+from dynamo.system.sockets import LINGER_RESET
+from tests.support.http_client import connected
+from tests.unit.http.nodes import STARTED_AT_MS, HeldKeyRequests, running, until
+
+KEY = "/buckets/job/keys/k"
+VALUE = b"x" * 400_000
+
+
+def put(body=b"x", query="", header=""):
+    head = f"PUT {KEY}{query} HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\n{header}"
+    return f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body
+
+
+WRITES = {
+    "http": (put(), b"HTTP/1.1 204", b"X-Dynamo-Definite: true"),
+    "http upload": (put(VALUE), b"HTTP/1.1 204", b"X-Dynamo-Definite: true"),
+    "redis": (b"SET k x\r\n", b"+OK", b"-TRYAGAIN"),
+    "redis upload": (
+        b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$400000\r\n%b\r\n" % VALUE,
+        b"+OK",
+        b"-TRYAGAIN",
+    ),
+}
+each_write = pytest.mark.parametrize("write", WRITES)
+
+
+@asynccontextmanager
+async def crowded(protocol="http"):
+    """A node on which an application is active, and the job's seats are taken. It has no beats."""
+    clock = SimpleNamespace(stopwatch_s=0, wall_ms=STARTED_AT_MS)
+    async with running(wall_ms=lambda: clock.wall_ms) as node:
+        node.stopwatch_s = lambda: clock.stopwatch_s
+        api = Api(node)
+        http = HttpServer(api)
+        redis = RespServer(api, http.connections, backlog=16)
+        await http.start()
+        await redis.start()
+        scheduler = api.gate.scheduler
+        scheduler.resume(asyncio.get_running_loop().time())
+        for _ in range(20):
+            scheduler.finish(scheduler.admit((SMALL, b"default", b"app", ""), 1, is_write=False))
+        bucket = (b"redis", b"0") if protocol.startswith("redis") else (b"default", b"job")
+        blockers = [
+            scheduler.admit((kind, *bucket, ""), seats, is_write=False)
+            for kind, seats in [(SMALL, 10**6), (LARGE, 10**6), *[(MULTI_KEY, 0)] * 15]
+        ]
+        writes = HeldKeyRequests(node, lambda request: isinstance(request, WriteRequest))
+        writes.let_go.set()
+
+        def free_seats():
+            while blockers:
+                scheduler.finish(blockers.pop())
+
+        async def queue(data):
+            client.writer.write(data)
+            await until(lambda: any(workload.waiting for workload in scheduler.workloads.values()))
+            await asyncio.sleep(0.1)
+            assert not writes.keys
+
+        try:
+            async with connected(redis if protocol.startswith("redis") else http) as client:
+                await asyncio.sleep(0.01)
+                yield SimpleNamespace(
+                    api=api,
+                    http=http,
+                    client=client,
+                    clock=clock,
+                    writes=writes,
+                    queue=queue,
+                    free_seats=free_seats,
+                )
+            free_seats()
+            await until(lambda: api.admission.in_flight == 0)
+            assert not any(workload.seats for workload in scheduler.workloads.values())
+        finally:
+            await redis.stop()
+            await http.stop()
+            http.dispatcher.stop()
+            api.stop()
+
+
+@each_write
+async def test_queued_write_starts_when_seats_are_free(write):
+    request, success, _ = WRITES[write]
+    async with crowded(write) as node:
+        await node.queue(request)
+        async with connected(node.http) as application:
+            assert (await application.put("/buckets/app/keys/k")).status == 204
+        node.free_seats()
+        assert success in await node.client.reader.read(1000)
+
+
+@each_write
+@pytest.mark.parametrize("how", ["close", "reset"])
+@pytest.mark.parametrize("is_noticed", [True, False])
+async def test_abandoned_write_never_starts(write, how, is_noticed):
+    async with crowded(write) as node:
+        await node.queue(WRITES[write][0])
+        if not is_noticed:
+            for connection in node.http.connections.open:
+                connection._transport.pause_reading()
+        if how == "reset":
+            own = node.client.writer.get_extra_info("socket")
+            own.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET)
+        node.client.writer.transport.abort()
+        await asyncio.sleep(0.01)
+    assert not node.writes.keys
+
+
+@each_write
+async def test_half_closed_connection_is_served_without_waiting(write):
+    request, success, _ = WRITES[write]
+    async with crowded(write) as node:
+        node.client.writer.write(request)
+        await asyncio.sleep(0.005)
+        node.client.writer.write_eof()
+        assert success in await node.client.reader.read(1000)
+
+
+@each_write
+async def test_write_that_was_queued_during_a_freeze_is_rejected(write):
+    request, _, rejection = WRITES[write]
+    async with crowded(write) as node:
+        await node.queue(request)
+        node.clock.stopwatch_s += 30
+        node.free_seats()
+        assert rejection in await node.client.reader.read(1000)
+    assert not node.writes.keys
+
+
+@pytest.mark.parametrize("body", [b"x", VALUE], ids=["small", "large"])
+async def test_deadline_is_checked_after_the_wait(body):
+    async with crowded() as node:
+        await node.queue(put(body, header=f"X-Dynamo-Deadline: {STARTED_AT_MS + 1000}\r\n"))
+        node.clock.wall_ms += 2000
+        node.free_seats()
+        assert (await node.client.hear()).headers["x-dynamo-definite"] == "true"
+    assert not node.writes.keys
+
+
+@pytest.mark.parametrize("body", [b"x", VALUE], ids=["small", "large"])
+async def test_wait_counts_towards_the_timeout(body):
+    async with crowded() as node:
+        await node.queue(put(body, "?timeout=500"))
+        await asyncio.sleep(1)
+        node.free_seats()
+        assert (await node.client.hear()).headers["x-dynamo-definite"] == "true"
+
+
+@each_write
+async def test_request_starts_after_half_of_its_timeout(write):
+    request, success, _ = WRITES[write]
+    timeout_s = 4 if write.startswith("redis") else 60
+    async with crowded(write) as node:
+        sent_s = asyncio.get_running_loop().time()
+        await node.queue(request)
+        node.api.gate.on_beat(sent_s + 0.4 * timeout_s, lag_s=0.05)
+        await asyncio.sleep(0.01)
+        assert not node.writes.keys
+        node.api.gate.on_beat(sent_s + 0.5 * timeout_s, lag_s=0.05)
+        assert success in await node.client.reader.read(1000)
+
+
+@each_write
+async def test_stopping_node_answers_queued_requests(write):
+    request, success, _ = WRITES[write]
+    async with crowded(write) as node:
+        await node.queue(request)
+        await node.http.stop()
+        assert success in await node.client.reader.read(1000)
+
+
+async def test_pipelined_read_follows_a_queued_write():
+    async with crowded() as node:
+        await node.queue(put(b"new") + f"GET {KEY} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
+        node.free_seats()
+        assert (await node.client.hear()).status == 204
+        assert (await node.client.hear()).body == b"new"
+
+
+async def test_stalled_upload_holds_no_seats():
+    async with crowded() as node:
+        node.free_seats()
+        node.client.writer.write(put(VALUE)[:-1])
+        await until(lambda: node.api.admission.in_flight)
+        assert not any(workload.seats for workload in node.api.gate.scheduler.workloads.values())
+
+
+@pytest.mark.parametrize("note", ["shed early", "parsed: ä"])
+async def test_shared_connection_rejects_only_the_overloaded_workload(note):
+    async with crowded() as node:
+        node.api.admission.limit = 4
+        rejected = await node.client.get(KEY, X_Note=note)
+        assert rejected.status == 503
+        assert b"small requests to bucket default/job" in rejected.body
+        assert (await node.client.get("/buckets/app/keys/k", X_Note=note)).status == 404
+
+
+def many_writes(protocol):
+    if protocol == "redis":
+        return b"".join(b"SET k%d x\r\n" % number for number in range(40))
+    body = json.dumps({"keys": [{"key": f"k{number}", "value": "x"} for number in range(40)]})
+    head = f"POST /buckets/job/bulk/put HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}"
+    return f"{head}\r\n\r\n{body}".encode()
+
+
+@pytest.mark.parametrize("protocol", ["http", "redis"])
+async def test_multi_key_requests_divide_their_window_and_pass_stalled_keys(protocol):
+    async with crowded(protocol) as node:
+        node.writes.let_go.clear()
+        node.client.writer.write(many_writes(protocol))
+        await asyncio.sleep(0.1)
+        assert node.writes.waiting == 4
+        await asyncio.sleep(0.25)
+        assert node.writes.waiting == 8
+        node.writes.let_go.set()
+        await node.client.reader.read(1000)
+        assert len(node.writes.keys) == 40
+
+
+@pytest.mark.parametrize("protocol", ["http", "redis"])
+@pytest.mark.parametrize("event", ["close", "freeze"])
+async def test_keys_that_were_held_back_are_not_written_late(protocol, event):
+    async with crowded(protocol) as node:
+        node.writes.let_go.clear()
+        node.client.writer.write(many_writes(protocol))
+        await asyncio.sleep(0.1)
+        if event == "close":
+            node.client.writer.close()
+        else:
+            node.clock.stopwatch_s += 30
+        await asyncio.sleep(0.01)
+        node.writes.let_go.set()
+        await asyncio.sleep(0.1)
+    assert len(node.writes.keys) == 4
