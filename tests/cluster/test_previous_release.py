@@ -9,6 +9,7 @@ import pytest
 
 from dynamo import JSON, Client, DynamoError
 from dynamo.client.retryable.support import UNSUPPORTED_S
+from dynamo.core.cluster.levels import LEVEL_MAX
 from tests.cluster.witnesses import Witnesses
 from tests.support.processes import eventually, free_base_port
 from tests.support.releases import BAD_LOG, NEW, RELEASES, Node, build_release, upgrade
@@ -16,12 +17,25 @@ from tests.support.releases import BAD_LOG, NEW, RELEASES, Node, build_release, 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
 *_, PREVIOUS = RELEASES.values()
+*_, PREVIOUS_LEVEL = (release for release in RELEASES.values() if release.level_max < LEVEL_MAX)
 NODES = 5
 
 
+STARTING_POINTS = [pytest.param(PREVIOUS, id=PREVIOUS.version)]
+if PREVIOUS_LEVEL != PREVIOUS:  # only an upgrade from an older release raises the feature level
+    STARTING_POINTS.append(
+        pytest.param(PREVIOUS_LEVEL, id=PREVIOUS_LEVEL.version, marks=pytest.mark.thorough)
+    )
+
+
+@pytest.fixture(params=STARTING_POINTS)
+def release(request):
+    return request.param
+
+
 @pytest.fixture
-def old(request, tmp_path_factory):
-    command = build_release(getattr(request, "param", PREVIOUS), tmp_path_factory.mktemp("release"))
+def old(release, tmp_path_factory):
+    command = build_release(release, tmp_path_factory.mktemp("release"))
     # Compile the server once, rather than in five nodes concurrently.
     subprocess.run([command[0], "-I", "-c", "import dynamo.serve"], check=True)
     return command
@@ -55,7 +69,7 @@ async def wait_until_all_forward(nodes):
         await eventually(partial(writes_to_all_primaries, node), within_s=90, what=what)
 
 
-async def test_requests_succeed_and_writes_survive_during_upgrade_and_rollback(old, nodes):
+async def test_requests_succeed_and_writes_survive_during_upgrade_and_rollback(release, old, nodes):
     urls, clients = [node.url for node in nodes], Witnesses("rolling", keys=200)
 
     async def restart(node, program):
@@ -73,8 +87,11 @@ async def test_requests_succeed_and_writes_survive_during_upgrade_and_rollback(o
             await restart(node, NEW)
         await restart(nodes[0], old)
         status, errors = await upgrade(nodes[1])
-        assert status == 1
-        assert f"n1 runs version {PREVIOUS.version}" in errors
+        if release.level_max < LEVEL_MAX:
+            assert status == 1
+            assert f"n1 runs version {release.version}" in errors
+        else:
+            assert (status, errors) == (0, "")
         await restart(nodes[0], NEW)
         assert await upgrade(nodes[1]) == (0, "")
         await wait_until_all_forward(nodes)
@@ -175,7 +192,7 @@ class RetryingWriters:
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("old", [RELEASES["0.7.0"]], indirect=True, ids=["before retries"])
+@pytest.mark.parametrize("release", [RELEASES["0.7.0"]], ids=["before retries"])
 async def test_retrying_clients_apply_nothing_twice_during_upgrade_with_kills(old, nodes):
     async def kill_and_upgrade(node):
         await writers.go_on()

@@ -146,6 +146,7 @@ class Rivals:
         RELEASES["0.7.0"],
         RELEASES["0.8.0"],
         RELEASES["0.9.0"],
+        RELEASES["0.10.0"],
     ],
     ids=lambda it: it.version,
 )

@@ -22,6 +22,7 @@ from tests.support.processes import free_base_port
 from tests.support.releases import RELEASES
 
 OLDEST = "0.6.0"
+VERSIONS = list(RELEASES)[list(RELEASES).index(OLDEST) :]
 
 
 def commit(name):
@@ -69,6 +70,7 @@ def main():
     parser.add_argument("--cache", type=Path, help="a directory that keeps the outcomes of commits")
     parser.add_argument("--base-port", type=int, help=f"the first of {2 * NODES} ports to use")
     parser.add_argument("--suite", choices=SUITES, action="append", help="by default, all of them")
+    parser.add_argument("--release", choices=VERSIONS, action="append", help="by default, all of them")
     options = parser.parse_args()
     base_port = options.base_port or free_base_port(2 * NODES)
 
@@ -81,17 +83,18 @@ def main():
         )
         return outcomes
 
-    versions = list(RELEASES)
+    versions = options.release or VERSIONS
     differences = []
     steps = set()
     for suite in options.suite or SUITES:
-        for version in versions[versions.index(OLDEST) :]:
+        for version in versions:
             release = commit(RELEASES[version].commit)
             before, after = record_pair(run, suite, release, options.candidate, options.seed)
             differences += find_differences({version: before}, after)
             steps.update(map(without_round, before))
     unexplained = find_unexplained(differences, CORRECTIONS)
     stale = find_stale(differences, CORRECTIONS)
+    stale = [(release, step) for release, step in stale if release in versions]
     if options.suite:
         stale = [(release, step) for release, step in stale if step in steps]
     print_first_rounds(unexplained)

@@ -24,6 +24,11 @@ class Release(NamedTuple):
     commit: str
     version: str
 
+    @property
+    def level_max(self):
+        """Release 0.N.0 supports feature levels up to N."""
+        return int(self.version.split(".")[1])
+
 
 RELEASES = {
     release.version: release
@@ -37,6 +42,7 @@ RELEASES = {
         Release("93a1d79", "0.7.0"),
         Release("6185c1c", "0.8.0"),
         Release("7d60e12", "0.9.0"),
+        Release("25a1e5e", "0.10.0"),
     )
 }
 
