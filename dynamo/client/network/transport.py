@@ -3,8 +3,8 @@
 import asyncio
 import io
 import time
-from collections.abc import AsyncIterator, Awaitable, Sequence
-from contextlib import AsyncExitStack
+from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
+from contextlib import AsyncExitStack, suppress
 from dataclasses import replace
 from functools import partial
 from typing import NoReturn
@@ -60,6 +60,9 @@ aiohttp warns about larger ones, because sending them in one piece blocks the ev
 """
 
 _PLACEMENT_S_MAX = 5.0
+
+_TIME_QUERY_FRACTION = 0.25
+"""How much of an attempt's time may be spent on asking for the cluster time."""
 
 _NETWORK_ERRORS = (aiohttp.ClientError, OSError)  # OSError includes TimeoutError
 
@@ -156,6 +159,9 @@ class Transport:
         if request.is_read:
             return await self._send_copy(request, attempt, epoch)
         ends_s = self._now_s() + attempt.answer_s
+        if not self._deadlines.admit_upload(attempt.url, len(request.body or b"")):
+            await self._learn_time(attempt)
+            attempt.answer_s = ends_s - self._now_s()
         deadline_ms = self._deadlines.deadline_ms(attempt.url, ends_s)
         attempt.deadline_ms = deadline_ms
         try:
@@ -178,6 +184,21 @@ class Transport:
         except DynamoError as error:
             error.definite = False
             raise
+
+    async def _learn_time(self, attempt: EndpointAttempt) -> None:
+        """Ask for the cluster time. If that fails, the write proceeds with the current estimate."""
+        attempt.is_unsent = True
+        with suppress(*_NETWORK_ERRORS), TimeLimit(attempt.answer_s * _TIME_QUERY_FRACTION):
+            await self._deadlines.learn_time(attempt.url, self._query_time)
+
+    async def _query_time(self, url: str) -> Mapping[str, str]:
+        if self._pings.closed:
+            raise Unreachable("the client was closed before the request was sent")
+        headers = {DEADLINE_HEADER: "0"}  # a read ignores the value, but reports the time
+        async with self._pings.get(
+            f"{url}/ping", headers=headers, allow_redirects=False
+        ) as response:
+            return response.headers
 
     async def _send_copy(
         self, request: ClientRequest, attempt: EndpointAttempt, epoch: int | None

@@ -1,5 +1,6 @@
 """The client sends deadlines, and resends the writes that a node rejects as too old."""
 
+import asyncio
 import warnings
 
 import pytest
@@ -8,7 +9,7 @@ import time_machine
 from dynamo import Client
 from dynamo.api.freezes import FreezeGuard
 from dynamo.client.errors import Unavailable
-from dynamo.client.network.deadlines import UNSUPPORTED_S, WriteDeadlines
+from dynamo.client.network.deadlines import UNSUPPORTED_S, UNVERIFIED_BYTES_MAX, WriteDeadlines
 from tests.support.http_client import serving
 from tests.unit.client.scripted import STORED, node, says, shows
 from tests.unit.http.nodes import STARTED_AT_MS, running
@@ -48,6 +49,31 @@ def test_endpoint_that_ignored_a_deadline_gets_one_again_later():
     assert deadlines.deadline_ms("http://n2", 60) == 60_000
     now_s = UNSUPPORTED_S
     assert deadlines.deadline_ms(URL, 60) == 60_000
+
+
+def test_large_upload_needs_the_time_at_first_and_after_a_suspension():
+    wall_s = 100
+    deadlines = WriteDeadlines(now_s=lambda: 10, wall_s=lambda: wall_s)
+    for _ in range(2):
+        assert deadlines.admit_upload(URL, UNVERIFIED_BYTES_MAX)
+        assert not deadlines.admit_upload(URL, 1)
+        deadlines.record_response(URL, {"x-dynamo-clock": "50000"}, 9)
+        assert deadlines.admit_upload(URL, 10**7)
+        wall_s += 6
+
+
+@pytest.mark.parametrize("headers", [{"x-dynamo-clock": "1"}, {"x-dynamo-warning": IGNORED}, {}])
+async def test_concurrent_writes_share_one_query_for_the_time(headers):
+    queried = []
+
+    async def query(url):
+        queried.append(url)
+        await asyncio.sleep(0)
+        return headers
+
+    deadlines = WriteDeadlines(now_s=lambda: 10, wall_s=lambda: 100)
+    await asyncio.gather(*(deadlines.learn_time(URL, query) for _ in range(5)))
+    assert queried == [URL]
 
 
 @pytest.mark.parametrize("skew_s", [-2e9, -3600, 3600])
