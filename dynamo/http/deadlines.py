@@ -21,6 +21,9 @@ IGNORED_DEADLINE: Final = (
     f"{WarningCode.IGNORED_HEADER}: {DEADLINE_HEADER.lower()} has no effect on a read"
 )
 
+_WRONG_UNIT_RATIO: Final = 100
+"""A deadline this many times smaller than the current time is in seconds, or is a duration."""
+
 
 class DeadlinePassed(RequestError):
     """A write was not started, because its deadline had passed."""
@@ -34,6 +37,15 @@ class WriteDeadline(msgspec.Struct, frozen=True):
     text: bytes
     cluster_ms: Callable[[], int]
 
+    @property
+    def has_wrong_unit(self) -> bool:
+        """Whether the value is evidently in seconds or a duration, which is the client's fault."""
+        return self._is_well_formed and int(self.text) * _WRONG_UNIT_RATIO < self.cluster_ms()
+
+    @property
+    def _is_well_formed(self) -> bool:
+        return self.text.isdigit() and len(self.text) <= TIME_DIGITS_MAX
+
     def check(self) -> None:
         """Check that the write may start now.
 
@@ -41,12 +53,19 @@ class WriteDeadline(msgspec.Struct, frozen=True):
             BadRequest: the header is malformed. Ignoring it would leave the write unprotected.
             DeadlinePassed: it is too late.
         """
-        if not self.text.isdigit() or len(self.text) > TIME_DIGITS_MAX:
+        if not self._is_well_formed:
             raise BadRequest(
                 f"{DEADLINE_HEADER} must be a single Unix time in whole milliseconds,"
                 f" got {self.text.decode('latin-1')!a:.40}"
             )
         late_ms = self.cluster_ms() - int(self.text)
+        if late_ms > 0 and self.has_wrong_unit:
+            # Not a BadRequest: a client whose clock was reset to 1970 resends after this error.
+            raise DeadlinePassed(
+                f"the write was not started: {DEADLINE_HEADER} must be a Unix time in milliseconds,"
+                f" but {int(self.text)} appears to be in seconds or a duration; add your timeout in"
+                f" milliseconds to the current time, which is {self.cluster_ms()}"
+            )
         if late_ms > 0:
             raise DeadlinePassed(
                 f"the write was not started, because its deadline passed {late_ms} ms ago; if it is"

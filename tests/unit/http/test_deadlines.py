@@ -56,6 +56,18 @@ async def test_malformed_deadline_is_rejected(client):
         assert (response.status, DEADLINE in response.text) == (400, True), texts
 
 
+@pytest.mark.parametrize("deadline", [0, 5, 30_000, STARTED_AT_MS // 1000 + 5])
+async def test_deadline_in_seconds_or_as_a_duration_is_explained(client, deadline):
+    response = await client.put(PATH, X_Dynamo_Deadline=deadline)
+    assert_rejected_as_late(response)
+    assert "Unix time in milliseconds" in response.text
+
+
+async def test_deadline_from_a_slow_clock_is_not_blamed_on_its_unit(client):
+    response = await client.put(PATH, X_Dynamo_Deadline=STARTED_AT_MS - 86_400_000)
+    assert "86400000 ms ago" in response.text
+
+
 async def test_write_whose_body_arrives_late_is_rejected():
     now_ms = STARTED_AT_MS
     async with (
