@@ -57,6 +57,7 @@ from dynamo.settings.toml_files import Settings, load
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.backup_file import read_backup
 from dynamo.storage.disk.directory import DataDirectory
+from dynamo.storage.disk.emptying import explain_how_to_empty
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_intact
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
@@ -121,13 +122,14 @@ def serve(
     require_free_ports(settings.node)
     wall_ms = _wall_clock(settings.node.clock_offset_s)
     certificates = certificates_of(settings.node, settings.cluster.name, wall_ms)
-    directory = DataDirectory(
-        settings.node.data_dir,
-        cluster=settings.cluster.name,
-        node_id=settings.node.node_id,
-        partitions=settings.cluster.partitions,
-    )
-    with closing(directory):
+    with explain_how_to_empty(settings.node.data_dir):
+        directory = DataDirectory(
+            settings.node.data_dir,
+            cluster=settings.cluster.name,
+            node_id=settings.node.node_id,
+            partitions=settings.cluster.partitions,
+        )
+    with closing(directory), explain_how_to_empty(directory.path):
         drain_log = install_background_writers()
         log_to_stderr(settings.node.node_id, settings.node.log_level, settings.node.log_format)
         install_signal_handlers()

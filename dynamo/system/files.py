@@ -138,6 +138,14 @@ def is_own_file(path: Path) -> bool:
         return path.stat().st_uid == os.geteuid()
 
 
+def is_unlinked(descriptor: int) -> bool:
+    """Whether an open file is known to have no name left, so that closing it discards its data."""
+    try:
+        return os.fstat(descriptor).st_nlink == 0
+    except OSError:
+        return False
+
+
 def is_locked(file: BinaryIO) -> bool:
     """Whether another process holds an exclusive `flock` on the file. Always false on Windows."""
     if sys.platform != "win32":

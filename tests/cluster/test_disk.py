@@ -67,6 +67,16 @@ async def test_node_exits_and_names_store_that_becomes_unreadable(
         assert found.value is not None
 
 
+async def test_node_exits_and_names_store_that_is_deleted(tmp_path: Path) -> None:
+    async with LocalCluster(tmp_path, nodes=1, base_port=free_base_port(1)) as cluster:
+        (node,) = cluster.nodes.values()
+        directory = tmp_path / "n1" / "data"
+        (directory / "engine" / "data.mdb").unlink()
+        await eventually(lambda: node.state is ProcessState.DIED, within_s=30, what="its exit")
+        assert node.exit_status == 1
+        assert f"delete everything in {directory}" in node.last_log_line()
+
+
 @dataclass
 class SmallDisk:
     """A disk that only some processes see.

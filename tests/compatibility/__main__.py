@@ -70,7 +70,9 @@ def main():
     parser.add_argument("--cache", type=Path, help="a directory that keeps the outcomes of commits")
     parser.add_argument("--base-port", type=int, help=f"the first of {2 * NODES} ports to use")
     parser.add_argument("--suite", choices=SUITES, action="append", help="by default, all of them")
-    parser.add_argument("--release", choices=VERSIONS, action="append", help="by default, all of them")
+    parser.add_argument(
+        "--release", choices=VERSIONS, action="append", help="by default, all of them"
+    )
     options = parser.parse_args()
     base_port = options.base_port or free_base_port(2 * NODES)
 

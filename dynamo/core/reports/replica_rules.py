@@ -129,7 +129,7 @@ def _unreachable_advice(seen: HealthSummary) -> str:
     away = seen.node_or_machine_names(seen.away)
     return (
         f"Check whether {subject_and_verb(away, 'is', 'are')} running. If so, fix the network."
-        f" Otherwise, start {pronoun_for(away)} (with an empty data directory if a disk was lost)."
+        f" Otherwise, start {pronoun_for(away)} (on a new disk if one was lost)."
     )
 
 

@@ -283,7 +283,7 @@ def _found_format(path: Path, owner: dict[str, object]) -> int | None:
             raise StartupError(
                 f"{path} belongs to {name} {found.get(name)!r}, but this node has {name} {ours!r};"
                 f" set {_SETTINGS[name]} back to {found.get(name)!r} or, if you do not need the"
-                " data, delete the directory or specify an empty data_dir"
+                " data, use an empty data_dir"
             )
     return int(version)
 

@@ -287,9 +287,10 @@ class LmdbEngine:
             memtables.clear()
 
     def _tick(self, groups_before: int) -> None:
-        """Checkpoint the log if nothing was committed since the last tick, or if it is due."""
+        """Check that the store still exists, and checkpoint the log if it is idle or due."""
         groups = self._queue.counts.groups
         self._idle_timer = self._loop.call_later(self._idle_s, self._tick, groups)
+        self._store.fail_if_deleted()
         if self._store.needs_no_idle_checkpoint:
             return
         memtables = self._overlay.memtables

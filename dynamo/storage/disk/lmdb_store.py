@@ -36,6 +36,7 @@ from dynamo.storage.disk.lmdb_space import (
 from dynamo.storage.free_space import is_nearly_full, target_free_bytes
 from dynamo.storage.records import seal, unseal
 from dynamo.storage.tables import KeyRange, Table, TableKeys
+from dynamo.system.files import is_unlinked
 
 Changes = Mapping[Table, Collection[tuple[bytes, bytes | None]]]
 """Keys, each once, with their new values; None deletes."""
@@ -115,8 +116,8 @@ class LmdbStore:
             create_store(path)
         elif data.stat().st_size == 0:
             raise StartupError(
-                f"{data} is empty, so its contents have been lost; delete the node's data"
-                " directory to start with an empty store"
+                f"{data} is empty, so its contents have been lost; start the node with an empty"
+                " data directory"
             )
         with ExitStack() as opened:
             mark_in_use(path)
@@ -143,10 +144,16 @@ class LmdbStore:
             self._page_bytes: int = self._env.stat()["psize"]
             self._file = os.open(data, os.O_RDONLY)
             opened.callback(os.close, self._file)
+            # Some FUSE file systems report a link count of 0 for every file.
+            self.has_link_counts = not self.is_deleted()
             self.pages = PageLoader(self._env, self._file)
             self.is_cold = False
             self.transaction_count = 0
             self.close = opened.pop_all().close
+
+    def is_deleted(self) -> bool:
+        """Whether the data file was deleted or replaced. Requires `has_link_counts`."""
+        return is_unlinked(self._file)
 
     def get(self, table: Table, key: bytes) -> bytes | None:
         """The value of a key, or None."""

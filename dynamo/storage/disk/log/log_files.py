@@ -21,7 +21,7 @@ from dynamo.storage.disk.log.frames import (
     encode_frame,
     read_generation,
 )
-from dynamo.system.files import FULL_FSYNC, fsync_descriptor, sync_directory
+from dynamo.system.files import FULL_FSYNC, fsync_descriptor, is_unlinked, sync_directory
 
 log = logging.getLogger(__name__)
 
@@ -117,6 +117,10 @@ class LogWriter:
                 opened.callback(os.close, self._files[-1])
             self._sizes = [os.fstat(file).st_size for file in self._files]
             self.close = opened.pop_all().close
+
+    def is_deleted(self) -> bool:
+        """Whether either file was deleted or replaced."""
+        return any(map(is_unlinked, self._files))
 
     def resume(self, found: LogFile) -> None:
         """Continue writing after the recovered frames of the current generation.

@@ -32,6 +32,7 @@ from typing import Final, NamedTuple
 from dynamo.errors import CommitFailed, NoDiskSpace, StorageError
 from dynamo.storage.commits import may_use_reserve
 from dynamo.storage.disk import reserve
+from dynamo.storage.disk.lmdb_check import REMEDY
 from dynamo.storage.disk.lmdb_store import Changes, CheckpointPosition, LmdbStore
 from dynamo.storage.disk.log.checkpoint import Checkpoint, drain_memtables
 from dynamo.storage.disk.log.frames import SALT_BYTES, encode_body
@@ -106,6 +107,23 @@ class LoggedStore:
         """Whether no idle checkpoint is needed: the log is empty, or the disk has failed."""
         has_work = self._is_stuck or any(memtable.keys for memtable in self.overlay.memtables)
         return self.failure is not None or not has_work
+
+    def fail_if_deleted(self) -> None:
+        """Set `failure` if a file was deleted. May be called while another thread writes.
+
+        Writes to a deleted file succeed, but are lost when the process exits. This checks the open
+        files instead of their paths, because renaming a directory loses nothing.
+        """
+        if self.failure is not None or not self._store.has_link_counts:
+            return
+        log = self._log
+        # The writer may be removing the log itself, in which case it has reset `_log` first.
+        is_log_deleted = log is not None and log.is_deleted() and log is self._log
+        if is_log_deleted or self._store.is_deleted():
+            self.failure = CommitFailed(
+                f"files of the store in {self._path} were deleted or replaced while it was in use;"
+                f" {REMEDY}"
+            )
 
     def write(self, batches: Sequence[Batch]) -> Errors:
         """Store a group of batches durably. Returns an error or None for each, and never raises."""
