@@ -192,12 +192,13 @@ class Transport:
             await self._deadlines.learn_time(attempt.url, self._query_time)
 
     async def _query_time(self, url: str) -> Mapping[str, str]:
-        if self._pings.closed:
+        """Ping on the pool that writes use, so that the write needs no second connection."""
+        if self._session.closed:
             raise Unreachable("the client was closed before the request was sent")
         headers = {DEADLINE_HEADER: "0"}  # a read ignores the value, but reports the time
-        async with self._pings.get(
-            f"{url}/ping", headers=headers, allow_redirects=False
-        ) as response:
+        ping = self._session.get(f"{url}/ping", headers=headers, allow_redirects=False)
+        async with ping as response:
+            await response.content.readany()  # an unread body would close the connection
             return response.headers
 
     async def _send_copy(
