@@ -12,7 +12,7 @@ from typing import Final
 from dynamo.errors import StartupError
 from dynamo.storage.disk.directory import PROCESSES
 
-_ADVICE: Final = re.compile(r"\bempty (data_dir|(data )?directory|disk|store)\b")
+_ADVICE: Final = re.compile(r"\bempty (data_dir|(data )?directory|one)\b")
 
 
 @contextmanager
