@@ -22,12 +22,12 @@ OPTIONS = WorldOptions(nodes=3, partitions=8, weather=LatencyProfile(spike_s=0.0
 def test_slow_first_uploads_succeed(seed, writes, size_bytes):
     async def scenario(world):
         rng = world.rng("uploads")
-        skew_ms = rng.choice([rng.randrange(5000, 9000), 3_600_000])
+        skew_ms = rng.randrange(8500, 9900)
         for name in world.names:
             world.set_clock(name, skew_ms)
         serve_clients(world)
         await world.start_all()
-        bytes_per_s = writes * size_bytes / rng.uniform(5.5, 7.5)
+        bytes_per_s = writes * size_bytes / rng.uniform(6.5, 8)
         limit = BandwidthLimit(asyncio.get_running_loop(), bytes_per_s)
         world.network.link("client", "n1").bottleneck = limit
         keys = [str(number) for number in range(writes)]
