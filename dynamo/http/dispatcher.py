@@ -147,6 +147,8 @@ class Dispatcher:
 
     def _count_server_error(self, request: HttpRequest, reply: HttpReply) -> None:
         """Count a 5xx response, unless it answers a health check or an unsupported request."""
+        if request.deadline is not None and request.deadline.has_wrong_unit:
+            return  # the client's mistake
         if reply.status != ErrorCode.NOT_IMPLEMENTED.status and not _is_poll(request, reply):
             self._api.count_server_error()
 

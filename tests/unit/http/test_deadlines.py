@@ -68,6 +68,14 @@ async def test_deadline_from_a_slow_clock_is_not_blamed_on_its_unit(client):
     assert "86400000 ms ago" in response.text
 
 
+async def test_deadline_in_the_wrong_unit_is_not_a_server_error():
+    async with running() as node, serving(node) as server, connected(server) as client:
+        await client.put(PATH, X_Dynamo_Deadline=5000)
+        assert node.ctx.counters.server_errors == 0
+        await client.put(PATH, X_Dynamo_Deadline=STARTED_AT_MS - 1)
+        assert node.ctx.counters.server_errors == 1
+
+
 async def test_write_whose_body_arrives_late_is_rejected():
     now_ms = STARTED_AT_MS
     async with (
