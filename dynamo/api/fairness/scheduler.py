@@ -46,6 +46,7 @@ _STALL_S: Final = 0.02  # a lag that other requests notice
 _STALL_MEMORY_S: Final = 1.0
 _GROWTH: Final = 1.5
 _SHRINKAGE: Final = 0.7
+_QUEUE_FACTOR: Final = 4  # how much longer the queue of a limited, costly workload may be
 _BATCH_SEATS_MAX: Final = 4 * WINDOW_MIN
 
 
@@ -85,6 +86,12 @@ class FairScheduler:
         if in_flight < limit:
             return False
         workload = self.workloads.get(name) or self._add_workload(name)
+        if self.is_limited(workload):
+            # Its queue delays nobody else, and being slowed down must not make its requests fail.
+            limit = limit + WINDOW_MIN if workload.kind is SMALL else limit * _QUEUE_FACTOR
+            limit = min(limit, admission.in_flight_max)
+            if in_flight < limit:
+                return False
         sharing_count = self._busy_count if workload.requests else self._busy_count + 1
         if not self._is_fair or sharing_count == 1 or in_flight >= 2 * admission.in_flight_max:
             return True

@@ -204,7 +204,9 @@ async def test_stalled_upload_holds_no_seats():
 @pytest.mark.parametrize("note", ["shed early", "parsed: ä"])
 async def test_shared_connection_rejects_only_the_overloaded_workload(note):
     async with crowded() as node:
-        node.api.admission.limit = 4
+        node.api.admission.limit = node.api.admission.in_flight_max = 10
+        job = node.api.gate.scheduler.workloads[SMALL, b"default", b"job", ""]
+        node.api.gate.scheduler.set_weight(next(iter(job.seated)), 3)
         rejected = await node.client.get(KEY, X_Note=note)
         assert rejected.status == 503
         assert b"small requests to bucket default/job" in rejected.body

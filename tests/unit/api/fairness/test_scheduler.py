@@ -177,7 +177,7 @@ def test_overload_over_many_buckets_is_rejected_with_a_bounded_table():
     node.use_application()
     for number in range(10_000):
         node.send((SMALL, b"default", b"%d" % number, ""))
-    assert node.admission.in_flight == 500
+    assert node.admission.in_flight == 500 + WINDOW_MIN
     assert len(node.scheduler.workloads) <= WORKLOADS_MAX + len(RequestKind)
     assert node.send(APP).may_start
 
