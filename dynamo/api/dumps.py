@@ -9,7 +9,8 @@ from msgspec.structs import replace
 
 from dynamo.core.buckets.property_rules import with_type_defaults
 from dynamo.core.cluster.features import Feature
-from dynamo.core.dumps.buckets import bucket_entries_of, plan_restore
+from dynamo.core.dumps.bucket_entries import bucket_entries_of
+from dynamo.core.dumps.buckets import plan_restore
 from dynamo.core.dumps.contents import (
     DumpHeader,
     DumpOrigin,

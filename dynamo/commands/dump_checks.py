@@ -6,7 +6,7 @@ from dynamo.commands.dump_requests import ProgressLine
 from dynamo.commands.printing import as_one_line
 from dynamo.core.buckets.property_audit import describe_bucket
 from dynamo.core.consistent_buckets import require_single_object
-from dynamo.core.dumps.buckets import consistent_types_of
+from dynamo.core.dumps.bucket_entries import consistent_types_of
 from dynamo.core.dumps.contents import DumpGaps, DumpHeader, DumpPage
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import decode_key, type_prefix

@@ -82,8 +82,8 @@ _NONE_SELECTED: Final = "no keys in the dump match --type, --bucket and --prefix
 @click.option(
     "--apply-properties",
     is_flag=True,
-    help="Also restore properties that were reset, and those that could remove or hide existing"
-    " keys, such as a TTL or an eviction policy.",
+    help="Also restore properties that were reset, and those that could weaken a bucket that"
+    " contains keys, such as a TTL, an eviction policy or a lower quorum.",
 )
 @click.option(
     "--check",

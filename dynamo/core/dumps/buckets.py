@@ -1,18 +1,16 @@
-"""The bucket types and properties in a dump, and what a restore does with them.
+"""Plans what a restore does with the bucket types and properties in a dump.
 
-A restore creates missing types. It also sets the properties that requests had set in the source
-cluster, unless the target has set or reset them, or they endanger existing keys (`protections.py`).
-Defaults that are withheld from a type are set on its dumped buckets instead. A restore is refused
-if a property that affects reads still differs from the dump, since that could hide siblings or a
-data type, or break the guarantees of a consistent bucket.
+A restore creates missing types. For existing ones, it considers the properties that requests had
+set in the source cluster and that the target has not set, and `protections.py` decides on each.
+Defaults that a type cannot take are passed to its dumped buckets. A restore is refused if a
+property that affects reads still differs from the dump, since that could hide siblings or a data
+type, or break the guarantees of a consistent bucket.
 """
 
 from collections.abc import Collection, Container, Mapping
+from dataclasses import dataclass
 from typing import Final, NamedTuple, cast
 
-from msgspec import UNSET
-
-from dynamo.core.buckets.bucket_changes import JOINED_BYTES_MAX
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_audit import describe_bucket
 from dynamo.core.buckets.property_registry import CHANGED_BUCKETS_MAX, PropertyRegistry
@@ -20,33 +18,43 @@ from dynamo.core.buckets.property_rules import (
     DEFAULTS,
     QUORUMS,
     QUORUMS_FROM_0,
-    TYPE_DEFAULTS,
-    coerce_properties,
+    change_errors,
 )
-from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.buckets.quorum_checks import broken_inheritors
-from dynamo.core.cluster.fact_json import decode_fact_body, to_json_text
-from dynamo.core.cluster.levels import LEVEL_MAX
-from dynamo.core.dumps.contents import BucketEntry, DumpHeader, KeySelection
+from dynamo.core.buckets.property_settings import ineffective_property_errors
+from dynamo.core.buckets.quorum_checks import broken_inheritors, excessive_quorums
+from dynamo.core.cluster.fact_json import to_json_text
+from dynamo.core.dumps.bucket_entries import (
+    CLUSTER_SPECIFIC,
+    Given,
+    decode_entry_properties,
+    effective_properties,
+    properties_set_at_run_time,
+    selected_bucket_properties,
+)
+from dynamo.core.dumps.contents import DumpHeader
 from dynamo.core.dumps.protections import (
+    PropertyAction,
+    TargetBucket,
+    choose_property_action,
     keeps_siblings,
-    overridden_by_reset,
-    unsafe_changes,
+    missing_protections,
+    needed_by_reads,
     was_reset,
 )
+from dynamo.core.dumps.safe_changes import safe_property_names
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
-from dynamo.errors import BadRequest, CodecError
 
-Given = Mapping[str, object]
-
-_CLUSTER_SPECIFIC: Final = ("active", "claimant")
 _MUST_MATCH: Final = frozenset(
     {"allow_mult", "last_write_wins", "write_once", "datatype", "consistent"}
 )
 _IMMUTABLE: Final = ("write_once", "datatype", "consistent")
-_RUN_TIME_NAMES_LEVEL: Final = 8
-_OMITTED_QUORUMS_LEVEL: Final = 9
-_UNLESS_SET: Final = {"consistent": False, "dw": DEFAULTS["dw"], "rw": DEFAULTS["rw"]}
+_UNLESS_SET: Final = {
+    "consistent": False,
+    "dw": DEFAULTS["dw"],
+    "rw": DEFAULTS["rw"],
+    "ttl_s": 0,
+    "eviction": "noeviction",
+}
 
 _CUSTOM_BUCKETS_MAX: Final = CHANGED_BUCKETS_MAX // 2
 """Setting defaults on each bucket leaves half of the cluster's limit to applications."""
@@ -67,61 +75,6 @@ class RestorePlan(NamedTuple):
     notes: list[str]
     conflicts: list[str]
     per_bucket: dict[bytes, Given]
-
-
-def selected_bucket_properties(
-    registry: PropertyRegistry, selection: KeySelection
-) -> dict[Bucket, Properties]:
-    """The properties of the active bucket types and the buckets that `selection` includes.
-
-    A bucket is listed only if it has properties of its own.
-    """
-    found = registry.properties_in_use()
-    if (
-        redis := registry.properties_of((REDIS_TYPE, b""))
-    ) is not None:  # even without a Redis port
-        found[Bucket(REDIS_TYPE, b"")] = redis
-    return {name: found[name] for name in sorted(found) if selection.includes(name)}
-
-
-def bucket_entries_of(
-    registry: PropertyRegistry, selection: KeySelection, level: int = LEVEL_MAX
-) -> list[BucketEntry]:
-    """The properties of the selected bucket types and buckets, for a dump's header."""
-    found = selected_bucket_properties(registry, selection)
-    entries = []
-    for name, properties in found.items():
-        changes = registry.stored_changes(name)
-        own = changes if name.bucket else _type_properties(properties, level)
-        encoded = to_json_text({key: own[key] for key in own if key not in _CLUSTER_SPECIFIC})
-        if name.bucket or level < _RUN_TIME_NAMES_LEVEL:
-            entries.append(BucketEntry(*name, encoded))
-        else:
-            created = registry.created_type(name.bucket_type)
-            at_creation = _non_default_names(name, created.given if created else {})
-            entries.append(BucketEntry(*name, encoded, sorted({*changes, *at_creation})))
-    return entries
-
-
-def _type_properties(properties: Properties, level: int) -> Given:
-    """Omit the built-in `dw` and `rw`, because setting them to the same values has an effect."""
-    if level < _OMITTED_QUORUMS_LEVEL:
-        return properties.everything
-    is_set = {"dw": properties.dw_is_set, "rw": properties.rw is not None}
-    return {name: value for name, value in properties.everything.items() if is_set.get(name, True)}
-
-
-def _non_default_names(name: Bucket, given: Given) -> set[str]:
-    defaults = DEFAULTS if name.bucket_type == DEFAULT_BUCKET_TYPE else TYPE_DEFAULTS
-    if name.bucket_type == REDIS_TYPE:
-        defaults = {**defaults, "sloppy_quorum": False}
-    return {name for name, value in given.items() if value != defaults.get(name)}
-
-
-def consistent_types_of(header: DumpHeader) -> list[bytes]:
-    """The names of the consistent bucket types in a dump."""
-    types = [entry for entry in header.buckets if not entry.bucket]
-    return [entry.bucket_type for entry in types if _given_properties(entry).get("consistent")]
 
 
 def plan_restore(
@@ -152,197 +105,319 @@ def plan_restore(
     Raises:
         BadRequest: an entry is malformed.
     """
-    dumped = {entry.name: _given_properties(entry) for entry in header.buckets}
-    here = selected_bucket_properties(registry, header.selection)
-    made = RestorePlan({}, [], [], {})
-    restored = {*dumped, *(with_keys or ())}
-    names = {*restored, *here}
-    selected = Bucket(header.selection.bucket_type, header.selection.bucket)
-    wanted: dict[Bucket, Given] = {}
+    wanted = {}
     if not keep_properties:
-        wanted = {entry.name: _set_at_run_time(entry, header, is_own) for entry in header.buckets}
-    selected_type = Bucket(selected.bucket_type, b"")
-    if selected.bucket and selected_type in here:
-        # Restoring one bucket must not change the defaults of other buckets.
-        defaults = _restorable(selected_type, wanted.pop(selected_type, {}), registry, nodes)
-        wanted[selected] = {**defaults, **wanted.get(selected, {})}
-        # An existing bucket's properties include those that it inherits from its type.
-        names = {selected}
-    for name in sorted(names):
-        its_type = Bucket(name.bucket_type, b"")
-        if its_type not in dumped:
-            continue
-        defaults = made.per_bucket.get(name.bucket_type, {})
-        if not (defaults or name in dumped or name in here or name == selected):
-            continue
-        given = dumped.get(name, {})
-        inherited = made.missing.get(its_type, {})
-        base = registry.properties_even_if_inactive(its_type)
-        known = here.get(name, base)
-        if known is not None:
-            after = {**known.everything, **inherited, **registry.stored_changes(name)}
-            is_customized = name in here or not name.bucket
-            unset = wanted.get(name, {})
-            if name in restored:
-                unset = {**defaults, **unset}
-            if is_customized:
-                unset = _restorable(name, unset, registry, nodes)
-            is_reset = keep_resets and was_reset(name, registry)
-            withheld = _withhold_properties(
-                name, unset, after, made, is_reset=is_reset, is_occupied=name in occupied
+        wanted = {
+            entry.name: properties_set_at_run_time(entry, header, is_own)
+            for entry in header.buckets
+        }
+    planner = _Planner(
+        header=header,
+        registry=registry,
+        nodes=nodes,
+        keep_properties=keep_properties,
+        keep_resets=keep_resets,
+        occupied=occupied,
+        dumped={entry.name: decode_entry_properties(entry) for entry in header.buckets},
+        wanted=wanted,
+        here=selected_bucket_properties(registry, header.selection),
+        plan=RestorePlan({}, [], [], {}),
+    )
+    selected = Bucket(header.selection.bucket_type, header.selection.bucket)
+    if selected.bucket and _type_of(selected) in planner.here:
+        planner.plan_only_bucket(selected)
+    else:
+        planner.plan_everything(n_val, with_keys)
+    return planner.plan
+
+
+@dataclass(frozen=True, kw_only=True)
+class _Planner:
+    """Fills in `plan`, first for types and then for buckets. See `plan_restore` for the options.
+
+    Attributes:
+        dumped: all properties of each dumped type, and those that each dumped bucket had set.
+        wanted: the part of `dumped` that requests had set.
+        here: the target's active types, and its buckets that have properties of their own.
+    """
+
+    header: DumpHeader
+    registry: PropertyRegistry
+    nodes: int
+    keep_properties: bool
+    keep_resets: bool
+    occupied: Container[Bucket]
+    dumped: Mapping[Bucket, Given]
+    wanted: Mapping[Bucket, Given]
+    here: Mapping[Bucket, Properties]
+    plan: RestorePlan
+
+    def plan_only_bucket(self, name: Bucket) -> None:
+        """Plan one bucket of an existing type, without changing the defaults of other buckets."""
+        if _type_of(name) in self.dumped:
+            self._plan_bucket(name, self._type_defaults(_type_of(name)))
+
+    def plan_everything(self, n_val: int, with_keys: Collection[Bucket] | None) -> None:
+        """Plan all dumped types and their buckets."""
+        restored = {*self.dumped, *(with_keys or ())}
+        passed: dict[Bucket, Given] = {}
+        for name in sorted(name for name in self.dumped if not name.bucket):
+            if self.registry.properties_even_if_inactive(name):
+                passed[name] = self._plan_type(name)
+            else:
+                self._create_type(name, n_val)
+        # The types that would otherwise fail the restore are the first to customize buckets.
+        for name in sorted(passed, key=lambda name: _MUST_MATCH.isdisjoint(passed[name])):
+            if with_keys is not None:
+                self._pass_to_buckets(name, passed[name], restored)
+            self._compare(name, self.plan.per_bucket.get(name.bucket_type, {}))
+        for name in sorted({*restored, *self.here}):
+            if name.bucket and _type_of(name) in self.dumped:
+                self._visit_bucket(name, passed.get(_type_of(name)), is_restored=name in restored)
+
+    def _visit_bucket(self, name: Bucket, passed: Given | None, *, is_restored: bool) -> None:
+        """`passed` holds the defaults that the bucket's type did not take; None for a new type."""
+        if passed is None:
+            inherited = {**DEFAULTS, **self.plan.missing[_type_of(name)]}
+            self._set(name, self.dumped.get(name, {}), inherited["n_val"])
+            self._note_unnamed_properties(name)
+        elif not is_restored:
+            self._compare(name, self.plan.per_bucket.get(name.bucket_type, {}))
+        elif name.bucket_type in self.plan.per_bucket:
+            self._plan_bucket(name, passed)
+        elif name in self.dumped or name in self.here:
+            self._plan_bucket(name, {})
+
+    def _create_type(self, name: Bucket, n_val: int) -> None:
+        given = self.dumped[name]
+        if given.get("n_val") == self.header.n_val:
+            given = {**given, "n_val": n_val}
+        self._set(name, given, n_val, creates=True)
+
+    def _type_defaults(self, name: Bucket) -> Given:
+        """The dumped defaults that an existing type, or else its buckets, should receive."""
+        defaults = self._settable(name, self.wanted.get(name, {}))
+        # A lower `n_val` is passed on only if it was a choice, not the result of a cluster's size.
+        # With --apply-properties, it is not known which buckets would lose replicas of live keys.
+        n_val = cast(int, defaults.get("n_val", 0))
+        if n_val == self.header.n_val or n_val > self.nodes or not self.keep_resets:
+            defaults = self._without_lower_n_val(name, defaults)
+        broken = broken_inheritors(self.registry, name, self._without_lower_n_val(name, defaults))
+        return _without(defaults, {quorum for _, quorum in broken})
+
+    def _plan_type(self, name: Bucket) -> Given:
+        """Plan an existing type. Returns the defaults that it does not take."""
+        defaults = self._type_defaults(name)
+        self._decide(name, self._without_lower_n_val(name, defaults), {})
+        return _without(defaults, self.plan.missing.get(name, {}))
+
+    def _pass_to_buckets(self, name: Bucket, defaults: Given, restored: set[Bucket]) -> None:
+        """Pass a type's defaults to its dumped buckets, if the cluster can customize that many."""
+        protections = self._protections(name)
+        if not (defaults or protections):
+            return
+        types = {*self.plan.per_bucket, name.bucket_type}
+        added = [
+            bucket for bucket in restored if bucket.bucket_type in types and bucket not in self.here
+        ]
+        if self.registry.custom_bucket_count() + len(added) <= _CUSTOM_BUCKETS_MAX:
+            self.plan.per_bucket[name.bucket_type] = {**defaults, **protections}
+            return
+        reason = f"more than {_CUSTOM_BUCKETS_MAX} buckets would have custom properties"
+        self.plan.notes.append(
+            f"warning: the defaults of {describe_bucket(name)} were not set on each of its buckets"
+            f" either, because {reason}"
+        )
+        for setting in sorted(protections.keys() & self.dumped[name].keys()):
+            self.plan.conflicts.append(
+                f"{describe_bucket(name)} sets {setting} here, and the dumped buckets cannot keep"
+                f" their exemption from it because {reason}"
             )
-            if withheld and not name.bucket and with_keys is not None:
-                _plan_per_bucket(name, withheld, restored.difference(here), registry, made)
-            if unset := _without(unset, withheld):
-                _plan_properties(name, unset, after["n_val"], nodes, made)
-                after |= made.missing[name]
-            # Differences that a bucket only inherits are reported once, for its type.
-            if is_customized or name == selected or name in occupied or withheld:
-                expected = {**dumped[its_type], **given}
-                if not name.bucket or name not in restored:  # no dumped key depends on these
-                    after |= made.per_bucket.get(name.bucket_type, {})
-                if is_reset and keeps_siblings(expected) == keeps_siblings(after):
-                    after |= _without(withheld, _IMMUTABLE)  # reads return the same values
-                _compare(name, expected, after, made, keep_properties)
-        elif not name.bucket:
-            if given.get("n_val") == header.n_val:
-                given = {**given, "n_val": n_val}
-            _plan_properties(name, given, n_val, nodes, made, creates=True)
-        elif given:
-            _plan_properties(name, given, inherited.get("n_val", n_val), nodes, made)
-        if name.bucket and name in dumped and not (given or name in here or name in made.missing):
-            made.notes.append(
+
+    def _plan_bucket(self, name: Bucket, defaults: Given) -> None:
+        """Plan a dumped bucket of an existing type."""
+        own = self.wanted.get(name, {})
+        if name in self.occupied or excessive_quorums(
+            {**DEFAULTS, **self._planned(name), **defaults, **own}
+        ):
+            defaults = self._without_lower_n_val(name, defaults)
+        protections = _without(self._protections(name), self.registry.stored_changes(name))
+        wanted = self._settable(name, {**defaults, **own, **protections})
+        if name in self.here:
+            wanted = self._without_lower_n_val(name, wanted)
+        withheld = self._decide(name, wanted, protections)
+        tolerated: Given = {}
+        reads_match = keeps_siblings(self._expected(name)) == keeps_siblings(self._planned(name))
+        if reads_match and self._target(name).was_reset:
+            tolerated = _without(withheld, _IMMUTABLE)
+        # Differences that a bucket only inherits are reported once, for its type.
+        is_incomplete = withheld or own.keys() - wanted.keys()
+        if (
+            is_incomplete
+            or name in self.here
+            or name in self.occupied
+            or self.header.selection.bucket
+        ):
+            self._compare(name, tolerated)
+        self._note_unnamed_properties(name)
+
+    def _decide(self, name: Bucket, wanted: Given, protections: Given) -> Given:
+        """Plan the wanted properties that may be set. Warns about the others, and returns them."""
+        target = self._target(name)
+        current = self._planned(name)
+        exemptions = protections.keys() & self._expected(name).keys()
+        needed = needed_by_reads(wanted, current).union(protections)
+        # Unless it is an exemption, a protection would override the policy for the live keys.
+        safe = self._safe_names(name, _without(wanted, protections)) if target.has_keys else set()
+        withheld = {}
+        for setting, value in wanted.items():
+            action = choose_property_action(
+                target,
+                is_exemption=setting in exemptions,
+                is_needed=setting in needed,
+                is_safe=setting in safe,
+            )
+            if action is PropertyAction.WITHHOLD:
+                withheld[setting] = value
+        if withheld:
+            reason = "was reset" if target.was_reset else "may already contain keys"
+            self.plan.notes.append(
+                f"warning: {describe_bucket(name)} {reason}, so its properties"
+                f" {to_json_text(withheld).decode():.400} were not restored; pass"
+                " --apply-properties to apply them to the existing keys too"
+            )
+        self._set(name, self._settable(name, _without(wanted, withheld)), current["n_val"])
+        if target.has_keys and keeps_siblings(self._planned(name)) and not keeps_siblings(current):
+            self.plan.notes.append(
+                f"warning: {describe_bucket(name)} now keeps siblings, so its writers must send"
+                " the context of their last read; otherwise, each write adds a sibling"
+            )
+        return withheld
+
+    def _safe_names(self, name: Bucket, wanted: Given) -> set[str]:
+        current = self._planned(name)
+        overrides = []
+        if not name.bucket:
+            overrides = [
+                self.registry.stored_changes(bucket)
+                for bucket in self.here
+                if bucket.bucket and bucket.bucket_type == name.bucket_type
+            ]
+        capped = _capped_counts(
+            self._without_lower_n_val(name, wanted), current["n_val"], self.nodes
+        )
+        if "n_val" in wanted:
+            capped["n_val"] = min(cast(int, wanted["n_val"]), self.nodes)
+        return safe_property_names(
+            {**wanted, **capped},
+            original=self._original(name),
+            current=current,
+            is_type=not name.bucket,
+            overrides=overrides,
+        )
+
+    def _target(self, name: Bucket) -> TargetBucket:
+        return TargetBucket(
+            has_keys=name in self.occupied,
+            was_reset=self.keep_resets and was_reset(name, self.registry),
+        )
+
+    def _original(self, name: Bucket) -> Given:
+        """The effective properties before the restore."""
+        properties = self.registry.properties_even_if_inactive(name)
+        assert properties is not None, "callers pass only existing types"
+        return effective_properties(properties)
+
+    def _planned(self, name: Bucket) -> Given:
+        """The effective properties after the changes that are planned so far."""
+        return {
+            **self._original(name),
+            **self.plan.missing.get(_type_of(name), {}),
+            **self.registry.stored_changes(name),
+            **self.plan.missing.get(name, {}),
+        }
+
+    def _expected(self, name: Bucket) -> Given:
+        """The effective properties in the dump."""
+        return {**self.dumped[_type_of(name)], **self.dumped.get(name, {})}
+
+    def _protections(self, name: Bucket) -> Given:
+        if self.keep_properties:
+            return {}
+        return missing_protections(self._expected(name), self._planned(name))
+
+    def _settable(self, name: Bucket, wanted: Given) -> Given:
+        """The wanted properties that the target has not set, and that a request could set."""
+        registry = self.registry
+        kept = {*registry.stored_changes(name), *CLUSTER_SPECIFIC}
+        if name in self.here or not name.bucket:
+            kept.update(_IMMUTABLE)
+        initial = registry.configured_type(name.bucket_type) or registry.created_type(
+            name.bucket_type
+        )
+        if initial and not name.bucket:
+            kept.update(initial.given)
+        wanted = _without(wanted, kept.union(ineffective_property_errors(name, wanted)))
+        current = {**DEFAULTS, **self._planned(name)}
+        is_typed = name.bucket_type != DEFAULT_BUCKET_TYPE
+        errors = change_errors(current, wanted, typed=is_typed, is_type=not name.bucket)
+        return _without(wanted, errors)
+
+    def _without_lower_n_val(self, name: Bucket, wanted: Given) -> Given:
+        n_val = min(cast(int, wanted.get("n_val", 0)), self.nodes)
+        if n_val < cast(int, self._original(name)["n_val"]):
+            return _without(wanted, {"n_val"})
+        return wanted
+
+    def _set(self, name: Bucket, given: Given, n_val: object, *, creates: bool = False) -> None:
+        """Add properties to the plan, capping `n_val` and quorums to fit the cluster."""
+        if not (given or creates):
+            return
+        lowered = _capped_counts(given, n_val, self.nodes)
+        self.plan.missing[name] = {**given, **lowered}
+        done = (
+            "is created" if creates else f"gets its properties {to_json_text(given).decode():.400}"
+        )
+        if lowered:
+            done += f", with {' and '.join(lowered)} lowered to {max(lowered.values())}"
+        self.plan.notes.append(f"{describe_bucket(name)} {done}")
+
+    def _note_unnamed_properties(self, name: Bucket) -> None:
+        if self.dumped.get(name) == {} and name not in self.here and name not in self.plan.missing:
+            self.plan.notes.append(
                 f"{describe_bucket(name)} had set properties to the same values as its type, but"
                 " this dump does not name them; set them again before you change the type"
             )
-    return made
+
+    def _compare(self, name: Bucket, tolerated: Given) -> None:
+        """Report the remaining differences from the dump, as if `tolerated` had been set."""
+        dumped = {**_UNLESS_SET, **self._expected(name)}
+        here = {**_UNLESS_SET, **self._planned(name), **tolerated}
+        for setting in sorted({*dumped, *here}.difference(CLUSTER_SPECIFIC)):
+            theirs = to_json_text(dumped.get(setting)).decode()
+            ours = to_json_text(here.get(setting)).decode()
+            if theirs != ours:
+                is_conflict = setting in _MUST_MATCH and not self.keep_properties
+                messages = self.plan.conflicts if is_conflict else self.plan.notes
+                messages.append(
+                    f"{describe_bucket(name)} has {setting} {ours:.80} here, and"
+                    f" {theirs:.80} in the dump"
+                )
 
 
-def _set_at_run_time(entry: BucketEntry, header: DumpHeader, is_own: bool) -> Given:
-    """The properties that requests had set. For older dumps, they are inferred from the values."""
-    given = _given_properties(entry)
-    if entry.bucket:
-        return given
-    if is_own:  # changes to a type cannot be reset, so the cluster still has them
-        return {}
-    if entry.set_at_run_time is UNSET:
-        names = _non_default_names(entry.name, given)
-        if given.get("n_val") == header.n_val:
-            names.discard("n_val")
-    else:
-        names = set(entry.set_at_run_time)
-    return {name: value for name, value in given.items() if name in names}
-
-
-def _restorable(name: Bucket, wanted: Given, registry: PropertyRegistry, nodes: int) -> Given:
-    """The wanted properties that an existing bucket or type has not set, and can safely take."""
-    known = registry.properties_even_if_inactive(name)
-    assert known is not None, "callers pass only existing types"
-    kept = {*registry.stored_changes(name), *_IMMUTABLE, *_CLUSTER_SPECIFIC}
-    initial = registry.configured_type(name.bucket_type) or registry.created_type(name.bucket_type)
-    if initial and not name.bucket:
-        kept.update(initial.given)
-    if min(cast(int, wanted.get("n_val", 0)), nodes) < known.n_val:
-        kept.add("n_val")
-    unset = {key: value for key, value in wanted.items() if key not in kept}
-    kept.update(registry.validate_changes(name, unset))
-    kept.update(quorum for _, quorum in broken_inheritors(registry, name, unset))
-    return {key: value for key, value in unset.items() if key not in kept}
-
-
-def _given_properties(entry: BucketEntry) -> Given:
-    try:
-        good, reasons = coerce_properties(decode_fact_body(entry.properties, 2 * JOINED_BYTES_MAX))
-        if reasons:
-            raise CodecError(str(reasons))
-    except CodecError as error:
-        raise BadRequest(
-            f"the properties of {describe_bucket(entry.name)} are invalid: {error}"
-        ) from error
-    return good
-
-
-def _plan_properties(
-    name: Bucket,
-    given: Given,
-    n_val: object,
-    nodes: int,
-    made: RestorePlan,
-    *,
-    creates: bool = False,
-) -> None:
-    """Add a bucket's properties to the plan, capping `n_val` and quorums to fit the cluster."""
-    wanted = given.get("n_val", n_val)
-    assert isinstance(wanted, int), "properties are checked"
-    n = min(wanted, nodes)
-    lowered = {
-        key: n
-        for key in ("n_val", *QUORUMS, *QUORUMS_FROM_0)
-        if isinstance(count := given.get(key), int) and count > n
+def _capped_counts(given: Given, n_val: object, nodes: int) -> dict[str, int]:
+    """New values for those of the given `n_val` and quorums that do not fit the cluster."""
+    n = min(cast(int, given.get("n_val", n_val)), nodes)
+    return {
+        setting: n
+        for setting in ("n_val", *QUORUMS, *QUORUMS_FROM_0)
+        if isinstance(count := given.get(setting), int) and count > n
     }
-    made.missing[name] = {**given, **lowered}
-    done = "is created" if creates else f"gets its properties {to_json_text(given).decode():.400}"
-    how = f", with {' and '.join(lowered)} lowered to {n}" if lowered else ""
-    made.notes.append(f"{describe_bucket(name)} {done}{how}")
 
 
-def _withhold_properties(
-    name: Bucket,
-    wanted: Given,
-    current: Given,
-    made: RestorePlan,
-    *,
-    is_reset: bool,
-    is_occupied: bool,
-) -> Given:
-    """Warn about the wanted properties that must not be set, and return them."""
-    if is_reset:
-        withheld = overridden_by_reset(wanted, current, is_occupied=is_occupied)
-        reason = "was reset"
-    else:
-        withheld = unsafe_changes(name, wanted, current) if is_occupied else {}
-        reason = "may already contain keys"
-    if withheld:
-        made.notes.append(
-            f"warning: {describe_bucket(name)} {reason}, so its properties"
-            f" {to_json_text(withheld).decode():.400} were not restored; pass --apply-properties to"
-            " apply them to the existing keys too"
-        )
-    return withheld
-
-
-def _plan_per_bucket(
-    name: Bucket,
-    defaults: Given,
-    new: Collection[Bucket],
-    registry: PropertyRegistry,
-    made: RestorePlan,
-) -> None:
-    """Pass a type's defaults on to its dumped buckets, if the cluster can customize that many."""
-    types = {*made.per_bucket, name.bucket_type}
-    added = [bucket for bucket in new if bucket.bucket_type in types]
-    if registry.custom_bucket_count() + len(added) <= _CUSTOM_BUCKETS_MAX:
-        made.per_bucket[name.bucket_type] = defaults
-    else:
-        made.notes.append(
-            f"warning: the defaults of {describe_bucket(name)} were not set on each of its buckets"
-            f" either, because more than {_CUSTOM_BUCKETS_MAX} buckets would have custom properties"
-        )
+def _type_of(name: Bucket) -> Bucket:
+    return Bucket(name.bucket_type, b"")
 
 
 def _without(given: Given, names: Container[str]) -> Given:
     return {name: value for name, value in given.items() if name not in names}
-
-
-def _compare(name: Bucket, dumped: Given, known: Given, made: RestorePlan, accepts: bool) -> None:
-    dumped, here = {**_UNLESS_SET, **dumped}, {**_UNLESS_SET, **known}
-    for property_name in sorted({*dumped, *here}.difference(_CLUSTER_SPECIFIC)):
-        theirs, ours = (to_json_text(side.get(property_name)).decode() for side in (dumped, here))
-        if theirs != ours:
-            messages = (
-                made.conflicts if property_name in _MUST_MATCH and not accepts else made.notes
-            )
-            messages.append(
-                f"{describe_bucket(name)} has {property_name} {ours:.80} here, and"
-                f" {theirs:.80} in the dump"
-            )

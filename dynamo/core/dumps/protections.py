@@ -1,64 +1,82 @@
-"""The properties that a restore sets only with `--apply-properties`."""
+"""Decides which dumped properties a restore sets without `--apply-properties`.
 
+Two invariants hold for the effective properties of every bucket:
+
+1. A bucket that contains keys is never weakened, either directly or through its type.
+2. A restored key is never exposed to a TTL or to eviction from which the dump exempted it, unless
+   the target has set that property on the bucket itself.
+"""
+
+import enum
 from collections.abc import Mapping
-from typing import Final, cast
+from typing import Final, NamedTuple
 
 from dynamo.core.buckets.bucket_changes import decode_changes, fact_name_of
-from dynamo.core.buckets.eviction import EvictionPolicy
+from dynamo.core.buckets.eviction import EvictionPolicy, eviction_of
 from dynamo.core.buckets.property_registry import PropertyRegistry
+from dynamo.core.expiry.ttl import lifetime_of
 from dynamo.core.ids import Bucket
-from dynamo.core.quorums.quorum import quorum_to_replica_count
 
-_SAFE_VALUES: Final[Mapping[str, object]] = {
-    "ttl_s": 0,
-    "ttl_jitter": 0,
-    "eviction": EvictionPolicy.NONE,
-    "allow_mult": True,
-    "last_write_wins": False,
-    "dvv_enabled": True,
-    "notfound_ok": False,
-    "datatype": None,
-}
-_UNSAFE_TO_LOWER: Final = ("n_val", "hll_precision", "r", "pr")
 _CONFLICT_POLICY: Final = ("allow_mult", "last_write_wins", "dvv_enabled")
+_EVICTION_SEVERITY: Final = {
+    EvictionPolicy.NONE: 0,
+    EvictionPolicy.VOLATILE_TTL: 1,
+    EvictionPolicy.ALLKEYS_RANDOM: 2,
+}
 
 
-def unsafe_changes(
-    name: Bucket, wanted: Mapping[str, object], current: Mapping[str, object]
-) -> dict[str, object]:
-    """The wanted properties that could remove, hide or reject the data of a bucket or type."""
+class PropertyAction(enum.Enum):
+    """What a restore does with a dumped property that the target has not set."""
 
-    def as_number(value: object) -> int:
-        return quorum_to_replica_count(cast(int | str, value), cast(int, current["n_val"]))
-
-    unsafe = {}
-    for setting, value in wanted.items():
-        if setting in _UNSAFE_TO_LOWER:
-            is_safe = as_number(value) >= as_number(current.get(setting, 0))
-        elif setting == "allow_mult" and not name.bucket:
-            # Unrelated clients that write without a context would reach the sibling limit.
-            is_safe = False
-        else:
-            is_safe = value == _SAFE_VALUES.get(setting, value)
-        if not is_safe and value != current.get(setting):
-            unsafe[setting] = value
-    return unsafe
+    APPLY = enum.auto()
+    WITHHOLD = enum.auto()
+    """A default that is withheld from a type is decided again for each of its dumped buckets."""
 
 
-def overridden_by_reset(
-    wanted: Mapping[str, object], current: Mapping[str, object], *, is_occupied: bool
-) -> dict[str, object]:
-    """The wanted properties that a reset bucket does not get back.
+class TargetBucket(NamedTuple):
+    """The state of a bucket or type in the cluster that receives the dump."""
 
-    An empty bucket regains those that reads need to return the dumped values. Otherwise, one
-    retired bucket would prevent the whole restore.
+    has_keys: bool
+    was_reset: bool
+
+
+def choose_property_action(
+    target: TargetBucket, *, is_exemption: bool, is_needed: bool, is_safe: bool
+) -> PropertyAction:
+    """Decide on one property. This is the table in `docs/operate/backup.md`.
+
+    Args:
+        target: the bucket or type that would receive the property.
+        is_exemption: the dump explicitly lifts a TTL or eviction that the bucket would inherit.
+        is_needed: without the property, dumped values could be hidden or removed.
+        is_safe: the change does not weaken existing keys (`safe_changes.py`).
     """
-    if is_occupied:
-        return dict(wanted)
-    needed = {"datatype"}
-    if keeps_siblings({**current, **wanted}) != keeps_siblings(current):
-        needed.update(_CONFLICT_POLICY)
-    return {name: value for name, value in wanted.items() if name not in needed}
+    if is_exemption or (is_needed and not target.has_keys):
+        return PropertyAction.APPLY
+    if target.was_reset:
+        return PropertyAction.WITHHOLD
+    if is_safe or not target.has_keys:
+        return PropertyAction.APPLY
+    return PropertyAction.WITHHOLD
+
+
+def missing_protections(
+    dumped: Mapping[str, object], current: Mapping[str, object]
+) -> dict[str, object]:
+    """The properties that stop a bucket from removing keys that the dumped bucket would keep."""
+    protections: dict[str, object] = {}
+    if lifetime_of(current).ttl_s and not lifetime_of(dumped).ttl_s:
+        protections["ttl_s"] = 0
+    if _EVICTION_SEVERITY[eviction_of(current)] > _EVICTION_SEVERITY[eviction_of(dumped)]:
+        protections["eviction"] = eviction_of(dumped).value
+    return protections
+
+
+def needed_by_reads(wanted: Mapping[str, object], current: Mapping[str, object]) -> set[str]:
+    """The names of the properties without which reads would not return the dumped values."""
+    if keeps_siblings({**current, **wanted}) == keeps_siblings(current):
+        return {"datatype"}
+    return {"datatype", *_CONFLICT_POLICY}
 
 
 def keeps_siblings(properties: Mapping[str, object]) -> bool:

@@ -200,6 +200,17 @@ async def test_restore_changes_properties_of_existing_keys_only_on_request():
         assert target.node.properties.ttls_s() == {(b"default", b"b"): 900}
 
 
+@pytest.mark.parametrize("file", [str(DUMP), "-"])
+async def test_restore_reproduces_defaults_without_changing_another_bucket(file):
+    async with served({"k"}) as source, served(wall_ms=lambda: STARTED_AT_MS + 1) as target:
+        await source.run("bucket-type", "update", "default", '{"ttl_s": 900, "pw": 1}')
+        await source.run("dump", str(DUMP))
+        await target.run("put", "health", "probe", "ok")
+        assert (await target.run("restore", file, input=DUMP.read_bytes())).exit_code == 0
+        assert await target.bucket.properties() == await source.bucket.properties()
+        assert target.node.properties.ttls_s() == {(b"default", b"b"): 900}
+
+
 async def test_restore_applies_same_validation_to_pipe_and_file():
     async with served(NAMES) as source, served() as target:
         page = source.node.dump_reader.read_page

@@ -14,8 +14,9 @@ from msgspec.structs import replace
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.datatypes.content import Content, ContentNode, Kind, Text
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
-from dynamo.core.dumps import frames
-from dynamo.core.dumps.buckets import bucket_entries_of, plan_restore
+from dynamo.core.dumps import frames, safe_changes
+from dynamo.core.dumps.bucket_entries import bucket_entries_of
+from dynamo.core.dumps.buckets import plan_restore
 from dynamo.core.dumps.contents import (
     BucketEntry,
     DumpCursor,
@@ -356,7 +357,8 @@ BUCKET = Bucket(b"default", b"b")
 @pytest.mark.parametrize(
     ("safe", "unsafe"),
     [
-        ({"w": 1}, {"n_val": 2}),
+        ({"w": 3}, {"n_val": 2}),
+        ({"compression": False, "owner": "ann", "basic_quorum": True}, {"w": 1}),
         ({"n_val": 4, "allow_mult": True}, {"ttl_s": 9}),
         ({"pr": 1}, {"r": "one"}),
     ],
@@ -410,3 +412,72 @@ def test_only_an_empty_bucket_gets_a_datatype(is_reset):
     assert (plan.missing, plan.conflicts) == ({BUCKET: {"datatype": "set"}}, [])
     plan = planned(source, target, occupied={BUCKET})
     assert (plan.missing, len(plan.conflicts)) == ({}, 1)
+
+
+@pytest.mark.parametrize(
+    ("changes", "applied_to"),
+    [
+        ({"ttl_s": 0}, {"empty", "occupied", "reset", "reset occupied"}),
+        ({"eviction": "volatile-ttl"}, {"empty", "occupied", "reset", "reset occupied"}),
+        ({"allow_mult": True}, {"empty", "occupied", "reset"}),
+        ({"datatype": "set"}, {"empty", "reset"}),
+        ({"pw": 2}, {"empty", "occupied"}),
+        ({"w": 1}, {"empty"}),
+    ],
+)
+@pytest.mark.parametrize("state", ["empty", "occupied", "reset", "reset occupied"])
+def test_plan_follows_the_decision_table(changes, applied_to, state):
+    defaults = {"ttl_s": 9, "eviction": "allkeys-random"}
+    source = with_defaults(defaults, b=changes)
+    target = with_defaults(defaults)
+    if "reset" in state:
+        target = source.with_fact(source.reset_fact(BUCKET, "n1"))
+    plan = planned(source, target, occupied={BUCKET} if "occupied" in state else ())
+    assert plan.missing == ({BUCKET: changes} if state in applied_to else {})
+
+
+@pytest.mark.parametrize("bucket", ["", "b"])
+@pytest.mark.parametrize(
+    ("live", "changes"),
+    [
+        ({"r": 2, "w": 2}, {"n_val": 5}),
+        ({"r": 2, "w": 1, "pw": "quorum"}, {"n_val": 5}),
+        ({"pr": 2, "pw": 2}, {"n_val": 4}),
+        ({"w": "all"}, {"rw": "quorum"}),
+        ({"n_val": 5}, {"w": 2}),
+        ({"notfound_ok": False}, {"basic_quorum": True}),
+    ],
+)
+def test_change_is_withheld_if_it_is_unsafe_with_the_live_properties(bucket, live, changes):
+    source = registry_of(**{bucket: changes})
+    occupied = {DEFAULT_TYPE, BUCKET}
+    assert planned(source, registry_of(), occupied=occupied).missing
+    plan = planned(source, registry_of(b=live), occupied=occupied)
+    assert (plan.missing, plan.conflicts) == ({}, [])
+
+
+def test_new_property_is_withheld_until_it_is_listed_as_safe(monkeypatch):
+    monkeypatch.setattr(safe_changes, "known_property_names", lambda: {"new"})
+    plan = planned(registry_of(b={"new": 1, "owner": "ann"}), registry_of(), occupied={BUCKET})
+    assert plan.missing == {BUCKET: {"owner": "ann"}}
+
+
+@pytest.mark.parametrize("occupied", [set(), {BUCKET}])
+def test_enabling_siblings_warns_the_writers_of_an_occupied_bucket(occupied):
+    plan = planned(registry_of(b={"allow_mult": True}), registry_of(), occupied=occupied)
+    assert any("context" in note for note in plan.notes) == bool(occupied)
+
+
+def test_occupied_bucket_keeps_a_ttl_that_the_dump_does_not_mention():
+    target = with_defaults({"ttl_s": 9})
+    plan = planned(registry_of(), target, occupied={DEFAULT_TYPE, BUCKET}, with_keys=[BUCKET])
+    assert (plan.missing, plan.conflicts) == ({}, [])
+    assert any("--apply-properties" in note for note in plan.notes)
+
+
+@pytest.mark.parametrize(("defaults", "is_refused"), [({"ttl_s": 0}, True), ({"w": 1}, False)])
+def test_restore_is_refused_if_too_many_buckets_need_an_exemption(defaults, is_refused):
+    buckets = [Bucket(b"default", b"%d" % number) for number in range(3000)]
+    target = with_defaults({"ttl_s": 9})
+    plan = planned(with_defaults(defaults), target, occupied={DEFAULT_TYPE}, with_keys=buckets)
+    assert (plan.missing, bool(plan.conflicts)) == ({}, is_refused)

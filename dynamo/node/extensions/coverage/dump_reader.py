@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from dynamo.core.cluster.placement import Placement, QuorumUnit
 from dynamo.core.cluster.ring import Slot
 from dynamo.core.dumps.absences import AbsenceLimits, absence_limits
-from dynamo.core.dumps.buckets import selected_bucket_properties
+from dynamo.core.dumps.bucket_entries import selected_bucket_properties
 from dynamo.core.dumps.contents import DumpCursor, DumpGaps, DumpPage, DumpPageRequest, KeySelection
 from dynamo.core.ids import (
     TAG_START,
