@@ -97,7 +97,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: Event loop lag stays high on {{ $labels.instance }}, which has little spare capacity. Run `dynamo status` for the steps that would add some.
+          summary: Event loop lag stays high or requests keep queueing on {{ $labels.instance }}, which has little spare capacity. Run `dynamo status` for the remedy, and `dynamo top` for the workloads that are waiting.
 
       - alert: DynamoHiddenWrites
         expr: sum(increase(dynamo_hidden_writes_total[1h])) > 0

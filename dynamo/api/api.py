@@ -20,6 +20,7 @@ from dynamo.api.datatypes import DatatypeService
 from dynamo.api.dumps import DumpService
 from dynamo.api.fairness.gate import AdmissionGate
 from dynamo.api.fairness.scheduler import FairScheduler
+from dynamo.api.fairness.statistics import AdmissionStatistics
 from dynamo.api.freezes import FreezeGuard
 from dynamo.api.keys import MultiKeyRunner
 from dynamo.api.large_answers import LargeAnswerBudget
@@ -122,7 +123,9 @@ class Api:
         )
         node.statistics.add(self.freezes.metrics())
         scheduler = FairScheduler(self.admission, is_fair=config.fair_admission)
-        self.gate = AdmissionGate(scheduler, self.freezes)
+        admission_statistics = AdmissionStatistics(scheduler, node.traffic)
+        node.statistics.add(admission_statistics.metrics())
+        self.gate = AdmissionGate(scheduler, self.freezes, admission_statistics)
         grace_s = min(config.primary_grace_s, config.replica_timeout_s)
         self.keys = keys = MultiKeyRunner(self.gate, node.stopwatch_s, grace_s, self.work_budget)
         self.objects = ObjectService(node, self.buckets)

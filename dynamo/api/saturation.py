@@ -51,6 +51,11 @@ class SaturationMeter:
         is_behind = self.lag_s > LATE_S or median_low(self._waits_s) > BEAT_S
         return is_behind and cores >= _BUSY_CORES_MIN
 
+    @property
+    def is_saturated_by_queues(self) -> bool:
+        """Whether the node is saturated although its lag is low."""
+        return self.is_saturated and self.lag_s <= LATE_S
+
     def record_timer(self, due_s: float, now_s: float, wait_s: float = 0.0) -> None:
         """Record that a timer has fired, and how long the oldest queued request has waited.
 
@@ -79,5 +84,10 @@ class SaturationMeter:
                 "1 if the node is busy, and either requests keep queueing or its median event loop"
                 f" lag exceeds {1000 * LATE_S:g} ms",
                 lambda: int(self.is_saturated),
+            ),
+            Gauge(
+                "saturated_by_queues",
+                "1 if the node is saturated only because requests keep queueing",
+                lambda: int(self.is_saturated_by_queues),
             ),
         ]

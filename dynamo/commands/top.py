@@ -25,6 +25,7 @@ from dynamo.core.reports.traffic_rankings import (
     ListingCount,
     TrafficClient,
 )
+from dynamo.core.reports.traffic_workloads import ThrottledWorkload
 from dynamo.core.reports.wording import format_duration
 from dynamo.terminal.options import with_node_options
 
@@ -42,9 +43,9 @@ _PROXY_NOTE: Final = (
 def top(urls: list[str], as_json: bool) -> None:
     """Show the busiest keys, buckets and clients.
 
-    Also shows the largest values, the keys with the most siblings, and failures by error code. The
-    report covers the HTTP and Redis requests of the last ten minutes. Rankings have up to five
-    rows, or ten with --json.
+    Also shows the largest values, the keys with the most siblings, failures by error code, and the
+    workloads that are delayed or rejected. The report covers the HTTP and Redis requests of the
+    last ten minutes. Rankings have up to five rows, or ten with --json.
     """
     report = asyncio.run(_fetch(urls))
     traffic = parse_report(report, Traffic)
@@ -71,6 +72,7 @@ def format_traffic(traffic: Traffic) -> Iterator[str]:
     else:
         yield from _load_sections(traffic, traffic.period_s)
         yield from _unsampled_sections(traffic)
+        yield from _workload_section(traffic)
     if traffic.period_s is None or traffic.outdated:
         rows = [(_key(key), f"~{key.gets_s + key.puts_s:,.0f}") for key in traffic.hot]
         yield from _table(("Hot keys on all nodes", "now/s"), rows[:_ROWS_MAX], "none")
@@ -134,6 +136,33 @@ def _unsampled_sections(traffic: Traffic) -> Iterator[str]:
     yield from _table(("Failures", "count", "latest", "latest client"), failures, "none")
 
 
+def _workload_section(traffic: Traffic) -> Iterator[str]:
+    heading = ("Throttled workloads", "waiting", "delayed", "mean ms", "rejected")
+    if traffic.workloads is None:
+        yield from _table(heading, [], "not reported by this node's release")
+        return
+    rows = [
+        (
+            _workload(row),
+            f"{row.waiting:,}",
+            f"{row.delayed:,}",
+            f"{1000 * row.waited_s / row.delayed:,.0f}" if row.delayed else "-",
+            f"{row.rejected:,}",
+        )
+        for row in traffic.workloads[:_ROWS_MAX]
+    ]
+    yield from _table(heading, rows, "none")
+    if traffic.workloads_unknown:
+        nodes = escape_unprintable(", ".join(traffic.workloads_unknown))
+        yield from textwrap.wrap(f"This excludes {nodes} (older release).", _COLUMNS)
+
+
+def _workload(row: ThrottledWorkload) -> str:
+    subject = _bucket(row) if row.bucket else "other requests"
+    user = f", user {row.user}" if row.user else ""
+    return f"{subject} ({row.kind}{user})"
+
+
 def _table(heading: Sequence[str], rows: Sequence[Sequence[str]], if_empty: str) -> Iterator[str]:
     """A table whose first column takes the remaining width. Long cells wrap, and are never cut."""
     yield ""
@@ -153,7 +182,7 @@ def _table(heading: Sequence[str], rows: Sequence[Sequence[str]], if_empty: str)
             yield line.rstrip()
 
 
-def _bucket(name: KeyName | BusyBucket | ListingCount) -> str:
+def _bucket(name: KeyName | BusyBucket | ListingCount | ThrottledWorkload) -> str:
     return name.bucket if name.bucket_type == "default" else f"{name.bucket_type}/{name.bucket}"
 
 

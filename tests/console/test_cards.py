@@ -14,6 +14,7 @@ from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones, WaitingKeys
 from dynamo.core.reports.traffic import HotKey, NotableRequest, Traffic
+from dynamo.core.reports.traffic_workloads import ThrottledWorkload
 from tests.console.canned import NOW_MS, of_thirty_nodes, regions
 
 pytestmark = [pytest.mark.cluster, pytest.mark.asyncio(loop_scope="session")]
@@ -55,6 +56,8 @@ def reports():
         failures=[rankings.FailureCount("http", "overloaded", 7, NOW_MS, client)],
         listings=[rankings.ListingCount(*name[:2], client, 30)],
         outdated=["n2"],
+        workloads=[ThrottledWorkload("large", "default", "<b>job", "<i>etl", 7, 2, 0.4, 1)],
+        workloads_unknown=["n2"],
     )
     return made | {
         "health": replace(made["health"], nodes=[first, *others]),
@@ -141,6 +144,14 @@ async def test_broken_card_shows_error_without_affecting_others(
     await drawn_anew(tab, view)
     await expect(tab.page.locator(".broken h2")).to_have_text(titles)
     assert await headings.count() >= cards
+
+
+async def test_traffic_view_shows_throttled_workloads_with_escaped_names(tab, reports):
+    await serve(tab, reports)
+    await tab.open("traffic")
+    row = tab.page.locator("tr", has_text="<b>job (large, user <i>etl)")
+    await expect(row.locator("td")).to_have_text(["7", "2", "200 ms", "1"])
+    await tab.shows("This excludes n2")
 
 
 async def test_commands_in_health_text_render_as_code(tab, reports):

@@ -5,7 +5,6 @@ never wait, so queues cannot deadlock, and no state is held for longer than with
 """
 
 import asyncio
-from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import TypeAlias
@@ -13,8 +12,9 @@ from typing import TypeAlias
 from dynamo.api.admission import BEAT_S
 from dynamo.api.client_source import ClientSource
 from dynamo.api.fairness.scheduler import FairScheduler
+from dynamo.api.fairness.statistics import AdmissionStatistics
 from dynamo.api.fairness.waits import RequestWait
-from dynamo.api.fairness.workloads import RequestKind, Ticket, WorkloadName, describe_workload
+from dynamo.api.fairness.workloads import Ticket, WorkloadName, describe_workload
 from dynamo.api.freezes import FreezeGuard
 from dynamo.errors import Overloaded, RequestError
 
@@ -25,22 +25,16 @@ OnTurn: TypeAlias = Callable[[float, RequestError | None], None]
 class AdmissionGate:
     """Runs the scheduler's queues on the event loop."""
 
-    def __init__(self, scheduler: FairScheduler, freezes: FreezeGuard) -> None:
+    def __init__(
+        self, scheduler: FairScheduler, freezes: FreezeGuard, statistics: AdmissionStatistics
+    ) -> None:
         self.scheduler = scheduler
         self.freezes = freezes
         self._loop = asyncio.get_running_loop()
         self._is_start_scheduled = False
-        self.rejected = Counter[RequestKind]()
-        self.delayed = Counter[RequestKind]()
+        self.record_rejection = statistics.record_rejection
+        self.record_delay = statistics.record_delay
         scheduler.on_seats_freed = self._start_soon
-
-    def record_rejection(self, name: WorkloadName) -> None:
-        """Count a request that was rejected because of its workload."""
-        self.rejected[name[0]] += 1
-
-    def record_delay(self, name: WorkloadName, delay_s: float) -> None:
-        """Count a request that was delayed in favour of other workloads."""
-        self.delayed[name[0]] += 1
 
     def require_room(self, name: WorkloadName, *, counted: int = 0) -> None:
         """Raise `Overloaded` if `FairScheduler.must_reject` a request."""

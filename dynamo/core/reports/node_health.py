@@ -125,7 +125,8 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
         available_cores: The number of cores that the process may use. Null before version 0.10.0.
         event_loop_lag_ms: The median event loop lag over the last 30 seconds, which rises with
             load. Null before version 0.9.0.
-        is_saturated: Whether that lag shows that the node has little spare capacity.
+        is_saturated: Whether that lag or a lasting queue shows that the node is short of capacity.
+        is_saturated_by_queues: Whether it is saturated only because requests keep queueing.
         memory_bytes: Resident memory, excluding cached data pages. Null before version 0.3.0.
         keys: The number of keys on the node, excluding tombstones. Null while the node is counting
             them, and in version 0.1.0.
@@ -182,6 +183,7 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     available_cores: Whole | None = None
     event_loop_lag_ms: Amount | None = None
     is_saturated: bool = False
+    is_saturated_by_queues: bool = False
     memory_bytes: Whole | None = None
     keys: Whole | None = None
     held_bytes: Whole

@@ -93,6 +93,11 @@ def _overload_remedy(seen: HealthSummary) -> str:
     steps = "Reduce the request rate, distribute clients across all nodes, or add nodes."
     if saturated := seen.nodes_where(lambda vitals: vitals.is_saturated):
         steps = saturation_remedy(seen, saturated)
+    if seen.nodes_where(lambda vitals: vitals.is_saturated_by_queues):
+        return (
+            "Run `dynamo top` to see which workload is waiting, and lower its concurrency. If it"
+            f" must run faster, the cluster needs more capacity. {steps}"
+        )
     return f"Run `dynamo top` to see whether one client or key causes the load. {steps}"
 
 
@@ -110,17 +115,30 @@ def past_request_failure_findings(seen: HealthSummary) -> Iterator[Finding]:
 
 
 def saturation_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Report the nodes whose event loop lag has stayed high."""
-    if nodes := seen.nodes_where(lambda vitals: vitals.is_saturated):
-        lag_ms = max(seen.vitals[node].event_loop_lag_ms or 0 for node in nodes)
-        yield Finding(
-            Severity.WARN,
-            "Nodes are saturated",
-            f"node-saturated: CPU time is running short on {list_nodes(nodes)}, with a sustained"
-            f" event loop lag of up to {lag_ms:,.0f} ms.",
-            "Yes, but requests may be rejected if the load grows or a node fails.",
-            _overload_remedy(seen),
-        ).about(Condition.SATURATED, nodes)
+    """Report the nodes whose event loop lag has stayed high, or whose requests keep queueing."""
+    nodes = seen.nodes_where(lambda vitals: vitals.is_saturated)
+    if not nodes:
+        return
+    queueing = seen.nodes_where(lambda vitals: vitals.is_saturated_by_queues)
+    sentences = []
+    if lagging := nodes - queueing:
+        lag_ms = max(seen.vitals[node].event_loop_lag_ms or 0 for node in lagging)
+        sentences.append(
+            f"CPU time is running short on {list_nodes(lagging)}, with a sustained event loop lag"
+            f" of up to {lag_ms:,.0f} ms."
+        )
+    if queueing:
+        sentences.append(
+            f"Requests keep queueing on {list_nodes(queueing)}, because a workload needs more than"
+            " its share of the capacity."
+        )
+    yield Finding(
+        Severity.WARN,
+        "Nodes are saturated",
+        f"node-saturated: {' '.join(sentences)}",
+        "Yes, but requests may be rejected if the load grows or a node fails.",
+        _overload_remedy(seen),
+    ).about(Condition.SATURATED, nodes)
 
 
 def refused_command_findings(seen: HealthSummary) -> Iterator[Finding]:

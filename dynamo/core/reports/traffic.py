@@ -31,6 +31,7 @@ from dynamo.core.reports.traffic_rankings import (
     highest_per_key,
     most_listings,
 )
+from dynamo.core.reports.traffic_workloads import ThrottledWorkload, most_throttled
 from dynamo.errors import CodecError
 
 WINDOW_S: Final = 30
@@ -61,6 +62,7 @@ class NodeTraffic(Struct, frozen=True, kw_only=True):
         recent_s: the period that `requests_s` and `hot` cover.
         distinct_keys: a lower bound on the number of keys sampled in that period.
         period_s: the period that the rankings cover.
+        workloads: None for releases up to 0.10.0.
     """
 
     requests_s: Amount
@@ -76,6 +78,7 @@ class NodeTraffic(Struct, frozen=True, kw_only=True):
     siblings: Sequence[NodeMaximum] = ()
     failures: Sequence[NodeFailures] = ()
     listings: Sequence[ListingCount] = ()
+    workloads: Sequence[ThrottledWorkload] | None = None
 
 
 class HotKey(KeyName, frozen=True):
@@ -122,6 +125,9 @@ class Traffic(Struct, frozen=True, kw_only=True):
         failures: The error responses other than `not-found`, most frequent first. Not sampled.
         listings: The most frequent listings, key counts and queries. Not sampled.
         outdated: The nodes whose release contributes only to `requests_s`, `hot` and `notable`.
+        workloads: The workloads with waiting, delayed or rejected requests, ordered by `waiting`,
+            `rejected` and `waited_s`. Not sampled. Releases up to 0.10.0 omit it.
+        workloads_unknown: The nodes whose release does not contribute to `workloads`.
     """
 
     requests_s: float
@@ -138,6 +144,8 @@ class Traffic(Struct, frozen=True, kw_only=True):
     failures: Sequence[FailureCount] = ()
     listings: Sequence[ListingCount] = ()
     outdated: Sequence[NodeId] = ()
+    workloads: Sequence[ThrottledWorkload] | None = None
+    workloads_unknown: Sequence[NodeId] = ()
 
 
 def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Traffic:
@@ -184,6 +192,8 @@ def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Tra
         ],
         listings=most_listings((row for part in parts for row in part.listings), ROWS_MAX),
         outdated=[node for node, report in told.items() if report.period_s is None],
+        workloads=most_throttled((row for part in parts for row in part.workloads or ()), ROWS_MAX),
+        workloads_unknown=[node for node, report in told.items() if report.workloads is None],
     )
 
 

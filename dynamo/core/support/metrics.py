@@ -7,6 +7,9 @@ number from where it is counted, so requests pay nothing for it.
     Counter      <name>_total                    dynamo_<name>_total
     Gauge        <name>                          dynamo_<name>
     Histogram    <recent name>_{mean,...,100}    dynamo_<name>_{bucket,sum,count}
+
+With `read_by_kind`, `/metrics` has a series for each value of the label `kind`, and `/stats` has
+their sum. The kinds must be a fixed set.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -19,6 +22,7 @@ class CounterMetric(NamedTuple):
     name: str
     help: str
     read: Callable[[], float]
+    read_by_kind: Callable[[], Mapping[str, float]] | None = None
 
 
 class Gauge(NamedTuple):
@@ -27,6 +31,7 @@ class Gauge(NamedTuple):
     name: str
     help: str
     read: Callable[[], float]
+    read_by_kind: Callable[[], Mapping[str, float]] | None = None
 
 
 class HistogramBuckets(NamedTuple):

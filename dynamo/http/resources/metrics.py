@@ -139,10 +139,14 @@ def _cluster_metrics(health: Health | None) -> Iterator[MetricFamily]:
 
 def _metric_family(metric: Metric) -> MetricFamily:
     name = PREFIX + metric.name
-    if isinstance(metric, CounterMetric):
-        return CounterMetricFamily(name, metric.help, value=metric.read())
-    if isinstance(metric, Gauge):
-        return GaugeMetricFamily(name, metric.help, value=metric.read())
+    if isinstance(metric, CounterMetric | Gauge):
+        family_type = GaugeMetricFamily if isinstance(metric, Gauge) else CounterMetricFamily
+        if metric.read_by_kind is None:
+            return family_type(name, metric.help, value=metric.read())
+        family = family_type(name, metric.help, labels=["kind"])
+        for kind, value in metric.read_by_kind().items():
+            family.add_metric([kind], value)
+        return family
     buckets = metric.read()
     return HistogramMetricFamily(
         name, metric.help, buckets=_labelled_buckets(buckets), sum_value=buckets.total

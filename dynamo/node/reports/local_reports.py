@@ -94,6 +94,7 @@ class LocalReports:
             available_cores=int(recorder.read_metric("available_cores")) or None,
             event_loop_lag_ms=round(1000 * recorder.read_metric("event_loop_lag_seconds"), 2),
             is_saturated=bool(recorder.read_metric("saturated")),
+            is_saturated_by_queues=bool(recorder.read_metric("saturated_by_queues")),
             memory_bytes=int(recorder.read_metric("memory_own_bytes")) or None,
             keys=keys and max(keys - int(recorder.read_metric("tombstones_held")), 0),
             held_bytes=int(recorder.read_metric("store_bytes")),

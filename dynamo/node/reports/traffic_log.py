@@ -32,6 +32,7 @@ from dynamo.core.reports.traffic_rankings import (
     highest_per_key,
     most_listings,
 )
+from dynamo.core.reports.traffic_workloads import ThrottledWorkload, most_throttled
 from dynamo.node.reports.traffic_window import (
     FAILURE_CODES_MAX,
     FailureTally,
@@ -41,6 +42,7 @@ from dynamo.node.reports.traffic_window import (
     WindowSummary,
     leaders_of,
 )
+from dynamo.node.reports.workload_tallies import WorkloadKey
 from dynamo.node.requests.observers import Kind, SlowOrFailedRequest
 from dynamo.node.requests.sources import TASK_SOURCE
 
@@ -77,9 +79,13 @@ class TrafficLog:
     """Keeps ten minutes of traffic in 30-second windows, and the last slow and failed requests.
 
     Old data is dropped lazily, on the next call.
+
+    Attributes:
+        read_queue_lengths: returns the number of waiting requests of each workload that has any.
     """
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
+        self.read_queue_lengths: Callable[[], dict[WorkloadKey, int]] = dict
         self._clock_s = clock_s
         self._previous = TrafficWindow(clock_s())
         self._current = TrafficWindow(clock_s())
@@ -113,6 +119,16 @@ class TrafficLog:
         """
         if source := TASK_SOURCE.get():
             self._window_at(self._clock_s()).listings.add((bucket, source.identify()))
+
+    def record_rejection(self, workload: WorkloadKey) -> None:
+        """Count a request that admission control rejected."""
+        self._window_at(self._clock_s()).workloads[workload].rejected += 1
+
+    def record_delay(self, workload: WorkloadKey, delay_s: float) -> None:
+        """Count a request that admission control delayed."""
+        tally = self._window_at(self._clock_s()).workloads[workload]
+        tally.delayed += 1
+        tally.waited_s += delay_s
 
     def record_failure(self, protocol: ClientProtocol, code: str, client: ClientName) -> None:
         """Count an error response, and log the first one with its code in each window."""
@@ -199,6 +215,7 @@ class TrafficLog:
                 for (protocol, code), tally in window.failures.items()
             ),
             listings=_listings(windows),
+            workloads=_workloads(windows, self.read_queue_lengths()),
             notable=[
                 NodeNotableRequest(
                     age_ms=round(1000 * (now_s - kept.at_s)),
@@ -253,6 +270,29 @@ def _listings(windows: Iterable[WindowSummary]) -> list[ListingCount]:
         for (bucket, client), count in window.listings.items()
     )
     return most_listings(rows, SENT_ROWS_MAX)
+
+
+def _workloads(
+    windows: Iterable[WindowSummary], queue_lengths: dict[WorkloadKey, int]
+) -> list[ThrottledWorkload]:
+    rows = [
+        ThrottledWorkload(
+            *_workload_as_text(name),
+            delayed=tally.delayed,
+            waited_s=tally.waited_s,
+            rejected=tally.rejected,
+        )
+        for window in windows
+        for name, tally in window.workloads.items()
+    ]
+    for name, length in queue_lengths.items():
+        rows.append(ThrottledWorkload(*_workload_as_text(name), waiting=length))
+    return most_throttled(rows, SENT_ROWS_MAX)
+
+
+def _workload_as_text(name: WorkloadKey) -> tuple[str, str, str, str]:
+    kind, bucket_type, bucket, user = name
+    return str(kind), *_short_name(Key(bucket_type, bucket, b""))[:2], user
 
 
 def _short_name(key: Key) -> Name:

@@ -9,6 +9,7 @@ from dynamo.core.ids import Bucket, Key
 from dynamo.core.reports.sampling import COUNTED_KEYS_MAX, FrequentKeyCounter
 from dynamo.core.reports.traffic import SENT_ROWS_MAX
 from dynamo.core.reports.traffic_rankings import ROWS_MAX, ClientName, ClientProtocol
+from dynamo.node.reports.workload_tallies import WorkloadKey, WorkloadTallies, WorkloadTally
 
 _T = TypeVar("_T")
 
@@ -86,10 +87,11 @@ class WindowSummary(NamedTuple):
     siblings: KeyMaxima
     failures: dict[tuple[ClientProtocol, str], FailureTally]
     listings: dict[tuple[Bucket, ClientName], int]
+    workloads: dict[WorkloadKey, WorkloadTally]
 
 
 class TrafficWindow:
-    """The counters of one interval. Sizes, siblings, failures and listings are not sampled."""
+    """The counters of one interval. Only those of keys, buckets and clients are sampled."""
 
     def __init__(self, began_s: float) -> None:
         self.began_s = began_s
@@ -102,6 +104,7 @@ class TrafficWindow:
         self.siblings = KeyMaxima()
         self.failures: dict[tuple[ClientProtocol, str], FailureTally] = {}
         self.listings = FrequentKeyCounter[tuple[Bucket, ClientName]]()
+        self.workloads = WorkloadTallies()
 
     def summarize(self) -> WindowSummary:
         """The window without its rarely sampled names."""
@@ -114,4 +117,5 @@ class TrafficWindow:
             self.siblings,
             self.failures,
             dict(Counter(self.listings.counts).most_common(SENT_ROWS_MAX)),
+            self.workloads.summarize(),
         )

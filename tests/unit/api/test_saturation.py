@@ -8,7 +8,7 @@ from dynamo.api.saturation import WINDOW_S, SaturationMeter
 LIGHT = (WINDOW_S, 0.001)
 
 
-def run(*phases, cores=1.0):
+def run(*phases, cores=1.0, wait_s=0.0):
     """The meter after phases of a duration and a lag, and whether it ever reported saturation."""
     now_s, has_warned = 1000.0, False
     meter = SaturationMeter(lambda: cores * now_s)
@@ -16,7 +16,7 @@ def run(*phases, cores=1.0):
         end_s = now_s + duration_s
         while now_s < end_s:
             now_s += BEAT_S + lag_s
-            meter.record_timer(now_s - lag_s, now_s)
+            meter.record_timer(now_s - lag_s, now_s, wait_s)
             has_warned |= meter.is_saturated
     return meter, has_warned
 
@@ -49,3 +49,17 @@ def test_nearly_idle_node_reports_lag_without_warning():
 def test_early_timers_count_as_no_lag():
     meter, _ = run((WINDOW_S, -0.001))
     assert meter.lag_s == 0
+
+
+@pytest.mark.parametrize(
+    ("phase", "wait_s", "expected"),
+    [
+        pytest.param(LIGHT, 0.2, (True, True), id="lasting queue"),
+        pytest.param(LIGHT, 0.02, (False, False), id="short queue"),
+        pytest.param((12, 0.001), 0.2, (False, False), id="burst"),
+        pytest.param((WINDOW_S, 0.02), 0.2, (True, False), id="queue and lag"),
+    ],
+)
+def test_lasting_queue_is_distinguished_from_lag(phase, wait_s, expected):
+    meter, _ = run(phase, wait_s=wait_s)
+    assert (meter.is_saturated, meter.is_saturated_by_queues) == expected

@@ -162,6 +162,16 @@ async def test_saturation_is_reported_without_failing_check(node):
     assert (done.exit_code, "Add nodes" in done.stdout) == (0, True)
 
 
+@pytest.mark.parametrize("other_lags", [False, True])
+async def test_saturation_by_queues_is_not_blamed_on_lag(node, other_lags):
+    queueing = {"event_loop_lag_ms": 1.0, "is_saturated": True, "is_saturated_by_queues": True}
+    is_in(node, situation(3, n1={"is_saturated": other_lags}, n2=queueing))
+    text = " ".join((await run("status --check", node.url)).stdout.split())
+    assert "keep queueing on n2," in text
+    assert "which workload is waiting" in text
+    assert ("CPU time" in text) == ("running short on n1," in text) == other_lags
+
+
 async def test_rows_end_with_the_addresses_that_scripts_read(node):
     is_in(node, situation(1, n1={"event_loop_lag_ms": 1.0}))
     _, _, n1, *_ = words(await run("status", node.url))

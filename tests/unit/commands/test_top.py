@@ -47,3 +47,26 @@ async def test_top_does_not_claim_absence_of_failures_for_older_release(node):
     done = await run("top", node.url)
     assert "b/k" in done.stdout
     assert "Failures" not in done.stdout
+
+
+async def test_top_shows_throttled_workloads_and_nodes_that_do_not_report_them(node):
+    job = ("large", b"default", b"job\x1b", "etl\n")
+    log = TrafficLog(lambda: 0.0)
+    log.read_queue_lengths = lambda: {job: 7}
+    log.record_delay(job, 0.1)
+    log.record_delay(job, 0.3)
+    log.record_rejection(job)
+    old = NodeTraffic(requests_s=0, hot=[], notable=[], period_s=1)
+    traffic = traffic_of({"n1": log.report(), "n2": old}, 0)
+    knows(node, 2)
+    node.says("GET /admin/traffic", body=encode_report(traffic))
+    text = " ".join((await run("top", node.url)).stdout.split())
+    assert r"job\x1b (large, user etl\n) 7 2 200 1 This excludes n2" in text
+    assert not traffic.outdated
+
+
+async def test_top_does_not_claim_absence_of_throttling_for_older_release(node):
+    report = {"requests_s": 9, "hot": [], "notable": [], "silent": [], "period_s": 60}
+    knows(node, 1)
+    node.says("GET /admin/traffic", body=encode_report(report))
+    assert "workloads: not reported" in (await run("top", node.url)).stdout

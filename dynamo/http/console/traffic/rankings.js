@@ -1,7 +1,7 @@
 // The ten-minute rankings of the Traffic view, which `dynamo top` also shows.
 
 import { h } from "../lib/dom.js";
-import { clock, duration, number, rate, size } from "../lib/format.js";
+import { clock, duration, latency, listed, number, rate, size } from "../lib/format.js";
 import { card, columns, heading, keyLink, sign } from "../lib/widgets.js";
 
 const PROXY_NOTE =
@@ -12,6 +12,13 @@ const clientName = (client) => (client ? [`${client.kind} `, h("bdi", client.nam
 
 const bucketName = ({ bucket_type, bucket }) =>
   h("bdi", bucket_type === "default" ? bucket : `${bucket_type}/${bucket}`);
+
+const workloadName = (row) => [
+  row.bucket ? bucketName(row) : "other requests",
+  ` (${row.kind}`,
+  row.user && [", user ", h("bdi", row.user)],
+  ")",
+];
 
 const busiest = (field, subject, nameOf) => ({
   field,
@@ -55,6 +62,21 @@ const RANKINGS = [
     ifEmpty: "No request failed.",
   },
   {
+    field: "workloads",
+    title: "Throttled workloads",
+    headers: ["Workload", "Waiting", "Delayed", "Mean delay", "Rejected"],
+    cells: (row) => [
+      workloadName(row),
+      number(row.waiting),
+      number(row.delayed),
+      row.delayed ? latency((1000 * row.waited_s) / row.delayed) : "–",
+      number(row.rejected),
+    ],
+    ifEmpty: "No workload was delayed or rejected.",
+    isOptional: true, // Behind a load balancer, an older release may send the report.
+    excludedNodes: (traffic) => traffic.workloads_unknown,
+  },
+  {
     field: "large_values",
     title: "Largest values",
     headers: ["Key", "Size", "Seen", "Written by"],
@@ -72,10 +94,12 @@ const RANKINGS = [
 
 export function rankingCards(entry) {
   if (entry.data?.period_s == null) return [];
-  return RANKINGS.map((ranking) => card(ranking.title, entry, (data) => table(ranking, data)));
+  const shown = RANKINGS.filter(({ field, isOptional }) => !isOptional || entry.data[field]);
+  return shown.map((ranking) => card(ranking.title, entry, (data) => table(ranking, data)));
 }
 
-function table({ field, title, isEstimate, headers, cells, ifEmpty }, traffic) {
+function table({ field, title, isEstimate, headers, cells, ifEmpty, excludedNodes }, traffic) {
+  const excluded = excludedNodes?.(traffic) ?? [];
   const rows = traffic[field];
   const period = duration(1000 * traffic.period_s);
   const line = ([name, ...values]) =>
@@ -93,6 +117,7 @@ function table({ field, title, isEstimate, headers, cells, ifEmpty }, traffic) {
           h("tbody", rows.map(cells).map(line)),
         )
       : h("p.note", ifEmpty),
+    excluded.length > 0 && h("p.note", `This excludes ${listed(excluded)} (older release).`),
     rows.some((row) => row.kind === "address") && h("p.note", PROXY_NOTE),
   ];
 }

@@ -185,6 +185,25 @@ async def test_stopping_node_answers_queued_requests(write):
         assert success in await node.client.reader.read(1000)
 
 
+@pytest.mark.parametrize(("write", "bucket"), [("http", "job"), ("redis", "0")])
+async def test_waiting_delayed_and_rejected_requests_are_reported(write, bucket):
+    request, success, _ = WRITES[write]
+    async with crowded(write) as node, connected(node.http) as operator:
+        await node.queue(request)
+        assert 'admission_waiting{kind="small"} 1.0' in (await operator.get("/metrics")).text
+        node.api.gate.record_rejection((LARGE, b"default", b"other", ""))
+        queued, rejected = json.loads((await operator.get("/admin/traffic")).body)["workloads"]
+        assert (queued["kind"], queued["bucket"], queued["waiting"]) == ("small", bucket, 1)
+        assert (rejected["bucket"], rejected["rejected"]) == ("other", 1)
+        node.free_seats()
+        assert success in await node.client.reader.read(1000)
+        metrics = (await operator.get("/metrics")).text
+        assert 'admission_waiting{kind="small"} 0.0' in metrics
+        assert 'admission_delayed_total{kind="small"} 1.0' in metrics
+        assert 'admission_rejected_total{kind="large"} 1.0' in metrics
+        assert json.loads((await operator.get("/stats")).body)["admission_wait_seconds_total"] > 0
+
+
 async def test_pipelined_read_follows_a_queued_write():
     async with crowded() as node:
         await node.queue(put(b"new") + f"GET {KEY} HTTP/1.1\r\nHost: x\r\n\r\n".encode())

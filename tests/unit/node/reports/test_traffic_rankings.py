@@ -138,3 +138,22 @@ def test_longest_keys_fit_in_report_and_stay_distinct():
         log.record_siblings(key, 50)
     assert len(encode_report(log.report())) < REPORT_BYTES_MAX / 3
     assert len(nodes.traffic().keys) == 10
+
+
+def test_throttled_workload_is_found_among_many_in_bounded_memory_and_expires():
+    nodes = Nodes(2)
+    for number in range(10_000):
+        nodes.now_s = number / 200
+        log = nodes.rng.choice(nodes.logs)
+        log.record_rejection(("small", b"default", b"%d" % number, ""))
+        if number >= 9000 and number % 10 == 0:
+            log.record_rejection(("large", b"default", b"\xff" * 5000, "etl"))
+            log.record_delay(("large", b"default", b"\xff" * 5000, "etl"), 0.5)
+    assert len(pickle.dumps(nodes.logs)) < 100_000
+    others, job, *_ = nodes.traffic().workloads
+    assert (others.kind, others.bucket) == ("small", "")
+    assert 9900 < others.rejected <= 10_000
+    assert (job.user, job.rejected, job.delayed, job.waited_s) == ("etl", 100, 100, 50)
+    assert len(job.bucket) < 1100
+    nodes.now_s += 630
+    assert nodes.traffic().workloads == []
