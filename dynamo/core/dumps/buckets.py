@@ -361,6 +361,8 @@ class _Planner:
         current = {**DEFAULTS, **self._planned(name)}
         is_typed = name.bucket_type != DEFAULT_BUCKET_TYPE
         errors = change_errors(current, wanted, typed=is_typed, is_type=not name.bucket)
+        if "dvv_enabled" in errors:  # a contradiction between the two is reported under one name
+            return _without(wanted, {*errors, "last_write_wins"})
         return _without(wanted, errors)
 
     def _without_lower_n_val(self, name: Bucket, wanted: Given) -> Given:

@@ -481,3 +481,8 @@ def test_restore_is_refused_if_too_many_buckets_need_an_exemption(defaults, is_r
     target = with_defaults({"ttl_s": 9})
     plan = planned(with_defaults(defaults), target, occupied={DEFAULT_TYPE}, with_keys=buckets)
     assert (plan.missing, bool(plan.conflicts)) == ({}, is_refused)
+
+
+def test_last_write_wins_conflicts_if_the_target_has_set_dvv_enabled():
+    plan = planned(registry_of(b={"last_write_wins": True}), registry_of(b={"dvv_enabled": True}))
+    assert (plan.missing, len(plan.conflicts)) == ({}, 1)
