@@ -16,15 +16,16 @@ from dataclasses import replace
 from functools import partial
 from typing import TypeVar, Unpack, cast
 
+from dynamo.client.answers import parse_get_result
 from dynamo.client.bucket_requests import LISTING_S as LISTING_S
 from dynamo.client.bucket_requests import OnReceipt as OnReceipt
 from dynamo.client.bulk.reads import make_bulk_read_call
 from dynamo.client.bulk.writes import Put, delete_many, put_many
-from dynamo.client.codecs import T, decode_with, encode_with
+from dynamo.client.codecs import NO_CODEC, T, decode_with, encode_with
 from dynamo.client.conditions import condition_headers
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.errors import ConditionFailed, Undecodable
-from dynamo.client.headers import TTL
+from dynamo.client.headers import TTL, VCLOCK
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.inheritance import Inheritance
 from dynamo.client.network.endpoint_log import log
@@ -39,7 +40,7 @@ from dynamo.client.options import (
 from dynamo.client.paths import Name
 from dynamo.client.retries import RETRY_S, UpdateRetries
 from dynamo.client.single_keys import SingleKeyRequests
-from dynamo.client.update_groups import UpdateGroup, as_if_read
+from dynamo.client.update_groups import SharedRead, WriteResult, as_if_read, contains_only
 from dynamo.client.update_queue import UpdateTurn
 from dynamo.client.usage_warnings import warn_of_stand_ins
 from dynamo.client.values import Context, Found
@@ -209,24 +210,17 @@ class BucketClient(SingleKeyRequests[T]):
         rewrite: bool,
     ) -> T | ConditionFailed | None:
         """One attempt of `update`."""
-        group = retries.turn.group or await self._start_group(key, retries.turn, options)
-        unwritten = group.value
+        turn = retries.turn
+        read = await turn.take_shared_read() or await self._read_for_update(key, turn, options)
         seen = replace(
-            cast("Found[T]", group.seen), codec=self._codec, resolve=self._resolve, key=key
+            cast("Found[T]", read.seen), codec=self._codec, resolve=self._resolve, key=key
         )
-        if unwritten is not None:
-            seen = replace(seen, siblings=(as_if_read(unwritten),))
-        store = partial(
-            self._store_update,
-            key,
-            retries,
-            group,
-            options,
-            keep_ttl=keep_ttl,
-            conditional=conditional,
-            is_combined=unwritten is not None,
+        if turn.group:
+            seen = replace(seen, siblings=(as_if_read(turn.group.value),))
+        write = partial(
+            self._write_update, key, retries, options, keep_ttl=keep_ttl, conditional=conditional
         )
-        value = unwritten
+        value = None
         after: T | None = None
         try:
             inheritance = Inheritance(seen, drop_undeclared=drop_undeclared, rewrite=rewrite)
@@ -237,77 +231,72 @@ class BucketClient(SingleKeyRequests[T]):
                 after = decode_with(value, self._codec, key)
         except Exception:
             # An error such as "sold out" is true only once the value that caused it is stored.
-            if unwritten is None:
-                await retries.turn.pass_on(None)
-            elif isinstance(stored := await store(unwritten), ConditionFailed):
-                return stored
+            result = await turn.commit(read, None, write, may_group=False)
+            if isinstance(result, ConditionFailed):
+                return result
             raise
-        if value is None:
-            if not (seen or seen.reached_primary):
-                warn_of_stand_ins("update() found no value, but one may exist")
-            await retries.turn.pass_on(None)
-            return None
-        if isinstance(stored := await store(value), ConditionFailed):
-            return stored
-        return after if stored else None
+        if value is None and not (seen or seen.reached_primary):
+            warn_of_stand_ins("update() found no value, but one may exist")
+        keeps_siblings = self._requests.bucket in self._client_parts.with_siblings
+        may_group = keeps_siblings and self._resolve is not None and not conditional
+        result = await turn.commit(read, value, write, may_group=may_group)
+        if isinstance(result, ConditionFailed):
+            return result
+        if result.has_dropped_expiry and keep_ttl is None and options.get("ttl_s") is None:
+            self._warn_of_dropped_expiry()
+        return after if result.is_stored else None
 
-    async def _start_group(
+    async def _read_for_update(
         self, key: Name, turn: UpdateTurn, options: UpdateOptions
-    ) -> UpdateGroup[UpdateTurn]:
+    ) -> SharedRead:
         """Read a key for an update, and for those that are waiting behind it."""
         turn.begin_read()
         asked_at_s = time.monotonic()  # before the read, so a slow answer cannot extend the TTL
         seen = await self.get(key, **options_declared_by(options, ReadOptions))
         if await self._could_hide_value(seen, options):
             raise only_stand_ins()
-        turn.group = UpdateGroup(seen.as_stored(), asked_at_s, time.monotonic(), turn)
-        return turn.group
+        return SharedRead(seen.as_stored(), asked_at_s, time.monotonic())
 
-    async def _store_update(
+    async def _write_update(
         self,
         key: Name,
         retries: UpdateRetries,
-        group: UpdateGroup[UpdateTurn],
         options: UpdateOptions,
+        read: SharedRead,
         value: Value,
         *,
+        returns: bool,
         keep_ttl: bool | None,
         conditional: bool,
-        is_combined: bool,
-    ) -> bool | ConditionFailed:
-        """Write a value, or let the next update include it. Returns False if it has expired."""
-        seen = group.seen
+    ) -> WriteResult | ConditionFailed:
+        """Write the value of one update or of a group, unless it has expired."""
+        seen = read.seen
         put = options_declared_by(options, PutOptions)
+        now_s = time.monotonic()
         expires_at_s = None
         if keep_ttl and seen:
             put["ttl_s"] = put["ttl_jitter"] = None
             if seen.ttl_s is None:
                 put["ttl_s"] = 0
-            elif (expires_at_s := group.asked_at_s + seen.ttl_s) <= time.monotonic():
-                return False
-        keeps_siblings = self._requests.bucket in self._client_parts.with_siblings
-        if keeps_siblings and self._resolve is not None and not conditional:
-            outcome = await retries.turn.pass_on(value)
-            if isinstance(outcome, DynamoError):
-                raise outcome
-            if outcome is not None:
-                return True
-        context = seen.context
-        if await retries.turn.wait_for_early_writes():
-            with suppress(DynamoError):  # the earlier context is safe, but leaves siblings
-                current = await self.get(key, **options_declared_by(options, ReadOptions))
-                if group.has_written(current.as_stored()):
-                    context = current.context
-        conditions = condition_headers(context, seen if conditional else None)
-        send = partial(self._write, key, value, conditions, put, expires_at_s=expires_at_s)
-        write = partial(retries.write_at_most_once, send, self._is_consistent if seen else None)
-        answer = await retries.write_for_group(write, is_combined=is_combined)
+            elif (expires_at_s := read.asked_at_s + seen.ttl_s) <= now_s:
+                return WriteResult(is_stored=False)
+        conditions = condition_headers(seen.context, seen if conditional else None)
+        send = partial(
+            self._write, key, value, conditions, put, returns=returns, expires_at_s=expires_at_s
+        )
+        may_resend = self._is_consistent if seen else None
+        answer = await retries.write_at_most_once(send, may_resend, returns=returns)
         if isinstance(answer, ConditionFailed):
             return answer
+        read_back = None
+        if returns and VCLOCK in answer.headers:
+            stored: Found[Value] = parse_get_result(
+                answer, read=False, resolve=None, codec=NO_CODEC, key=key
+            )
+            if contains_only(stored, value):
+                read_back = SharedRead(stored, now_s, time.monotonic())
         is_dropped = seen.ttl_s is not None and TTL not in answer.headers
-        if is_dropped and keep_ttl is None and options.get("ttl_s") is None:
-            self._warn_of_dropped_expiry()
-        return True
+        return WriteResult(is_stored=True, has_dropped_expiry=is_dropped, read_back=read_back)
 
     async def get_or_load(
         self,

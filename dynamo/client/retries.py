@@ -17,15 +17,15 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from dynamo.client.answers import HttpAnswer, expect_status
+from dynamo.client.answers import HttpAnswer, expect_status, was_carried_out
 from dynamo.client.bucket_requests import SharedClientState
-from dynamo.client.errors import ConditionFailed, Denied, RateLimited
+from dynamo.client.errors import ConditionFailed
 from dynamo.client.network.endpoint_log import describe_failure, log
 from dynamo.client.requests import checked_timeout_s
 from dynamo.client.update_queue import UpdateTurn
 from dynamo.core.ids import Key
 from dynamo.core.support.backoff import next_backoff_s
-from dynamo.errors import BadRequest, DynamoError
+from dynamo.errors import DynamoError
 
 RETRY_S: Final = 30.0
 """For how long an update begins new attempts by default."""
@@ -73,7 +73,6 @@ class UpdateRetries:
         with self.turn:
             await self.turn.wait(self._deadline_s)
             while isinstance(result := await attempt(), ConditionFailed):
-                self.turn.leave_group()
                 if not await self._wait_for_retry():
                     result.add_note(
                         f"The update conflicted with concurrent writes for {self._retry_s:g} s, and"
@@ -90,48 +89,25 @@ class UpdateRetries:
         await self.turn.wait(self._deadline_s)
         return time.monotonic() < self._deadline_s
 
-    async def write_for_group(
-        self, write: Callable[[], Awaitable[HttpAnswer | ConditionFailed]], *, is_combined: bool
-    ) -> HttpAnswer | ConditionFailed:
-        """Call `write`, and report the outcome to the updates that wait for it.
-
-        A value `is_combined` if it contains the changes of other updates. If such a value is
-        rejected, any of them may be the cause, so this update starts over alone.
-        """
-        group = self.turn.group
-        assert group is not None
-        group.is_writing = True
-        try:
-            answer = await write()
-        except DynamoError as error:
-            if group.is_uncertain and error.definite:
-                error.definite = False
-                error.add_note(_OUTCOME_UNKNOWN)
-            if is_combined and _may_be_due_to_value(error):
-                self.turn.settings = None
-                return ConditionFailed()
-            self.turn.finish_write(error)
-            raise
-        except BaseException:
-            group.is_uncertain = True
-            raise
-        if not isinstance(answer, ConditionFailed):
-            self.turn.finish_write(answer)
-        return answer
-
     async def write_at_most_once(
         self,
         send: Callable[[], Awaitable[HttpAnswer]],
         may_resend: Callable[[], Awaitable[bool]] | None,
+        *,
+        returns: bool = False,
     ) -> HttpAnswer | ConditionFailed:
         """Send a write. Returns its answer, or `ConditionFailed` if it lost to another write.
+
+        With `returns`, the answer may contain the key's new state.
 
         Raises:
             DynamoError: the write failed otherwise. Unless the error is `definite`, the write may
                 still take effect.
         """
         try:
-            expect_status(answer := await send(), 204, read=False)
+            answer = await send()
+            if not (returns and was_carried_out(answer)):
+                expect_status(answer, 204, read=False)
         except ConditionFailed as lost:
             return lost
         except DynamoError as error:
@@ -167,9 +143,3 @@ class UpdateRetries:
             return False
         await self._sleep(pause_s)
         return True
-
-
-def _may_be_due_to_value(error: DynamoError) -> bool:
-    """Whether a write had no effect, and might have succeeded with another value."""
-    is_rejection = isinstance(error, BadRequest) and error.definite
-    return is_rejection and not isinstance(error, Denied | RateLimited)

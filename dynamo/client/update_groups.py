@@ -1,38 +1,219 @@
-"""Queued updates that share one read and one write, so that a busy key does not starve.
+"""Group commit: queued updates share one read and one write, so that a busy key does not starve.
 
-An update passes its read to the next one, together with the value that it wants to store, if any.
-The last member of the group writes a value that contains every change, and the others wait for the
-outcome. The result is that of running the updates in order. Separate concurrent writes would leave
-it to the resolver, which can lose an increment or restore a removed item.
+Each member applies its function to the previous member's result. Separate concurrent writes would
+leave the merge to the resolver, which can lose an increment or restore a removed item.
 
 * Every member was waiting when the read began, so the read reflects all that preceded its call.
-* A member that has seen an unwritten value reports nothing until that value is stored.
-* If the last member leaves or stalls, earlier members write their own values. All writes have the
-  same context, so none applies a change twice. They may become siblings, which is why only
-  unconditional updates with a resolver share a write, and only in a bucket that keeps siblings.
-* A last member that resumes after a stall replaces those values, if the key contains no others.
+* A group is sealed once: when no update can join, its read expires, or a member leaves. Sealing
+  starts its only write, in a separate task or thread, so that any member can be cancelled.
+* An update that has seen the group's value reports nothing until the write has ended.
+* A function that is still running when the group is sealed is late. If the group's write succeeds,
+  the late update continues alone, as if it had read the key just after that write.
+
+A late write may become a sibling, which is why only unconditional updates with a resolver form
+groups, and only in a bucket that keeps siblings.
 """
 
+import asyncio
+import threading
 import time
 from concurrent.futures import Future
-from dataclasses import dataclass, field, replace
-from typing import Final, Generic, TypeVar
+from contextlib import AbstractContextManager, suppress
+from dataclasses import dataclass, replace
+from typing import Final, Protocol, TypeVar
 
-from dynamo.client.answers import HttpAnswer
+from dynamo.client.errors import ConditionFailed, Lost
+from dynamo.client.network.blocking import BlockingConnections, run_blocking
+from dynamo.client.network.connections import Connections
 from dynamo.client.values import Found
 from dynamo.core.values import Value
-from dynamo.errors import DynamoError
 
-_WRITERS_MAX: Final = 16
-"""Well below the default `siblings_max`, because each member of a stalled group adds a sibling."""
+_MEMBERS_MAX: Final = 16
+"""Limits the number of updates that one failed write affects."""
 
 _READ_AGE_S_MAX: Final = 0.25
-"""An older read is not passed on, because it is more likely to miss another client's write."""
+"""An older read is not shared. This is well below the time after which a queue has stalled."""
 
-_Member = TypeVar("_Member")
+_SEND_GRACE_S: Final = 0.1
+"""A cancelled member waits until this long after sealing, so that its change is sent first."""
 
-WriteOutcome = HttpAnswer | DynamoError | None
-"""The result of a group's write, or None if the waiting member must write its own value."""
+_WRITE_OVERHEAD_S: Final = 5.0
+"""How much longer than the timeouts of its requests a write may take."""
+
+_UNFINISHED: Final = (
+    "the write that this update shared with others did not finish, because its event loop or thread"
+    " stopped; read the key to find out whether the change was applied"
+)
+
+_R = TypeVar("_R")
+
+
+@dataclass(frozen=True, slots=True)
+class SharedRead:
+    """The state of a key on which one or more updates are based."""
+
+    seen: Found[Value]
+    asked_at_s: float
+    answered_at_s: float
+
+    @property
+    def fresh_for_s(self) -> float:
+        """The remaining time for which other updates may use this read."""
+        return max(0.0, self.answered_at_s + _READ_AGE_S_MAX - time.monotonic())
+
+
+@dataclass(frozen=True, slots=True)
+class WriteResult:
+    """The result of an update's write.
+
+    Attributes:
+        is_stored: False if nothing was sent, because the value had expired.
+        read_back: the key's new state, if it was requested and contains only the written value.
+    """
+
+    is_stored: bool
+    has_dropped_expiry: bool = False
+    read_back: SharedRead | None = None
+
+
+class Write(Protocol):
+    """Replaces what `read` saw with `value`. `returns` requests `WriteResult.read_back`."""
+
+    async def __call__(
+        self, read: SharedRead, value: Value, *, returns: bool
+    ) -> WriteResult | ConditionFailed: ...
+
+
+class UpdateGroup:
+    """The updates that share one write.
+
+    Attributes:
+        value: the result of all changes so far.
+        changes: the number of members that have changed the value.
+        outcome: the write's result or error.
+    """
+
+    def __init__(
+        self,
+        read: SharedRead,
+        value: Value,
+        write: Write,
+        connections: Connections,
+        lock: AbstractContextManager[object],
+    ) -> None:
+        """Start a group with its first member's `value`. `lock` is the queue's reentrant lock."""
+        self.value = value
+        self.changes = 1
+        self.outcome: Future[WriteResult | Exception] = new_wakeup()
+        self._read = read
+        self._write = write
+        self._connections = connections
+        self._lock = lock
+        self._invited = 1
+        self._joined = 1
+        self._departed = 0
+        self._sealed_at_s: float | None = None
+        self._writer: asyncio.Task[None] | None = None
+
+    @property
+    def is_sealed(self) -> bool:
+        return self._sealed_at_s is not None
+
+    def invite(self) -> bool:
+        """Reserve a place for an update, which must later `leave`. Returns False if it cannot."""
+        with self._lock:
+            if self.is_sealed or self._invited >= _MEMBERS_MAX:
+                return False
+            self._invited += 1
+            return True
+
+    def join(self, value: Value | None) -> bool:
+        """Add the result of the invited update's function. Returns False if it is late."""
+        with self._lock:
+            if self.is_sealed:
+                return False
+            self._joined += 1
+            if value is not None:
+                self.value = value
+                self.changes += 1
+            return True
+
+    def leave(self) -> None:
+        """End an update's part in the group. The last one cancels an unfinished writer task."""
+        self.seal()
+        with self._lock:
+            self._departed += 1
+            if self._departed == self._invited and self._writer and not self.outcome.done():
+                with suppress(RuntimeError):  # the loop is closed
+                    self._writer.get_loop().call_soon_threadsafe(self._writer.cancel)
+
+    def seal(self) -> None:
+        """Stop accepting changes, and start the write. Further calls have no effect."""
+        with self._lock:
+            if self.is_sealed:
+                return
+            self._sealed_at_s = time.monotonic()
+        if isinstance(self._connections, BlockingConnections):
+            commit = self._commit()
+            try:
+                threading.Thread(
+                    target=run_blocking, args=(commit,), name="dynamo-update", daemon=True
+                ).start()
+            except RuntimeError:  # no thread is available, as in an `atexit` function
+                run_blocking(commit)
+        elif loop := asyncio._get_running_loop():
+            self._writer = loop.create_task(self._commit())
+            self._writer.add_done_callback(lambda _: self._abandon())
+        else:  # the update's coroutine is being garbage collected
+            self._abandon()
+
+    async def wait(self, timeout_s: float) -> WriteResult | Exception:
+        """Wait for the write's outcome. Seals the group if its read expires meanwhile."""
+        try:
+            if not self.is_sealed:
+                await self._wait_at_most(self._read.fresh_for_s)
+                self.seal()
+            # A write that times out is followed by one more request.
+            await self._wait_at_most(2 * timeout_s + _WRITE_OVERHEAD_S)
+        except GeneratorExit:
+            raise
+        except BaseException:
+            self.seal()
+            assert self._sealed_at_s is not None
+            await self._wait_at_most(self._sealed_at_s + _SEND_GRACE_S - time.monotonic())
+            raise
+        self._abandon()
+        return self.outcome.result()
+
+    async def _wait_at_most(self, wait_s: float) -> None:
+        if wait_s > 0 and not self.outcome.done():
+            with suppress(TimeoutError):
+                await self._connections.wait(self.outcome, min(wait_s, threading.TIMEOUT_MAX))
+
+    async def _commit(self) -> None:
+        if self.outcome.done():  # the members gave up before this task or thread could start
+            return
+        has_late_update = self._joined < self._invited
+        try:
+            self._finish(await self._write(self._read, self.value, returns=has_late_update))
+        except Exception as error:
+            self._finish(error)
+
+    def _abandon(self) -> None:
+        """Report an unknown outcome, unless the write has ended."""
+        self._finish(Lost(_UNFINISHED, definite=False))
+
+    def _finish(self, outcome: WriteResult | Exception) -> None:
+        with self._lock:
+            if not self.outcome.done():
+                self.outcome.set_result(outcome)
+
+
+def new_wakeup() -> Future[_R]:
+    """A future that a wait cannot cancel by timing out."""
+    wakeup: Future[_R] = Future()
+    wakeup.set_running_or_notify_cancel()
+    return wakeup
 
 
 def as_if_read(value: Value) -> Value:
@@ -45,58 +226,11 @@ def as_if_read(value: Value) -> Value:
     )
 
 
+def contains_only(found: Found[Value], written: Value) -> bool:
+    """Whether a write with the context of `found` would replace no value other than `written`."""
+    return {_content(value) for value in found.values} == {_content(as_if_read(written))}
+
+
 def _content(value: Value) -> tuple[object, ...]:
     entries = map(frozenset, (value.meta, value.indexes, value.links))
-    return value.body, value.content_type, value.content_encoding, value.deleted, *entries
-
-
-@dataclass(slots=True)
-class UpdateGroup(Generic[_Member]):
-    """The updates that share one read. The lock of their queue protects the membership.
-
-    Attributes:
-        last: the member that must write, or pass the read on.
-        value: the unwritten value that was passed on most recently.
-        waiting: the members whose values are part of a later member's, in order.
-        early_writes: for each member that stopped waiting, its value and the end of its attempt.
-        is_uncertain: whether a write may take effect without the members learning of it.
-    """
-
-    seen: Found[Value]
-    asked_at_s: float
-    answered_at_s: float
-    last: _Member
-    value: Value | None = None
-    waiting: dict[_Member, Future[WriteOutcome]] = field(default_factory=dict)
-    early_writes: dict[_Member, tuple[Value, Future[None]]] = field(default_factory=dict)
-    is_writing: bool = False
-    is_uncertain: bool = False
-
-    def is_open(self, now_s: float) -> bool:
-        """Whether another update may join."""
-        is_fresh = now_s - self.answered_at_s <= _READ_AGE_S_MAX
-        return is_fresh and len(self.waiting) + 1 < _WRITERS_MAX
-
-    def has_written(self, found: Found[Value]) -> bool:
-        """Whether a read returned only values that members wrote when they stopped waiting."""
-        written = [_content(as_if_read(value)) for value, _ in list(self.early_writes.values())]
-        return found.exists and all(_content(sibling) in written for sibling in found.siblings)
-
-    def finish(self, writer: _Member, outcome: WriteOutcome) -> None:
-        """Report the outcome of a write, if its value contains every waiting member's change."""
-        if writer is self.last:
-            for future in self.waiting.values():
-                future.set_result(outcome)
-            self.waiting.clear()
-
-    def leave(self, member: _Member) -> _Member | None:
-        """Remove a member. Returns the member that must now write in its place, if any."""
-        self.waiting.pop(member, None)
-        if member in self.early_writes:
-            _, ended = self.early_writes[member]
-            ended.set_result(None)
-        if member is not self.last or not self.waiting:
-            return None
-        self.last, future = self.waiting.popitem()
-        future.set_result(None)
-        return self.last
+    return value.body, value.content_type, value.content_encoding, *entries

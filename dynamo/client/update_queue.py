@@ -24,14 +24,15 @@ from collections.abc import Iterator
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
+from dynamo.client.errors import ConditionFailed, Denied, RateLimited
 from dynamo.client.network.connections import Connections
 from dynamo.client.network.threads import unpatched_attribute
-from dynamo.client.update_groups import UpdateGroup, WriteOutcome
+from dynamo.client.update_groups import SharedRead, UpdateGroup, Write, WriteResult, new_wakeup
 from dynamo.core.ids import Key
 from dynamo.core.values import Value
-from dynamo.errors import ConfigError, DynamoError
+from dynamo.errors import BadRequest, ConfigError, DynamoError
 
 QUEUE_VARIABLE: Final = "DYNAMO_QUEUE_UPDATES"
 
@@ -41,8 +42,6 @@ _WAKEUPS_PER_S_MAX: Final = 500
 """In a long queue, each update checks less often, so that the total cost stays constant."""
 
 _WAIT_S_MIN: Final = 0.001
-
-_R = TypeVar("_R")
 
 _bypasses: Final[list[str | None]] = []
 """For each active bypass, the previous value of `QUEUE_VARIABLE`."""
@@ -85,6 +84,11 @@ class _KeyQueue:
     stalled_checks: int = 0
     arrivals: int = 0
     arrivals_before_read: int = 0
+
+    @property
+    def is_about_to_stall(self) -> bool:
+        """Whether the next check admits a reader, which would miss a group's unwritten changes."""
+        return self.stalled_checks + 1 >= _STALLED_CHECKS_MAX
 
     def admit(self, count: int) -> None:
         while count and self.waiting:
@@ -145,7 +149,7 @@ class UpdateTurn:
 
     Attributes:
         settings: updates share requests only if their settings are equal, and not None.
-        group: the group of the current attempt, once it has a read.
+        group: the group that the current attempt has started, or was invited to join.
     """
 
     def __init__(
@@ -156,11 +160,13 @@ class UpdateTurn:
         self._connections = connections
         self._key = key
         self._timeout_s = timeout_s
-        self._caller = threading.get_ident(), asyncio._get_running_loop() and asyncio.current_task()
+        task = asyncio._get_running_loop() and asyncio.current_task()
+        self._caller: object = (threading.get_ident(), task)
         self._was_admitted = False
         self._arrival = 0
         self.settings: object = None
-        self.group: UpdateGroup[UpdateTurn] | None = None
+        self.group: UpdateGroup | None = None
+        self._offered_read: SharedRead | None = None
 
     def __enter__(self) -> Self:
         return self
@@ -168,18 +174,26 @@ class UpdateTurn:
     def __exit__(self, _kind: object, error: BaseException | None, _traceback: object) -> None:
         process = self._queues.of_this_process()
         with process.lock:
-            self.leave_group()
-            if (queue := process.by_key.get(self._key)) is None:
-                return
-            queue.waiting.pop(self, None)
-            # A failed request is not progress, or updates would time out one after the other.
-            if self._was_admitted and not isinstance(error, DynamoError | asyncio.CancelledError):
-                queue.record_progress(time.monotonic())
-            if queue.holder is self:
-                if queue.waiting:
-                    queue.admit(1)
-                else:
-                    del process.by_key[self._key]
+            self._caller = None  # the caller's next update is not nested in this one
+            if queue := process.by_key.get(self._key):
+                queue.waiting.pop(self, None)
+                # A failed request is not progress, or updates would time out one after the other.
+                has_failed = isinstance(error, DynamoError | asyncio.CancelledError)
+                if self._was_admitted and not has_failed:
+                    queue.record_progress(time.monotonic())
+        if self.group:
+            # Even if this update was cancelled, the next one must not read before the write.
+            self.group.outcome.add_done_callback(lambda _: self._release())
+            self._leave_group()
+        else:
+            self._release()
+
+    def _release(self) -> None:
+        with self._held_queue() as queue:
+            if queue and queue.waiting:
+                queue.admit(1)
+            elif queue:
+                del self._queues.of_this_process().by_key[self._key]
 
     async def wait(self, deadline_s: float) -> None:
         """Wait until the next attempt may start, but not beyond `deadline_s`."""
@@ -196,7 +210,7 @@ class UpdateTurn:
                 return
             queue.arrivals += 1
             self._arrival = queue.arrivals
-            wakeup: Future[None] = _new_wakeup()
+            wakeup: Future[None] = new_wakeup()
             queue.waiting[self] = wakeup
         while True:
             interval_s = max(_CHECK_INTERVAL_S, len(queue.waiting) / _WAKEUPS_PER_S_MAX)
@@ -213,7 +227,7 @@ class UpdateTurn:
                     queue.waiting.pop(self, None)
                     return
                 # Replace the future, because each asynchronous wait leaves a callback on it.
-                wakeup = queue.waiting[self] = _new_wakeup()
+                wakeup = queue.waiting[self] = new_wakeup()
 
     def begin_read(self) -> None:
         """Record which updates are already waiting, and may therefore share this one's read."""
@@ -221,69 +235,97 @@ class UpdateTurn:
             if queue:
                 queue.arrivals_before_read = queue.arrivals
 
-    async def pass_on(self, value: Value | None) -> WriteOutcome:
-        """Offer the read to the next update. With a `value`, also wait for the group's write."""
-        group = self.group
+    async def take_shared_read(self) -> SharedRead | None:
+        """Return the previous update's read, or None once this update may make its own."""
+        process = self._queues.of_this_process()
+        with process.lock:
+            read = self._offered_read
+            self._offered_read = None
+            group = self.group
+            queue = process.by_key.get(self._key)
+            if queue and queue.holder._caller == self._caller:
+                group = queue.holder.group  # a nested update must also see the unwritten changes
+                if read and self._may_use(read, queue) and not (group and group.is_sealed):
+                    return read
+        if group:
+            group.seal()
+            await group.wait(self._timeout_s)
+            self._leave_group()
+        return None
+
+    async def commit(
+        self, read: SharedRead, value: Value | None, write: Write, *, may_group: bool
+    ) -> WriteResult | ConditionFailed:
+        """Store the result of this update's function, which is None if it changed nothing."""
+        if self.group:
+            has_joined = self.group.join(value)
+            if has_joined:
+                self._pass_on(read)
+            result = await self._wait_for_group(is_first=False)
+            if has_joined or value is None or isinstance(result, ConditionFailed):
+                return result
+            return await write(result.read_back or read, value, returns=False)
+        if value is None:
+            self._pass_on(read)
+            return WriteResult(is_stored=False)
+        if may_group and self._start_group(read, value, write):
+            self._pass_on(read)
+            return await self._wait_for_group(is_first=True)
+        return await write(read, value, returns=False)
+
+    def _pass_on(self, read: SharedRead) -> None:
+        """Offer the read, and a place in the group, to the next update, or seal the group."""
         with self._held_queue() as queue:
-            if not (queue and queue.waiting and group and group.is_open(time.monotonic())):
-                return None
-            successor = next(iter(queue.waiting))
-            has_same_settings = self.settings is not None and self.settings == successor.settings
-            if not has_same_settings or successor._arrival > queue.arrivals_before_read:
-                return None
-            successor.group = group
-            group.last = successor
-            group.value = value
-            queue.admit(1)
-            if value is None:
-                return None
-            outcome: Future[WriteOutcome] = _new_wakeup()
-            group.waiting[self] = outcome
-        return await self._wait_for_write(group, value, outcome)
+            successor = self._successor(read, queue)
+            if queue and successor and (self.group is None or self.group.invite()):
+                successor._offered_read = read
+                successor.group = self.group
+                queue.admit(1)
+                return
+        if self.group:
+            self.group.seal()
 
-    async def _wait_for_write(
-        self, group: "UpdateGroup[UpdateTurn]", value: Value, outcome: Future[WriteOutcome]
-    ) -> WriteOutcome:
-        # One more check than the queue allows, since the preceding functions also take time.
-        for _ in range(_STALLED_CHECKS_MAX + 1):
-            with suppress(TimeoutError):
-                return await self._connections.wait(outcome, _CHECK_INTERVAL_S)
-        if group.is_writing:
-            with suppress(TimeoutError):  # a write that times out is followed by one more request
-                return await self._connections.wait(outcome, 2 * self._timeout_s)
-        with self._held_queue():
-            if outcome.done():
-                return outcome.result()
-            group.leave(self)
-            group.early_writes[self] = (value, _new_wakeup())
-            group.is_uncertain = True
-            return None
-
-    async def wait_for_early_writes(self) -> bool:
-        """Wait for the members that stopped waiting for this one. Returns whether there are any."""
-        with self._held_queue():
-            if not self.group or self.group.last is not self:
-                return False
-            self.group.is_writing = True  # so that the remaining members keep waiting
-            early_writes = list(self.group.early_writes.values())
-        deadline_s = time.monotonic() + self._timeout_s
-        with suppress(TimeoutError):
-            for _, ended in early_writes:
-                await self._connections.wait(ended, max(_WAIT_S_MIN, deadline_s - time.monotonic()))
-        return bool(early_writes)
-
-    def finish_write(self, outcome: WriteOutcome) -> None:
-        """Report this update's write to the members of its group."""
-        with self._held_queue():
-            if self.group:
-                self.group.finish(self, outcome)
-
-    def leave_group(self) -> None:
-        """End an attempt. If the group has yet to write, the previous member regains the turn."""
+    def _start_group(self, read: SharedRead, value: Value, write: Write) -> bool:
+        """Start a group with this update's value, if the next update can join it."""
         with self._held_queue() as queue:
-            if self.group and (writer := self.group.leave(self)) and queue:
-                queue.holder = writer
+            if queue and not queue.is_about_to_stall and self._successor(read, queue):
+                lock = self._queues.of_this_process().lock
+                self.group = UpdateGroup(read, value, write, self._connections, lock)
+        return self.group is not None
+
+    async def _wait_for_group(self, *, is_first: bool) -> WriteResult | ConditionFailed:
+        """Wait for the group's write, and raise its error, if any.
+
+        If the value was rejected, and another update may be the cause, this one starts over alone.
+        """
+        assert self.group is not None
+        outcome = await self.group.wait(self._timeout_s)
+        is_own_value = is_first and self.group.changes == 1
+        self._leave_group()
+        if isinstance(outcome, WriteResult):
+            return outcome
+        if isinstance(outcome, ConditionFailed) or (
+            _may_be_due_to_value(outcome) and not is_own_value
+        ):
+            self.settings = None
+            return ConditionFailed()
+        raise outcome
+
+    def _leave_group(self) -> None:
+        if group := self.group:
             self.group = None
+            group.leave()
+
+    def _successor(self, read: SharedRead, queue: _KeyQueue | None) -> "UpdateTurn | None":
+        """The next update in the queue, if it may share this one's requests."""
+        if queue and queue.waiting and self.settings is not None:
+            successor = next(iter(queue.waiting))
+            if successor.settings == self.settings and successor._may_use(read, queue):
+                return successor
+        return None
+
+    def _may_use(self, read: SharedRead, queue: _KeyQueue) -> bool:
+        return read.fresh_for_s > 0 and self._arrival <= queue.arrivals_before_read
 
     @contextmanager
     def _held_queue(self) -> Iterator[_KeyQueue | None]:
@@ -294,7 +336,7 @@ class UpdateTurn:
             yield queue if queue and queue.holder is self else None
 
 
-def _new_wakeup() -> Future[_R]:
-    wakeup: Future[_R] = Future()
-    wakeup.set_running_or_notify_cancel()  # so that a wait that times out cannot cancel it
-    return wakeup
+def _may_be_due_to_value(error: Exception) -> bool:
+    """Whether a write had no effect, and might have succeeded with another value."""
+    is_rejection = isinstance(error, BadRequest) and error.definite
+    return is_rejection and not isinstance(error, Denied | RateLimited)

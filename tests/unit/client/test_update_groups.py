@@ -13,10 +13,14 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo import JSON, Client, Found, SyncClient, Unreachable, Value
-from dynamo.client import buckets, update_groups, update_queue
+from dynamo.client import update_groups, update_queue
+from dynamo.client.answers import HttpAnswer
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.buckets import BucketClient
+from dynamo.client.headers import VCLOCK
+from dynamo.client.network.connections import LoopConnections
 from dynamo.errors import BadRequest, ConfigError
+from tests.support.virtual_threads import block_on, in_thread, use_virtual_threads
 
 
 class Store:
@@ -149,56 +153,96 @@ async def test_cancelled_member_loses_no_other_update(store, cancelled):
     assert store.writes[-1] == max(counts)
 
 
-async def test_failure_after_an_abandoned_write_is_not_definite(store):
-    def cancel_and_then_fail(_count):
-        if not tasks[-1].cancel():
-            raise Unreachable("refused")
+async def test_abandoned_write_is_not_definite_and_is_not_sent_again(store):
+    store.before_write = lambda _count: asyncio.current_task().cancel()
+    results = await finish(start([skip, increment, increment]))
+    assert [error.definite for error in results[1:]] == [False, False]
+    assert store.writes == []
 
+
+async def test_write_is_cancelled_once_all_members_are(store):
+    def cancel_members(_count):
+        writers.append(asyncio.current_task())
+        store.pause = asyncio.Event().wait
+        for task in tasks:
+            task.cancel()
+
+    writers = []
+    store.before_write = cancel_members
     tasks = start([skip, increment, increment])
-    store.before_write = cancel_and_then_fail
-    assert not (await finish(tasks))[1].definite
+    await finish(tasks)
+    await asyncio.wait(writers, timeout=10)
+    assert [writer.cancelled() for writer in writers] == [True]
 
 
-def test_member_writes_its_own_value_if_the_next_function_blocks(store, monkeypatch):
-    def wait_for_a_write(count):
-        monkeypatch.setattr(update_queue, "_CHECK_INTERVAL_S", 0.01)
-        assert has_written.wait(30)
-        return count + 1
+async def test_age_of_a_shared_read_is_checked_when_it_is_used(store, monkeypatch):
+    async def skip_and_let_the_read_expire():
+        await bucket.update("k", skip)
+        store.writes.append(10)
+        monkeypatch.setattr(update_groups, "_READ_AGE_S_MAX", 0)
+
+    bucket = counters()
+    calls = [
+        bucket.update("k", skip),
+        skip_and_let_the_read_expire(),
+        bucket.update("k", increment),
+    ]
+    assert await finish(calls) == [None, None, 11]
+
+
+async def test_nested_update_sees_the_groups_changes(store, monkeypatch):
+    def increment_in_a_nested_update(_count):
+        bucket.update("k", increment)
 
     async def pause():
-        time.sleep(0.02)  # noqa: ASYNC251 - the client is blocking
+        block_on(asyncio.sleep(0))
 
-    monkeypatch.setattr(update_queue, "_CHECK_INTERVAL_S", 0.05)
-    has_written = threading.Event()
     store.pause = pause
-    store.before_write = lambda _count: has_written.set()
+    bucket = counters(SyncClient())
+    changes = [skip, increment, increment, increment_in_a_nested_update]
+    with monkeypatch.context() as patch:
+        use_virtual_threads(patch, LoopConnections(pytest.fail))
+        await asyncio.gather(*(in_thread(bucket.update, "k", change) for change in changes))
+    assert store.writes == [2, 3]
+
+
+@pytest.mark.parametrize("can_start_writer", [True, False])
+def test_updates_from_threads_take_effect_in_order(store, monkeypatch, can_start_writer):
+    async def pause():
+        time.sleep(0.001)  # noqa: ASYNC251 - the client is blocking
+
+    def start_thread(thread):
+        if thread.name == "dynamo-update" and not can_start_writer:
+            raise RuntimeError("can't start new thread")
+        original_start(thread)
+
+    original_start = threading.Thread.start
+    monkeypatch.setattr(threading.Thread, "start", start_thread)
+    store.pause = pause
     bucket = counters(SyncClient())
     with ThreadPoolExecutor(3) as pool:
-        list(pool.map(bucket.update, "kkk", [skip, increment, wait_for_a_write]))
-    assert len(store.writes) == 2
+        assert sorted(pool.map(bucket.update, "kkk", [increment] * 3)) == [1, 2, 3]
+    assert store.writes[-1] == 3
 
 
-@pytest.mark.parametrize(("foreign", "expected"), [([], "after-1"), ([7], "after-0")])
-async def test_stalled_member_replaces_only_its_own_groups_values(
-    store, monkeypatch, foreign, expected
-):
+@pytest.mark.parametrize(("stored", "expected"), [(b"1", "bmV3"), (b"7", "after-0")])
+async def test_late_update_replaces_only_its_own_groups_value(store, monkeypatch, stored, expected):
     async def stall(_timeout_s):
-        await tasks[1]
-        store.writes += foreign
+        tasks[1].cancel()  # seals the group
+        await asyncio.wait([tasks[1]])
 
-    def record_context(context, _found):
-        contexts.append(context)
-        return {}
+    async def write(_self, request, _timeout_s):
+        contexts.append(request.headers[VCLOCK])
+        headers = {VCLOCK: "bmV3", "content-type": "application/json"}
+        return HttpAnswer(status=200 if len(contexts) == 1 else 204, headers=headers, body=stored)
 
     contexts = []
     client = Client()
     slow = counters(client)
     monkeypatch.setattr(slow, "_check_resolver", stall)
-    monkeypatch.setattr(buckets, "condition_headers", record_context)
-    monkeypatch.setattr(update_queue, "_CHECK_INTERVAL_S", 0.01)
-    monkeypatch.setattr(update_queue._KeyQueue, "check_progress", lambda *_: None)
+    monkeypatch.setattr(BucketRequestSender, "_exchange_traced", write)
     tasks = start([skip, increment], counters(client)) + start([increment], slow)
-    assert await finish(tasks) == [None, 1, 2]
+    assert (await finish(tasks))[-1] == 2
     assert contexts == ["after-0", expected]
 
 
