@@ -106,6 +106,8 @@ class DatatypeService:
         view = await self._objects.get(key, options, scope, query)
         content = view.content
         selected = view.selected
+        if selected is not None:  # the caller renders these members of a large collection at once
+            await self._node.ctx.work_budget.new_share(scope.timeout_s).spend(len(selected.members))
         if content is not None and selected is None and query is not EVERY_MEMBER:
             selected = select_members(content.root, content.kind, query)
             content = selected.content_with_selected(content)

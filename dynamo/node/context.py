@@ -99,7 +99,7 @@ def new_context(
             p99_s_max=config.foreground_p99_ms_max / 1000,
             wall_ms=wall_ms,
         ),
-        work_budget=WorkBudget(loop),
+        work_budget=WorkBudget(loop, is_fair=config.fair_admission),
         stats=stats,
         counters=stats.counters,
     )

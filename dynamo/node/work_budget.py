@@ -14,15 +14,24 @@ whatever the computations that used it are waiting for.
 import asyncio
 import heapq
 import itertools
+import math
+from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from dynamo.core.support.work_units import WorkCounter
 
-TURN_STEPS: Final = 2**13
+TURN_STEPS: Final = 2**12
 """The budget of one event loop iteration, in steps of about 1 µs."""
 
 SLICE_STEPS: Final = 2**11
 """How many steps a computation may take before it has to pay for them."""
+
+DEBT_TURNS_MAX: Final = 4
+"""Work beyond the budget is deducted from at most this many later iterations.
+
+Short requests can then advance several times between two large pieces of work. If there are none,
+those iterations take only microseconds.
+"""
 
 WAIT_S_MAX: Final = 0.5
 """After this long, a waiter continues even if the budget is used up."""
@@ -38,38 +47,54 @@ class _Waiter(NamedTuple):
 class WorkBudget:
     """The steps that the long computations of one node share in each event loop iteration."""
 
-    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop, *, is_fair: bool = True) -> None:
+        """Without `is_fair`, computations yield to the event loop, but never queue."""
+        self._is_fair = is_fair
         self._loop = loop
         self._spent_steps = 0  # a renewal is scheduled whenever this is not zero
         self._virtual_time = 0
         self._arrivals = itertools.count()
         self._waiters: list[_Waiter] = []  # a heap
 
-    def new_share(self) -> "WorkShare":
-        """Create the step counter for one request or connection."""
-        return WorkShare(self)
+    def new_share(self, timeout_s: float = math.inf) -> "WorkShare":
+        """Create the step counter for one request or connection.
 
-    async def pay(self, steps: int) -> None:
-        """Take a positive number of steps from the budget, waiting if it is used up.
+        After half of `timeout_s`, it still yields between slices, but no longer waits for others.
+        """
+        return WorkShare(self, self._loop.time, timeout_s / 2)
+
+    def try_pay(self, steps: int) -> bool:
+        """Take a positive number of steps from the budget. Returns False if it is used up.
 
         The last payment of an iteration may exceed the budget, so work of any size gets its turn.
         """
-        if self._spent_steps < TURN_STEPS:
-            if not self._spent_steps:
-                self._loop.call_soon(self._renew)
-            self._spent_steps += steps
+        if self._spent_steps >= TURN_STEPS:
+            return False
+        if not self._spent_steps:
+            self._loop.call_soon(self._renew)
+        self._spent_steps += steps
+        return True
+
+    async def pay(self, steps: int, wait_s_max: float = math.inf) -> None:
+        """Like `try_pay`, but wait for a turn. Returns without paying if that takes too long."""
+        if self.try_pay(steps):
+            return
+        if not self._is_fair:
+            await asyncio.sleep(0)
             return
         wakeup = self._loop.create_future()
         waiter = _Waiter(self._virtual_time + steps, next(self._arrivals), steps, wakeup)
         heapq.heappush(self._waiters, waiter)
-        timer = self._loop.call_later(WAIT_S_MAX, _wake_if_waiting, wakeup)
+        wait_s = max(min(wait_s_max, WAIT_S_MAX), 0)
+        timer = self._loop.call_later(wait_s, _wake_if_waiting, wakeup)
         try:
             await wakeup
         finally:
             timer.cancel()
 
     def _renew(self) -> None:
-        self._spent_steps = 0
+        debt_steps = max(self._spent_steps - TURN_STEPS, 0)
+        self._spent_steps = min(debt_steps, DEBT_TURNS_MAX * TURN_STEPS)
         while self._waiters and self._spent_steps < TURN_STEPS:
             waiter = heapq.heappop(self._waiters)
             if not waiter.wakeup.done():
@@ -91,9 +116,11 @@ class WorkShare(WorkCounter):
     A loop adds to `steps` and calls `pause`. Work that cannot be divided calls `spend` first.
     """
 
-    def __init__(self, budget: WorkBudget) -> None:
+    def __init__(self, budget: WorkBudget, clock_s: Callable[[], float], patience_s: float) -> None:
         super().__init__()
         self._budget = budget
+        self._clock_s = clock_s
+        self._waits_until_s = clock_s() + patience_s
         self._paid_steps = 0
 
     @property
@@ -106,7 +133,7 @@ class WorkShare(WorkCounter):
         unpaid_steps = self.steps - self._paid_steps
         if unpaid_steps >= SLICE_STEPS:
             self._paid_steps = self.steps
-            await self._budget.pay(unpaid_steps)
+            await self._budget.pay(unpaid_steps, self._waits_until_s - self._clock_s())
 
     async def spend(self, steps: int) -> None:
         """Count the work that the caller is about to do, and wait for its turn if necessary."""

@@ -106,6 +106,15 @@ def root_chunk_ids_in_siblings(state: Siblings) -> list[ChunkId]:
     return roots and sorted(set(roots))
 
 
+def has_chunked_or_large_value(state: Siblings, bytes_min: int) -> bool:
+    """Whether any sibling is marked as a large collection, or has at least `bytes_min` bytes."""
+    for _, live in state.entries.values():
+        for value in live:
+            if value[_TYPE_TAG_AT] == _TYPE_TAG or len(value) >= bytes_min:
+                return True
+    return False
+
+
 def chunked_bytes(state: Siblings) -> int:
     """Estimate the size of a key's chunks from its largest sibling; siblings share most chunks."""
     values = (value for _, live in state.entries.values() for value in live)

@@ -12,6 +12,9 @@ DECODED_BYTES_PER_STEP: Final = 32
 The number is low because the value may be a data type with many small members.
 """
 
+BODY_BYTES_PER_STEP: Final = 512
+"""How many bytes of a request or response body are parsed or rendered in one work step."""
+
 
 class WorkCounter:
     """Counts the work done for one client, request or script, in steps of about a microsecond.

@@ -35,6 +35,7 @@ from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Bucket, Key, check_key
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.quorums.replication import Replication
+from dynamo.core.support.work_units import BODY_BYTES_PER_STEP, DECODED_BYTES_PER_STEP
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import (
     BadRequest,
@@ -69,6 +70,10 @@ _ONLY_FOR_ONE_KEY: Final = text_reply(
 )
 
 _WRITES: Final = ObjectPut, ObjectDelete
+
+# The `WorkBudget` costs of checking or rendering one key, and of explaining its failure.
+_KEY_STEPS: Final = 4
+_FAILURE_STEPS: Final = 32
 
 _Item = TypeVar("_Item", bound=KeyItem)
 _Argument = TypeVar("_Argument")
@@ -137,6 +142,8 @@ class BulkHandlers:
         body = await self._bodies.read(request, within_s=timeout_s)
         if isinstance(body, HttpReply):
             return body
+        share = self._api.work_budget.new_share(timeout_s)
+        await share.spend(len(body) // BODY_BYTES_PER_STEP)
         items = [
             kind.of_name(entry) if isinstance(entry, str) else entry
             for entry in _parse_items(body, kind)
@@ -148,6 +155,7 @@ class BulkHandlers:
         failures: list[tuple[BulkResult, DynamoError]] = []
         if refusal is not None:
             failures += [(result, refusal) for result in results[allowed:]]
+        await share.spend(len(items) * _KEY_STEPS)
         arguments = []
         begun = []
         now_ms = self._api.wall_ms()
@@ -161,6 +169,9 @@ class BulkHandlers:
         left_s = deadline_s - self._clock_s()
         outcomes = await kind.run(bucket, arguments, parameters.options, left_s)
         for result, argument, done in zip(begun, arguments, outcomes, strict=True):
+            share.steps += _rendering_steps(done) if type(done) is ObjectView else _KEY_STEPS
+            if share.is_pause_due:
+                await share.pause()
             if (
                 isinstance(argument, _WRITES)
                 and argument.context
@@ -172,6 +183,7 @@ class BulkHandlers:
             else:
                 kind.show(result, done)
         for result, failure in failures:
+            await share.spend(_FAILURE_STEPS)
             weaker = None
             if isinstance(failure, QuorumError):
                 key = Key(*bucket, KeyItem(key=result.key, key_base64=result.key_base64).name())
@@ -261,6 +273,14 @@ def _context_of(item: PutItem | DeleteItem) -> Context | None:
         return None if item.context is None else decode_context(item.context)
     except CodecError as error:
         raise BadRequest(f"context must be a value returned by an earlier read: {error}") from None
+
+
+def _rendering_steps(view: ObjectView) -> int:
+    bytes_per_step = BODY_BYTES_PER_STEP if view.content is None else DECODED_BYTES_PER_STEP
+    steps = _KEY_STEPS
+    for _, value in view.values:
+        steps += len(value.body) // bytes_per_step
+    return steps
 
 
 def _render_found(result: BulkResult, view: ObjectView) -> None:

@@ -26,6 +26,7 @@ from dynamo.core.datatypes.operations import Remove, RemoveElements, Result, Set
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.dumps.contents import decode, encode
 from dynamo.core.ids import Bucket, Key, check_key
+from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import BadRequest, DynamoError, LevelTooLow, NotPresent
 from dynamo.http.credentials import credentials_in
 from dynamo.http.flow.bodies import BodyReader
@@ -105,6 +106,9 @@ class ImportExportHandlers:
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
+        deadline_s = api.stopwatch_s() + timeout_s
+        await api.work_budget.new_share(timeout_s).spend(len(body) // DECODED_BYTES_PER_STEP)
+        left_s = deadline_s - api.stopwatch_s()
         now_ms = api.cluster_ms()
         page = decode(body, RedisWriteBatch).writes
         if len(page) > 1 and len(body) > PAGE_BYTES_MAX:
@@ -123,7 +127,7 @@ class ImportExportHandlers:
         allowed, refusal = api.logins.charge_keys_up_to_rate_limit(
             request.derived[credentials_in], len(keys)
         )
-        done = await api.keys.run_requests(keys[:allowed], work, timeout_s)
+        done = await api.keys.run_requests(keys[:allowed], work, left_s)
         results = [bulk.BulkResult(*bulk.encode_text_or_binary(name)) for name, _ in page]
         done += [refusal] * (len(keys) - allowed) if refusal else []
         for result, write, outcome in zip(results, writes, done, strict=True):

@@ -31,6 +31,7 @@ from dynamo.node.extensions.coverage.dump_restorer import DumpRestorer
 from dynamo.node.extensions.coverage.index_builder import IndexBuilder
 from dynamo.node.extensions.coverage.key_counter import KeyCounter
 from dynamo.node.extensions.coverage.key_lister import KeyLister
+from dynamo.node.extensions.coverage.page_scheduler import PAGE_REQUESTS, PageScheduler
 from dynamo.node.extensions.coverage.query_answers import LocalRangeQueryHandler
 from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.flush.quorum import FlushQuorum
@@ -346,7 +347,8 @@ class NodeAssembly(LowerLayers, ABC):
         ctx = self.ctx
         view = self.view
         time = self.time
-        send = self._senders.send
+        self._pages = PageScheduler(ctx, self._senders.send)
+        send = self._pages.send
         self.key_lister = KeyLister(
             ctx,
             view,
@@ -359,7 +361,9 @@ class NodeAssembly(LowerLayers, ABC):
         self.key_counter = KeyCounter(ctx, view, time, self.stores, send, self.key_lister)
         replicas = BulkReplicaClient(ctx.me, send, replica_timeout_s=ctx.config.replica_timeout_s)
         chunks = ChunkDumper(view, self.chunks)
-        self.dump_reader = DumpReader(view, time, replicas, chunks, self._ask_hints)
+        self.dump_reader = DumpReader(
+            view, time, replicas, chunks, self._ask_hints, ctx.work_budget
+        )
         self.dump_restorer = DumpRestorer(
             ctx, view, time, replicas, self.modes, self.coordinator.update
         )
@@ -530,3 +534,5 @@ class NodeAssembly(LowerLayers, ABC):
             guard_reply=self._guard.delay_reply_if_flush_missed,
         )
         self.links.served |= dict.fromkeys(for_peers, inbound.handle)
+        handle_page = partial(self._pages.schedule, inbound.handle)
+        self.links.served |= dict.fromkeys(PAGE_REQUESTS, handle_page)

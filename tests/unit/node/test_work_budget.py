@@ -78,7 +78,8 @@ async def test_iterations_are_bounded_and_short_requests_never_wait(seed):
     assert max(trial.steps_by_iteration.values()) <= 2 * (
         TURN_STEPS + SLICE_STEPS + piece_steps_max
     )
-    await trial.iterate()
+    for _ in range(work_budget.DEBT_TURNS_MAX + 1):
+        await trial.iterate()
     assert finishes_without_waiting(trial.budget.new_share().spend(TURN_STEPS))
 
 
@@ -88,7 +89,7 @@ async def test_waiters_advance_equally_whatever_the_size_of_their_pieces(seed):
     trial = Trial()
     for _ in range(rng.randint(6, 12)):
         trial.start(rng.randint(TURN_STEPS // 2, 3 * TURN_STEPS), 1000)
-    for _ in range(200):
+    for _ in range(500):
         await trial.iterate()
     for job in trial.jobs:
         job.cancel()
@@ -103,7 +104,7 @@ async def test_lone_computation_gets_the_whole_budget_of_every_iteration(piece_s
     trial = Trial()
     trial.start(piece_steps, 200)
     await trial.finish()
-    assert trial.iteration <= 200 * piece_steps / max(TURN_STEPS, piece_steps) + 3
+    assert trial.iteration == pytest.approx(200 * piece_steps / TURN_STEPS, abs=5)
 
 
 async def test_budgets_on_one_event_loop_are_independent():
@@ -120,3 +121,22 @@ async def test_overdue_waiters_run_although_the_budget_is_used_up(monkeypatch):
         trial.start(TURN_STEPS, 1)
     await trial.finish()
     assert trial.iteration < 10
+
+
+async def test_request_stops_waiting_for_others_after_half_of_its_timeout():
+    trial = Trial()
+    for _ in range(100):
+        trial.start(TURN_STEPS, 1)
+    await trial.iterate()
+    await trial.budget.new_share(timeout_s=0).spend(2 * TURN_STEPS)
+    assert len(trial.steps_by_job) < 10
+    await trial.finish()
+
+
+async def test_computations_yield_but_do_not_queue_without_fairness():
+    trial = Trial()
+    trial.budget = WorkBudget(asyncio.get_running_loop(), is_fair=False)
+    for _ in range(100):
+        trial.start(TURN_STEPS, 5)
+    await trial.finish()
+    assert 5 <= trial.iteration < 10

@@ -79,6 +79,7 @@ from dynamo.core.encoding.codec.stamps import (
 from dynamo.core.encoding.codec.values import (
     decode_value,
     encode_value,
+    has_compressed_body,
     has_expiry_or_datatype,
     is_tombstone,
     siblings_bytes,
@@ -113,6 +114,7 @@ __all__ = [
     "encode_siblings",
     "encode_value",
     "encoded_context_of",
+    "has_compressed_body",
     "has_expiry_or_datatype",
     "has_one_sibling",
     "highest_counter",

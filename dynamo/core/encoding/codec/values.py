@@ -171,6 +171,12 @@ def split_header_and_body(data: Encoded) -> tuple[bytes, memoryview]:
     return bytes(view[:body_start]), view[body_start:]
 
 
+def has_compressed_body(value: Encoded) -> bool:
+    """Whether the store has compressed an encoded value. Raises what `decode_value` raises."""
+    head_end = U32_BYTES + int.from_bytes(value[:U32_BYTES])
+    return decode_head(bytes(value[U32_BYTES:head_end]))[-1] is None
+
+
 def stored_content_bytes(value: Encoded) -> int:
     """The stored size of an encoded value's header and body. Raises what `decode_value` raises."""
     head_end = U32_BYTES + int.from_bytes(value[:U32_BYTES])

@@ -3,6 +3,8 @@
 Root records name their chunks by hashes, so any node that has the chunks gives the same answer, and
 all parts of a long answer show one moment. A primary answers from its own disk, and fetches what it
 lacks. Any other node sends the root records and its queries to a primary.
+
+A collection that is not chunked is decoded in one piece, which is charged to the work budget here.
 """
 
 import asyncio
@@ -11,7 +13,7 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 from typing import Final
 
-from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
+from dynamo.core.chunks.heads import has_chunked_or_large_value, root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import ChunkWorkspace, WorkSliceExceeded
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import (
@@ -23,6 +25,7 @@ from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.queries import SELECTED_BYTES_MAX, MemberQuery, MemberQueryResult
 from dynamo.core.datatypes.members.selector import MemberSelector
 from dynamo.core.datatypes.operations import ReadResult
+from dynamo.core.datatypes.read_costs import COSTLY_BYTES_MIN, member_decoding_steps
 from dynamo.core.datatypes.versions import make_unpacker, pack, pack_content, unpack_content
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import check_encoded_key
@@ -144,9 +147,14 @@ class CollectionMemberReader(Part):
         Returns None if that worked or was not needed. Otherwise it returns the reason for the slow
         path, which calls `answer`.
         """
-        if key_request.queries is not None and root_chunk_ids_in_siblings(key_request.state):
+        state = key_request.state
+        if key_request.queries is None or not has_chunked_or_large_value(state, COSTLY_BYTES_MIN):
+            return None
+        steps = member_decoding_steps(state)
+        if steps and not self._ctx.work_budget.try_pay(steps):
+            return FallbackReason.LARGE
+        if root_chunk_ids_in_siblings(state):
             key = key_request.encoded
-            state = key_request.state
             queries = key_request.queries
             # Ignore errors here: the slow path (`answer`) repeats the read and handles them.
             with suppress(DynamoError, PageMiss):
@@ -163,7 +171,11 @@ class CollectionMemberReader(Part):
         Raises a `DynamoError` if the chunks cannot be read in time.
         """
         ctx = self._ctx
-        if key_request.queries is None or not root_chunk_ids_in_siblings(key_request.state):
+        if key_request.queries is None:
+            return
+        if steps := member_decoding_steps(key_request.state):
+            await ctx.work_budget.pay(steps, (key_request.deadline_s - ctx.clock_s()) / 2)
+        if not root_chunk_ids_in_siblings(key_request.state):
             return
         now_ms = expiry_check_time_ms(
             decoded_siblings_of(key_request.state), self._time.synchronised_now_ms

@@ -53,6 +53,7 @@ from dynamo.node.extensions.coverage.bulk_replica_client import PAGE_BYTES, Bulk
 from dynamo.node.extensions.coverage.replica_scans import ReplicaScan, merge_sort_key
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.work_budget import WorkBudget
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES, prefix_range_end
 
@@ -65,6 +66,8 @@ FIND_EMPTY_S_MAX: Final = 60.0
 PAGE_S: Final = 1.0
 """After this time a page is returned even if it is not full."""
 
+_KEY_STEPS: Final = 16  # the `WorkBudget` cost of reading and comparing the copies of one key
+
 
 class DumpReader:
     """Reads dumps. It keeps nothing between pages, so any node can read the next."""
@@ -76,12 +79,14 @@ class DumpReader:
         replica_client: BulkReplicaClient,
         chunks: ChunkDumper,
         hints: Callable[[], Awaitable[Mapping[NodeId, Hints | None]]],
+        work_budget: WorkBudget,
     ) -> None:
         """`hints` asks all members which hints they hold."""
         self.chunks = chunks
         self._view = view
         self._replica_client = replica_client
         self._hints = hints
+        self._work_budget = work_budget
         self._cluster_ms = time.majority_lower_bound_ms
         self._clock_s = asyncio.get_running_loop().time
 
@@ -115,6 +120,7 @@ class DumpReader:
         gaps = DumpGaps()
         page = DumpPage([], [], request.cursor)
         size_bytes = 0
+        share = self._work_budget.new_share()
         while page.cursor.partition < self._view.ring.partitions:
             try:
                 more = page.cursor.page_of_partly_dumped_key() or await self._read_partition(
@@ -126,6 +132,7 @@ class DumpReader:
                 if page.cursor == request.cursor:
                     raise
                 break
+            await share.spend(len(more.keys) * _KEY_STEPS)
             page = page.concatenate(more)
             size_bytes += sum(map(len, more.states))
             is_full = len(page.keys) >= scans.PAGE_KEYS or size_bytes >= PAGE_BYTES

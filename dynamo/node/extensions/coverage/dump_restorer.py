@@ -41,6 +41,8 @@ from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 PAGE_S: Final = 5.0
 """After this time a page is answered with the keys restored so far."""
 
+_KEY_STEPS: Final = 32  # the `WorkBudget` cost of reading, merging and sending one key
+
 UPDATES_AT_ONCE: Final = 128
 _UPDATE_HEADER_BYTES: Final = 64
 _UPDATE_BYTES_PER_S_MIN: Final = 2**20  # gives the largest value about as long as its PUT had
@@ -71,6 +73,7 @@ class DumpRestorer:
         update: Callable[..., KeyRequest[Any]],
     ) -> None:
         self._modes = modes
+        self._work_budget = ctx.work_budget
         self._update = update
         self._update_bytes_max = ctx.config.siblings_bytes_max - _UPDATE_HEADER_BYTES
         self._view = view
@@ -97,7 +100,10 @@ class DumpRestorer:
         until_s = self._clock_s() + PAGE_S
         keys = list(states)
         outcomes: dict[bytes, Outcome] = {}
+        share = self._work_budget.new_share()
         while (done := len(outcomes)) < len(keys) and (not done or self._clock_s() < until_s):
+            # Wait before reading, because states may be held only for a limited time.
+            await share.spend(min(len(keys) - done, scans.PAGE_KEYS) * _KEY_STEPS)
             epoch = self._view.ring.epoch
             began_s = self._clock_s()
             groups = self._groups(keys[done : done + scans.PAGE_KEYS])

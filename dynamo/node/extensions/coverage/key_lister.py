@@ -63,6 +63,8 @@ Each buffers some pages while its client reads: 300 KB with typical keys, 40 MB 
 From a stand-in it buffers all keys of one partition, at most `HINTED_BYTES_MAX` bytes.
 """
 
+_ROW_STEPS = 4  # the `WorkBudget` cost of merging and rendering one key or index row
+
 _Pages = AsyncGenerator[list[bytes], None]
 
 
@@ -97,6 +99,7 @@ class KeyLister(Part):
         self._send = send
         self._get = get
         self._clock_s = ctx.clock_s
+        self._work_budget = ctx.work_budget
         self._cluster_ms = time.synchronised_now_ms
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._running_count = 0
@@ -210,12 +213,14 @@ class KeyLister(Part):
         search restarts. A later flush ends the search, since no key has existed throughout.
         """
         generations = self._view.generations
+        share = self._work_budget.new_share(coverage.remaining_s)
         has_begun = False
         while not has_begun:
             prefix = generations.add_generation_tag(query.bucket)
             pages = find(query._replace(bucket=prefix), coverage.with_prefix(prefix))
             async with aclosing(pages):
                 async for page in pages:
+                    await share.spend(len(page) * _ROW_STEPS)
                     if not generations.is_in_current_generation(prefix):
                         break
                     # Leave out keys written after a first flush that this node has not heard of:

@@ -15,6 +15,7 @@ from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.extensions.coverage import key_lister as listings
 from dynamo.node.extensions.coverage.key_lister import LOOK_AHEAD, KeyLister
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.work_budget import WorkBudget
 from dynamo.rpc.messages.coverage import ListKeys
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
@@ -58,7 +59,11 @@ class Three:
         view.reachable = {N1, N2}
         self._view = view
         self.key_lister = KeyLister(
-            node_context(clock_s=lambda: 0.0, replica_timeout_s=1.0),
+            node_context(
+                clock_s=lambda: 0.0,
+                replica_timeout_s=1.0,
+                work_budget=WorkBudget(asyncio.get_running_loop()),
+            ),
             view,
             cluster_time(),
             self.send,
