@@ -63,6 +63,7 @@ from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.local_admin import write_local_admin
 from dynamo.storage.disk.mounts import network_file_system
+from dynamo.system.allocator import share_heap_between_threads
 from dynamo.system.files import read_mount_table
 from dynamo.system.processes import raise_open_file_limit, signal_when_parent_dies
 from dynamo.tls.certificates import NodeCertificates, certificates_of
@@ -104,6 +105,7 @@ def serve(
         NodeRemoved: the node is no member any more.
         StartupError: the node cannot start.
     """
+    share_heap_between_threads()
     open_missing_streams()
     settings = load(path, os.environ)
     if process is not None:

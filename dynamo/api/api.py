@@ -10,7 +10,6 @@ from typing import Final
 
 from dynamo.api.admin import AdminReports
 from dynamo.api.admission import BEAT_S, AdmissionControl
-from dynamo.api.answer_memory import AnswerMemoryReservation
 from dynamo.api.buckets import BucketService
 from dynamo.api.bulk import BulkRequests
 from dynamo.api.client_source import ClientSource
@@ -23,8 +22,9 @@ from dynamo.api.fairness.scheduler import FairScheduler
 from dynamo.api.fairness.statistics import AdmissionStatistics
 from dynamo.api.freezes import FreezeGuard
 from dynamo.api.keys import MultiKeyRunner
-from dynamo.api.large_answers import LargeAnswerBudget
 from dynamo.api.logins import LoginChecker
+from dynamo.api.memory.answers import AnswerMemoryReservation
+from dynamo.api.memory.budget import MemoryBudget
 from dynamo.api.objects import ObjectService
 from dynamo.api.operations import OperationRunner
 from dynamo.api.password_checks import PasswordChecker
@@ -41,9 +41,6 @@ from dynamo.node.node import Node
 from dynamo.node.work_budget import WorkShare as WorkShare
 from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.tls.certificates import NodeCertificates
-
-_LARGEST_AT_ONCE_MIN: Final = 4
-"""`Api.memory_bytes_max` is large enough for at least this many objects of the largest size."""
 
 _IDLE_TICK_S: Final = 0.5
 
@@ -73,9 +70,7 @@ class Api:
         admission: how many requests may be in flight, at all front ends together.
         gate: shares that capacity fairly between workloads.
         freezes: identifies the writes that waited while this process was frozen.
-        memory_bytes_max: the most memory for values that clients are sending. Large answers may
-            take as much again.
-        large_answers: limits the memory of large answers that clients have not read yet.
+        memory: limits the memory of large requests in flight.
         work_budget: limits the long computations of each event loop iteration.
         config: the node's settings.
         cluster_name: as in the settings.
@@ -128,7 +123,9 @@ class Api:
         self.gate = AdmissionGate(scheduler, self.freezes, admission_statistics)
         grace_s = min(config.primary_grace_s, config.replica_timeout_s)
         self.keys = keys = MultiKeyRunner(self.gate, node.stopwatch_s, grace_s, self.work_budget)
-        self.objects = ObjectService(node, self.buckets)
+        self.memory = MemoryBudget.for_settings(config)
+        node.statistics.add(self.memory.metrics())
+        self.objects = ObjectService(node, self.buckets, self.memory, self.freezes)
         self.retries = RetryService(node, self.buckets)
         self.bulk = BulkRequests(self.objects, self.buckets, keys)
         self.datatypes = DatatypeService(node, self.buckets, self.objects)
@@ -143,10 +140,6 @@ class Api:
             config.logins, node.view.users, self._passwords, local_password.encode()
         )
         node.statistics.add(self.logins.metrics())
-        self.memory_bytes_max = max(
-            config.queued_bytes_max, _LARGEST_AT_ONCE_MIN * config.object_bytes_max
-        )
-        self.large_answers = LargeAnswerBudget(self.memory_bytes_max)
         self.operations = OperationRunner(self.objects, self.datatypes, keys, self.gate)
         # A separate instance, so that internal reads do not count as clients' hits or misses.
         uncounted = OperationRunner(self.objects, self.datatypes, keys, self.gate)
@@ -181,8 +174,8 @@ class Api:
         self._node.ctx.counters.server_errors += 1
 
     def new_answer_memory(self) -> AnswerMemoryReservation:
-        """A new, empty memory reservation that counts against the limit of `large_answers`."""
-        return AnswerMemoryReservation(self.large_answers, self.memory_bytes_max)
+        """A new, empty memory reservation that counts against the budget for responses."""
+        return AnswerMemoryReservation(self.memory.buffers)
 
     def new_client_source(self, protocol: ClientProtocol, host: str) -> ClientSource:
         """Represent a new connection from this IP address in the Traffic report."""

@@ -6,6 +6,7 @@ from typing import cast
 
 from dynamo.api.fairness.workloads import Ticket
 from dynamo.api.logins import LoginChecker, LoginCredentials
+from dynamo.api.memory.buffers import ClientBuffers, ClientLink, Reservation
 from dynamo.core.reports.traffic_rankings import ClientName, ClientProtocol
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.sources import TASK_SOURCE
@@ -23,7 +24,8 @@ class ClientSource:
         input_ended_s: when the client closed its side of the connection, by the event loop's clock.
         check_write: set by the front end, and called before a write that has had to wait. It raises
             an error if the client has left, its deadline has passed, or the node was frozen.
-        release_memory: releases the memory that the current request has reserved.
+        link: the connection, until it is closed.
+        reservation: the memory that the current request has reserved.
     """
 
     __slots__ = (
@@ -37,7 +39,8 @@ class ClientSource:
         "descriptor",
         "has_more_input",
         "input_ended_s",
-        "release_memory",
+        "link",
+        "reservation",
         "ticket",
         "transport",
     )
@@ -57,13 +60,27 @@ class ClientSource:
         self.has_more_input: Callable[[], bool] = bool
         self.input_ended_s: float | None = None
         self.check_write: Callable[[], None] | None = None
-        self.release_memory: Callable[[], None] | None = None
+        self.link: ClientLink | None = None
+        self.reservation: Reservation | None = None
+
+    def reserve_in(self, buffers: ClientBuffers) -> Reservation:
+        """The current request's reservation, which is created on first use."""
+        if self.reservation is None:
+            self.reservation = Reservation(buffers, self.link)
+        return self.reservation
+
+    def disconnect(self) -> None:
+        """Release the memory of a closed connection, and break the reference cycles with it."""
+        self.check_write = None
+        self.link = None
+        self.end_request()
 
     def end_request(self) -> None:
         """Release the current request's memory, once its response is sent or abandoned."""
-        if self.release_memory is not None:
-            self.release_memory()
-            self.release_memory = None
+        if self.reservation is not None:
+            self.reservation.release()
+            self.reservation.link = None
+            self.reservation = None
 
     def identify(self) -> ClientName:
         """The user if the password is correct, so that nobody can be framed; else the address."""
@@ -99,3 +116,10 @@ class ClientSource:
 def current_client() -> ClientSource | None:
     """The connection that the current task serves, if any."""
     return cast("ClientSource | None", TASK_SOURCE.get())
+
+
+def current_reservation(buffers: ClientBuffers) -> Reservation:
+    """The reservation of the request that the current task serves."""
+    client = current_client()
+    assert client is not None, "requests are served in the task of their connection"
+    return client.reserve_in(buffers)

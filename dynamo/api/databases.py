@@ -5,8 +5,8 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from typing import Final
 
-from dynamo.api.answer_memory import AnswerMemoryReservation
 from dynamo.api.keys import AT_ONCE_MAX
+from dynamo.api.memory.answers import AnswerMemoryReservation
 from dynamo.api.operations import OperationRunner, Step, combined_error_of
 from dynamo.api.renames import RenameCommand
 from dynamo.core.buckets import property_settings

@@ -18,11 +18,16 @@ from typing import Any, Final, NamedTuple, TypeVar
 from msgspec import structs
 
 from dynamo.api.buckets import BucketService
+from dynamo.api.client_source import current_client
 from dynamo.api.conditions import condition_for_key, make_replace_operation, with_attempt
 from dynamo.api.contexts import ContextBinder, context_for_key, is_context_of_other_key
 from dynamo.api.expiry import expires_at_ms
+from dynamo.api.freezes import FreezeGuard
 from dynamo.api.keys import KeyRequest, Work
-from dynamo.api.large_reads import VALUE_BYTES, LargeReadLimiter, decode_view_in_steps
+from dynamo.api.large_reads import VALUE_BYTES, decode_view_in_steps
+from dynamo.api.memory.budget import MemoryBudget
+from dynamo.api.memory.gate import MemoryGate, group_of
+from dynamo.api.memory.sizes import ValueSizes
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Content
@@ -42,7 +47,14 @@ from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import Value, value_bytes
 from dynamo.core.versioning.conditions import ALWAYS, Condition, find_mismatch, require_match
 from dynamo.core.versioning.siblings import Context
-from dynamo.errors import AttemptRejected, BadRequest, CodecError, DeadlineExceeded, ObjectTooLarge
+from dynamo.errors import (
+    AttemptRejected,
+    BadRequest,
+    CodecError,
+    DeadlineExceeded,
+    DynamoError,
+    ObjectTooLarge,
+)
 from dynamo.node.extensions.updates.coordinator import TouchResult
 from dynamo.node.extensions.updates.object_requests import object_result
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
@@ -51,6 +63,7 @@ from dynamo.node.requests.key_request import AnyWriteRequest
 from dynamo.node.requests.scope import RequestScope as RequestScope
 from dynamo.node.requests.tracing import Trace as Trace
 from dynamo.node.requests.writes.delete import DeleteResult as DeleteResult
+from dynamo.storage.large_objects import LARGE_BYTES_MIN
 
 _T = TypeVar("_T")
 
@@ -89,7 +102,9 @@ class ObjectService:
     All raise `UnknownBucketType`, `QuorumTooLarge`, and what `Coordinator` raises.
     """
 
-    def __init__(self, node: Node, buckets: BucketService) -> None:
+    def __init__(
+        self, node: Node, buckets: BucketService, memory: MemoryBudget, freezes: FreezeGuard
+    ) -> None:
         self._node = node
         self._counters = node.stats.counters
         self._cluster_ms = node.cluster_ms
@@ -99,7 +114,10 @@ class ObjectService:
         self._properties = buckets.properties
         self._stopwatch_s = node.stopwatch_s
         self._bytes_max = node.config.object_bytes_max
-        self._large_reads = LargeReadLimiter()
+        self._memory = memory
+        self._sizes = ValueSizes(node.stores.objects.large)
+        self._gate = MemoryGate(memory, self._sizes, freezes)
+        node.coordinator.batcher.memory_gate = self._gate.run
         self._key_hash_for = ContextBinder(node).key_hash_to_bind
 
     @property
@@ -109,8 +127,13 @@ class ObjectService:
 
     def expected_size_bytes(self, key: Key) -> int:
         """The probable size of a key's values; 0 unless they are known to be large."""
-        sizes = self._large_reads.sizes
-        return sizes.get(key, 0) if sizes else 0
+        sizes = self._sizes
+        if not (sizes.stored.exist or sizes.seen):
+            return 0
+        try:
+            return sizes.expected_bytes(key, self._coordinator.encode_key(key))
+        except DynamoError:  # the request itself reports why the key cannot be served
+            return 0
 
     def new_trace(self) -> Trace:
         """A record of what the replicas answer, from which a receipt is made."""
@@ -132,13 +155,20 @@ class ObjectService:
         options: RequestOptions,
         scope: RequestScope,
         query: MemberQuery = EVERY_MEMBER,
+        returns_value: bool = True,
     ) -> Work[ObjectView]:
         """Read an object, and count it as a hit or a miss.
 
         If the key holds a large collection, `query` selects the members to read.
         """
         return self.read(
-            key, options, scope, self.view_of_finished_read, self._read_in_steps, (query,)
+            key,
+            options,
+            scope,
+            self.view_of_finished_read,
+            self._read_in_steps,
+            (query,),
+            returns_value,
         )
 
     def read(
@@ -149,11 +179,12 @@ class ObjectService:
         make_result: Callable[[KeyRequest[Any]], _T],
         make_result_in_steps: Callable[[KeyRequest[Any]], Coroutine[Any, Any, _T]] | None = None,
         queries: Sequence[MemberQuery] = (),
+        returns_value: bool = True,
     ) -> Work[_T]:
         """Read a key, and build the result with `make_result`; see `KeyRequest`.
 
         Raises:
-            Overloaded: too many large values are being read.
+            Overloaded: the value is large, and no memory became available in time.
         """
         properties = self._properties(key.bucket_type, key.bucket)
         request: KeyRequest[Any] = self._coordinator.get(
@@ -163,13 +194,18 @@ class ObjectService:
         request.make_result = make_result
         request.make_result_in_steps = make_result_in_steps
         request.queries = queries
+        request.returns_value = returns_value
         if properties.consistent:
             self._object_requests.make_linearizable(request)
-        return (
-            self._large_reads.run_limited(request)
-            if self._large_reads.is_known_large(key)
-            else request
-        )
+            if self.expected_size_bytes(key):
+                return self._read_large_linearizable(request)
+        return request
+
+    async def _read_large_linearizable(self, request: KeyRequest[_T]) -> _T:
+        """Such a read runs as an internal update, which would not pass the memory gate."""
+        request.source = current_client()
+        result: _T = await self._gate.run(request, lambda admitted: admitted)
+        return result
 
     def view_of_finished_read(
         self, request: KeyRequest[Any], view: ObjectView | None = None
@@ -193,10 +229,8 @@ class ObjectService:
             view = object_view_of(
                 request.state, request.conflicts, lambda: last_ms, key_hash=key_hash
             )
-        if request.size_bytes > VALUE_BYTES and any(
-            len(v.body) > VALUE_BYTES for _, v in view.values
-        ):
-            self._large_reads.remember_large(request.key, request.size_bytes)
+        if request.size_bytes >= LARGE_BYTES_MIN or request.key in self._sizes.seen:
+            self._sizes.record(request.key, request.encoded, request.size_bytes)
         if view.exists:
             self._counters.read_hits += 1
         else:
@@ -212,7 +246,11 @@ class ObjectService:
         seen = request.state, request.conflicts, self._sure_ms, not request.primaries
         if request.query_results is not None or request.size_bytes <= VALUE_BYTES:
             return object_view_of(*seen, request.query_results, self._key_hash_for(request.key))
-        return await decode_view_in_steps(*seen, self._key_hash_for(request.key))
+        lease = self._memory.work.charge(group_of(request.key), request.size_bytes // 2)
+        try:
+            return await decode_view_in_steps(*seen, self._key_hash_for(request.key))
+        finally:
+            self._memory.work.release(lease)
 
     def datatype_content_of(self, request: KeyRequest[Any]) -> Content | None:
         """The data type content that a finished `read` found, or None. Counts a hit or a miss."""
@@ -222,8 +260,8 @@ class ObjectService:
             if request.query_results is None
             else request.query_results.found
         )
-        if request.size_bytes > VALUE_BYTES and len(values[0].body) > VALUE_BYTES:
-            self._large_reads.remember_large(request.key, request.size_bytes)
+        if request.size_bytes >= LARGE_BYTES_MIN or request.key in self._sizes.seen:
+            self._sizes.record(request.key, request.encoded, request.size_bytes)
         if content is not None:
             self._counters.read_hits += 1
         else:
@@ -262,7 +300,12 @@ class ObjectService:
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + scope.timeout_s
         view = await self.read(
-            key, options, scope, self.view_of_finished_read, self._read_uncounted
+            key,
+            options,
+            scope,
+            self.view_of_finished_read,
+            self._read_uncounted,
+            returns_value=False,
         )
         remaining_s = deadline_s - clock_s()
         if remaining_s <= 0:
@@ -319,8 +362,6 @@ class ObjectService:
             raise ObjectTooLarge(
                 f"object size must be at most {self._bytes_max} bytes, got {size_bytes}"
             )
-        if len(value.body) > VALUE_BYTES:
-            self._large_reads.remember_large(key, size_bytes)
         if (at_ms := expires_at_ms(self._node, properties, options)) is not None:
             value = replace(value, expires_at_ms=at_ms)
         compress = properties.compression and self._node.view.level >= Feature.COMPRESSION.level
@@ -376,6 +417,7 @@ class ObjectService:
             RequestScope(scope.timeout_s),
             self.view_of_finished_read,
             self._read_uncounted,
+            returns_value=False,
         )
         if earlier_attempts(view.state, attempt.alias).isdisjoint(dict(view.values)):
             raise AttemptRejected(
@@ -481,9 +523,13 @@ class ObjectService:
             if result.is_replay:
                 at_ms = result.expires_at_ms
             return TouchResult(result.existed, left_ms=self._ttl_left_ms(at_ms))
-        touched = await self._coordinator.touch(
-            key, at_ms, read, write, properties.conflicts, scope
-        )
+        try:
+            touched = await self._coordinator.touch(
+                key, at_ms, read, write, properties.conflicts, scope
+            )
+        finally:
+            if self._gate.kept:
+                self._gate.release_kept()
         return touched._replace(left_ms=self._ttl_left_ms(at_ms))
 
     def _ttl_left_ms(self, at_ms: int | None) -> int | None:
@@ -537,16 +583,20 @@ class ObjectService:
         # tombstone would still win against the key's value.
         if is_context_of_other_key(context, key):
             return DeleteResult(was_there=False)
-        return await self._coordinator.delete(
-            key,
-            None if context is None else context_for_key(key, context),
-            read,
-            write,
-            properties.conflicts,
-            scope,
-            is_typed=bool(properties.datatype),
-            attempt=attempt,
-        )
+        try:
+            return await self._coordinator.delete(
+                key,
+                None if context is None else context_for_key(key, context),
+                read,
+                write,
+                properties.conflicts,
+                scope,
+                is_typed=bool(properties.datatype),
+                attempt=attempt,
+            )
+        finally:
+            if self._gate.kept:
+                self._gate.release_kept()
 
 
 def _empty_put_result(request: AnyWriteRequest) -> PutResult:

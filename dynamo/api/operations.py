@@ -7,12 +7,12 @@ from typing import Any, Final, TypeAlias
 
 from msgspec.structs import replace
 
-from dynamo.api.answer_memory import AnswerMemoryReservation
 from dynamo.api.client_source import ClientSource, current_client
 from dynamo.api.datatypes import DatatypeService
 from dynamo.api.fairness.gate import AdmissionGate
 from dynamo.api.fairness.workloads import LARGE, LARGE_BYTES, MULTI_KEY, SEAT_BYTES, SMALL, Ticket
 from dynamo.api.keys import KeyRequest, MultiKeyRunner, Work
+from dynamo.api.memory.answers import AnswerMemoryReservation
 from dynamo.api.objects import ObjectService
 from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
 from dynamo.core.buckets.properties import NO_OPTIONS

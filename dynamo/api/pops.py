@@ -8,8 +8,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple
 
-from dynamo.api.answer_memory import AnswerMemoryReservation
 from dynamo.api.databases import DatabaseService
+from dynamo.api.memory.answers import AnswerMemoryReservation
 from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.pops import PopRequest
 from dynamo.core.datatypes.operations import READ_KEY, Outcome, Refusal

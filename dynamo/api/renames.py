@@ -16,7 +16,7 @@ import asyncio
 from collections.abc import Sequence
 from contextlib import suppress
 
-from dynamo.api.answer_memory import AnswerMemoryReservation
+from dynamo.api.memory.answers import AnswerMemoryReservation
 from dynamo.api.operations import OperationRunner, combined_error_of
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Content, Kind

@@ -10,7 +10,7 @@ from collections.abc import Awaitable, Sequence
 from functools import partial
 
 from dynamo.api.api import Api
-from dynamo.api.large_answers import LARGE_BYTES
+from dynamo.api.memory.budget import LARGE_BYTES
 from dynamo.core.support.deadline_headers import CLOCK_HEADER
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
@@ -108,7 +108,7 @@ class Dispatcher:
             Gauge(
                 "http_large_answers_bytes",
                 "bytes of large responses that clients have not read yet",
-                lambda: self._api.large_answers.reserved_bytes,
+                lambda: self._api.memory.buffers.output_bytes,
             ),
         )
 

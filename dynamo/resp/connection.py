@@ -22,6 +22,7 @@ from dynamo.resp.commands.command import (
     RedisClient,
     SocketInfo,
 )
+from dynamo.resp.input_memory import InputMemory
 from dynamo.resp.session import RedisSession
 from dynamo.system.sockets import has_hung_up
 
@@ -75,6 +76,7 @@ class RedisConnection(asyncio.Protocol):
 
     client: RedisClient
     _transport: asyncio.Transport
+    _input: InputMemory
 
     def __init__(self, api: Api, clients: ConnectionRegistry, totals: ConnectionTotals) -> None:
         self._api = api
@@ -87,6 +89,7 @@ class RedisConnection(asyncio.Protocol):
         self._wakeup: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._counted_bytes = 0  # buffered input that is charged to the node-wide limit
+        self._unwritten_bytes = 0  # replies that have not been passed to the transport
         self._is_idle = False  # the task waits for the next command, and for nothing else
         self._has_key_request = self._is_wake_due = self._is_broken = False
         self._is_blocked = self._is_paused = self._has_ended = self._is_over_limit = False
@@ -118,6 +121,12 @@ class RedisConnection(asyncio.Protocol):
         )
         self._session = RedisSession(client, self._is_stale)
         self._session.attach(self._transport)
+        reservation = client.memory.reservation
+        reservation.link = self
+        self._input = InputMemory(reservation, self._api.config.object_bytes_max)
+        source = self._session.source
+        source.link = self
+        source.reservation = reservation
         self._freezes.add(self, transport)
         self._task = self._loop.create_task(self._serve(self._session, client))
         self._clients.tasks.add(self._task)
@@ -216,6 +225,18 @@ class RedisConnection(asyncio.Protocol):
         """Whether the transport's write buffer is full."""
         return self._is_blocked
 
+    @property
+    def unsent_bytes(self) -> int:
+        """The size of the replies that the client has not accepted yet."""
+        if self._transport.is_closing():
+            return 0
+        return self._unwritten_bytes + self._transport.get_write_buffer_size()
+
+    @property
+    def is_executing(self) -> bool:
+        """Whether a command is running."""
+        return self._session is not None and self._session.has_unanswered_commands
+
     # -- freezes ---------------------------------------------------------------------------------
 
     @property
@@ -275,6 +296,7 @@ class RedisConnection(asyncio.Protocol):
                 client.mailbox.close()
             client.outlet = client.mailbox = None
             self._count(0)
+            session.source.disconnect()
             self._session = None
             self._close(lingers=session.has_input or not self._clients.is_stopped)
 
@@ -306,7 +328,9 @@ class RedisConnection(asyncio.Protocol):
             if self._is_blocked and session.awaits_login:
                 self.abort()
             while self._is_blocked:
+                self._unwritten_bytes = max(len(replies) - start - _PIECE_BYTES, 0)
                 await self._wait(session)
+        self._unwritten_bytes = 0
         if mailbox:
             mailbox.release_messages()
         if session.has_input:
@@ -383,18 +407,23 @@ class RedisConnection(asyncio.Protocol):
         held_bytes = session.buffered_bytes
         is_large = held_bytes > FREE_BYTES
         if is_large or self._counted_bytes:
-            has_grown = held_bytes - FREE_BYTES > self._counted_bytes
             self._count(max(held_bytes - FREE_BYTES, 0))
-            if has_grown and self._totals.input_bytes > self._api.memory_bytes_max:
-                self._is_over_limit = True
         waits = self._is_blocked or self.client.waiter is not None
         takes_more = waits and held_bytes < self._api.config.object_bytes_max
         pauses = self._is_over_limit or (is_large and session.has_input and not takes_more)
-        self._read(not pauses)
+        self._read(not pauses and self._input.waiting is None)
 
     def _count(self, size_bytes: int) -> None:
         self._totals.input_bytes += size_bytes - self._counted_bytes
         self._counted_bytes = size_bytes
+        self._input.resize(size_bytes, self._on_memory_wait_ended)
+
+    def _on_memory_wait_ended(self, is_granted: bool) -> None:
+        if not is_granted:
+            self._is_over_limit = True
+        if self._session is not None:
+            self._apply_backpressure(self._session)
+        self._wake()
 
     def _read(self, is_wanted: bool) -> None:
         if self._is_paused == is_wanted and not (self._has_ended or self._transport.is_closing()):

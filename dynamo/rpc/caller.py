@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from msgspec import Struct
+from msgspec.structs import astuple
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import (
@@ -42,6 +43,8 @@ a `PeerError` if it was lost or never sent, `Overloaded` at a limit of the conne
 SWEEP_PAUSE_S = 0.02
 """Calls time out at most this long after their deadlines."""
 
+_LARGE_FRAME_BYTES = 2**17
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class PeersLimits:
@@ -50,6 +53,7 @@ class PeersLimits:
     Attributes:
         calls_in_flight_max: unanswered calls on one connection.
         write_buffer_bytes_max: bytes that a peer has not read yet; one frame may exceed this.
+            Behind large frames, small requests may take a quarter as much again.
         frame_bytes_max: largest frame in either direction.
         dial_timeout_s: for connecting and the handshake together, because a proxy may connect and
             then stay silent. The handshake alone never gets more than `HANDSHAKE_S_MAX`.
@@ -131,6 +135,7 @@ class OutgoingConnection(PeerConnection):
         self._sweep_at_s = math.inf
         self._sweep_timer: asyncio.TimerHandle | None = None
         self._unsent_bytes_max = owner.limits.write_buffer_bytes_max
+        self._small_unsent_bytes_max = self._unsent_bytes_max
         self._hello_s = 0.0
         self._is_peer_stopping = False
         self._level_max = 1
@@ -196,7 +201,7 @@ class OutgoingConnection(PeerConnection):
             or timeout_s <= 0
             or request.level > self._level_max
             or len(self._calls) >= self._calls_max
-            or (self._unsent_bytes >= self._unsent_bytes_max and self._is_full())
+            or (self._unsent_bytes >= self._unsent_bytes_max and self._is_full(request))
         ):
             self._loop.call_soon(self._deliver, on_reply, self._send_error(request, timeout_s))
             return
@@ -215,7 +220,11 @@ class OutgoingConnection(PeerConnection):
         self._caller_owner.requests_out += 1
         deadline_s = now_s + timeout_s
         self._calls[call_id] = (on_reply, deadline_s, request.replies)
+        before_bytes = self._unsent_bytes
         self.write(frame)
+        bytes_max = self._unsent_bytes_max
+        if self._unsent_bytes - before_bytes > _LARGE_FRAME_BYTES and before_bytes < bytes_max:
+            self._small_unsent_bytes_max = max(self._unsent_bytes, bytes_max) + bytes_max // 4
         if deadline_s < self._sweep_at_s:
             self._sweep_by(deadline_s)
 
@@ -235,12 +244,16 @@ class OutgoingConnection(PeerConnection):
         """The id of the last call passed to the transport. Later calls are still in the outbox."""
         return self._last_id - len(self._outbox)
 
-    def _is_full(self) -> bool:
+    def _is_full(self, request: Request[Any]) -> bool:
         """Recount the bytes not yet sent to the peer, and return whether they reach the limit."""
         if self._transport is not None:
             waiting_bytes = self._transport.get_write_buffer_size()
             self._unsent_bytes = waiting_bytes + sum(map(len, self._outbox))
-        return self._unsent_bytes >= self._unsent_bytes_max
+        if any(
+            type(field) is bytes and len(field) > _LARGE_FRAME_BYTES for field in astuple(request)
+        ):
+            return self._unsent_bytes >= self._unsent_bytes_max
+        return self._unsent_bytes >= self._small_unsent_bytes_max
 
     def _send_error(self, request: Request[Any], timeout_s: float) -> PeerError | RequestError:
         if self._ended:

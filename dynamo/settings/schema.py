@@ -344,7 +344,8 @@ class NodeConfig:
             limits it.
         queued_bytes_max: Maximum total size of the writes queued for the disk, in bytes. Further
             writes are rejected, but a write of any size is accepted while at least half of the
-            queue is free. Must be at least `object_bytes_max`.
+            queue is free, and large writes do not count against small ones. It also scales the
+            memory for large requests. Must be at least `object_bytes_max`.
         heartbeat_interval_s: Interval between heartbeats to each peer, in seconds.
         gossip_interval_s: Interval between exchanges of cluster metadata with a random peer, in
             seconds.

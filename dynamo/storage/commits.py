@@ -27,6 +27,9 @@ _OPERATION_BYTES = 256
 
 SLOW_COMMIT_S = 0.01
 
+LARGE_ROW_BYTES = 2**17
+"""Commits with a larger row are ignored when deciding whether a small one fits in the queue."""
+
 
 def fits_in_queue(queued_bytes: int, size: int, bytes_max: int) -> bool:
     """Whether a queue that holds `queued_bytes` takes a commit of this size.
@@ -69,6 +72,7 @@ class QueuedCommit(msgspec.Struct):
     batch: Batch
     on_commit: OnCommit
     size: int
+    is_large: bool = False
 
 
 class CommitQueue:
@@ -76,12 +80,14 @@ class CommitQueue:
 
     Attributes:
         queued_bytes: the size of all queued commits, including those being flushed.
+        large_queued_bytes: the size of those that have a row above `LARGE_ROW_BYTES`.
         slow_group_count: the number of group commits that took longer than `SLOW_COMMIT_S`.
     """
 
     def __init__(self, bytes_max: int) -> None:
         """Start empty. `bytes_max` limits the size of the queued commits (see `fits_in_queue`)."""
         self.queued_bytes = 0
+        self.large_queued_bytes = 0
         self.slow_group_count = 0
         self._groups = 0
         self._batches = 0
@@ -117,11 +123,16 @@ class CommitQueue:
             Overloaded: the queue is full.
         """
         size = 0
+        is_large = False
         for operation in batch:
             key_bytes = len(operation.key)
             assert 0 < key_bytes <= KEY_BYTES_MAX, "a key is empty or too long"
-            size += _OPERATION_BYTES + key_bytes + len(operation.value or b"")
-        if not fits_in_queue(self.queued_bytes, size, self._bytes_max):
+            value_bytes = len(operation.value or b"")
+            size += _OPERATION_BYTES + key_bytes + value_bytes
+            if value_bytes > LARGE_ROW_BYTES:
+                is_large = True
+        ignored_bytes = 0 if is_large else self.large_queued_bytes
+        if not fits_in_queue(self.queued_bytes - ignored_bytes, size, self._bytes_max):
             raise Overloaded(
                 f"disk write queue is full: {self.queued_bytes} bytes are queued, the limit is"
                 f" {self._bytes_max}"
@@ -129,7 +140,9 @@ class CommitQueue:
         if not self.queued_bytes:
             self._commit_started_at_s = self._clock_s()
         self.queued_bytes += size
-        self._next_group.append(QueuedCommit(batch, on_commit, size))
+        if is_large:
+            self.large_queued_bytes += size
+        self._next_group.append(QueuedCommit(batch, on_commit, size, is_large))
 
     def take_commit_group(self, bytes_max: int = sys.maxsize) -> list[QueuedCommit]:
         """Take the next commits to flush together.
@@ -160,6 +173,8 @@ class CommitQueue:
                 self.slow_group_count += 1
         for commit, error in zip(group, errors, strict=True):
             self.queued_bytes -= commit.size
+            if commit.is_large:
+                self.large_queued_bytes -= commit.size
             if error is None:
                 self._batches += 1
                 self._bytes_written += commit.size - _OPERATION_BYTES * len(commit.batch)

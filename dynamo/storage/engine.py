@@ -193,6 +193,11 @@ class Engine(PageCache, Protocol):
         ...
 
     @property
+    def large_queued_bytes(self) -> int:
+        """The part of `queued_bytes` that belongs to batches with a large row."""
+        ...
+
+    @property
     def queued_bytes(self) -> int:
         """Bytes of batches that are not durable yet."""
         ...

@@ -313,6 +313,10 @@ class MemoryEngine:
             self._next_step = asyncio.get_running_loop().call_soon(self._start_group)
 
     @property
+    def large_queued_bytes(self) -> int:
+        return self._queue.large_queued_bytes
+
+    @property
     def queued_bytes(self) -> int:
         return self._queue.queued_bytes
 

@@ -163,6 +163,11 @@ class ObjectStore(ObjectReader):
         self._derived_tables.append(derived_table)
 
     @property
+    def queued_bytes(self) -> int:
+        """The size of the writes that are waiting for the disk."""
+        return self._engine.queued_bytes
+
+    @property
     def has_free_space(self) -> bool:
         """Whether the disk is far from full, so that a batch is unlikely to fail as a whole."""
         return self._engine.size.room_bytes > self._engine.queued_bytes + _FREE_BYTES_MIN

@@ -115,6 +115,11 @@ async def serving(node, local_password="", certificates=None, **how):
         api.stop()
 
 
+def memory_of(server):
+    """The memory budget of a server's node."""
+    return server.dispatcher._api.memory
+
+
 @asynccontextmanager
 async def serving_client(node):
     """The HTTP interface of `node`, and a connection to it."""

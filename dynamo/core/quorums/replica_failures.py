@@ -8,6 +8,7 @@ from typing import Final
 
 EVICTION_RETRIES_MAX: Final = 4
 OVERLOAD_RETRIES_MAX: Final = 2
+LARGE_OVERLOAD_RETRIES_MAX: Final = 8
 
 
 class Failure(enum.Enum):
@@ -53,6 +54,7 @@ def choose_action(
     needs_primaries: bool,
     retries: int,
     has_time: bool,
+    is_large: bool = False,
 ) -> Action:
     """Decide how a write continues after a replica has failed.
 
@@ -65,6 +67,7 @@ def choose_action(
         retries: the number of earlier retries for this kind of failure.
         has_time: the write may still be sent. Later it could resurrect a deleted value whose
             tombstone has been collected.
+        is_large: a few writes of this size can fill the queue of a healthy replica.
     """
     is_pending = quorum is not QuorumState.REPORTED
     match failure:
@@ -81,6 +84,10 @@ def choose_action(
             return Action.RETRY
         case Failure.OVERLOADED if is_pending and is_stand_in and retries < OVERLOAD_RETRIES_MAX:
             # Hints may fill only half of a write queue, so a short burst can overload a stand-in.
+            return Action.RETRY
+        case Failure.OVERLOADED if (
+            is_large and quorum is QuorumState.SHORT and retries < LARGE_OVERLOAD_RETRIES_MAX
+        ):
             return Action.RETRY
         case _ if is_covered:
             return Action.NONE

@@ -1,15 +1,24 @@
-"""Reads request bodies, with limits on time, on each body's size, and on their total size."""
+"""Reads request bodies, with limits on time and size, and charges them to the memory budget."""
 
 import asyncio
+from collections.abc import Hashable
 from io import BytesIO
 from math import inf
 
+from dynamo.api.client_source import current_client, current_reservation
+from dynamo.api.memory.budget import LARGE_BYTES, MemoryBudget
 from dynamo.errors import Overloaded
 from dynamo.http.reply import HttpReply, text_reply
 from dynamo.http.request import HttpRequest
+from dynamo.system.sockets import has_hung_up
 
 BODY_S_MAX = 120.0
-"""How long a body may take to arrive: enough for 50 MiB at 3.5 Mbit/s."""
+"""How long a body may take to arrive: enough for 50 MiB at 3.5 Mbit/s.
+
+It may wait as long again for memory.
+"""
+
+_UNNOTICED_DELAY_S = 0.25
 
 _PARTIAL = text_reply(400, "Content-Range is not supported: send the whole value in one request\n")
 """The reply to a partial upload (`curl -C`).
@@ -21,16 +30,10 @@ The part would otherwise replace the whole value (RFC 9110, 14.5).
 class BodyReader:
     """Reads the bodies of requests."""
 
-    def __init__(self, *, body_bytes_max: int, reading_bytes_max: int) -> None:
-        """Set the limits.
-
-        Args:
-            body_bytes_max: size of one body.
-            reading_bytes_max: size of all bodies that are arriving, together.
-        """
+    def __init__(self, memory: MemoryBudget, body_bytes_max: int) -> None:
+        self._buffers = memory.buffers
+        self._work = memory.work
         self._body_bytes_max = body_bytes_max
-        self._reading_bytes_max = reading_bytes_max
-        self._reading_bytes = 0
 
     def read_if_complete(self, request: HttpRequest) -> bytes | HttpReply | None:
         """Like `read`, but returns None instead of waiting for the rest of the body."""
@@ -41,66 +44,97 @@ class BodyReader:
         body = request.content.read_nowait()
         return body if len(body) <= self._body_bytes_max else self._too_large(len(body))
 
-    async def read(self, request: HttpRequest, *, within_s: float = inf) -> bytes | HttpReply:
+    async def read(
+        self, request: HttpRequest, *, within_s: float = inf, group: Hashable = None
+    ) -> bytes | HttpReply:
         """The whole body, or the answer to a body that is partial, too large, slow or broken.
 
         Args:
             request: the request whose body is read.
             within_s: how long it may take to arrive, if less than `BODY_S_MAX`.
+            group: the requests with which it shares memory; by default, those for the same path.
 
         Raises:
-            Overloaded: the bodies that are arriving are too large together.
+            Overloaded: no memory became available in time.
             DeadlinePassed: the request is a write that must no longer start.
         """
+        if group is None:
+            group = request.raw_path
         until_s = asyncio.get_running_loop().time() + within_s
         body = self.read_if_complete(request)
         if body is None:
-            body = await self._wait_for_body(request, within_s)
+            body = await self._wait_for_body(request, within_s, group)
         if request.on_body is not None and isinstance(body, bytes):
-            await request.on_body(request, len(body), until_s)
+            if len(body) > LARGE_BYTES:
+                with self._work.count_queued_upload(group, len(body)):
+                    await request.on_body(request, len(body), until_s)
+            else:
+                await request.on_body(request, len(body), until_s)
         if request.deadline is not None and isinstance(body, bytes):
             request.deadline.check()
         return body
 
-    async def _wait_for_body(self, request: HttpRequest, within_s: float) -> bytes | HttpReply:
+    async def _wait_for_body(
+        self, request: HttpRequest, within_s: float, group: Hashable
+    ) -> bytes | HttpReply:
         announced = request.content_length
         if announced is not None and announced > self._body_bytes_max:
             return self._too_large(announced)
-        if announced is not None and self._reading_bytes + announced > self._reading_bytes_max:
-            raise self._overload_error()
         body_s_max = min(within_s, BODY_S_MAX)
         try:
-            async with asyncio.timeout(body_s_max):
-                return await self._collect(request)
+            async with asyncio.timeout(body_s_max) as timeout:
+                return await self._collect(request, group, timeout, within_s)
         except TimeoutError:
             message = f"timed out after {body_s_max:g} s waiting for the request body\n"
             return text_reply(408, message)._replace(close=True)
         except ConnectionError:
             return text_reply(400, "incomplete request body\n")._replace(close=True)
 
-    async def _collect(self, request: HttpRequest) -> bytes | HttpReply:
+    async def _collect(
+        self, request: HttpRequest, group: Hashable, timeout: asyncio.Timeout, within_s: float
+    ) -> bytes | HttpReply:
+        clock_s = asyncio.get_running_loop().time
+        latest_s = clock_s() + min(within_s, 2 * BODY_S_MAX)
+        final_bytes = request.content_length or self._body_bytes_max
         body = BytesIO()  # a list would take over 100 bytes for each piece, however short
         size = 0
-        try:
-            while piece := await request.content.readany():
-                size += len(piece)
-                self._reading_bytes += len(piece)
-                body.write(piece)
-                if size > self._body_bytes_max:
-                    return self._too_large(size)
-                if self._reading_bytes > self._reading_bytes_max:
-                    raise self._overload_error()
-        finally:
-            self._reading_bytes -= size
+        reservation = None
+        waited_s = 0.0
+        while piece := await request.content.readany():
+            size += len(piece)
+            if size > self._body_bytes_max:
+                return self._too_large(size)
+            if size > LARGE_BYTES:
+                reservation = reservation or current_reservation(self._buffers)
+                if not reservation.try_input(group, size, final_bytes):
+                    paused_s = clock_s()
+                    client_left_s = (timeout.when() or latest_s) - clock_s()
+                    timeout.reschedule(None)  # this delay is not the client's fault
+                    await reservation.wait_for_input(group, size, final_bytes, latest_s - clock_s())
+                    timeout.reschedule(min(clock_s() + client_left_s, latest_s))
+                    waited_s += clock_s() - paused_s
+            body.write(piece)
+        if reservation is not None:
+            reservation.end_input()
+        if waited_s:
+            _check_delayed_upload(waited_s)
         return body.getvalue()
 
     def _too_large(self, size: int) -> HttpReply:
         sentence = f"request body must not exceed {self._body_bytes_max} bytes, got {size}\n"
         return text_reply(413, sentence)._replace(close=True)
 
-    def _overload_error(self) -> Overloaded:
-        return Overloaded(
-            f"incoming request bodies exceed the memory limit of {self._reading_bytes_max} bytes"
+
+def _check_delayed_upload(waited_s: float) -> None:
+    """Reject an upload whose client may have given up while the rest was in the socket buffers."""
+    client = current_client()
+    if client is None or client.check_write is None:
+        return
+    client.check_write()
+    if waited_s > _UNNOTICED_DELAY_S and client.descriptor >= 0 and has_hung_up(client.descriptor):
+        raise Overloaded(
+            "the client closed its connection while the upload was waiting for memory;"
+            " send it again, and keep the connection open until the response arrives"
         )
 
 

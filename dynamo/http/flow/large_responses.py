@@ -1,14 +1,20 @@
-"""Charges large responses to the memory budget until their clients have read them."""
+"""Charges large responses to the memory budget until their clients have read them.
+
+A read of a large value has reserved its response in advance. If any other response does not fit, it
+is discarded and built again later, because a request must not hold the memory that it waits for.
+"""
 
 from collections.abc import Awaitable, Callable
-from functools import partial
 
 from dynamo.api.api import Api
-from dynamo.api.client_source import current_client
+from dynamo.api.client_source import current_reservation
 from dynamo.http.failures import WRITING
 from dynamo.http.flow.compression import Compressor
 from dynamo.http.reply import HttpReply, StreamedReply
 from dynamo.http.request import HttpRequest
+
+WAIT_S_MAX = 5.0
+"""How long a discarded response may wait for memory."""
 
 AnyReply = HttpReply | StreamedReply
 
@@ -30,29 +36,21 @@ class LargeResponses:
         Raises:
             Overloaded: no memory is available.
         """
-        budget = self._api.large_answers
+        buffers = self._api.memory.buffers
+        reservation = current_reservation(buffers)
         size = _size_of(reply)
-        is_discarded = not budget.reserve(size)
-        if is_discarded:
-            del reply  # free the body while waiting for memory
+        if not reservation.try_output(size):
+            del reply
+            reservation.resize_output(0)
             if request.method in WRITING:
-                raise budget.overload_error(definite=False)
-            await budget.wait_to_reserve(size)
-        try:
-            if is_discarded:
-                reply = await self._handle(request)
-                if _size_of(reply) > size:
-                    budget.grow_reservation(size, _size_of(reply))
-                    size = _size_of(reply)
-            if takes_gzip:
-                reply = await self._compressor.compress_reply(reply)
-        except BaseException:
-            budget.release(size)
-            raise
-        budget.release(size - _size_of(reply))
-        client = current_client()
-        assert client is not None
-        client.release_memory = partial(budget.release, _size_of(reply))
+                raise buffers.overload_error(definite=False)
+            await reservation.wait_for_output(reservation.group, size, WAIT_S_MAX)
+            reply = await self._handle(request)
+            if not reservation.try_output(_size_of(reply)):
+                raise buffers.overload_error()
+        if takes_gzip:
+            reply = await self._compressor.compress_reply(reply)
+        reservation.resize_output(_size_of(reply))
         return reply
 
 

@@ -35,7 +35,7 @@ class DumpHandlers:
     """Handlers for the requests of `api/dumps.py`."""
 
     def __init__(self, api: Api, small_bodies: BodyReader) -> None:
-        large_bodies = BodyReader(body_bytes_max=_BODY_BYTES_MAX, reading_bytes_max=_BODY_BYTES_MAX)
+        large_bodies = BodyReader(api.memory, _BODY_BYTES_MAX)
         self.begin = partial(_answer, small_bodies, KeySelection, api.dumps.begin_dump)
         self.page = partial(_answer, small_bodies, DumpPageRequest, api.dumps.read_page)
         self.prepare = partial(_answer, large_bodies, RestorePreparation, api.dumps.prepare_restore)

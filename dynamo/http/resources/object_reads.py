@@ -72,7 +72,10 @@ class ObjectReadHandlers:
             )
         timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
         work = api.objects.get(
-            key, parameters.options, RequestScope(timeout_s, trace, parameters.session)
+            key,
+            parameters.options,
+            RequestScope(timeout_s, trace, parameters.session),
+            returns_value=request.method != "HEAD",
         )
         return render_when_done(work, partial(self._answer, request, target, parameters))
 

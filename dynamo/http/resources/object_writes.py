@@ -11,6 +11,7 @@ from dynamo.api.api import Api
 from dynamo.api.conditions import UNSERIALIZED_CONDITION
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.keys import KeyRequest
+from dynamo.api.memory.gate import group_of
 from dynamo.api.objects import NO_VALUE_FOUND, PutResult, RequestScope, Trace
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Key
@@ -169,7 +170,7 @@ class ObjectWriteHandlers:
                 return text_reply(
                     415, f'"{media_type}" is not a valid media type for the Content-type header.\n'
                 )
-            return await put(*await self._read_body(request, parameters, timeout_s))
+            return await put(*await self._read_body(request, target, parameters, timeout_s))
 
         return later(timeout_s)
 
@@ -267,17 +268,22 @@ class ObjectWriteHandlers:
         return reply
 
     async def _read_body(
-        self, request: HttpRequest, parameters: ObjectParameters, timeout_s: float
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        timeout_s: float,
     ) -> tuple[bytes | HttpReply, float]:
         """Read the body. Returns it or an error reply, and the seconds left for the write.
 
         A timeout that the client has given also runs while the body arrives.
         """
+        group = group_of(Key(target.bucket_type, target.bucket, target.key))
         if parameters.timeout_ms is None:
-            return await self._bodies.read(request), timeout_s
+            return await self._bodies.read(request, group=group), timeout_s
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + timeout_s
-        body = await self._bodies.read(request, within_s=timeout_s)
+        body = await self._bodies.read(request, within_s=timeout_s, group=group)
         # With 0 s left the coordinator refuses the write.
         return body, max(deadline_s - clock_s(), 0.0)
 

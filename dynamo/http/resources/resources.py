@@ -32,8 +32,6 @@ A bucket may have 64 KiB of them. Decoding, checking and encoding that much JSON
 loop for some milliseconds.
 """
 
-_PROPERTIES_AT_ONCE: Final = 64
-
 Handler = Callable[[HttpRequest, PathNames, str], Awaitable[HttpReply | StreamedReply]]
 """Answers a request. It gets the names in the path, and the query."""
 
@@ -45,21 +43,12 @@ class ResourceHandlers:
         self, api: Api, metrics: Sequence[Metric], description: Callable[[], bytes]
     ) -> None:
         """`metrics` are the HTTP server's own; `description` builds `/openapi.json`."""
-        bodies = BodyReader(
-            body_bytes_max=api.config.object_bytes_max, reading_bytes_max=api.memory_bytes_max
-        )
-        small_bodies = BodyReader(
-            body_bytes_max=PROPERTIES_BYTES_MAX,
-            reading_bytes_max=_PROPERTIES_AT_ONCE * PROPERTIES_BYTES_MAX,
-        )
-        operations = BodyReader(
-            body_bytes_max=OPERATIONS_BYTES_MAX, reading_bytes_max=api.memory_bytes_max
-        )
+        bodies = BodyReader(api.memory, api.config.object_bytes_max)
+        small_bodies = BodyReader(api.memory, PROPERTIES_BYTES_MAX)
+        operations = BodyReader(api.memory, OPERATIONS_BYTES_MAX)
         self.objects = ObjectHandlers(api, bodies)
         self.datatypes = DatatypeHandlers(api, self.objects, operations)
-        self.bulk = BulkHandlers(
-            api, BodyReader(body_bytes_max=bulk.BYTES_MAX, reading_bytes_max=api.memory_bytes_max)
-        )
+        self.bulk = BulkHandlers(api, BodyReader(api.memory, bulk.BYTES_MAX))
         self.buckets = BucketHandlers(api, small_bodies)
         self.queries = QueryHandlers(api, self.buckets.buffered_lists)
         self.types = BucketTypeHandlers(api, small_bodies)
@@ -75,10 +64,7 @@ class ResourceHandlers:
         self.dumps = DumpHandlers(api, small_bodies)
         self.transfers = ImportExportHandlers(
             api,
-            BodyReader(
-                body_bytes_max=api.config.object_bytes_max + transfers.PAGE_BYTES_MAX,
-                reading_bytes_max=api.memory_bytes_max,
-            ),
+            BodyReader(api.memory, api.config.object_bytes_max + transfers.PAGE_BYTES_MAX),
         )
         self.admin = AdminHandlers(api)
         self.reports = api.admin

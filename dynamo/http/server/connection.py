@@ -112,6 +112,7 @@ class HttpConnection(asyncio.Protocol):
         self._source.check_write = self._check_delayed_write
         self._source.attach(self._transport, self._reader.has_unprocessed_input)
         self._sender = ReplySender(self._transport, self._source.record_failure)
+        self._source.link = self._sender
         self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
         self._freezes.add(self, transport)
         if not self._clients.add(self):
@@ -155,7 +156,7 @@ class HttpConnection(asyncio.Protocol):
         self._timer.cancel()
         self._reader.close()
         self._cancel_request()
-        self._source.check_write = None  # breaks the reference cycle
+        self._source.disconnect()
         self._freezes.remove(self)
         self._clients.remove(self)
 
@@ -370,8 +371,6 @@ class HttpConnection(asyncio.Protocol):
                 raise
             finally:
                 self._finish_ticket()
-                if self._source.release_memory is not None:
-                    self._source.end_request()
                 self._is_busy = False
                 self._finish(request)
             del request
@@ -417,6 +416,8 @@ class HttpConnection(asyncio.Protocol):
     def _finish(self, request: HttpRequest) -> None:
         """Clean up after a request; then close, go idle, or discard the rest of its body."""
         self._source.credentials = None  # a proxy may send another user's request next
+        if self._source.reservation is not None:
+            self._source.end_request()
         if request.large_head_bytes:
             self._clients.heads.release(request.large_head_bytes)
         if self._is_ending:

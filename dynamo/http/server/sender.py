@@ -29,13 +29,27 @@ class ReplySender:
         resumed: None while the client keeps up; else an event that is set once it has caught up.
     """
 
-    __slots__ = ("_on_failure", "_transport", "resumed")
+    __slots__ = ("_on_failure", "_transport", "_unwritten_bytes", "resumed")
+
+    is_executing = False  # as a `ClientLink`: no request runs while its body is arriving
 
     def __init__(self, transport: asyncio.Transport, on_failure: Callable[[str], None]) -> None:
         """`on_failure` is called with the code of each error response, except for missing keys."""
         self._on_failure = on_failure
         self._transport = transport
         self.resumed: asyncio.Event | None = None
+        self._unwritten_bytes = 0
+
+    @property
+    def unsent_bytes(self) -> int:
+        """The part of the current response that the client has not accepted yet."""
+        if self._transport.is_closing():
+            return 0
+        return self._unwritten_bytes + self._transport.get_write_buffer_size()
+
+    def abort(self) -> None:
+        """Close the connection without sending the rest."""
+        self._transport.abort()
 
     def pause(self) -> None:
         """Note that the transport's write buffer is full, so that `drain` waits."""
@@ -82,6 +96,7 @@ class ReplySender:
         deadline_s = asyncio.get_running_loop().time() + SEND_S_MAX
         for start in range(0, len(body), TLS_PIECE_BYTES):
             self._write(body[start : start + TLS_PIECE_BYTES])
+            self._unwritten_bytes = max(len(body) - start - TLS_PIECE_BYTES, 0)
             await self.drain(deadline_s - asyncio.get_running_loop().time())
             await asyncio.sleep(0)  # yield, so that the TLS transport can notice a failed socket
 

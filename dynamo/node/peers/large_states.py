@@ -19,6 +19,7 @@ Even the largest state is sent within the time limit for messages, `timeout_s_ma
 import asyncio
 import hashlib
 from collections.abc import Callable, Iterator
+from functools import partial
 from itertools import count
 from typing import Any
 
@@ -55,6 +56,12 @@ READS_MAX = 4
 """How many attempts are made to read a large state in parts. Each change restarts the read."""
 
 _VERSION_BYTES = 8
+
+
+class SizeCheckedCallback(partial[None]):
+    """The `on_reply` of a `ReplicaGet` whose sender decides whether a large state is fetched."""
+
+    accepts_size: Callable[[int], bool]
 
 
 class LargeStateTransfer:
@@ -146,35 +153,42 @@ class LargeStateTransfer:
             if type(reply) is not LargeCopyReply:
                 on_reply(node, reply)
                 return
+            if type(on_reply) is SizeCheckedCallback and not on_reply.accepts_size(
+                reply.size_bytes
+            ):
+                on_reply(node, Overloaded("the read has to wait for memory"))
+                return
             until_s = _now_s() + self._timeout_s(timeout_s, reply.size_bytes)
             self._fetch(node, request, until_s, READS_MAX, on_reply)
 
         return received
 
     def _fetch(
-        self, node: NodeId, request: ReplicaGet, until_s: float, reads: int, on_reply: OnReply[Any]
+        self,
+        node: NodeId,
+        request: ReplicaGet,
+        until_s: float,
+        reads: int,
+        on_reply: OnReply[Any],
+        parts: tuple[CopyPartReply, ...] = (),
     ) -> None:
-        """Fetch all parts of a state, restarting if it changes. Makes at most `reads` attempts."""
-        state = bytearray()
-        version = b""
+        """Fetch the rest of a state, restarting if it changes. Makes at most `reads` attempts.
 
-        def ask() -> None:
-            part = ReplicaGetPart(
-                request.key, request.stands_in_for, len(state), request.epoch, request.ballot
-            )
-            self._send_until(node, part, until_s, received)
+        The callback must not refer to itself, since a reference cycle would keep the state alive.
+        """
+        offset = sum(len(part.data) for part in parts)
 
         def received(node: NodeId, reply: CopyPartReply | DynamoError) -> None:
-            nonlocal version
             if isinstance(reply, DynamoError):
                 on_reply(node, reply)
                 return
-            version = version or reply.version
-            state.extend(reply.data)
-            if reply.version == version and len(state) == reply.size_bytes:
-                on_reply(node, CopyReply(bytes(state), reply.may_lack))
-            elif reply.version == version and reply.data and len(state) < STATE_BYTES_MAX:
-                ask()
+            fetched = (*parts, reply)
+            fetched_bytes = offset + len(reply.data)
+            is_unchanged = reply.version == fetched[0].version
+            if is_unchanged and fetched_bytes == reply.size_bytes:
+                on_reply(node, CopyReply(b"".join(part.data for part in fetched), reply.may_lack))
+            elif is_unchanged and reply.data and fetched_bytes < STATE_BYTES_MAX:
+                self._fetch(node, request, until_s, reads, on_reply, fetched)
             elif reads > 1:
                 self._fetch(node, request, until_s, reads - 1, on_reply)
             else:
@@ -183,7 +197,10 @@ class LargeStateTransfer:
                     PeerLost(f"key state changed too often while it was being read from {node}"),
                 )
 
-        ask()
+        message = ReplicaGetPart(
+            request.key, request.stands_in_for, offset, request.epoch, request.ballot
+        )
+        self._send_until(node, message, until_s, received)
 
 
 class LargeStateRequestHandler(Part):

@@ -93,6 +93,11 @@ class Replica(Part):
         }
 
     @property
+    def queued_bytes(self) -> int:
+        """The size of the writes that are waiting for the disk."""
+        return self._objects.queued_bytes
+
+    @property
     def has_free_space(self) -> bool:
         """Whether the disk is far from full, so that a batch is unlikely to fail as a whole."""
         return self._objects.has_free_space

@@ -33,3 +33,7 @@ class RequestScope(Struct, frozen=True):
         return RequestScope(
             self.timeout_s, self.trace, self.session, min(now_s, self.grace_start_s)
         )
+
+    def with_grace_moved(self, start_s: float) -> "RequestScope":
+        """The scope after a step whose grace period started late, because it waited for memory."""
+        return RequestScope(self.timeout_s, self.trace, self.session, start_s)

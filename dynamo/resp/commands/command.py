@@ -5,10 +5,10 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
-from dynamo.api.answer_memory import AnswerMemoryReservation
 from dynamo.api.api import Api, WorkShare
 from dynamo.api.databases import DATABASES
 from dynamo.api.logins import LOG_PAUSE_S, ConnectionOrigin, LoginCredentials
+from dynamo.api.memory.answers import AnswerMemoryReservation
 from dynamo.api.pops import BlockedPop
 from dynamo.core.commands.channels import Topic
 from dynamo.core.commands.command import Words

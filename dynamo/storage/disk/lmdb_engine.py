@@ -184,6 +184,10 @@ class LmdbEngine:
             self._loop.call_soon(self._loop.call_soon, self._start_group)
 
     @property
+    def large_queued_bytes(self) -> int:
+        return self._queue.large_queued_bytes
+
+    @property
     def queued_bytes(self) -> int:
         return self._queue.queued_bytes
 

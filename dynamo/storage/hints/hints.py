@@ -22,7 +22,7 @@ from typing import Final, Literal, NamedTuple
 from dynamo.core.encoding.codec import clock_of, decode_siblings, has_one_sibling
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError, if_unused
-from dynamo.storage.commits import fits_in_queue
+from dynamo.storage.commits import LARGE_ROW_BYTES, fits_in_queue
 from dynamo.storage.engine import Engine, Operation, PutRow
 from dynamo.storage.hints.hint_format import (
     LEDGER_STORAGE_KEY,
@@ -164,6 +164,7 @@ class HintStore(HintReader):
         self._removals: dict[Name, list[_Removal]] = {}
         self._merges: dict[Name, list[_Merge]] = {}
         self._waiting_bytes = 0
+        self._large_merges: set[Name] = set()  # may include hints that have left `_merges`
         self._unreadable: set[tuple[NodeId, bytes | int]] = set()
         self._is_busy = False
         self._has_failed = False
@@ -210,19 +211,37 @@ class HintStore(HintReader):
             decode_siblings(incoming)
         decode_key(key)
         queued_bytes = self._engine.queued_bytes + self._waiting_bytes
-        if not fits_in_queue(queued_bytes, len(key) + len(incoming), self._queued_bytes_max):
+        hint_bytes = len(key) + len(incoming)
+        if not (
+            fits_in_queue(queued_bytes, hint_bytes, self._queued_bytes_max)
+            or self._fits_beside_large_writes(queued_bytes, hint_bytes)
+        ):
             raise Overloaded(
                 f"disk write queue is full: {queued_bytes} bytes are queued, the limit for hints"
                 f" is {self._queued_bytes_max}"
             )
         reserved_bytes = self.require_room_for_merge(target, key, incoming)
-        size_bytes = len(key) + len(incoming) + _MERGE_BYTES
+        size_bytes = hint_bytes + _MERGE_BYTES
         merge = _Merge((target, key), incoming, hinted_at_ms, reserved_bytes, size_bytes, on_done)
         self.quota.reserve(target, key, reserved_bytes)
         self._on_change(key, 1)
         self._waiting_bytes += merge.size_bytes
+        if size_bytes > LARGE_ROW_BYTES:
+            self._large_merges.add(merge.name)
         self._merges.setdefault(merge.name, []).append(merge)
         self._begin_soon()
+
+    def _fits_beside_large_writes(self, queued_bytes: int, hint_bytes: int) -> bool:
+        """Whether a hint is small, and would fit if no large writes were queued."""
+        large_bytes = self._engine.large_queued_bytes + sum(
+            merge.size_bytes
+            for name in self._large_merges
+            for merge in self._merges.get(name, ())
+            if merge.size_bytes > LARGE_ROW_BYTES
+        )
+        return hint_bytes + _MERGE_BYTES <= LARGE_ROW_BYTES and fits_in_queue(
+            queued_bytes - large_bytes, hint_bytes, self._queued_bytes_max
+        )
 
     def end_restarts(self, names: Iterable[Name]) -> None:
         """In a restartable read, wait until these hints are cached, and then forbid restarts."""
@@ -295,6 +314,11 @@ class HintStore(HintReader):
         merges = {} if self._has_failed and self._removals else self._merges
         removals_max = max(self._engine.size.room_bytes // _REMOVAL_BYTES, _REMOVALS_MIN)
         names = list(dict.fromkeys((*islice(self._removals, removals_max), *merges)))
+        if large := self._large_merges:
+            # A full disk queue rejects a batch with a large hint, so small ones must not share it.
+            large.intersection_update(self._merges)
+            oldest = next(iter(merges or names), None)
+            names = [name for name in names if (name in large) == (oldest in large)]
         if self._engine.is_cold:
             del names[_COLD_HINTS_MAX:]
         self.steps.start(partial(self._commit, partial(self._fill, names, merges)))

@@ -4,8 +4,9 @@ import asyncio
 
 import pytest
 
+from dynamo.api.memory import buffers
 from dynamo.http.server import clients
-from dynamo.resp import connection
+from dynamo.resp import connection, input_memory
 from dynamo.resp.session import WORDS_MAX
 from tests.support.redis_client import CLOSED, HeldUpdates, encode_command, front_end
 from tests.unit.http.nodes import until
@@ -66,15 +67,37 @@ async def test_connection_over_limit_gets_error():
             assert await second.read() == "ERR max number of clients reached"
 
 
-async def test_connections_share_input_memory_limit():
+async def test_concurrent_large_commands_wait_for_memory():
     async with front_end(**SMALL) as at:
-        at.server.totals.input_bytes += 4 * MIB
+
+        async def set_and_get(key):
+            async with at.another() as client:
+                return await client.ask("SET", key, VALUE), await client.ask("GET", key) == VALUE
+
+        assert set(await asyncio.gather(*map(set_and_get, range(16)))) == {("OK", True)}
+        await until(lambda: at.api.memory.reserved_bytes == 0)
+
+
+async def test_stalled_command_is_dropped_if_its_memory_is_needed(monkeypatch):
+    monkeypatch.setattr(buffers, "STALLED_TICKS", 2)
+    async with front_end(**SMALL) as at, at.another() as stalled:
+        assert buffers.Reservation(at.api.memory.buffers).try_input("b", 3 * MIB, 3 * MIB)
+        stalled.writer.write(encode_command("SET", "k", VALUE)[:-9])
+        await until(lambda: at.api.memory.reserved_bytes > 3 * MIB)
+        assert await at.client.ask("SET", "k", VALUE) == "OK"
+        assert at.api.memory.buffers.disconnected_count == 1
+
+
+async def test_connections_share_input_memory_limit(monkeypatch):
+    monkeypatch.setattr(input_memory, "WAIT_S_MAX", 0.01)
+    async with front_end(**SMALL) as at:
+        assert buffers.Reservation(at.api.memory.buffers).try_input("b", 4 * MIB, 4 * MIB)
         async with at.another() as large:
             large.send(("SET", "k", VALUE))
             assert (await large.read()).code == "TRYAGAIN"
         assert await at.client.ask("SET", "small", 1) == "OK"
         assert await at.client.ask("KEYS", "*") == [b"small"]
-        assert at.server.totals.input_bytes == 4 * MIB
+        assert at.api.memory.reserved_bytes == 4 * MIB
 
 
 async def test_client_may_send_whole_pipeline_before_reading():
@@ -92,7 +115,7 @@ async def test_client_that_does_not_read_uses_bounded_memory_and_is_disconnected
         most = [0, 0]
 
         def has_ended():
-            most[0] = max(most[0], at.api.large_answers.reserved_bytes)
+            most[0] = max(most[0], at.api.memory.buffers.output_bytes)
             most[1] = max(most[1], at.server.totals.input_bytes)
             return not at.clients.open
 
@@ -100,7 +123,7 @@ async def test_client_that_does_not_read_uses_bounded_memory_and_is_disconnected
         assert 0 < most[0] <= 4 * MIB
         assert 0 < most[1] <= 2 * MIB
         await until(lambda: at.server.totals.open_count == 0)
-        assert at.api.large_answers.reserved_bytes == at.server.totals.input_bytes == 0
+        assert at.api.memory.reserved_bytes == at.server.totals.input_bytes == 0
 
 
 async def test_partial_command_times_out_but_idle_client_does_not(monkeypatch):
@@ -121,8 +144,8 @@ async def test_oversized_reply_is_rejected(command):
 
 async def test_write_reports_unknown_outcome_if_reply_memory_is_exhausted():
     async with front_end(**SMALL) as at:
-        await at.client.ask("SET", "k", VALUE)
-        assert at.api.large_answers.reserve(4 * MIB)
+        await at.client.ask("SET", "k", bytes(100_000))
+        at.api.new_answer_memory().add(4 * MIB)
         assert (await at.client.ask("GET", "k")).code == "TRYAGAIN"
         assert (await at.client.ask("GETDEL", "k")).startswith("ERR outcome unknown")
 

@@ -15,7 +15,7 @@ async def test_repeated_key_counts_toward_reply_size_each_time():
         *_, sizes = await at.client.pipeline(("MULTI",), *[("SCARD", "k")] * 100, ("EXEC",))
         assert ([len(members) for members in few], sizes) == ([1000] * 2, [1000] * 100)
         assert many.startswith("UNSUPPORTED the responses would exceed")
-        assert at.api.large_answers.reserved_bytes == 0
+        assert at.api.memory.reserved_bytes == 0
 
 
 async def test_expensive_reply_is_rejected_with_unknown_outcome_after_write(monkeypatch):

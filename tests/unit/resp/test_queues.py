@@ -89,7 +89,7 @@ async def test_pop_loses_no_element_when_reply_memory_is_full(pop):
     job = b"v" * 2**17
     async with front_end() as at:
         await at.client.ask("RPUSH", "q", job, job)
-        at.api.new_answer_memory().add(at.api.memory_bytes_max)
+        at.api.new_answer_memory().add(at.api.memory.buffers.bytes_max)
         assert (await at.client.ask(*pop))[-1] == job
         (unread := at.api.new_answer_memory()).allow_excess_for_pop()
         unread.add(len(job))

@@ -347,6 +347,16 @@ async def test_write_buffer_is_bounded() -> None:
     caller.abort()
 
 
+async def test_large_frames_leave_bounded_room_for_small_requests() -> None:
+    caller, transport, _ = connected(PeersLimits(write_buffer_bytes_max=4000))
+    outcomes = Outcomes()
+    for size in (2**18, 2**18, 600, 600, 600):
+        caller.send(ReplicaPut(b"k", bytes(size), ""), 5.0, outcomes)
+    await tick()
+    assert (sent(transport), outcomes.kinds) == ([1, 2, 3], [Overloaded, Overloaded])
+    caller.abort()
+
+
 async def test_single_frame_may_exceed_write_buffer_limit() -> None:
     caller, transport, _ = connected(PeersLimits(write_buffer_bytes_max=1000))
     caller.send(ReplicaPut(b"k", bytes(5000), ""), 5.0, Outcomes())

@@ -201,6 +201,17 @@ async def test_full_queue_rejects_commit(medium):
     await engine.close()
 
 
+async def test_large_commit_leaves_bounded_room_for_small_ones(medium):
+    engine = medium.open(queued_bytes_max=10_000)
+    errors = []
+    for size in (2**18, 6_000):
+        engine.commit([PutRow(OBJECTS, b"accepted", bytes(size))], errors.append)
+        with pytest.raises(Overloaded):
+            engine.commit([PutRow(OBJECTS, b"refused", bytes(size))], errors.append)
+    await engine.close()
+    assert (errors, engine.large_queued_bytes) == ([None, None], 0)
+
+
 async def test_busy_queue_accepts_one_large_commit(medium):
     engine = medium.open(queued_bytes_max=10_000)
     small, large = (

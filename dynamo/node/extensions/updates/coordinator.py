@@ -108,7 +108,7 @@ class DataTypeCoordinator(Coordinator):
         self._modes = modes
         self._update_steps = updates
         self._delete_steps = DeleteSteps(
-            ctx, view, time, writer, observers, stragglers, self._encode_key
+            ctx, view, time, writer, observers, stragglers, self.encode_key
         )
 
     def _encode_if_served(self, key: Key) -> bytes:
@@ -138,7 +138,7 @@ class DataTypeCoordinator(Coordinator):
         """
         if (level := self._view.level) < Feature.DATA_TYPES.level:
             self._view.require_feature(Feature.DATA_TYPES)
-        encoded = self._encode_key(key)
+        encoded = self.encode_key(key)
         until_s = self._clock_s() + scope.timeout_s
         if self._regions.region_config.prefixes and any(
             is_single_winner_write(operation, level) for operation in update.operations
@@ -203,7 +203,9 @@ class DataTypeCoordinator(Coordinator):
             scope = scope.with_timeout(deadline_s - self._clock_s())
             reading = self.get(key, read, scope)
             reading.decides_change = conflicts is not Conflicts.SIBLINGS
+            reading.precedes_write = True
             state = await reading
+            scope = scope.with_grace_moved(reading.first_step_began_s)
             now_ms = sure_ms()
             if not any(value.is_alive(now_ms) for _, value in visible_values(state, conflicts)):
                 replication = Replication(is_from_stand_ins=not reading.primaries)
@@ -254,7 +256,7 @@ class DataTypeCoordinator(Coordinator):
         """
         steps = self._delete_steps
         deadline_s = self._clock_s() + scope.timeout_s
-        encoded = self._encode_key(key)
+        encoded = self.encode_key(key)
         scope = scope.with_grace_started(self._ctx.stopwatch_s())
         deletion = Deletion(key, context, read, write, conflicts, attempt, scope, deadline_s)
         share = self._regions.region_config.share_of(encoded)

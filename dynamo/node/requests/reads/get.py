@@ -110,6 +110,8 @@ class Reader:
                 request.reply_trace = read.reply_trace
                 read.start()
                 request.phase = ReadingPhase(read)
+            if request.reserve_for_value is not None:
+                read.reserve_for_value = partial(request.reserve_for_value, request)
             ctx.deadlines.add(read, until_s)
             check = partial(router.reroute_if_stalled, read)
             stragglers.watch(check, read.began_s)
@@ -122,6 +124,7 @@ class Reader:
                 request.primaries = read.answered_primary_count()
                 request.holders = request.primaries if read.is_unanimous() else 0
             except (CopyRemoved, Rerouted) as reason:
+                reason.__traceback__ = None  # a cycle through it would keep the value alive
                 if isinstance(reason, Rerouted):
                     ctx.counters.reads_rerouted += 1
                     rerouted.append(read)
@@ -133,6 +136,7 @@ class Reader:
             except StaleEpoch:
                 await self._senders.epochs.wait_for_newer_placement(read.route, until_s)
             finally:
+                read.reserve_for_value = None
                 ctx.deadlines.remove(read)
                 stragglers.unwatch(check)
                 if request.phase is not HAS_READ:

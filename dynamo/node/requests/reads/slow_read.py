@@ -36,6 +36,7 @@ from dynamo.errors import (
 )
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.peers.large_states import SizeCheckedCallback
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.primary_wait import PrimaryWait
 from dynamo.node.requests.reads.read_repair import repair_primaries
@@ -59,6 +60,14 @@ class CopyRemoved(Exception):
     """
 
 
+class MemoryNeeded(Exception):
+    """The value is too large to fetch now. The read must wait for memory, and then start again."""
+
+    def __init__(self, size_bytes: int) -> None:
+        super().__init__(size_bytes)
+        self.size_bytes = size_bytes
+
+
 class SlowPathRead:
     """One read and the answers to it.
 
@@ -66,6 +75,7 @@ class SlowPathRead:
         began_s: when it was sent, on the stopwatch.
         done: gets the merged state of all nodes that answered, or the error. After
             `StaleEpoch`, `BallotTooLow` or `CopyRemoved` the read has to be retried.
+        reserve_for_value: returns whether there is memory to fetch a large value from a peer.
     """
 
     def __init__(
@@ -129,7 +139,9 @@ class SlowPathRead:
         self._object_from: set[NodeId] = set()
         self._awaits_object = True
         self._fetch_is_late = False
-        self._object_timer: asyncio.TimerHandle | None = None
+        self._lacks_memory = False
+        self.reserve_for_value: Callable[[int], bool] | None = None
+        self._has_object_timer = False  # keeping the timer would form a reference cycle
         self._on_late_state: Callable[[Siblings], None] | None = None
         self._repairs = ctx.repairs.read_repair
         self._repair_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
@@ -188,7 +200,19 @@ class SlowPathRead:
         request = ReplicaGet(
             self._key, stands_in_for, not whole, self.route.epoch, condition, self._shows_stalled
         )
+        if whole:
+            checked = SizeCheckedCallback(on_reply)
+            checked.accepts_size = self._accepts_size
+            on_reply = checked
         self._senders.send(node, request, self._ctx.config.replica_timeout_s, on_reply)
+
+    def _accepts_size(self, size_bytes: int) -> bool:
+        reserve = self.reserve_for_value
+        if reserve is not None and not self.done.done() and not reserve(size_bytes):
+            self._lacks_memory = True
+            self._repairs = False
+            self.done.set_exception(MemoryNeeded(size_bytes))
+        return not self._lacks_memory
 
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
         """Handle the answer of a node; called once for each."""
@@ -325,8 +349,9 @@ class SlowPathRead:
             return merged
         if self._awaits_object and self._object_from == {self._ctx.me}:
             return None  # the object is coming from the local disk; no peer would be quicker
-        if self._object_timer is None:
-            self._object_timer = self._ctx.loop.call_later(OBJECT_WAIT_S, self._stop_waiting)
+        if not self._has_object_timer:
+            self._has_object_timer = True
+            self._ctx.loop.call_later(OBJECT_WAIT_S, self._stop_waiting)
         if not self._awaits_object:
             nodes = self._copies.replicas_with_same_clock(merged) if self._fetch_is_late else merged
             self._fetch([node for node in nodes if node not in self._fetching_from])

@@ -125,6 +125,7 @@ class DeleteSteps:
             raise
         reading = coordinator.get(key, deletion.read, deletion.scope)
         reading.decides_change = True
+        reading.precedes_write = True
         return reading
 
     def record_read(self, deletion: Deletion, reading: AnyKeyRequest) -> None:
@@ -134,6 +135,8 @@ class DeleteSteps:
         unreachable nodes could have acknowledged a write on their own. That matters only in a
         bucket without siblings, where a tombstone supersedes older values that it has not seen.
         """
+        if reading.first_step_began_s > deletion.scope.grace_start_s:
+            deletion.scope = deletion.scope.with_grace_moved(reading.first_step_began_s)
         found = deletion.found
         found.may_exist = deletion.conflicts is not Conflicts.SIBLINGS and (
             self._missed_majority(reading)

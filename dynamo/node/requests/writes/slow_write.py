@@ -56,6 +56,7 @@ from dynamo.rpc.messages.replicas import RelayPut, ReplicaPut
 _CATCH_UP_POLL_S = 0.02
 
 _QUEUE_PAUSE_S = 0.05
+_LARGE_QUEUE_PAUSE_S = 0.25
 
 _RELAYS_MAX = 2
 """The most nodes through which a write is relayed to one straggler."""
@@ -132,6 +133,7 @@ class SlowPathWrite:
         self._counts_own_copy = False
         self._has_placement_changed = False
         self._no_space_retries = 0
+        self._on_settled: Callable[[], None] | None = None
         self._overloads: dict[NodeId, int] = {}
         self._relays: dict[NodeId, list[NodeId]] = {}
         self.route = route
@@ -174,6 +176,19 @@ class SlowPathWrite:
     @property
     def _is_settled(self) -> bool:
         return self._tally.all_replied and not self._hints.in_flight
+
+    def call_when_settled(self, callback: Callable[[], None], wait_s_max: float) -> None:
+        """Call `callback` once all nodes have replied, or have had as long again as the quorum.
+
+        The time limit keeps a frozen replica from slowing down the writes that follow. The
+        callback may be called twice.
+        """
+        if self._is_settled:
+            callback()
+            return
+        self._on_settled = callback
+        wait_s = min(self._ctx.stopwatch_s() - self.began_s, wait_s_max)
+        self._ctx.loop.call_later(wait_s, callback)
 
     def replace_self_if_hint_full(self, state: bytes) -> None:
         """Before sending: if this node is a stand-in without space for the hint, choose another.
@@ -322,6 +337,7 @@ class SlowPathWrite:
             needs_primaries=self._needs_primaries,
             retries=self._no_space_retries if is_evicting else self._overloads.get(node, 0),
             has_time=self._has_time,
+            is_large=len(self._state) > LARGE_BYTES,
         )
 
     @property
@@ -342,7 +358,8 @@ class SlowPathWrite:
             self._resend(node, error)
         elif failure is Failure.OVERLOADED:
             self._overloads[node] = self._overloads.get(node, 0) + 1
-            self._ctx.loop.call_later(_QUEUE_PAUSE_S, self._resend, node, error)
+            pause_s = _LARGE_QUEUE_PAUSE_S if len(self._state) > LARGE_BYTES else _QUEUE_PAUSE_S
+            self._ctx.loop.call_later(pause_s, self._resend, node, error)
         else:
             self._ctx.loop.call_later(_CATCH_UP_POLL_S, self._resend_if_caught_up, node, error)
 
@@ -365,6 +382,8 @@ class SlowPathWrite:
 
     def _conclude(self) -> None:
         if self.done.done():
+            if self._on_settled is not None and self._is_settled:
+                self._on_settled()
             return
         verdict = self._tally.verdict
         if verdict is QuorumVerdict.MET:

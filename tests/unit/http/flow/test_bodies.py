@@ -3,6 +3,8 @@ import tracemalloc
 
 import pytest
 
+from dynamo.api.client_source import ClientSource
+from dynamo.api.memory.budget import MemoryBudget
 from dynamo.errors import Overloaded
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.reply import HttpReply
@@ -14,7 +16,10 @@ class Arriving:
     def __init__(self, announced):
         self.content = self
         self.headers = {}
+        self.raw_path = "/"
+        self.source = ClientSource(None, None, "http", "")
         self.deadline = None
+        self.on_body = None
         self.content_length = announced
         self.wanted = asyncio.Event()
         self.pieces = asyncio.Queue()
@@ -39,37 +44,33 @@ class Arriving:
     def end(self):
         self.pieces.put_nowait(b"")
 
-    def read_by(self, reader):
-        return asyncio.create_task(reader.read(self))
+    def read_by(self, reader, **options):
+        async def read():
+            self.source.bind_to_task()
+            return await reader.read(self, **options)
+
+        return asyncio.create_task(read())
 
 
-async def test_in_flight_bodies_share_memory_limit():
-    reader = BodyReader(body_bytes_max=100, reading_bytes_max=150)
-    one, other, late, unannounced = (Arriving(n) for n in (100, 90, 90, None))
-    reading_one = one.read_by(reader)
-    await one.send(b"x" * 60)
-    reading_other = other.read_by(reader)
-    await other.wanted.wait()
+async def test_in_flight_bodies_share_memory_limit_until_their_requests_end():
+    size = 100_000
+    memory = MemoryBudget(150_000, size)
+    reader = BodyReader(memory, size)
+    first, hasty, patient = bodies = [Arriving(size) for _ in range(3)]
+    for body in bodies:
+        body.pieces.put_nowait(bytes(size))
+        body.end()
+    assert await first.read_by(reader) == bytes(size)
+    waiting = patient.read_by(reader)
     with pytest.raises(Overloaded):
-        await Arriving(91).read_by(reader)
-    one.end()
-    assert await reading_one == b"x" * 60
-    reading_late = late.read_by(reader)
-    await late.send(b"y" * 90)
-    with pytest.raises(Overloaded):
-        await Arriving(61).read_by(reader)
-    reading = unannounced.read_by(reader)
-    await unannounced.send(b"z" * 60)
-    other.pieces.put_nowait(b"w")
-    with pytest.raises(Overloaded):
-        await reading_other
-    late.end()
-    unannounced.end()
-    assert (await reading_late, await reading) == (b"y" * 90, b"z" * 60)
+        await hasty.read_by(reader, within_s=0.01)
+    assert (memory.reserved_bytes, waiting.done()) == (size, False)
+    first.source.end_request()
+    assert await waiting == bytes(size)
 
 
-async def test_aborted_body_returns_400_and_frees_memory():
-    reader = BodyReader(body_bytes_max=100, reading_bytes_max=100)
+async def test_aborted_body_returns_400():
+    reader = BodyReader(MemoryBudget(100, 100), 100)
     broken = Arriving(100)
     reading = broken.read_by(reader)
     await broken.send(b"x" * 50)
@@ -85,7 +86,7 @@ async def test_aborted_body_returns_400_and_frees_memory():
 
 
 async def test_oversized_body_without_length_returns_413():
-    reader = BodyReader(body_bytes_max=100, reading_bytes_max=1000)
+    reader = BodyReader(MemoryBudget(1000, 1000), 100)
     endless = Arriving(None)
     reading = endless.read_by(reader)
     await endless.send(b"x" * 100)
@@ -103,10 +104,10 @@ async def test_fragmented_body_uses_bounded_memory():
         async def readany(self):
             return next(pieces, b"")
 
-    reader = BodyReader(body_bytes_max=size, reading_bytes_max=size)
+    reader = BodyReader(MemoryBudget(size, size), size)
     tracemalloc.start()
     try:
-        body = await reader.read(Trickling(size))
+        body = await Trickling(size).read_by(reader)
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

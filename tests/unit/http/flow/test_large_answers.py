@@ -8,12 +8,11 @@ from contextlib import asynccontextmanager, contextmanager
 
 import pytest
 
-from dynamo.api import large_answers
-from dynamo.api.large_answers import LargeAnswerBudget
+from dynamo.api.memory import buffers
 from dynamo.core.support.metrics import values_by_name
-from dynamo.errors import Overloaded
+from dynamo.http.flow import large_responses
 from dynamo.http.server import connection
-from tests.support.http_client import connected, serving
+from tests.support.http_client import connected, memory_of, serving
 from tests.unit.http.nodes import running, until
 
 K = "/buckets/b/keys/k"
@@ -23,7 +22,8 @@ BODY = bytes(2**24)
 @pytest.fixture(autouse=True)
 def _deadlines(monkeypatch):
     """A read stays in line until it has room or its client leaves."""
-    monkeypatch.setattr(large_answers, "WAIT_S_MAX", 600.0)
+    monkeypatch.setattr(large_responses, "WAIT_S_MAX", 600.0)
+    monkeypatch.setattr(buffers, "STALLED_TICKS", 6000)
     monkeypatch.setattr(connection, "HALF_CLOSED_S_MAX", 0.0)
 
 
@@ -31,7 +31,7 @@ def _deadlines(monkeypatch):
 async def holding(*, room_for):
     """A server with a large value, and room for so many answers with it."""
     async with running(object_bytes_max=2**25) as node, serving(node) as server:
-        server.dispatcher._api.large_answers = LargeAnswerBudget(room_for * len(BODY))
+        memory_of(server).buffers.bytes_max = room_for * len(BODY) + 1000
         async with connected(server) as client:
             await client.put(K, BODY)
             await client.put(f"{K}small", b"small")
@@ -48,7 +48,7 @@ def deaf(server, head=""):
 
 def reserved(server):
     """Bytes of large answers."""
-    return server.dispatcher._api.large_answers.reserved_bytes
+    return values_by_name(server.metrics)["http_large_answers_bytes"]
 
 
 def in_line(server):
@@ -56,14 +56,20 @@ def in_line(server):
     return values_by_name(server.metrics)["http_requests_in_flight"]
 
 
-async def test_unread_responses_share_memory_limit(
-    monkeypatch,
-):
-    monkeypatch.setattr(large_answers, "WAIT_S_MAX", 0.01)
+async def test_unread_response_is_dropped_if_its_memory_is_needed(monkeypatch):
+    monkeypatch.setattr(buffers, "STALLED_TICKS", 2)
+    async with holding(room_for=1) as (server, client):
+        with deaf(server):
+            await until(lambda: reserved(server) == len(BODY))
+            assert (await client.get(K)).body == BODY
+            await until(lambda: memory_of(server).reserved_bytes == 0)
+
+
+async def test_unread_responses_share_memory_limit():
     async with holding(room_for=2) as (server, client):
         with deaf(server), deaf(server):
             await until(lambda: reserved(server) == 2 * len(BODY))
-            response = await client.get(K)
+            response = await client.get(f"{K}?timeout=50")
             assert (response.status, response.headers["retry-after"]) == (503, "1")
             assert (await client.get(f"{K}small")).body == b"small"
             assert (await client.ask("HEAD", K)).headers["content-length"] == str(len(BODY))
@@ -114,39 +120,6 @@ async def test_gzip_response_reserves_compressed_size():
             assert (await client.get(K)).status == 200
 
 
-async def test_response_larger_than_budget_is_sent_alone():
-    room = LargeAnswerBudget(100)
-    assert room.reserve(300)
-    assert not room.reserve(1)
-    room.release(300)
-    assert room.reserve(1)
-
-
-async def test_simultaneous_timeouts_leak_no_reservation(monkeypatch):
-    monkeypatch.setattr(large_answers, "WAIT_S_MAX", 0.0)  # both end in the next turn
-    answers = LargeAnswerBudget(100)
-    assert answers.reserve(80)
-    ends = await asyncio.gather(
-        answers.wait_to_reserve(90), answers.wait_to_reserve(20), return_exceptions=True
-    )
-    assert [type(end) for end in ends] == [Overloaded, Overloaded]
-    answers.release(80)
-    assert answers.reserved_bytes == 0
-
-
-async def test_reservations_are_granted_in_order(monkeypatch):
-    monkeypatch.setattr(large_answers, "WAIT_S_MAX", 0.01)
-    room = LargeAnswerBudget(100)
-    assert room.reserve(60)
-    waiting = asyncio.create_task(room.wait_to_reserve(60))
-    await asyncio.sleep(0)
-    assert not room.reserve(40)
-    with pytest.raises(Overloaded):
-        await waiting
-    assert room.reserve(40)
-    assert room.reserved_bytes == 100
-
-
 async def test_idle_connection_does_not_retain_last_response():
     async with holding(room_for=1) as (server, client):
         tracemalloc.start()
@@ -163,12 +136,14 @@ async def test_idle_connection_does_not_retain_last_response():
 @pytest.mark.parametrize(("others_bytes", "status"), [(0, 200), (50_000, 503)])
 async def test_reservation_uses_new_size_if_value_grows_while_waiting(node, others_bytes, status):
     async with serving(node) as server, connected(server) as client, connected(server) as writer:
-        room = server.dispatcher._api.large_answers = LargeAnswerBudget(200_000)
+        memory = memory_of(server)
+        memory.buffers.bytes_max = 200_000
+        others = buffers.Reservation(memory.buffers)
         await writer.put(K, bytes(100_000))
-        assert room.reserve(150_000)
+        assert others.try_output(150_000)
         answer = asyncio.create_task(client.get(K))
-        await until(lambda: not room.reserve(0))  # it is in line
-        await writer.put(K, bytes(300_000))
-        room.release(150_000 - others_bytes)
+        await until(lambda: memory.waiting_count)
+        await writer.put(K, bytes(250_000))
+        others.resize_output(others_bytes)
         assert (await answer).status == status
         await until(lambda: reserved(server) == others_bytes)

@@ -173,6 +173,21 @@ async def test_merges_into_large_hint_are_split_across_commits():
     assert len(texts(opened.store.get(N1, K))) == 21
 
 
+async def test_large_writes_do_not_make_small_hint_fail(monkeypatch):
+    opened = Opened(queued_bytes_max=10_000)
+    commit = opened.engine.commit
+
+    def reject_large(batch, on_commit):
+        if any(len(operation.value or b"") > 2**17 for operation in batch):
+            raise Overloaded("disk write queue is full")
+        commit(batch, on_commit)
+
+    monkeypatch.setattr(opened.engine, "commit", reject_large)
+    large = opened.begin_merge(N1, K, state(A, bytes(2**18)))
+    small = opened.begin_merge(N1, key(b"2"), state(A, b"1"))
+    assert (type(await large.error()), await small.error()) == (Overloaded, None)
+
+
 async def test_large_hint_is_accepted_if_queue_is_short():
     opened = Opened(queued_bytes_max=10_000)
     commits = [

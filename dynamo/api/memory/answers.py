@@ -1,23 +1,25 @@
 """The memory that one connection holds for answers which are made of many reads."""
 
-from dynamo.api.large_answers import LARGE_BYTES, LargeAnswerBudget
+from dynamo.api.memory.budget import LARGE_BYTES
+from dynamo.api.memory.buffers import ClientBuffers, Reservation
 from dynamo.errors import BadRequest
 
 
 class AnswerMemoryReservation:
     """Reserves memory for the values that one connection has read, until its client has them.
 
-    It never waits for memory, because two waiting connections could deadlock.
+    Only the first large read waits for memory (`gate.py`), because two connections that waited
+    while holding some could deadlock.
 
     Attributes:
         size_bytes: the bytes held. Up to `LARGE_BYTES` need no reservation.
     """
 
-    def __init__(self, large_answers: LargeAnswerBudget, bytes_max: int) -> None:
+    def __init__(self, buffers: ClientBuffers) -> None:
         self.size_bytes = 0
-        self._large_answers = large_answers
-        self._bytes_max = bytes_max
-        self._reserved_bytes = 0
+        self.reservation = Reservation(buffers)
+        self._buffers = buffers
+        self._bytes_max = buffers.bytes_max
         self._may_exceed = False
 
     def allow_excess_for_pop(self) -> None:
@@ -28,8 +30,8 @@ class AnswerMemoryReservation:
         Raises:
             Overloaded: the limit is exceeded already, so the pop must not begin.
         """
-        if self._large_answers.is_exceeded:
-            raise self._large_answers.overload_error()
+        if self._buffers.output_bytes > self._bytes_max:
+            raise self._buffers.overload_error()
         self._may_exceed = True
 
     def add(self, size_bytes: int) -> None:
@@ -46,18 +48,15 @@ class AnswerMemoryReservation:
                     f"the responses would exceed {self._bytes_max} bytes; request less data at a"
                     " time"
                 )
-            self._large_answers.grow_reservation(
-                self._reserved_bytes, total_bytes, may_exceed=self._may_exceed
-            )
-            self._reserved_bytes = total_bytes
+            if not self.reservation.try_output(total_bytes, may_exceed=self._may_exceed):
+                raise self._buffers.overload_error()
         self.size_bytes = total_bytes
 
     def shrink_to(self, size_bytes: int) -> None:
         """Release all memory above `size_bytes`."""
         self.size_bytes = min(self.size_bytes, size_bytes)
-        if (freed_bytes := self._reserved_bytes - size_bytes) > 0:
-            self._large_answers.release(freed_bytes)
-            self._reserved_bytes = size_bytes
+        if self.reservation.output_bytes > size_bytes:
+            self.reservation.resize_output(size_bytes)
 
     def release(self) -> None:
         """Release the whole reservation."""

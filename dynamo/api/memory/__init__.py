@@ -1,0 +1,1 @@
+"""The memory budget for large requests in flight, which `budget.py` introduces."""

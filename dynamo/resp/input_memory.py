@@ -1,0 +1,53 @@
+"""Charges a Redis connection's buffered input to the node's memory budget."""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from dynamo.api.memory.buffers import Reservation
+from dynamo.api.memory.gate import REDIS_GROUP
+from dynamo.errors import Overloaded
+
+WAIT_S_MAX: Final = 30.0
+"""How long input may wait for memory. A command's own timeout starts once it has arrived."""
+
+
+class InputMemory:
+    """Decides whether a connection may read more input.
+
+    Attributes:
+        waiting: the task that waits for memory; the socket must not be read while it is set.
+    """
+
+    def __init__(self, reservation: Reservation, command_bytes_max: int) -> None:
+        self.waiting: asyncio.Task[None] | None = None
+        self._reservation = reservation
+        self._command_bytes_max = command_bytes_max
+        self._size_bytes = 0
+
+    def resize(self, size_bytes: int, on_wait_ended: Callable[[bool], None]) -> None:
+        """Charge `size_bytes`. After any wait, the callback is told whether they were granted."""
+        if size_bytes == self._size_bytes:
+            return
+        self._size_bytes = size_bytes
+        reservation = self._reservation
+        if self.waiting is not None:
+            reservation.cancel_input_wait()
+            self.waiting.cancel()
+            self.waiting = None
+        final_bytes = max(size_bytes, self._command_bytes_max)
+        if size_bytes <= reservation.input_bytes:
+            reservation.shrink_input(size_bytes)
+        elif not reservation.try_input(REDIS_GROUP, size_bytes, final_bytes):
+            self.waiting = asyncio.create_task(self._wait(final_bytes, on_wait_ended))
+
+    async def _wait(self, final_bytes: int, on_ended: Callable[[bool], None]) -> None:
+        is_granted = True
+        try:
+            await self._reservation.wait_for_input(
+                REDIS_GROUP, self._size_bytes, final_bytes, WAIT_S_MAX
+            )
+        except Overloaded:
+            is_granted = False
+        self.waiting = None
+        on_ended(is_granted)
