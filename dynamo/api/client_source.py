@@ -22,6 +22,7 @@ class ClientSource:
         descriptor: of the transport's socket; negative if there is none.
         has_more_input: whether the client has sent anything after its current request.
         input_ended_s: when the client closed its side of the connection, by the event loop's clock.
+        uploaded_s: the latest time at which the client may still have been sending a request body.
         check_write: set by the front end, and called before a write that has had to wait. It raises
             an error if the client has left, its deadline has passed, or the node was frozen.
         link: the connection, until it is closed.
@@ -43,6 +44,7 @@ class ClientSource:
         "reservation",
         "ticket",
         "transport",
+        "uploaded_s",
     )
 
     def __init__(
@@ -58,6 +60,7 @@ class ClientSource:
         self.transport: asyncio.Transport | None = None
         self.descriptor = -1
         self.has_more_input: Callable[[], bool] = bool
+        self.uploaded_s = 0.0
         self.input_ended_s: float | None = None
         self.check_write: Callable[[], None] | None = None
         self.link: ClientLink | None = None

@@ -20,20 +20,23 @@ HALF_CLOSE_S_MAX: Final = 0.02
 """A client whose input ends within this time of its request is still waiting for the response."""
 
 
-class RequestWait:
-    """The delay of one request, from the creation of this object."""
+class DisconnectWatch:
+    """Tells whether a client has abandoned its request since the creation of this object."""
 
-    __slots__ = ("_client", "_clock_s", "_freeze_count", "_freezes", "_had_hung_up", "began_s")
+    __slots__ = ("_client", "_clock_s", "_first_wait_s", "_had_hung_up", "began_s")
 
-    def __init__(
-        self, client: ClientSource, freezes: FreezeGuard, clock_s: Callable[[], float]
-    ) -> None:
+    def __init__(self, client: ClientSource, clock_s: Callable[[], float]) -> None:
         self._client = client
-        self._freezes = freezes
         self._clock_s = clock_s
-        self._freeze_count = freezes.count
         self._had_hung_up = self.has_client_hung_up()
         self.began_s = clock_s()
+        self._first_wait_s = self.began_s
+        if (ticket := client.ticket) is not None:
+            ticket.first_wait_s = min(ticket.first_wait_s, self.began_s)
+            self._first_wait_s = ticket.first_wait_s
+        if not self._had_hung_up and client.transport and not client.transport.is_reading():
+            # The event loop will not report when the input ends.
+            asyncio.get_running_loop().call_later(HALF_CLOSE_S_MAX, self._poll_for_half_close)
 
     @property
     def may_begin(self) -> bool:
@@ -51,13 +54,8 @@ class RequestWait:
             return True
         return client.descriptor >= 0 and has_hung_up(client.descriptor)
 
-    def late_write_error(self) -> RequestError | None:
-        """The definite error for a write that must no longer start; None if it may.
-
-        The caller must have called `FreezeGuard.check`.
-        """
-        if self._freezes.count != self._freeze_count:
-            return self._freezes.reject_write()
+    def disconnect_error(self) -> RequestError | None:
+        """The definite error for a write that its client has abandoned; otherwise None."""
         if self.has_client_hung_up() and not self._is_only_half_closed():
             return Overloaded(
                 "the client closed its connection while the write was queued;"
@@ -65,12 +63,9 @@ class RequestWait:
             )
         return None
 
-    async def check_from_task(self) -> RequestError | None:
-        """Like `late_write_error`, including the check for a freeze."""
-        self._freezes.check()
-        if self._freezes.count != self._freeze_count:
-            await asyncio.sleep(0)  # the connection may just have responded and cancelled this task
-        return self.late_write_error()
+    def _poll_for_half_close(self) -> None:
+        if self._clock_s() - self._first_wait_s <= 2 * HALF_CLOSE_S_MAX:  # the timer may be late
+            self._had_hung_up = self.has_client_hung_up()
 
     def _is_only_half_closed(self) -> bool:
         client = self._client
@@ -80,5 +75,35 @@ class RequestWait:
             transport.abort()  # a reset is reported only once
             return False
         ended_s = self._clock_s() if client.input_ended_s is None else client.input_ended_s
-        is_early = self._had_hung_up or ended_s - self.began_s <= HALF_CLOSE_S_MAX
+        sent_s = max(self._first_wait_s, client.uploaded_s)
+        is_early = self._had_hung_up or ended_s - sent_s <= HALF_CLOSE_S_MAX
         return is_early or client.has_more_input()
+
+
+class RequestWait(DisconnectWatch):
+    """The delay of one request, which a freeze invalidates too."""
+
+    __slots__ = ("_freeze_count", "_freezes")
+
+    def __init__(
+        self, client: ClientSource, freezes: FreezeGuard, clock_s: Callable[[], float]
+    ) -> None:
+        super().__init__(client, clock_s)
+        self._freezes = freezes
+        self._freeze_count = freezes.count
+
+    def late_write_error(self) -> RequestError | None:
+        """The definite error for a write that must no longer start; None if it may.
+
+        The caller must have called `FreezeGuard.check`.
+        """
+        if self._freezes.count != self._freeze_count:
+            return self._freezes.reject_write()
+        return self.disconnect_error()
+
+    async def check_from_task(self) -> RequestError | None:
+        """Like `late_write_error`, including the check for a freeze."""
+        self._freezes.check()
+        if self._freezes.count != self._freeze_count:
+            await asyncio.sleep(0)  # the connection may just have responded and cancelled this task
+        return self.late_write_error()

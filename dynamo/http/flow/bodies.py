@@ -6,6 +6,7 @@ from io import BytesIO
 from math import inf
 
 from dynamo.api.client_source import current_client, current_reservation
+from dynamo.api.fairness.waits import DisconnectWatch
 from dynamo.api.memory.budget import LARGE_BYTES, MemoryBudget
 from dynamo.errors import Overloaded
 from dynamo.http.reply import HttpReply, text_reply
@@ -100,6 +101,7 @@ class BodyReader:
         size = 0
         reservation = None
         waited_s = 0.0
+        watch = None
         while piece := await request.content.readany():
             size += len(piece)
             if size > self._body_bytes_max:
@@ -108,6 +110,8 @@ class BodyReader:
                 reservation = reservation or current_reservation(self._buffers)
                 if not reservation.try_input(group, size, final_bytes):
                     paused_s = clock_s()
+                    if watch is None and (client := current_client()):
+                        watch = DisconnectWatch(client, clock_s)
                     client_left_s = (timeout.when() or latest_s) - clock_s()
                     timeout.reschedule(None)  # this delay is not the client's fault
                     await reservation.wait_for_input(group, size, final_bytes, latest_s - clock_s())
@@ -118,6 +122,8 @@ class BodyReader:
             reservation.end_input()
         if waited_s:
             _check_delayed_upload(waited_s)
+        if watch is not None and (error := watch.disconnect_error()):
+            raise error
         return body.getvalue()
 
     def _too_large(self, size: int) -> HttpReply:

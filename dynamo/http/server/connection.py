@@ -121,6 +121,8 @@ class HttpConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._admission.in_flight >= self._admission.limit and self._shed_request(data):
             return
+        if self._reader.arriving_body is not None and (data or not self._is_reading):
+            self._source.uploaded_s = self._loop.time()
         if self._linger_until_s is not None and data:
             self._deadline_s = min(self._loop.time() + UNREAD_S_MAX, self._linger_until_s)
         self._reader.feed(data)
