@@ -25,6 +25,7 @@ checks the guarantees of retried writes (`retries/`, or `--only retries`). One i
 nodes resume their actors safely (`actors/`, or `--only actors`). Another one in 64 races
 conditional writes over slow links (`conditions/slow_races.py`, or `--only winners`). One in 32
 runs several nodes per machine, with quorums that count machines (`machines/`, `--only machines`).
+One in 64 runs a light application beside a heavy job (`neighbours/`, or `--only neighbours`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -66,6 +67,8 @@ from tests.simulation.swarm.late import trial as of_late
 from tests.simulation.swarm.late.plans import draw as draw_late
 from tests.simulation.swarm.machines import trial as of_machines
 from tests.simulation.swarm.machines.plans import draw as draw_machines
+from tests.simulation.swarm.neighbours import trial as of_neighbours
+from tests.simulation.swarm.neighbours.plans import draw as draw_neighbours
 from tests.simulation.swarm.onset import trial as of_onset
 from tests.simulation.swarm.onset.plans import draw as draw_onset
 from tests.simulation.swarm.ordering import trial as of_ordering
@@ -80,6 +83,7 @@ ORDER, CONDITIONS, GUARDS, ONSET, GRACE = "order", "conditions", "guards", "onse
 RETRIES, ACTORS, LATE, OUTAGES = "retries", "actors", "late", "outages"
 WINNERS = "winners"
 MACHINES = "machines"
+NEIGHBOURS = "neighbours"
 
 SEEDS_BY_KIND = {
     # kind: (first seed, modulus, remainders)
@@ -91,6 +95,7 @@ SEEDS_BY_KIND = {
     ACTORS: (NAMED_SEEDS, 64, {50}),
     WINNERS: (NAMED_SEEDS, 64, {53}),
     MACHINES: (NAMED_SEEDS, 32, {29}),
+    NEIGHBOURS: (NAMED_SEEDS, 64, {33}),
 }
 """The seeds that draw a special kind of world. Changing a row changes what recorded seeds test."""
 
@@ -151,6 +156,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return slow_races.run_plan(seed, slow_races.draw(seed), keep_all=keep_all)
     if kind == MACHINES:
         return of_machines.run_plan(seed, draw_machines(seed), keep_all=keep_all)
+    if kind == NEIGHBOURS:
+        return of_neighbours.run_plan(seed, draw_neighbours(seed), keep_all=keep_all)
     if kind == LATE:
         return of_late.run_plan(seed, draw_late(seed), keep_all=keep_all)
     if kind == GUARDS:
@@ -264,6 +271,7 @@ def main() -> None:
             LATE,
             WINNERS,
             MACHINES,
+            NEIGHBOURS,
             *FEATURES,
         ],
         help="the clients of this feature alone",

@@ -1,0 +1,101 @@
+"""Waiting requests keep their guarantees, and the checks detect missing safeguards."""
+
+from dataclasses import replace
+
+import pytest
+
+from dynamo.api.fairness.scheduler import FairScheduler
+from tests.planted.replacing import replaced
+from tests.search import SEARCH
+from tests.simulation.swarm.neighbours.plans import NeighbourPlan, draw
+from tests.simulation.swarm.neighbours.trial import run_plan
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+SMALL = NeighbourPlan(jobs=("small",))
+LARGE = NeighbourPlan(jobs=("large",), has_lag=False)
+WAIT = "dynamo.api.fairness.waits.RequestWait"
+WATCH = "dynamo.api.fairness.waits.DisconnectWatch"
+SCHEDULER = "dynamo.api.fairness.scheduler.FairScheduler"
+
+MISSING_SAFEGUARDS = {
+    # name: (method, its constant result, plan, violated rule)
+    "disconnect": (f"{WATCH}._is_only_half_closed", True, LARGE, "abandoned write"),
+    "memory wait": (f"{WAIT}.late_write_error", None, LARGE, "abandoned write"),
+    "half-close": (f"{WATCH}._is_only_half_closed", False, SMALL, "half-close"),
+    "held keys": (
+        f"{WAIT}.late_write_error",
+        None,
+        NeighbourPlan(jobs=("multi-key",), endings=("close",)),
+        "abandoned write",
+    ),
+    "freeze": (f"{WAIT}.late_write_error", None, replace(SMALL, faults=("freeze",)), "frozen node"),
+    "deadline": (
+        "dynamo.http.deadlines.WriteDeadline.check",
+        None,
+        replace(LARGE, endings=("deadline",)),
+        "deadline",
+    ),
+    "tickets": (f"{SCHEDULER}.finish", None, LARGE, "leaked requests"),
+    "leases": ("dynamo.api.memory.gate.MemoryGate.release_kept", None, LARGE, "leaked memory"),
+    "buffers": (
+        "dynamo.api.memory.buffers.Reservation.release",
+        None,
+        replace(LARGE, clients=1),
+        "leaked memory",
+    ),
+    "shares": (
+        f"{SCHEDULER}.must_reject",
+        True,
+        replace(SMALL, protocols=("http",), in_flight_max=10),
+        "rejected application",
+    ),
+}
+
+
+def is_detected(plan, rule):
+    results = (run_plan(seed, plan) for seed in range(5))
+    return any(violation.rule == rule for result in results for violation in result.violations)
+
+
+def test_invariants_hold_beside_a_heavy_job():
+    result = run_plan(SEARCH.seed, draw(SEARCH.seed))
+    assert not result.violations, str(result)
+
+
+@pytest.mark.parametrize(
+    ("plan", "events"),
+    [
+        (SMALL, {"delayed small", "job delete ok"}),
+        (LARGE, {"delayed large", "waited for memory"}),
+        (
+            NeighbourPlan(jobs=("multi-key",), in_flight_max=20),
+            {"delayed multi-key", "rejected multi-key"},
+        ),
+    ],
+    ids=["small", "large", "multi-key"],
+)
+def test_job_is_delayed_or_rejected(plan, events):
+    result = run_plan(1, plan)
+    assert not result.violations, str(result)
+    assert events <= set(+result.seen)
+
+
+@pytest.mark.parametrize("name", MISSING_SAFEGUARDS)
+def test_missing_safeguard_is_detected(monkeypatch, name):
+    method, constant, plan, rule = MISSING_SAFEGUARDS[name]
+    monkeypatch.setattr(method, lambda *_, **__: constant)
+    assert is_detected(plan, rule)
+
+
+def test_leaked_seats_are_detected_although_they_expire():
+    def keep_seats(finish):
+        def wrong(scheduler, ticket):
+            finish(scheduler, ticket)
+            if ticket.seats == 1:
+                scheduler.request_seats(ticket, force=True)
+
+        return wrong
+
+    with replaced(FairScheduler, "finish", keep_seats):
+        assert is_detected(SMALL, "leaked seats")
