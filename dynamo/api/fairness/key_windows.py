@@ -46,7 +46,7 @@ class KeyWindow:
         """How many of `wanted` keys may run now. This never waits for seats."""
         ticket = self._ticket
         if self._wait is not None and ticket.is_write and self.write_error is None:
-            self.write_error = await self._wait.check_from_task()
+            self.write_error = await self._wait.check_from_task() or self._front_end_error()
         workload = ticket.workload
         allowed = max(workload.window // (workload.requests * self._seats_per_key), 1)
         if allowed >= wanted or self.left_s <= 0 or not self._gate.scheduler.is_limited(workload):
@@ -56,6 +56,15 @@ class KeyWindow:
             return wanted
         self._wait = wait
         return allowed
+
+    def _front_end_error(self) -> RequestError | None:
+        """The error for keys that were held back until after the request's deadline."""
+        try:
+            if self._client.check_write is not None:
+                self._client.check_write()
+        except RequestError as error:
+            return error.with_traceback(None)
+        return None
 
     def close(self) -> None:
         """Record the delay, if there was one."""

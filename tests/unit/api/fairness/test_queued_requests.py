@@ -269,3 +269,16 @@ async def test_keys_that_were_held_back_are_not_written_late(protocol, event):
         node.writes.let_go.set()
         await asyncio.sleep(0.1)
     assert len(node.writes.keys) == 4
+
+
+async def test_keys_that_were_held_back_are_not_written_after_the_deadline():
+    header = f"X-Dynamo-Deadline: {STARTED_AT_MS + 10_000}\r\nHost:".encode()
+    async with crowded() as node:
+        node.writes.let_go.clear()
+        node.client.writer.write(many_writes("http").replace(b"Host:", header))
+        await until(lambda: node.writes.waiting)
+        node.clock.wall_ms += 20_000
+        node.writes.let_go.set()
+        results = json.loads((await node.client.hear()).body)["results"]
+    assert len(node.writes.keys) == 4
+    assert {(result["status"], result["definite"]) for result in results[4:]} == {(503, True)}
