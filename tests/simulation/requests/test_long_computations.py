@@ -9,13 +9,15 @@ from chaos.simulation.world import WorldOptions
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Update
+from dynamo.core.datatypes.read_costs import member_decoding_steps
 from dynamo.core.ids import Bucket, Key, encode_bucket
-from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.errors import DeadlineExceeded
 from dynamo.node import work_budget
 from dynamo.node.part import IncomingCall
 from dynamo.node.requests.scope import RequestScope
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
+from tests.simulation.support.asking import get
 from tests.simulation.support.redis_clients import RedisConnection, redis
 from tests.simulation.support.scenario import in_world
 
@@ -107,5 +109,17 @@ def test_waiting_page_is_read_only_before_its_deadline(frozen_s, reply_type, mon
         world.resume("n1")
         await asyncio.sleep(1)
         assert [type(reply) for reply in replies] == [reply_type]
+
+    in_world(0, OPTIONS, scenario)
+
+
+@pytest.mark.parametrize("size_bytes", [100_000, 300_000], ids=["compressed", "uncompressed"])
+def test_large_string_is_not_charged_as_a_collection(size_bytes):
+    async def scenario(world):
+        await world.start_all()
+        await redis(world, "n1", ("SET", "text", random.Random(0).randbytes(size_bytes // 2).hex()))
+        state = await get(world, "n1", Key(*DATABASE, b"text"), ReadQuorum(n=3, r=2))
+        assert len(state) == 1
+        assert member_decoding_steps(state) == 0
 
     in_world(0, OPTIONS, scenario)
