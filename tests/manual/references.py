@@ -116,7 +116,7 @@ def settings_page():
         f"Unless stated otherwise, a duration must be {_SECONDS},\nand a size must be {_BYTES}.\n"
         "Ports range from 1 to 65535. A host is a host name or IP address, without a port.",
         "## `[cluster]`",
-        "These settings must be identical on all nodes.",
+        "Except for `quorum_unit`, these settings must be identical on all nodes.",
         _settings(ClusterConfig),
         "## `[node]`",
         "These settings can differ between nodes. Changes take effect when the node restarts.",
