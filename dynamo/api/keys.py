@@ -115,7 +115,7 @@ class MultiKeyRunner:
         if ticket and client and ticket is client.ticket and len(keys) > 1:
             window = KeyWindow(self._gate, ticket, client, len(keys), timeout_s)
         grace_start_s = self.grace_start_s(len(keys), timeout_s)
-        share = self._work_budget.new_share()
+        share = self._work_budget.new_share(timeout_s)
         run = _MultiKeyRun(keys, work, is_read, order, join, timeout_s, grace_start_s, share)
         left = len(keys)
         ended = 0

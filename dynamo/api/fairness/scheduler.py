@@ -26,6 +26,7 @@ from dynamo.api.fairness.workloads import (
     OPERATOR,
     SMALL,
     WINDOW_MIN,
+    RequestKind,
     Ticket,
     Workload,
     WorkloadName,
@@ -47,6 +48,7 @@ _STALL_MEMORY_S: Final = 1.0
 _GROWTH: Final = 1.5
 _SHRINKAGE: Final = 0.7
 _QUEUE_FACTOR: Final = 4  # how much longer the queue of a limited, costly workload may be
+_EXTRA_QUEUE_LENGTH: Final = 512  # divided between the workloads, for small requests
 _BATCH_SEATS_MAX: Final = 4 * WINDOW_MIN
 
 
@@ -86,13 +88,16 @@ class FairScheduler:
         if in_flight < limit:
             return False
         workload = self.workloads.get(name) or self._add_workload(name)
+        sharing_count = self._busy_count if workload.requests else self._busy_count + 1
         if self.is_limited(workload):
             # Its queue delays nobody else, and being slowed down must not make its requests fail.
-            limit = limit + WINDOW_MIN if workload.kind is SMALL else limit * _QUEUE_FACTOR
+            if workload.kind is SMALL:
+                limit += _EXTRA_QUEUE_LENGTH // max(sharing_count, 2)
+            else:
+                limit *= _QUEUE_FACTOR
             limit = min(limit, admission.in_flight_max)
             if in_flight < limit:
                 return False
-        sharing_count = self._busy_count if workload.requests else self._busy_count + 1
         if not self._is_fair or sharing_count == 1 or in_flight >= 2 * admission.in_flight_max:
             return True
         return workload.in_flight - counted >= limit // sharing_count
@@ -145,7 +150,7 @@ class FairScheduler:
             self._busy_count -= 1
         if ticket not in workload.seated:
             workload.waiting.pop(ticket, None)
-        elif ticket.seats > WINDOW_MIN and self._leaves_work_behind(ticket):
+        elif workload.kind is LARGE and self._leaves_work_behind(ticket):
             ticket.expires_s = self._now_s + (self._now_s - ticket.seated_s)
         else:
             del workload.seated[ticket]
@@ -166,7 +171,9 @@ class FairScheduler:
         if len(self.workloads) >= WORKLOADS_MAX:
             name = (kind, b"", b"", "")
         if name not in self.workloads:
-            self.workloads[name] = Workload(name, kind, last_beat=self._beat)
+            self.workloads[name] = Workload(
+                name, kind, _smallest_window(kind), last_beat=self._beat
+            )
         return self.workloads[name]
 
     # -- seats -----------------------------------------------------------------------------------
@@ -279,4 +286,9 @@ class FairScheduler:
         # A window far above the demand would let the next burst through.
         wanted_seats = workload.seats + sum(ticket.seats for ticket in workload.waiting)
         window = min(window, 4 * max(wanted_seats, workload.in_flight))
-        workload.window = max(window, WINDOW_MIN)
+        workload.window = max(window, _smallest_window(workload.kind))
+
+
+def _smallest_window(kind: RequestKind) -> int:
+    """Small keys get more seats, because they are much cheaper in large batches."""
+    return WINDOW_MIN if kind is LARGE else 2 * WINDOW_MIN

@@ -63,10 +63,10 @@ class Workload(Struct, eq=False):
 
     name: WorkloadName
     kind: RequestKind
+    window: int
     in_flight: int = 0
     requests: int = 0
     seats: int = 0
-    window: int = WINDOW_MIN
     seated: dict["Ticket", None] = field(default_factory=dict)
     waiting: OrderedDict["Ticket", Callable[[], None]] = field(default_factory=OrderedDict)
     active_beats: int = 0

@@ -66,7 +66,7 @@ class ReleaseChecker:
         expected = sum(
             ticket.seats
             for ticket in workload.seated
-            if ticket.weight or (ticket.is_write and ticket.seats > scheduler.WINDOW_MIN)
+            if ticket.weight or (ticket.is_write and workload.kind is scheduler.LARGE)
         )
         self._expect_zero("leaked seats", workload.name, seats=workload.seats - expected)
 

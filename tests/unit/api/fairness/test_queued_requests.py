@@ -57,7 +57,7 @@ async def crowded(protocol="http"):
         bucket = (b"redis", b"0") if protocol.startswith("redis") else (b"default", b"job")
         blockers = [
             scheduler.admit((kind, *bucket, ""), seats, is_write=False)
-            for kind, seats in [(SMALL, 10**6), (LARGE, 10**6), *[(MULTI_KEY, 0)] * 15]
+            for kind, seats in [(SMALL, 10**6), (LARGE, 10**6), *[(MULTI_KEY, 0)] * 31]
         ]
         writes = HeldKeyRequests(node, lambda request: isinstance(request, WriteRequest))
         writes.let_go.set()
@@ -223,9 +223,9 @@ async def test_stalled_upload_holds_no_seats():
 @pytest.mark.parametrize("note", ["shed early", "parsed: ä"])
 async def test_shared_connection_rejects_only_the_overloaded_workload(note):
     async with crowded() as node:
-        node.api.admission.limit = node.api.admission.in_flight_max = 10
+        node.api.admission.limit = node.api.admission.in_flight_max = 20
         job = node.api.gate.scheduler.workloads[SMALL, b"default", b"job", ""]
-        node.api.gate.scheduler.set_weight(next(iter(job.seated)), 3)
+        node.api.gate.scheduler.set_weight(next(iter(job.seated)), 6)
         rejected = await node.client.get(KEY, X_Note=note)
         assert rejected.status == 503
         assert b"small requests to bucket default/job" in rejected.body

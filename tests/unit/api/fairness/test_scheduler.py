@@ -121,10 +121,10 @@ def test_lone_workload_is_never_queued_and_gets_the_whole_limit():
 def test_heavy_workload_keeps_to_its_window_beside_an_application():
     node = Node()
     node.use_application()
-    for _ in range(100):
+    for _ in range(200):
         node.send(JOB)
     node.beat()
-    assert len(node.running) == WINDOW_MIN
+    assert len(node.running) == 2 * WINDOW_MIN
 
 
 def test_window_grows_while_the_event_loop_keeps_up():
@@ -140,7 +140,7 @@ def test_window_grows_while_the_event_loop_keeps_up():
 def test_requests_that_wait_for_a_replica_lose_their_seats():
     node = Node()
     node.use_application()
-    for _ in range(100):
+    for _ in range(200):
         node.send(JOB)
     node.beat(SEAT_S)
     assert not node.waiting
@@ -177,7 +177,7 @@ def test_overload_over_many_buckets_is_rejected_with_a_bounded_table():
     node.use_application()
     for number in range(10_000):
         node.send((SMALL, b"default", b"%d" % number, ""))
-    assert node.admission.in_flight == 500 + WINDOW_MIN
+    assert 500 <= node.admission.in_flight <= 505
     assert len(node.scheduler.workloads) <= WORKLOADS_MAX + len(RequestKind)
     assert node.send(APP).may_start
 
@@ -192,7 +192,7 @@ def test_shares_never_add_up_to_more_than_twice_the_fixed_limit():
 
 @pytest.mark.parametrize("is_fair", [True, False])
 def test_job_at_the_fixed_limit_blocks_others_only_without_fairness(is_fair):
-    node = Node(limit=100, in_flight_max=100, is_fair=is_fair)
+    node = Node(limit=200, in_flight_max=200, is_fair=is_fair)
     node.use_application()
     while node.send(JOB):
         pass
