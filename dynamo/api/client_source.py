@@ -2,11 +2,13 @@
 
 import asyncio
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import cast
 
-from dynamo.api.fairness.workloads import Ticket
+from dynamo.api.fairness.workloads import LARGE, Ticket
 from dynamo.api.logins import LoginChecker, LoginCredentials
 from dynamo.api.memory.buffers import ClientBuffers, ClientLink, Reservation
+from dynamo.core.ids import Bucket
 from dynamo.core.reports.traffic_rankings import ClientName, ClientProtocol
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.sources import TASK_SOURCE
@@ -72,6 +74,19 @@ class ClientSource:
             self.reservation = Reservation(buffers, self.link)
         return self.reservation
 
+    def track_memory_wait(self) -> AbstractContextManager[None]:
+        """Show in the Traffic report that the current request is waiting for memory."""
+        if (ticket := self.ticket) is None:
+            return nullcontext()
+        is_first = not ticket.has_waited_for_memory
+        ticket.has_waited_for_memory = True
+        return self._traffic.track_memory_wait(ticket.workload.name, is_first=is_first)
+
+    def track_input_wait(self, bucket: Bucket, *, is_first: bool) -> AbstractContextManager[None]:
+        """Like `track_memory_wait`, for a command that has not been parsed or admitted yet."""
+        name = (LARGE, *bucket, self.verified_user())
+        return self._traffic.track_memory_wait(name, is_first=is_first)
+
     def disconnect(self) -> None:
         """Release the memory of a closed connection, and break the reference cycles with it."""
         self.check_write = None
@@ -126,3 +141,9 @@ def current_reservation(buffers: ClientBuffers) -> Reservation:
     client = current_client()
     assert client is not None, "requests are served in the task of their connection"
     return client.reserve_in(buffers)
+
+
+def track_current_memory_wait() -> AbstractContextManager[None]:
+    """`ClientSource.track_memory_wait` for the request that the current task serves."""
+    client = current_client()
+    return nullcontext() if client is None else client.track_memory_wait()

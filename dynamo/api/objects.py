@@ -10,7 +10,7 @@ A write takes an `attempt` if it is retryable. The caller checks that its bucket
 """
 
 import asyncio
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from dataclasses import replace
 from functools import partial
 from typing import Any, Final, NamedTuple, TypeVar
@@ -204,8 +204,8 @@ class ObjectService:
     async def _read_large_linearizable(self, request: KeyRequest[_T]) -> _T:
         """Such a read runs as an internal update, which would not pass the memory gate."""
         request.source = current_client()
-        result: _T = await self._gate.run(request, lambda admitted: admitted)
-        return result
+        read: Awaitable[_T] = request
+        return await self._gate.run(request, lambda _admitted: read)
 
     def view_of_finished_read(
         self, request: KeyRequest[Any], view: ObjectView | None = None

@@ -57,7 +57,7 @@ class ObjectParameters(msgspec.Struct, frozen=True):
         return_value: like `return_body`, for a counter of Riak 1.4.
         include_context: whether a set or map is shown with its context.
         session: from the `X-Dynamo-Session` header; `parse_parameters` never sets it.
-        waited_s: how much of the timeout has passed before the handler was called.
+        waited_s: how much of the timeout was spent waiting for admission control.
     """
 
     options: RequestOptions = NO_OPTIONS

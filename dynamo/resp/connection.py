@@ -17,6 +17,7 @@ from dynamo.api.logins import origin_of
 from dynamo.core.ids import Address
 from dynamo.resp.commands import subscriptions
 from dynamo.resp.commands.command import (
+    TIMEOUT_S,
     ConnectionBacklog,
     ConnectionTotals,
     RedisClient,
@@ -123,7 +124,7 @@ class RedisConnection(asyncio.Protocol):
         self._session.attach(self._transport)
         reservation = client.memory.reservation
         reservation.link = self
-        self._input = InputMemory(reservation, self._api.config.object_bytes_max)
+        self._input = InputMemory(client, self._session.source)
         source = self._session.source
         source.link = self
         source.reservation = reservation
@@ -408,6 +409,9 @@ class RedisConnection(asyncio.Protocol):
         is_large = held_bytes > FREE_BYTES
         if is_large or self._counted_bytes:
             self._count(max(held_bytes - FREE_BYTES, 0))
+            if self._input.waited_s > TIMEOUT_S and not session.has_unanswered_commands:
+                # A client that has given up may since have written a newer value elsewhere.
+                self._is_over_limit |= _has_peer_closed(self._transport)
         waits = self._is_blocked or self.client.waiter is not None
         takes_more = waits and held_bytes < self._api.config.object_bytes_max
         pauses = self._is_over_limit or (is_large and session.has_input and not takes_more)

@@ -4,9 +4,10 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
-from dynamo.api.memory.buffers import Reservation
+from dynamo.api.client_source import ClientSource
 from dynamo.api.memory.gate import REDIS_GROUP
 from dynamo.errors import Overloaded
+from dynamo.resp.commands.command import RedisClient
 
 WAIT_S_MAX: Final = 30.0
 """How long input may wait for memory. A command's own timeout starts once it has arrived."""
@@ -17,18 +18,26 @@ class InputMemory:
 
     Attributes:
         waiting: the task that waits for memory; the socket must not be read while it is set.
+        waited_s: how long the command that is arriving has waited for memory.
     """
 
-    def __init__(self, reservation: Reservation, command_bytes_max: int) -> None:
+    def __init__(self, client: RedisClient, source: ClientSource) -> None:
         self.waiting: asyncio.Task[None] | None = None
-        self._reservation = reservation
-        self._command_bytes_max = command_bytes_max
+        self.waited_s = 0.0
+        self._has_waited = False
+        self._client = client
+        self._source = source
+        self._reservation = client.memory.reservation
+        self._command_bytes_max = client.api.config.object_bytes_max
         self._size_bytes = 0
 
     def resize(self, size_bytes: int, on_wait_ended: Callable[[bool], None]) -> None:
         """Charge `size_bytes`. After any wait, the callback is told whether they were granted."""
         if size_bytes == self._size_bytes:
             return
+        if size_bytes < self._size_bytes:
+            self.waited_s = 0.0
+            self._has_waited = False
         self._size_bytes = size_bytes
         reservation = self._reservation
         if self.waiting is not None:
@@ -43,11 +52,19 @@ class InputMemory:
 
     async def _wait(self, final_bytes: int, on_ended: Callable[[bool], None]) -> None:
         is_granted = True
+        clock_s = asyncio.get_running_loop().time
+        began_s = clock_s()
+        is_first = not self._has_waited
+        self._has_waited = True
         try:
-            await self._reservation.wait_for_input(
-                REDIS_GROUP, self._size_bytes, final_bytes, WAIT_S_MAX
-            )
+            with self._source.track_input_wait(self._client.database, is_first=is_first):
+                await self._reservation.wait_for_input(
+                    REDIS_GROUP, self._size_bytes, final_bytes, WAIT_S_MAX
+                )
         except Overloaded:
             is_granted = False
+        finally:
+            if self._has_waited:  # otherwise the command has ended meanwhile
+                self.waited_s += clock_s() - began_s
         self.waiting = None
         on_ended(is_granted)

@@ -40,6 +40,13 @@ from dynamo.resp.transaction import Transaction
 BATCH_MAX: Final = 64
 """The most commands of a pipeline that run as one batch."""
 
+_BATCH_STEPS_MAX: Final = 2**14
+"""A batch also ends after this much planning work.
+
+This is independent of the work budget's slices, because clients can observe where a batch ends: a
+failed write aborts only the pushes and messages of its own batch.
+"""
+
 WORDS_MAX: Final = 2**16
 """The most words in one command, and in all commands of a MULTI together."""
 
@@ -269,6 +276,8 @@ class RedisSession:
         self._began_s = self._stopwatch_s()
         if self._checks_logins:
             self.source.credentials = client.credentials
+        work_counter = client.work_counter
+        steps_max = work_counter.steps + _BATCH_STEPS_MAX
         for _ in range(BATCH_MAX):
             command = words = None
             try:
@@ -286,7 +295,7 @@ class RedisSession:
                 self._add(command, words)
             except (Failure, DynamoError) as error:
                 self._refuse(command, words, error)
-            if not self._parser.has_input or client.is_closing or client.work_counter.is_pause_due:
+            if not self._parser.has_input or client.is_closing or work_counter.steps >= steps_max:
                 return
 
     def _add(self, command: Command, words: Words) -> None:

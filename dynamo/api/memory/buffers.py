@@ -8,7 +8,8 @@ Reading bodies faster than they can be stored would only fill the memory. Once a
 usually a bucket, holds its *share*, its uploads are read one at a time, and not at all while enough
 of them are queued for work. A slow client loses its turn, and continues outside the share.
 
-A client that has stopped sending or reading is disconnected, but only if others need its memory.
+A client that has stopped sending or reading is disconnected, but only if others cannot
+continue without its memory, even after all active requests have finished.
 Time is counted in ticks while requests wait, so a pause of this node is not blamed on its clients.
 """
 
@@ -16,6 +17,7 @@ import asyncio
 from collections import Counter
 from collections.abc import Callable, Hashable
 from functools import partial
+from math import inf
 from typing import Final, Protocol
 
 from msgspec import Struct
@@ -25,6 +27,7 @@ from dynamo.errors import Overloaded
 
 TICK_S: Final = 0.1
 STALLED_TICKS: Final = 30
+STALLED_READER_TICKS: Final = 50
 _SLOW_TICKS: Final = 3
 _BUSY_LAG_S: Final = 0.01
 _SHARES: Final = 6
@@ -49,6 +52,7 @@ class _Waiter(Struct, eq=False):
     reservation: "Reservation"
     group: Hashable
     is_output: bool
+    others_bytes_max: int  # it fits once the other reservations hold no more than this
     try_reserve: Callable[[], bool]
     granted: asyncio.Event
 
@@ -89,6 +93,11 @@ class ClientBuffers:
         error = Overloaded(f"{subject} exceed the memory limit of {self.bytes_max} bytes")
         error.definite = definite
         return error
+
+    def other_input_bytes_max(self, final_bytes: int) -> int:
+        """How much other input there may be while an upload of this size advances."""
+        # A page of a restore can exceed the whole limit, but must not need an idle node.
+        return max(self.bytes_max - final_bytes, self.bytes_max // 4)
 
     def has_turn(self, upload: "Reservation") -> bool:
         """Whether the share of its group lets an upload advance."""
@@ -157,17 +166,52 @@ class ClientBuffers:
         self._schedule_tick()
         is_node_busy = asyncio.get_running_loop().time() - due_s > _BUSY_LAG_S
         waiting = {waiter.reservation for waiter in self._waiters}
-        is_input_full = any(reservation.lacks_input_memory for reservation in waiting)
-        for holder in [holder for holder in self.holders if holder not in waiting]:
+        holders = [holder for holder in self.holders if holder not in waiting]
+        for holder in holders:
             holder.record_tick(is_node_busy=is_node_busy)
-            is_needed = (is_input_full and holder.input_bytes) or (
-                self.output_waiters and holder.output_bytes
-            )
-            if is_needed and holder.stalled_ticks >= STALLED_TICKS and holder.link is not None:
+        stalled_input = {
+            holder: holder.input_bytes
+            for holder in holders
+            if holder.stalled_ticks >= STALLED_TICKS
+        }
+        self._disconnect_largest(stalled_input, self._stalled_input_bytes_max())
+        stalled_output = {
+            holder: holder.output_bytes
+            for holder in holders
+            if holder.stalled_ticks >= STALLED_READER_TICKS
+        }
+        limits = [waiter.others_bytes_max for waiter in self._waiters if waiter.is_output]
+        self._disconnect_largest(stalled_output, min(limits, default=inf))
+        self.wake_waiters()
+
+    def _stalled_input_bytes_max(self) -> float:
+        """How much input stalled clients may keep without blocking the waiting uploads.
+
+        Each of these uploads must fit eventually, and one must fit beside all the others.
+        """
+        blocked = [
+            waiter
+            for waiter in self._waiters
+            if not waiter.is_output and waiter.reservation.lacks_input_memory
+        ]
+        if not blocked:
+            return inf
+        blocked_bytes = sum(waiter.reservation.input_bytes for waiter in blocked)
+        total_bytes_max = max(
+            waiter.others_bytes_max + waiter.reservation.input_bytes for waiter in blocked
+        )
+        return min(
+            total_bytes_max - blocked_bytes, *(waiter.others_bytes_max for waiter in blocked)
+        )
+
+    def _disconnect_largest(self, stalled: dict["Reservation", int], kept_bytes_max: float) -> None:
+        kept_bytes = sum(stalled.values())
+        for holder, size_bytes in Counter(stalled).most_common():
+            if kept_bytes > kept_bytes_max and size_bytes and holder.link is not None:
+                kept_bytes -= size_bytes
                 holder.stalled_ticks = 0
                 self.disconnected_count += 1
                 holder.link.abort()
-        self.wake_waiters()
 
 
 class Reservation:
@@ -231,8 +275,7 @@ class Reservation:
                 self.group = group
             if not self.is_slow:
                 buffers.paced_uploads.setdefault(self.group, {})[self] = None
-        # A page of a restore can exceed the whole limit, but must not need an idle node.
-        others_bytes_max = max(buffers.bytes_max - final_bytes, buffers.bytes_max // 4)
+        others_bytes_max = buffers.other_input_bytes_max(final_bytes)
         self.lacks_input_memory = buffers.input_bytes - self.input_bytes > others_bytes_max
         if self.lacks_input_memory:
             self._leave_share()  # an upload that can finish must get the turn
@@ -247,8 +290,9 @@ class Reservation:
     ) -> None:
         """Wait until `try_input` succeeds, or raise `Overloaded`."""
         try_reserve = partial(self.try_input, group, size_bytes, final_bytes)
+        others_bytes_max = self._buffers.other_input_bytes_max(final_bytes)
         await self._buffers.wait(
-            _Waiter(self, group, False, try_reserve, asyncio.Event()), timeout_s
+            _Waiter(self, group, False, others_bytes_max, try_reserve, asyncio.Event()), timeout_s
         )
 
     def cancel_input_wait(self) -> None:
@@ -320,8 +364,10 @@ class Reservation:
         """Wait until the output has grown to at least `size_bytes`, or raise `Overloaded`."""
         if not self.try_output_in_turn(group, size_bytes):
             try_reserve = partial(self.try_output, size_bytes)
+            others_bytes_max = self._buffers.bytes_max - size_bytes
             await self._buffers.wait(
-                _Waiter(self, group, True, try_reserve, asyncio.Event()), timeout_s
+                _Waiter(self, group, True, others_bytes_max, try_reserve, asyncio.Event()),
+                timeout_s,
             )
 
     def resize_output(self, size_bytes: int) -> None:

@@ -99,7 +99,7 @@ class MemoryGate:
             size_bytes = sizes.expected_bytes(request.key, request.encoded)
         if not isinstance(request, WriteRequest):
             return size_bytes
-        if request.trace is not None and not request.change_bytes:  # no batch has measured it
+        if not request.change_bytes:  # no batch has measured it
             with suppress(OverflowError):
                 return max(size_bytes, request.steps.size_bytes(request))
         return max(size_bytes, request.change_bytes)
@@ -146,11 +146,16 @@ class MemoryGate:
         patience_s = (request.deadline_s - clock_s()) / 2
         client = request.source
         writes = isinstance(request, WriteRequest) or request.precedes_write
-        if not (writes and isinstance(client, ClientSource)):
+        if not isinstance(client, ClientSource):
             await self._reserve(request, size_bytes, patience_s)
             return
+        if not writes:
+            with client.track_memory_wait():
+                await self._reserve(request, size_bytes, patience_s)
+            return
         wait = RequestWait(client, self._freezes, clock_s)
-        await self._reserve(request, size_bytes, patience_s if wait.may_begin else 0.0)
+        with client.track_memory_wait():
+            await self._reserve(request, size_bytes, patience_s if wait.may_begin else 0.0)
         if error := await wait.check_from_task():
             raise error
         if client.check_write is not None:

@@ -5,7 +5,7 @@ from collections.abc import Hashable
 from io import BytesIO
 from math import inf
 
-from dynamo.api.client_source import current_client, current_reservation
+from dynamo.api.client_source import current_client, current_reservation, track_current_memory_wait
 from dynamo.api.fairness.waits import DisconnectWatch
 from dynamo.api.memory.budget import LARGE_BYTES, MemoryBudget
 from dynamo.errors import Overloaded
@@ -19,7 +19,12 @@ BODY_S_MAX = 120.0
 It may wait as long again for memory.
 """
 
-_UNNOTICED_DELAY_S = 0.25
+_HALF_CLOSED_DELAY_S_MAX = 1.0
+"""How long an upload may have waited if it is unknown whether its client closed or half-closed.
+
+The end of the input can be stuck behind the unread body. Any request is served for this long after
+the end of its input.
+"""
 
 _PARTIAL = text_reply(400, "Content-Range is not supported: send the whole value in one request\n")
 """The reply to a partial upload (`curl -C`).
@@ -46,7 +51,7 @@ class BodyReader:
         return body if len(body) <= self._body_bytes_max else self._too_large(len(body))
 
     async def read(
-        self, request: HttpRequest, *, within_s: float = inf, group: Hashable = None
+        self, request: HttpRequest, *, within_s: float = inf, group: Hashable | None = None
     ) -> bytes | HttpReply:
         """The whole body, or the answer to a body that is partial, too large, slow or broken.
 
@@ -110,11 +115,14 @@ class BodyReader:
                 reservation = reservation or current_reservation(self._buffers)
                 if not reservation.try_input(group, size, final_bytes):
                     paused_s = clock_s()
-                    if watch is None and (client := current_client()):
+                    if client := current_client():
                         watch = DisconnectWatch(client, clock_s)
                     client_left_s = (timeout.when() or latest_s) - clock_s()
                     timeout.reschedule(None)  # this delay is not the client's fault
-                    await reservation.wait_for_input(group, size, final_bytes, latest_s - clock_s())
+                    with track_current_memory_wait():
+                        await reservation.wait_for_input(
+                            group, size, final_bytes, latest_s - clock_s()
+                        )
                     timeout.reschedule(min(clock_s() + client_left_s, latest_s))
                     waited_s += clock_s() - paused_s
             body.write(piece)
@@ -137,7 +145,11 @@ def _check_delayed_upload(waited_s: float) -> None:
     if client is None or client.check_write is None:
         return
     client.check_write()
-    if waited_s > _UNNOTICED_DELAY_S and client.descriptor >= 0 and has_hung_up(client.descriptor):
+    if (
+        waited_s > _HALF_CLOSED_DELAY_S_MAX
+        and client.descriptor >= 0
+        and has_hung_up(client.descriptor)
+    ):
         raise Overloaded(
             "the client closed its connection while the upload was waiting for memory;"
             " send it again, and keep the connection open until the response arrives"

@@ -7,14 +7,14 @@ is discarded and built again later, because a request must not hold the memory t
 from collections.abc import Awaitable, Callable
 
 from dynamo.api.api import Api
-from dynamo.api.client_source import current_reservation
+from dynamo.api.client_source import current_reservation, track_current_memory_wait
 from dynamo.http.failures import WRITING
 from dynamo.http.flow.compression import Compressor
 from dynamo.http.reply import HttpReply, StreamedReply
 from dynamo.http.request import HttpRequest
 
-WAIT_S_MAX = 5.0
-"""How long a discarded response may wait for memory."""
+WAIT_S_MAX = 7.0
+"""How long a discarded response may wait for memory: longer than a stalled reader can keep it."""
 
 AnyReply = HttpReply | StreamedReply
 
@@ -44,7 +44,8 @@ class LargeResponses:
             reservation.resize_output(0)
             if request.method in WRITING:
                 raise buffers.overload_error(definite=False)
-            await reservation.wait_for_output(reservation.group, size, WAIT_S_MAX)
+            with track_current_memory_wait():
+                await reservation.wait_for_output(reservation.group, size, WAIT_S_MAX)
             reply = await self._handle(request)
             if not reservation.try_output(_size_of(reply)):
                 raise buffers.overload_error()

@@ -128,6 +128,8 @@ class DatatypeHandlers:
         body = self._bodies.read_if_complete(request) or await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
+        if request.waited_s:
+            parameters = replace(parameters, waited_s=request.waited_s)
         precision = self._bucket_property(target, "hll_precision")
         update = parse_update(body, kind, precision if type(precision) is int else HLL_PRECISION)
         made = target
@@ -170,6 +172,8 @@ class DatatypeHandlers:
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
+        if request.waited_s:
+            parameters = replace(parameters, waited_s=request.waited_s)
         amount = body.strip().decode("latin-1")
         if not WHOLE_NUMBER.fullmatch(amount) or int(amount) not in NUMBERS:
             return _NO_AMOUNT
@@ -244,8 +248,9 @@ class DatatypeHandlers:
 
     def _timeout_s(self, parameters: ObjectParameters) -> float:
         """The timeout. For data types, unlike objects, Riak treats 0 as "use the default"."""
-        usual_s = self._api.config.request_timeout_s
-        return parameters.request_timeout_s(usual_s) if parameters.timeout_ms else usual_s
+        if parameters.timeout_ms == 0:
+            parameters = replace(parameters, timeout_ms=None)
+        return parameters.request_timeout_s(self._api.config.request_timeout_s)
 
 
 def _kind_in(target: PathNames, datatype: object) -> Kind | HttpReply:

@@ -280,7 +280,9 @@ class ObjectWriteHandlers:
         """
         group = group_of(Key(target.bucket_type, target.bucket, target.key))
         if parameters.timeout_ms is None:
-            return await self._bodies.read(request, group=group), timeout_s
+            body = await self._bodies.read(request, group=group)
+            queued_after_upload_s = request.waited_s - parameters.waited_s
+            return body, max(timeout_s - queued_after_upload_s, 0.0)
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + timeout_s
         body = await self._bodies.read(request, within_s=timeout_s, group=group)

@@ -154,6 +154,8 @@ class ImportExportHandlers:
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
             raise BadRequest(f"invalid edit operation: {error!s:.200}") from error
         update = Update((operation,))
+        if request.waited_s:
+            timeout_s = self._time_left_s(request, parameters)
         [result] = await self._api.datatypes.update(key, update, parameters.options, timeout_s)
         if result.refusal is not None:
             raise BadRequest(result.reason)
@@ -171,7 +173,11 @@ class ImportExportHandlers:
             raise BadRequest(
                 "not a Redis database: expected bucket type redis and a bucket from 0 to 15"
             )
-        return parameters, parameters.request_timeout_s(self._api.config.request_timeout_s)
+        return parameters, self._time_left_s(request, parameters)
+
+    def _time_left_s(self, request: HttpRequest, parameters: ObjectParameters) -> float:
+        parameters = msgspec.structs.replace(parameters, waited_s=request.waited_s)
+        return parameters.request_timeout_s(self._api.config.request_timeout_s)
 
     def _is_database(self, target: PathNames) -> bool:
         try:

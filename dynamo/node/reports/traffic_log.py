@@ -5,7 +5,8 @@ Request rates come from a sample. Large values, siblings and failures are rare, 
 
 import logging
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Final, NamedTuple, TypeVar
 from zlib import crc32
 
@@ -33,6 +34,7 @@ from dynamo.core.reports.traffic_rankings import (
     most_listings,
 )
 from dynamo.core.reports.traffic_workloads import ThrottledWorkload, most_throttled
+from dynamo.errors import Overloaded
 from dynamo.node.reports.traffic_window import (
     FAILURE_CODES_MAX,
     FailureTally,
@@ -86,6 +88,7 @@ class TrafficLog:
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self.read_queue_lengths: Callable[[], dict[WorkloadKey, int]] = dict
+        self._memory_waiters = Counter[WorkloadKey]()
         self._clock_s = clock_s
         self._previous = TrafficWindow(clock_s())
         self._current = TrafficWindow(clock_s())
@@ -129,6 +132,25 @@ class TrafficLog:
         tally = self._window_at(self._clock_s()).workloads[workload]
         tally.delayed += 1
         tally.waited_s += delay_s
+
+    @contextmanager
+    def track_memory_wait(self, workload: WorkloadKey, *, is_first: bool) -> Iterator[None]:
+        """Report a wait for memory. A request counts as delayed only for its first one."""
+        began_s = self._clock_s()
+        self._memory_waiters[workload] += 1
+        try:
+            yield
+        except Overloaded:
+            self.record_rejection(workload)
+            raise
+        finally:
+            self._memory_waiters[workload] -= 1
+            if not self._memory_waiters[workload]:
+                del self._memory_waiters[workload]
+            tally = self._window_at(self._clock_s()).workloads[workload]
+            tally.waited_s += self._clock_s() - began_s
+            if is_first:
+                tally.delayed += 1
 
     def record_failure(self, protocol: ClientProtocol, code: str, client: ClientName) -> None:
         """Count an error response, and log the first one with its code in each window."""
@@ -215,7 +237,9 @@ class TrafficLog:
                 for (protocol, code), tally in window.failures.items()
             ),
             listings=_listings(windows),
-            workloads=_workloads(windows, self.read_queue_lengths()),
+            workloads=_workloads(
+                windows, Counter(self.read_queue_lengths()) + self._memory_waiters
+            ),
             notable=[
                 NodeNotableRequest(
                     age_ms=round(1000 * (now_s - kept.at_s)),

@@ -127,7 +127,7 @@ def test_queue_of_uploads_does_not_starve_another_bucket(size_mb, took_s_max):
 
 @pytest.mark.parametrize(
     ("steps", "count", "stalls_at_mb", "took_s_max"),
-    [(Client.upload, 100, 1, 2), (Client.upload, 4, 49, 4), (Client.download, 4, 1, 4)],
+    [(Client.upload, 100, 1, 2), (Client.upload, 4, 49, 4), (Client.download, 4, 1, 6)],
 )
 def test_stalled_clients_do_not_block_their_bucket(steps, count, stalls_at_mb, took_s_max):
     async def scenario(budget):
@@ -138,6 +138,26 @@ def test_stalled_clients_do_not_block_their_bucket(steps, count, stalls_at_mb, t
         assert not any(task.done() for task in stalled), "nobody needs their memory yet"
         async with asyncio.timeout(took_s_max):
             await Client(budget, "b", 20).start(steps)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("steps", [Client.upload, Client.download])
+def test_stalled_client_stays_connected_while_others_make_progress(steps):
+    async def scenario(budget):
+        stalled = Client(budget, "b", 10, stalls_at_mb=5).start(steps)
+        job = [Client(budget, "job", 50, pause_s=0.2).start(steps) for _ in range(12)]
+        await asyncio.gather(*job)
+        assert not stalled.done()
+
+    run(scenario)
+
+
+def test_readers_that_hold_all_memory_may_pause_for_almost_five_seconds():
+    async def scenario(budget):
+        readers = [Client(budget, "b", 50, pause_s=4.8) for _ in range(5)]
+        await asyncio.gather(*(reader.start(Client.download) for reader in readers))
+        assert budget.buffers.disconnected_count == 0
 
     run(scenario)
 

@@ -10,6 +10,7 @@ import pytest
 
 from dynamo.api.api import Api
 from dynamo.api.fairness.workloads import LARGE, MULTI_KEY, SMALL
+from dynamo.api.memory.buffers import Reservation
 from dynamo.http.server.server import HttpServer
 from dynamo.node.requests.key_request import WriteRequest
 from dynamo.resp.server import RespServer
@@ -162,6 +163,25 @@ async def test_wait_counts_towards_the_timeout(body):
         assert (await node.client.hear()).headers["x-dynamo-definite"] == "true"
 
 
+@pytest.mark.parametrize(("query", "wait_s"), [("?timeout=500", 1), ("", 61)])
+@pytest.mark.parametrize("is_body_late", [False, True])
+@pytest.mark.parametrize("path", [KEY, "/buckets/job/counters/k"])
+async def test_wait_counts_towards_any_timeout(path, is_body_late, query, wait_s):
+    head = (
+        f"POST {path}{query} HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\nContent-Length: 1\r\n\r\n"
+    )
+    async with crowded() as node:
+        properties = b'{"props": {"allow_mult": true}}'
+        await node.client.put("/buckets/job/props", properties, Content_Type="application/json")
+        node.client.writer.write(head.encode())
+        if is_body_late:
+            await asyncio.sleep(0.01)
+        await node.queue(b"1")
+        await asyncio.sleep(wait_s)
+        node.free_seats()
+        assert (await node.client.hear()).status == 503
+
+
 @each_write
 async def test_request_starts_after_half_of_its_timeout(write):
     request, success, _ = WRITES[write]
@@ -282,3 +302,57 @@ async def test_keys_that_were_held_back_are_not_written_after_the_deadline():
         results = json.loads((await node.client.hear()).body)["results"]
     assert len(node.writes.keys) == 4
     assert {(result["status"], result["definite"]) for result in results[4:]} == {(503, True)}
+
+
+@asynccontextmanager
+async def waiting_for_memory(node, request, stage="input"):
+    """Send a request, and withhold the memory for one of its stages until the block ends."""
+    node.free_seats()
+    memory = node.api.memory
+    others = Reservation(memory.buffers)
+    lease = memory.work.charge("others", 2**30)
+    if stage == "input":
+        assert others.try_input("others", 2**30, 2**30)
+    node.client.writer.write(request)
+    await until(lambda: memory.waiting_count)
+    yield
+    others.release()
+    memory.work.release(lease)
+
+
+@pytest.mark.parametrize("write", ["http upload", "redis upload"])
+async def test_half_closed_upload_is_served_after_short_wait_for_memory(write):
+    request, success, _ = WRITES[write]
+    async with crowded(write) as node:
+        async with waiting_for_memory(node, request):
+            node.client.writer.write_eof()
+            await asyncio.sleep(0.8)
+        assert success in await node.client.reader.read(1000)
+
+
+@pytest.mark.parametrize("write", ["http upload", "redis upload"])
+async def test_upload_that_was_abandoned_while_waiting_for_memory_never_starts(write):
+    async with crowded(write) as node:
+        async with waiting_for_memory(node, WRITES[write][0]):
+            await asyncio.sleep(1)
+            node.client.writer.close()
+            await asyncio.sleep(20)
+        await until(lambda: not node.http.connections.open)
+    assert not node.writes.keys
+
+
+@pytest.mark.parametrize("stage", ["input", "work"])
+@pytest.mark.parametrize(("write", "bucket"), [("http upload", "job"), ("redis upload", "0")])
+async def test_waits_for_memory_are_reported(write, bucket, stage):
+    request, success, _ = WRITES[write]
+    async with crowded(write) as node, connected(node.http) as operator:
+
+        async def reported():
+            [row] = json.loads((await operator.get("/admin/traffic")).body)["workloads"]
+            return row["kind"], row["bucket"], row["waiting"], row["delayed"]
+
+        async with waiting_for_memory(node, request, stage):
+            assert (await reported())[:3] == ("large", bucket, 1)
+        assert success in await node.client.reader.read(1000)
+        await asyncio.sleep(5)  # the report is cached
+        assert await reported() == ("large", bucket, 0, 1)
