@@ -220,7 +220,10 @@ class _Planner:
         added = [
             bucket for bucket in restored if bucket.bucket_type in types and bucket not in self.here
         ]
-        if self.registry.custom_bucket_count() + len(added) <= _CUSTOM_BUCKETS_MAX:
+        has_room = self.registry.custom_bucket_count() + len(added) <= _CUSTOM_BUCKETS_MAX
+        needs_room = any(_type_of(bucket) == name and bucket not in self.dumped for bucket in added)
+        exemptions = protections.keys() & self.dumped[name].keys()
+        if has_room or (exemptions and not needs_room):
             self.plan.per_bucket[name.bucket_type] = {**defaults, **protections}
             return
         reason = f"more than {_CUSTOM_BUCKETS_MAX} buckets would have custom properties"
@@ -228,7 +231,7 @@ class _Planner:
             f"warning: the defaults of {describe_bucket(name)} were not set on each of its buckets"
             f" either, because {reason}"
         )
-        for setting in sorted(protections.keys() & self.dumped[name].keys()):
+        for setting in sorted(exemptions):
             self.plan.conflicts.append(
                 f"{describe_bucket(name)} sets {setting} here, and the dumped buckets cannot keep"
                 f" their exemption from it because {reason}"

@@ -63,9 +63,13 @@ def choose_property_action(
 def missing_protections(
     dumped: Mapping[str, object], current: Mapping[str, object]
 ) -> dict[str, object]:
-    """The properties that stop a bucket from removing keys that the dumped bucket would keep."""
+    """The properties that stop a bucket from removing keys that the dumped bucket would keep.
+
+    Eviction can remove the restored keys themselves. A default TTL applies only to later writes, so
+    it is lifted only if the dump explicitly sets `ttl_s` to 0.
+    """
     protections: dict[str, object] = {}
-    if lifetime_of(current).ttl_s and not lifetime_of(dumped).ttl_s:
+    if lifetime_of(current).ttl_s and dumped.get("ttl_s") == 0:
         protections["ttl_s"] = 0
     if _EVICTION_SEVERITY[eviction_of(current)] > _EVICTION_SEVERITY[eviction_of(dumped)]:
         protections["eviction"] = eviction_of(dumped).value

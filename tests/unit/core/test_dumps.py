@@ -468,8 +468,23 @@ def test_enabling_siblings_warns_the_writers_of_an_occupied_bucket(occupied):
     assert any("context" in note for note in plan.notes) == bool(occupied)
 
 
-def test_occupied_bucket_keeps_a_ttl_that_the_dump_does_not_mention():
+@pytest.mark.parametrize("occupied", [set(), {DEFAULT_TYPE, BUCKET}])
+def test_bucket_keeps_a_default_ttl_that_the_dump_does_not_mention(occupied):
     target = with_defaults({"ttl_s": 9})
+    plan = planned(registry_of(), target, occupied=occupied, with_keys=[BUCKET])
+    assert (plan.missing, plan.conflicts) == ({}, [])
+    assert any("ttl_s 9" in note for note in plan.notes)
+
+
+def test_exemption_that_customizes_no_additional_bucket_ignores_the_limit(monkeypatch):
+    monkeypatch.setattr(PropertyRegistry, "custom_bucket_count", lambda _self: 3000)
+    source = with_defaults({"ttl_s": 0}, b={"w": 3})
+    plan = planned(source, with_defaults({"ttl_s": 9}), with_keys=[BUCKET])
+    assert (plan.missing, plan.conflicts) == ({BUCKET: {"w": 3, "ttl_s": 0}}, [])
+
+
+def test_occupied_bucket_keeps_eviction_that_the_dump_does_not_mention():
+    target = with_defaults({"eviction": "allkeys-random"})
     plan = planned(registry_of(), target, occupied={DEFAULT_TYPE, BUCKET}, with_keys=[BUCKET])
     assert (plan.missing, plan.conflicts) == ({}, [])
     assert any("--apply-properties" in note for note in plan.notes)

@@ -209,7 +209,7 @@ def test_restored_keys_keep_their_exemptions(offset):
             dumped = case.source.properties_of(name)
             after = registry.properties_of(name)
             exposed = set()
-            if after.default_lifetime.ttl_s and not dumped.default_lifetime.ttl_s:
+            if after.default_lifetime.ttl_s and dumped.everything.get("ttl_s") == 0:
                 exposed.add("ttl_s")
             if EVICTIONS.index(after.eviction) > EVICTIONS.index(dumped.eviction):
                 exposed.add("eviction")
