@@ -17,8 +17,10 @@ groups, and only in a bucket that keeps siblings.
 import asyncio
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import Future
 from contextlib import AbstractContextManager, suppress
+from contextvars import copy_context
 from dataclasses import dataclass, replace
 from typing import Final, Protocol, TypeVar
 
@@ -100,6 +102,7 @@ class UpdateGroup:
         write: Write,
         connections: Connections,
         lock: AbstractContextManager[object],
+        on_sealed: Callable[[float], None],
     ) -> None:
         """Start a group with its first member's `value`. `lock` is the queue's reentrant lock."""
         self.value = value
@@ -109,6 +112,7 @@ class UpdateGroup:
         self._write = write
         self._connections = connections
         self._lock = lock
+        self._on_sealed = on_sealed
         self._invited = 1
         self._joined = 1
         self._departed = 0
@@ -153,11 +157,15 @@ class UpdateGroup:
             if self.is_sealed:
                 return
             self._sealed_at_s = time.monotonic()
+            self._on_sealed(self._sealed_at_s)
         if isinstance(self._connections, BlockingConnections):
             commit = self._commit()
             try:
                 threading.Thread(
-                    target=run_blocking, args=(commit,), name="dynamo-update", daemon=True
+                    target=copy_context().run,
+                    args=(run_blocking, commit),
+                    name="dynamo-update",
+                    daemon=True,
                 ).start()
             except RuntimeError:  # no thread is available, as in an `atexit` function
                 run_blocking(commit)

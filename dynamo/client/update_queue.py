@@ -74,6 +74,7 @@ class _KeyQueue:
         holder: the update that was admitted last. When it ends, it admits the next one.
         waiting: the waiting updates in order, each with the future that wakes it.
         stalled_checks: the number of checks since an attempt last completed.
+        was_stall_postponed: whether a group has restarted that count since then.
         arrivals: the number of updates that have joined the queue.
         arrivals_before_read: how many had joined when the holder's read began, and may share it.
     """
@@ -82,13 +83,23 @@ class _KeyQueue:
     checked_at_s: float
     waiting: "OrderedDict[UpdateTurn, Future[None]]" = field(default_factory=OrderedDict)
     stalled_checks: int = 0
+    was_stall_postponed: bool = False
     arrivals: int = 0
     arrivals_before_read: int = 0
 
-    @property
-    def is_about_to_stall(self) -> bool:
-        """Whether the next check admits a reader, which would miss a group's unwritten changes."""
-        return self.stalled_checks + 1 >= _STALLED_CHECKS_MAX
+    def reserve_time_for_group(self, now_s: float) -> bool:
+        """Keep the next check from admitting a reader that would miss a group's unwritten changes.
+
+        Returns False if it cannot. A stall is postponed only once, so that updates still fail
+        concurrently if reads succeed but writes time out.
+        """
+        if self.stalled_checks + 1 < _STALLED_CHECKS_MAX:
+            return True
+        if self.was_stall_postponed:
+            return False
+        self.record_progress(now_s)
+        self.was_stall_postponed = True
+        return True
 
     def admit(self, count: int) -> None:
         while count and self.waiting:
@@ -99,6 +110,13 @@ class _KeyQueue:
     def record_progress(self, now_s: float) -> None:
         self.checked_at_s = now_s
         self.stalled_checks = 0
+        self.was_stall_postponed = False
+
+    def record_sealed_group(self, now_s: float) -> None:
+        """Do not count the time that a group waited for its members against its write."""
+        if self.stalled_checks < _STALLED_CHECKS_MAX:
+            self.checked_at_s = now_s
+            self.stalled_checks = 0
 
     def check_progress(self, now_s: float) -> None:
         if now_s - self.checked_at_s < _CHECK_INTERVAL_S - _WAIT_S_MIN:  # timers can fire early
@@ -288,9 +306,15 @@ class UpdateTurn:
     def _start_group(self, read: SharedRead, value: Value, write: Write) -> bool:
         """Start a group with this update's value, if the next update can join it."""
         with self._held_queue() as queue:
-            if queue and not queue.is_about_to_stall and self._successor(read, queue):
+            if (
+                queue
+                and self._successor(read, queue)
+                and queue.reserve_time_for_group(time.monotonic())
+            ):
                 lock = self._queues.of_this_process().lock
-                self.group = UpdateGroup(read, value, write, self._connections, lock)
+                self.group = UpdateGroup(
+                    read, value, write, self._connections, lock, queue.record_sealed_group
+                )
         return self.group is not None
 
     async def _wait_for_group(self, *, is_first: bool) -> WriteResult | ConditionFailed:

@@ -254,3 +254,59 @@ def test_updates_match_the_model(offset, callers):
     if history.enabled.isdisjoint(RACES):
         check_unsent_changes_are_not_overtaken(history)
         check_updates_are_sequential(history)
+
+
+def run_increments(count, before_request):
+    """Returns the result or error of each of `count` simultaneous updates, and the elapsed time."""
+    send = Transport.exchange
+
+    async def exchange(transport, request, timeout_s):
+        if request.path.endswith("/keys/k"):
+            await before_request(request)
+        return await send(transport, request, timeout_s)
+
+    async def scenario(world):
+        serve_clients(world)
+        await world.start_all()
+        with application(world), pytest.MonkeyPatch.context() as patch:
+            patch.setattr(Transport, "exchange", exchange)
+            async with Client(url("n1")) as client:
+                await client.ensure_bucket_type("t", {"allow_mult": True})
+                bucket = client.bucket("b", bucket_type="t", codec=JSON, resolve=max)
+                began_at_s = time.monotonic()
+                calls = [
+                    bucket.update("k", lambda total: (total or 0) + 1, retry_s=10)
+                    for _ in range(count)
+                ]
+                results = await asyncio.gather(*calls, return_exceptions=True)
+                return results, time.monotonic() - began_at_s
+
+    options = WorldOptions(nodes=3, partitions=8, weather=LatencyProfile(spike_s=0.002))
+    return in_world(1, options, scenario)
+
+
+def test_updates_still_form_groups_if_reads_almost_stall_the_queue():
+    async def delay_reads(request):
+        if request.is_read:
+            await asyncio.sleep(0.8)
+
+    results, elapsed_s = run_increments(40, delay_reads)
+    assert results == [*range(1, 41)]
+    assert elapsed_s < 6
+
+
+def test_write_of_a_group_has_a_full_second_before_the_queue_stalls():
+    delays_s = iter([0, 0, 0.6, 0.8])  # the first update runs alone
+    results, _ = run_increments(40, lambda _request: asyncio.sleep(next(delays_s, 0)))
+    assert results == [*range(1, 41)]
+
+
+def test_updates_fail_concurrently_if_only_writes_time_out():
+    async def lose_writes(request):
+        if not request.is_read:
+            await asyncio.sleep(5)
+            raise Lost("injected", definite=False)
+
+    results, elapsed_s = run_increments(150, lose_writes)
+    assert {*map(type, results)} == {Lost}
+    assert elapsed_s < 11

@@ -8,6 +8,7 @@ import pickle
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
+from contextvars import ContextVar
 from types import SimpleNamespace
 
 import pytest
@@ -204,6 +205,25 @@ async def test_nested_update_sees_the_groups_changes(store, monkeypatch):
         use_virtual_threads(patch, LoopConnections(pytest.fail))
         await asyncio.gather(*(in_thread(bucket.update, "k", change) for change in changes))
     assert store.writes == [2, 3]
+
+
+async def test_writer_thread_inherits_the_context_variables_of_a_member(store, monkeypatch):
+    def update(change):
+        trace.set("checkout")
+        bucket.update("k", change)
+
+    async def pause():
+        block_on(asyncio.sleep(0))
+
+    trace = ContextVar("trace", default=None)
+    traces = []
+    store.pause = pause
+    store.before_write = lambda _count: traces.append(trace.get())
+    bucket = counters(SyncClient())
+    with monkeypatch.context() as patch:
+        use_virtual_threads(patch, LoopConnections(pytest.fail))
+        await asyncio.gather(*(in_thread(update, change) for change in [skip, increment, skip]))
+    assert traces == ["checkout"]
 
 
 @pytest.mark.parametrize("can_start_writer", [True, False])
