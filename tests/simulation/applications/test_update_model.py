@@ -288,7 +288,7 @@ def run_increments(count, before_request):
 def test_updates_still_form_groups_if_reads_almost_stall_the_queue():
     async def delay_reads(request):
         if request.is_read:
-            await asyncio.sleep(0.8)
+            await asyncio.sleep(0.95)
 
     results, elapsed_s = run_increments(40, delay_reads)
     assert results == [*range(1, 41)]
@@ -299,6 +299,12 @@ def test_write_of_a_group_has_a_full_second_before_the_queue_stalls():
     delays_s = iter([0, 0, 0.6, 0.8])  # the first update runs alone
     results, _ = run_increments(40, lambda _request: asyncio.sleep(next(delays_s, 0)))
     assert results == [*range(1, 41)]
+
+
+def test_group_that_passes_a_blocked_update_is_not_overtaken():
+    delays_s = iter([5, 0, 0.6])
+    results, _ = run_increments(40, lambda _request: asyncio.sleep(next(delays_s, 0)))
+    assert results == [40, *range(1, 40)]
 
 
 def test_updates_fail_concurrently_if_only_writes_time_out():

@@ -154,6 +154,26 @@ async def test_cancelled_member_loses_no_other_update(store, cancelled):
     assert store.writes[-1] == max(counts)
 
 
+@pytest.mark.parametrize(("grace_s", "writes_on_return"), [(0, []), (60, [16])])
+async def test_cancelled_member_waits_for_the_grace_period_and_keeps_its_turn(
+    store, monkeypatch, grace_s, writes_on_return
+):
+    async def long_pause():
+        for _ in range(50):
+            await asyncio.sleep(0)
+
+    def cancel_last_member(_count):
+        store.pause = long_pause
+        tasks[16].cancel()
+
+    monkeypatch.setattr(update_groups, "_SEND_GRACE_S", grace_s)
+    store.before_write = cancel_last_member
+    tasks = start([skip] + [increment] * 17)
+    await asyncio.wait([tasks[16]])
+    assert store.writes == writes_on_return
+    assert (await finish(tasks))[-1] == 17
+
+
 async def test_abandoned_write_is_not_definite_and_is_not_sent_again(store):
     store.before_write = lambda _count: asyncio.current_task().cancel()
     results = await finish(start([skip, increment, increment]))
