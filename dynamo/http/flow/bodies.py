@@ -106,6 +106,8 @@ class BodyReader:
         size = 0
         reservation = None
         waited_s = 0.0
+        resumed_s = 0.0
+        client = current_client()
         watch = None
         while piece := await request.content.readany():
             size += len(piece)
@@ -115,7 +117,7 @@ class BodyReader:
                 reservation = reservation or current_reservation(self._buffers)
                 if not reservation.try_input(group, size, final_bytes):
                     paused_s = clock_s()
-                    if client := current_client():
+                    if client is not None:
                         watch = DisconnectWatch(client, clock_s)
                     client_left_s = (timeout.when() or latest_s) - clock_s()
                     timeout.reschedule(None)  # this delay is not the client's fault
@@ -124,12 +126,15 @@ class BodyReader:
                             group, size, final_bytes, latest_s - clock_s()
                         )
                     timeout.reschedule(min(clock_s() + client_left_s, latest_s))
-                    waited_s += clock_s() - paused_s
+                    resumed_s = clock_s()
+                    waited_s += resumed_s - paused_s
             body.write(piece)
         if reservation is not None:
             reservation.end_input()
         if waited_s:
             _check_delayed_upload(waited_s)
+        if client is not None and client.uploaded_s >= resumed_s:
+            watch = None  # the end of input was behind the body, so its time shows only our own lag
         if watch is not None and (error := watch.disconnect_error()):
             raise error
         return body.getvalue()

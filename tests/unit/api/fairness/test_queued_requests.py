@@ -11,6 +11,7 @@ import pytest
 from dynamo.api.api import Api
 from dynamo.api.fairness.workloads import LARGE, MULTI_KEY, SMALL
 from dynamo.api.memory.buffers import Reservation
+from dynamo.http.server.body import ArrivingBody
 from dynamo.http.server.server import HttpServer
 from dynamo.node.requests.key_request import WriteRequest
 from dynamo.resp.server import RespServer
@@ -339,6 +340,24 @@ async def test_upload_that_was_abandoned_while_waiting_for_memory_never_starts(w
             await asyncio.sleep(20)
         await until(lambda: not node.http.connections.open)
     assert not node.writes.keys
+
+
+async def test_lag_after_upload_does_not_turn_half_close_into_disconnect(monkeypatch):
+    read = ArrivingBody.readany
+
+    async def read_with_lag(body):
+        piece = await read(body)
+        if not piece:
+            await asyncio.sleep(0.05)
+            node.client.writer.write_eof()
+            await asyncio.sleep(0.01)
+        return piece
+
+    monkeypatch.setattr(ArrivingBody, "readany", read_with_lag)
+    async with crowded() as node:
+        async with waiting_for_memory(node, put(4 * VALUE)):
+            await asyncio.sleep(0.1)
+        assert (await node.client.hear()).status == 204
 
 
 @pytest.mark.parametrize("stage", ["input", "work"])
