@@ -126,6 +126,7 @@ class HttpAdmission:
             user = "" if client.credentials is None else client.verified_user()
             name = (kind, target.bucket_type, target.bucket, user)
         if self._limits.in_flight >= self._limits.limit and self._scheduler.must_reject(name):
+            name = self._scheduler.tracked_name(name)
             self.count_rejection(method, name)
             return self.rejection_reply(method, name)
         self._requests += 1

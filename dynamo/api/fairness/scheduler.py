@@ -166,10 +166,15 @@ class FairScheduler:
         """
         return ticket.is_write and self._small_requests > ticket.small_requests_before + 1
 
+    def tracked_name(self, name: WorkloadName) -> WorkloadName:
+        """The workload under which a request counts, which is a shared one if the table is full."""
+        if len(self.workloads) < WORKLOADS_MAX or name in self.workloads:
+            return name
+        return name[0], b"", b"", ""
+
     def _add_workload(self, name: WorkloadName) -> Workload:
+        name = self.tracked_name(name)
         kind = name[0]
-        if len(self.workloads) >= WORKLOADS_MAX:
-            name = (kind, b"", b"", "")
         if name not in self.workloads:
             self.workloads[name] = Workload(
                 name, kind, _smallest_window(kind), last_beat=self._beat

@@ -91,4 +91,6 @@ class OverloadReplies:
             client.credentials = credentials_in({"Authorization": login[1].decode()})
             user = client.verified_user()
             client.credentials = None
-        return SMALL, path[1] or DEFAULT_BUCKET_TYPE, path[2], user
+        name = (SMALL, path[1] or DEFAULT_BUCKET_TYPE, path[2], user)
+        # Otherwise, an overload that is spread over many buckets would defeat the cache of replies.
+        return self._dispatcher.gate.scheduler.tracked_name(name)
