@@ -78,6 +78,9 @@ class RedisSocket(asyncio.Transport):
             if not awaited.done():
                 awaited.set_result(Error("ERR outcome unknown: closed"))
 
+    def is_reading(self):
+        return True
+
     def is_closing(self):
         return self._is_closed
 

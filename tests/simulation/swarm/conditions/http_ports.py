@@ -111,6 +111,9 @@ class _ClientSocket(asyncio.Transport):
 
     resume_reading = pause_reading
 
+    def is_reading(self):
+        return True
+
     def is_closing(self):
         return False
 
