@@ -160,14 +160,15 @@ class OperationRunner:
     ) -> Ticket:
         """Admit steps as one request to the bucket of the first, or raise `Overloaded`."""
         key = steps[0][0]
-        is_write = any(_may_change(operations) for _, operations in steps)
+        is_write = _may_change([operation for _, operations in steps for operation in operations])
         size_bytes = input_bytes or 0
         if not is_write:
             size_bytes += len(steps) * self._objects.expected_size_bytes(key)
         kind = SMALL if len(steps) == 1 else MULTI_KEY
         if size_bytes >= len(steps) * LARGE_BYTES:
             kind = LARGE
-        name = (kind, key.bucket_type, key.bucket, client.verified_user() if client else "")
+        user = "" if client is None or client.credentials is None else client.verified_user()
+        name = (kind, key.bucket_type, key.bucket, user)
         self._gate.require_room(name)
         may_queue = kind is not MULTI_KEY and client is not None and input_bytes is not None
         seats = 1 + size_bytes // SEAT_BYTES if may_queue else 0
