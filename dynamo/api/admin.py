@@ -20,6 +20,7 @@ from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.reports.divergence import ComparisonCounts, count_compared_partitions
+from dynamo.core.reports.dots import ActorNames
 from dynamo.core.reports.gossip import GossipReport
 from dynamo.core.reports.key_clocks import KeyClocks, siblings_and_clock_of
 from dynamo.core.reports.key_copies import KeyCopies
@@ -258,6 +259,12 @@ class AdminReports:
             self._view.generations.encode_key(key), properties
         )
         return replace(copies, context=self._bind_context(key, copies.context))
+
+    def named_clock(self, view: ObjectView) -> dict[str, int]:
+        """An object's vector clock, with readable names instead of actor ids."""
+        clock = view.state.version_vector()
+        names = ActorNames(clock, self._node.reports.actor_owners())
+        return {dot.name: dot.counter for dot in names.name_clock(clock)}
 
     def key_clocks_report(self, key: Key, read: ObjectView) -> KeyClocks:
         """The dots and the vector clock that a read of a key has seen."""

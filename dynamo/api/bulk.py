@@ -36,6 +36,14 @@ class ObjectPut(NamedTuple):
     context: Context | None = None
     ttl_s: float | None = None
 
+    def options_with_ttl(self, options: RequestOptions) -> RequestOptions:
+        """The request's options with this write's TTL. Raises `BadRequest` if that is invalid."""
+        if self.ttl_s is None:
+            return options
+        if wrong := lifetime_errors({"ttl_s": self.ttl_s}):
+            raise BadRequest(f"ttl_s {wrong['ttl_s']}")
+        return structs.replace(options, ttl_s=self.ttl_s)
+
 
 class ObjectDelete(NamedTuple):
     """One delete of a bulk request."""
@@ -107,10 +115,8 @@ class BulkRequests:
         self._checked_properties(bucket).write_quorum(options)
 
         def put(at: int, left_s: float) -> Work[PutResult]:
-            name, value, context, ttl_s = puts[at]
-            if ttl_s is not None and (wrong := lifetime_errors({"ttl_s": ttl_s})):
-                raise BadRequest(f"ttl_s {wrong['ttl_s']}")
-            own = options if ttl_s is None else structs.replace(options, ttl_s=ttl_s)
+            name, value, context, _ = puts[at]
+            own = puts[at].options_with_ttl(options)
             return self._objects.put(Key(*bucket, name), value, context, own, RequestScope(left_s))
 
         names = [object_put.key for object_put in puts]

@@ -331,12 +331,14 @@ class ObjectService:
         scope: RequestScope,
         *,
         return_object: bool = False,
+        may_omit_object: bool = False,
         condition: Condition | None = None,
         attempt: Attempt | None = None,
     ) -> Work[PutResult]:
         """Store a value, which replaces what `context` covers.
 
-        It expires after the TTL of the request, or else of the bucket.
+        It expires after the TTL of the request, or else of the bucket. With `may_omit_object`, the
+        write succeeds even if the key is too large for `return_object`.
 
         Raises:
             ConditionFailed: `condition` does not hold. In a consistent bucket also if `context` is
@@ -355,6 +357,7 @@ class ObjectService:
                 context,
                 options,
                 return_object=return_object,
+                may_omit_object=may_omit_object,
                 condition=condition,
             )
             return self._retry_if_recorded(put, key, attempt, options, scope)
@@ -375,7 +378,16 @@ class ObjectService:
                 key, encoded, context, condition, properties, read, returns_state=return_object
             )
             if not operation.is_ordered:
-                return self._put_if(key, value, context, operation, options, scope, attempt)
+                return self._put_if(
+                    key,
+                    value,
+                    context,
+                    operation,
+                    options,
+                    scope,
+                    attempt,
+                    may_omit_object=may_omit_object,
+                )
             operation = with_attempt(operation, attempt, value, options.ttl_s)
             return self._object_requests.update(
                 key, operation, read, quorum, scope, attempt
@@ -437,6 +449,8 @@ class ObjectService:
         options: RequestOptions,
         scope: RequestScope,
         attempt: Attempt | None,
+        *,
+        may_omit_object: bool,
     ) -> PutResult:
         """Store a value if a condition holds, in a bucket without the property `consistent`."""
         properties = self._properties(*key[:2])
@@ -458,7 +472,7 @@ class ObjectService:
         write = properties.write_quorum(options)
         request = self._object_requests.update(key, operation, read, write, scope, attempt)
         stored = await request.with_result(partial(self._replace_result, value.expires_at_ms))
-        if returns and stored.view is None:
+        if returns and stored.view is None and not may_omit_object:
             raise request.unknown_outcome_error(
                 "the write was stored, but the key's values are too large to return"
             )

@@ -34,6 +34,7 @@ from dynamo.http.failures import (
 )
 from dynamo.http.flow.compression import Compressor
 from dynamo.http.flow.large_responses import LargeResponses
+from dynamo.http.json_errors import format_error_for_path
 from dynamo.http.negotiation import accepts_gzip
 from dynamo.http.paths import is_data_path
 from dynamo.http.pending import PendingReply
@@ -141,9 +142,14 @@ class Dispatcher:
             reply = self._failure_reply(request, error)
         if reply.body and (len(reply.body) > AT_ONCE_BYTES_MAX or request.derived[_takes_gzip]):
             return as_awaitable(reply)
+        if reply.status >= 400:
+            return self._finish_error(request, reply)
+        return reply
+
+    def _finish_error(self, request: HttpRequest, reply: HttpReply) -> HttpReply:
         if reply.status >= 500:
             self._count_server_error(request, reply)
-        return reply
+        return format_error_for_path(reply, request.method, request.raw_path)
 
     def _count_server_error(self, request: HttpRequest, reply: HttpReply) -> None:
         """Count a 5xx response, unless it answers a health check or an unsupported request."""
@@ -183,8 +189,8 @@ class Dispatcher:
                 takes_gzip = False
         except Exception as error:
             reply = self._failure_reply(request, error)
-        if type(reply) is HttpReply and reply.status >= 500:
-            self._count_server_error(request, reply)
+        if type(reply) is HttpReply and reply.status >= 400:
+            reply = self._finish_error(request, reply)
         if takes_gzip:
             reply = await self._compressor.compress_reply(reply)
         return reply

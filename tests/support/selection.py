@@ -27,6 +27,7 @@ CORE_PATHS = (
     "unit/http/resources/test_contexts.py",
     "unit/http/resources/test_objects.py",
     "unit/http/resources/test_stand_ins.py",
+    "unit/http/resources/test_versions.py",
     "unit/node",
     "unit/storage",
 )

@@ -88,6 +88,10 @@ class WarningCode(StrEnum):
         "The write's [idempotency key](../http/retries.md) cannot be honoured.",
     )
     FOREIGN_CONTEXT = "foreign-context", "The context was read from a different key."
+    VALUES_OMITTED = (
+        "values-omitted",
+        "A write to `/versions` was stored, but its response has no values and no context.",
+    )
 
 
 def split_warnings(text: str) -> list[str]:

@@ -115,7 +115,9 @@ class BulkHandlers:
 
     def put(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Store many values."""
-        kind = _BulkKind("PUT", _PUTS, PutItem, _put_of, self._api.bulk.put_many, _render_stored)
+        kind = _BulkKind(
+            "PUT", _PUTS, PutItem, object_put_of, self._api.bulk.put_many, _render_stored
+        )
         return self._answer(kind, request, target, parse_parameters(query))
 
     def delete(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
@@ -258,7 +260,8 @@ def _name_of(item: KeyItem, _now_ms: int) -> bytes:
     return check_key(item.name())
 
 
-def _put_of(item: PutItem, now_ms: int) -> ObjectPut:
+def object_put_of(item: PutItem, now_ms: int) -> ObjectPut:
+    """Validate a write in its JSON form. Raises `BadRequest` if it is invalid."""
     value = value_from_bulk_item(item, now_ms)
     check_metadata(value)
     return ObjectPut(check_key(item.name()), value, _context_of(item), item.ttl_s)

@@ -127,8 +127,11 @@ class ObjectReadHandlers:
         if form is None or not accepts_charset(charset, value.content_type):
             return NOT_ACCEPTABLE
         if has_read_conditions(headers) and (
-            refusal := self._precondition_reply(
-                request, view, vary + ttl_header_line(value.left_ms(view.now_ms))
+            refusal := precondition_reply(
+                request,
+                view,
+                vary + ttl_header_line(value.left_ms(view.now_ms)),
+                self._api.wall_ms(),
             )
         ):
             return refusal
@@ -151,24 +154,26 @@ class ObjectReadHandlers:
         )
         if form is None:
             return NOT_ACCEPTABLE
-        if refusal := self._precondition_reply(request, view, VARY_SIBLINGS):
+        if refusal := precondition_reply(request, view, VARY_SIBLINGS, self._api.wall_ms()):
             return refusal
         return siblings_reply(view, target, form, self._random_boundary())
 
-    def _precondition_reply(
-        self, request: HttpRequest, view: ObjectView, vary: str
-    ) -> HttpReply | None:
-        current = view.as_resource_state()
-        status = precondition_status(request.headers, current, now_ms=self._api.wall_ms())
-        if status is None:
-            return None
-        if status == NOT_MODIFIED:
-            tag = matching_etag(request.headers, current.tag) or current.tag
-            return HttpReply(NOT_MODIFIED, f'ETag: "{tag}"\r\n{vary}')
-        return PRECONDITION_FAILED
-
     def _random_boundary(self) -> str:
         return random_name(self._api.random_bits(DRAWN_BITS))
+
+
+def precondition_reply(
+    request: HttpRequest, view: ObjectView, vary: str, now_ms: int
+) -> HttpReply | None:
+    """The 304 or 412 for a read whose conditions do not hold; otherwise None."""
+    current = view.as_resource_state()
+    status = precondition_status(request.headers, current, now_ms=now_ms)
+    if status is None:
+        return None
+    if status == NOT_MODIFIED:
+        tag = matching_etag(request.headers, current.tag) or current.tag
+        return HttpReply(NOT_MODIFIED, f'ETag: "{tag}"\r\n{vary}')
+    return PRECONDITION_FAILED
 
 
 def _accepts_any_value(headers: Headers) -> bool:

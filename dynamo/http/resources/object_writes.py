@@ -144,13 +144,13 @@ class ObjectWriteHandlers:
             return render_when_done(work, answer)
 
         timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
-        condition = _condition_for(request) if request.derived[_has_conditions] else None
+        condition = condition_for(request) if request.derived[has_conditions] else None
         if condition is not None and not target.key:  # a generated key does not exist yet
             mismatch = find_mismatch(condition, _ABSENT)
             require_match(mismatch, is_from_stand_ins=False, is_consistent=False)
             condition = None
         if parameters is not NO_PARAMETERS and condition is None and not properties.consistent:
-            request.warnings += _read_option_warnings(parameters.options)
+            request.warnings += read_option_warnings(parameters.options)
         if storing.has_media_type and (body := self._bodies.read_if_complete(request)) is not None:
             return put(body, timeout_s)
 
@@ -170,7 +170,9 @@ class ObjectWriteHandlers:
                 return text_reply(
                     415, f'"{media_type}" is not a valid media type for the Content-type header.\n'
                 )
-            return await put(*await self._read_body(request, target, parameters, timeout_s))
+            return await put(
+                *await read_write_body(self._bodies, request, target, parameters, timeout_s)
+            )
 
         return later(timeout_s)
 
@@ -241,7 +243,7 @@ class ObjectWriteHandlers:
         properties = api.buckets.properties(target.bucket_type, target.bucket)
         properties.delete_quorums(parameters.options)
         timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
-        condition = _condition_for(request) if request.derived[_has_conditions] else None
+        condition = condition_for(request) if request.derived[has_conditions] else None
         key = Key(target.bucket_type, target.bucket, target.key)
         deleted = await api.objects.delete(
             key,
@@ -267,30 +269,31 @@ class ObjectWriteHandlers:
                 return NOT_FOUND
         return reply
 
-    async def _read_body(
-        self,
-        request: HttpRequest,
-        target: PathNames,
-        parameters: ObjectParameters,
-        timeout_s: float,
-    ) -> tuple[bytes | HttpReply, float]:
-        """Read the body. Returns it or an error reply, and the seconds left for the write.
-
-        A timeout that the client has given also runs while the body arrives.
-        """
-        group = group_of(Key(target.bucket_type, target.bucket, target.key))
-        if parameters.timeout_ms is None:
-            body = await self._bodies.read(request, group=group)
-            queued_after_upload_s = request.waited_s - parameters.waited_s
-            return body, max(timeout_s - queued_after_upload_s, 0.0)
-        clock_s = asyncio.get_running_loop().time
-        deadline_s = clock_s() + timeout_s
-        body = await self._bodies.read(request, within_s=timeout_s, group=group)
-        # With 0 s left the coordinator refuses the write.
-        return body, max(deadline_s - clock_s(), 0.0)
-
     def _random_name(self) -> str:
         return random_name(self._api.random_bits(DRAWN_BITS))
+
+
+async def read_write_body(
+    bodies: BodyReader,
+    request: HttpRequest,
+    target: PathNames,
+    parameters: ObjectParameters,
+    timeout_s: float,
+) -> tuple[bytes | HttpReply, float]:
+    """Read the body. Returns it or an error reply, and the seconds left for the write.
+
+    A timeout that the client has given also runs while the body arrives.
+    """
+    group = group_of(Key(target.bucket_type, target.bucket, target.key))
+    if parameters.timeout_ms is None:
+        body = await bodies.read(request, group=group)
+        queued_after_upload_s = request.waited_s - parameters.waited_s
+        return body, max(timeout_s - queued_after_upload_s, 0.0)
+    clock_s = asyncio.get_running_loop().time
+    deadline_s = clock_s() + timeout_s
+    body = await bodies.read(request, within_s=timeout_s, group=group)
+    # With 0 s left the coordinator refuses the write.
+    return body, max(deadline_s - clock_s(), 0.0)
 
 
 def _context_for(request: HttpRequest, target: PathNames) -> Context | None:
@@ -303,18 +306,19 @@ def _context_for(request: HttpRequest, target: PathNames) -> Context | None:
     return context
 
 
-def _has_conditions(headers: Headers) -> bool:
+def has_conditions(headers: Headers) -> bool:
+    """Whether a write has conditional headers."""
     return has_write_conditions(headers) or IF_NOT_MODIFIED in headers
 
 
-def _condition_for(request: HttpRequest) -> Condition:
+def condition_for(request: HttpRequest) -> Condition:
     """The condition of a write that has conditional headers."""
     expected = context_of(request.headers, IF_NOT_MODIFIED)
     return replace(parse_condition(request.headers), if_not_modified=expected)
 
 
 @lru_cache(maxsize=256)
-def _read_option_warnings(options: RequestOptions) -> tuple[str, ...]:
+def read_option_warnings(options: RequestOptions) -> tuple[str, ...]:
     """Warnings for the read options of a write that does not read the key."""
     return tuple(
         ignored_parameter(name, "on an unconditional write")

@@ -24,6 +24,7 @@ from dynamo.http.resources.regions import RegionHandlers
 from dynamo.http.resources.server_info import ServerInfoHandlers
 from dynamo.http.resources.transfers import ImportExportHandlers
 from dynamo.http.resources.users import UserHandlers
+from dynamo.http.resources.versions import VersionHandlers
 
 PROPERTIES_BYTES_MAX: Final = 128 * 1024
 """The largest request body with bucket properties.
@@ -48,7 +49,9 @@ class ResourceHandlers:
         operations = BodyReader(api.memory, OPERATIONS_BYTES_MAX)
         self.objects = ObjectHandlers(api, bodies)
         self.datatypes = DatatypeHandlers(api, self.objects, operations)
-        self.bulk = BulkHandlers(api, BodyReader(api.memory, bulk.BYTES_MAX))
+        json_bodies = BodyReader(api.memory, bulk.BYTES_MAX)
+        self.versions = VersionHandlers(api, self.objects, json_bodies)
+        self.bulk = BulkHandlers(api, json_bodies)
         self.buckets = BucketHandlers(api, small_bodies)
         self.queries = QueryHandlers(api, self.buckets.buffered_lists)
         self.types = BucketTypeHandlers(api, small_bodies)

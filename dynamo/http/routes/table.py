@@ -13,12 +13,14 @@ from dynamo.http.routes import (
     server,
     transfers,
     users,
+    versions,
 )
 
 ROUTES: Final = (
     *server.routes(),
     *buckets.routes(),
     *objects.routes(),
+    *versions.routes(),
     *bulk.routes(),
     *datatypes.routes(),
     *admin.routes(),

@@ -23,6 +23,7 @@ from dynamo.errors import DeadlineExceeded, NotReady, OutcomeUnknown, RequestErr
 from dynamo.http.credentials import credentials_in
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.failures import WRITING, reply_for_error
+from dynamo.http.json_errors import format_error_for_path
 from dynamo.http.paths import is_data_path, split_query
 from dynamo.http.pending import PendingReply
 from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, StreamedReply, as_awaitable, text_reply
@@ -206,6 +207,7 @@ class HttpConnection(asyncio.Protocol):
             return
         self._cancel_request()
         reply = self._dispatcher.counted_error_reply(error, request.method)
+        reply = format_error_for_path(reply, request.method, request.raw_path)
         self._sender.send(request.method, reply, self._open_answer(request, closes=True))
         self._end()
 
@@ -274,6 +276,7 @@ class HttpConnection(asyncio.Protocol):
         else:
             refusal = self._dispatcher.admit_or_reply(request, self._source)
         if refusal is not None:
+            refusal = format_error_for_path(refusal, request.method, request.raw_path)
             self._sender.send(request.method, refusal, self._open_answer(request, closes=False))
             self._finish(request)
             return
@@ -467,6 +470,7 @@ class HttpConnection(asyncio.Protocol):
         """Refuse the next request without handling it, and close."""
         cors = self._dispatcher.cors
         method, origin, target = self._reader.next_request_head()
+        reply = format_error_for_path(reply, method, target)
         lines = (
             self._dispatcher.common_header_lines(None) + cors.header_lines(origin, target) + _CLOSE
         )

@@ -13,6 +13,7 @@ from dynamo.api.fairness.workloads import LARGE_BYTES, SMALL, WorkloadName
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.http.credentials import credentials_in
 from dynamo.http.dispatcher import Dispatcher
+from dynamo.http.json_errors import format_error_for_path, has_json_errors
 from dynamo.http.paths import DATA_PATHS
 from dynamo.http.server.sender import encode_reply
 
@@ -61,7 +62,7 @@ class OverloadReplies:
     def __init__(self, dispatcher: Dispatcher) -> None:
         self._dispatcher = dispatcher
         self._lines = ""
-        self._encoded_replies: dict[tuple[str, WorkloadName, bool], bytes] = {}
+        self._encoded_replies: dict[tuple[str, WorkloadName, bool, bool], bytes] = {}
 
     def refuse_if_simple_request(self, data: bytes, client: ClientSource) -> bytes | None:
         """The encoded 503 for the request in `data`; None if the request needs the full parser."""
@@ -76,9 +77,11 @@ class OverloadReplies:
         if lines != self._lines or len(self._encoded_replies) >= _CACHED_REPLIES_MAX:
             self._lines = lines
             self._encoded_replies = {}
-        cache_key = (method, name, dispatcher.admission.is_at_fixed_limit)
+        path = data.split(b" ", 2)[1].decode()
+        cache_key = (method, name, dispatcher.admission.is_at_fixed_limit, has_json_errors(path))
         if cache_key not in self._encoded_replies:
             reply = dispatcher.http_admission.rejection_reply(method, name)
+            reply = format_error_for_path(reply, method, path)
             self._encoded_replies[cache_key] = b"".join(encode_reply(method, reply, lines))
         return self._encoded_replies[cache_key]
 

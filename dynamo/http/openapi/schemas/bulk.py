@@ -1,15 +1,18 @@
-"""Schemas of requests for many keys and of their results, made from their structs. Pure."""
+"""Schemas of bulk requests and of the `versions` route, made from their structs. Pure."""
 
 from collections.abc import Mapping
-from typing import Final
+from typing import Final, cast
 
 from dynamo.core.bulk import bulk
+from dynamo.http.json_errors import JsonError
 from dynamo.http.openapi.parts import (
     BASE64,
     TEXT,
+    WHOLE,
     Json,
     array_schema,
     described_schema,
+    map_schema,
     object_schema,
     struct_schemas,
 )
@@ -45,7 +48,7 @@ _MEANINGS: Final = {
         "Whether the failed operation is guaranteed to have had no effect. Sent with every error."
     ),
     "acks": ("The number of nodes known to have stored a write whose outcome is unknown."),
-    "retry_after_s": "With status 429, the number of seconds to wait before retrying.",
+    "retry_after_s": "With status 429 or 503, the number of seconds to wait before retrying.",
     "failed": "The number of results with an `error`.",
 }
 
@@ -73,6 +76,12 @@ def _request_schema(description: str, item: Json) -> Json:
     return object_schema(description, {"keys": {**array_schema(item), "maxItems": bulk.KEYS_MAX}})
 
 
+def _fields_of(schema: Json) -> dict[str, Json]:
+    """The fields of an object's schema, except for the key."""
+    fields = cast("Mapping[str, Json]", schema["properties"])
+    return {name: field for name, field in fields.items() if name not in ("key", "key_base64")}
+
+
 _SIBLING: Final = _struct_schema(
     bulk.BulkSibling, "A value, or a tombstone that is concurrent with a value."
 )
@@ -83,8 +92,30 @@ _RESULT: Final = _struct_schema(
     values=array_schema(_SIBLING),
     primaries={"type": "integer", "enum": [0]},
 )
+_PUT: Final = _struct_schema(bulk.PutItem, "A key and its value.", ttl_s=TTL_S)
+_ERROR: Final = _struct_schema(JsonError, "An error.", "code", "error", "definite")
+_VERSIONS_FIELDS: Final = {
+    "values": described_schema("The key's concurrent values.", array_schema(_SIBLING)),
+    "clock": map_schema(WHOLE, "The vector clock by node name, for display only."),
+    **{name: _fields_of(_RESULT)[name] for name in ("context", "primaries", "warning")},
+}
 
 SCHEMAS: Final[Mapping[str, Json]] = {
+    "Versions": object_schema(
+        "A key's values, context and vector clock. All three are present, unless a write has the"
+        " warning `values-omitted`.",
+        {},
+        **_VERSIONS_FIELDS,
+    ),
+    "NoVersions": {
+        **_ERROR,
+        "description": "An error. A missing key also has empty `values`, and may have a context.",
+        "properties": _fields_of(_ERROR) | _VERSIONS_FIELDS,
+    },
+    "NewVersion": object_schema(
+        "A value, and the context that it replaces.", {}, **_fields_of(_PUT)
+    ),
+    "JsonError": _ERROR,
     "SiblingValues": object_schema(
         "All siblings, for a read that accepts only JSON.",
         {
@@ -97,7 +128,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     ),
     "BulkPut": _request_schema(
         "The values to store. Writes to the same key are applied in order.",
-        _struct_schema(bulk.PutItem, "A key and its value.", ttl_s=TTL_S),
+        _PUT,
     ),
     "BulkDelete": _request_schema(
         "Keys to delete.", {"anyOf": [TEXT, _struct_schema(bulk.DeleteItem, "A key.")]}

@@ -1,0 +1,213 @@
+"""The paper's `get(key)` and `put(key, context, object)` as plain JSON (Dynamo 4.1).
+
+Both return the same document, however many values the key has. A context is only ever sent together
+with all the values that a read shows, because the client's next write replaces what it covers. If
+the values cannot be sent, a read fails, and a write reports success without a context.
+"""
+
+from collections.abc import Awaitable
+from functools import partial
+from typing import Final
+
+from msgspec.json import Decoder
+from msgspec.structs import replace
+
+from dynamo.api.api import Api
+from dynamo.api.client_source import current_reservation
+from dynamo.api.conditions import UNSERIALIZED_CONDITION
+from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
+from dynamo.api.memory.budget import LARGE_BYTES
+from dynamo.api.objects import PutResult, RequestScope, Trace
+from dynamo.core.bulk.bulk import BYTES_MAX, PutItem, bulk_sibling_of, from_json, to_json
+from dynamo.core.ids import Key
+from dynamo.core.objects.views import ObjectView
+from dynamo.core.support.error_codes import ErrorCode
+from dynamo.core.support.warning_codes import WarningCode
+from dynamo.core.values import value_bytes
+from dynamo.errors import BadRequest
+from dynamo.http.flow.bodies import BodyReader
+from dynamo.http.parameters import ObjectParameters
+from dynamo.http.paths import PathNames
+from dynamo.http.pending import render_when_done
+from dynamo.http.render import http_date, object_path
+from dynamo.http.reply import JSON, VARY, HttpReply, coded_reply, with_stand_in_header
+from dynamo.http.request import HttpRequest
+from dynamo.http.resources.bulk import object_put_of
+from dynamo.http.resources.object_reads import precondition_reply
+from dynamo.http.resources.object_view import with_datatype_rendered
+from dynamo.http.resources.object_writes import (
+    condition_for,
+    has_conditions,
+    read_option_warnings,
+    read_write_body,
+)
+from dynamo.http.resources.objects import ObjectHandlers
+from dynamo.http.resources.replication import report_replication
+from dynamo.http.resources.retries import attempt_of
+from dynamo.http.value_headers import VCLOCK
+
+_DECODER: Final = Decoder(PutItem)
+_MISSING: Final = {"code": ErrorCode.NOT_FOUND.value, "error": "not found", "definite": True}
+_VALUES_OMITTED: Final = (
+    f"{WarningCode.VALUES_OMITTED}: the write was stored, but the key's values cannot be included"
+    " in this response (to get them and their context, read the key without /versions)"
+)
+
+
+class VersionHandlers:
+    """Handlers for the path `versions` of an object."""
+
+    def __init__(self, api: Api, objects: ObjectHandlers, bodies: BodyReader) -> None:
+        self._api = api
+        self._objects = objects
+        self._bodies = bodies
+
+    def read(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
+        """GET or HEAD of a key's values, context and vector clock."""
+        return self._objects.run_handler(self._read, request, target, query, takes_ttl=False)
+
+    def store(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
+        """PUT or POST of a value and its context. The body is JSON, whatever its `Content-Type`."""
+        if VCLOCK in request.headers:  # ignoring it would create siblings
+            raise BadRequest(f"send the context in the body's context field, not in {VCLOCK}")
+        return self._objects.run_handler(self._store, request, target, query)
+
+    def _read(
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        trace: Trace | None,
+    ) -> Awaitable[HttpReply]:
+        timeout_s = parameters.request_timeout_s(self._api.config.request_timeout_s)
+        work = self._api.objects.get(
+            Key(target.bucket_type, target.bucket, target.key),
+            parameters.options,
+            RequestScope(timeout_s, trace, parameters.session),
+            returns_value=request.method != "HEAD",
+        )
+        return render_when_done(work, partial(self._read_reply, request, target))
+
+    def _read_reply(self, request: HttpRequest, target: PathNames, view: ObjectView) -> HttpReply:
+        view = with_datatype_rendered(view)
+        notices = _notices(request, view.is_from_stand_ins)
+        if not view.exists:
+            reply = self._render(view, notices | _MISSING)
+            reply = reply._replace(status=404, code=ErrorCode.NOT_FOUND)
+        elif not _fits_in_json(view):
+            reply = _too_large_reply("response", "GET", target)
+        elif unmet := precondition_reply(request, view, VARY, self._api.wall_ms()):
+            reply = unmet
+        else:
+            reply = self._render(view, notices)
+        return with_stand_in_header(reply, view.is_from_stand_ins)
+
+    async def _store(
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        trace: Trace | None,
+    ) -> HttpReply:
+        api = self._api
+        key = Key(target.bucket_type, target.bucket, target.key)
+        properties = api.buckets.properties(target.bucket_type, target.bucket)
+        attempt = attempt_of(api, request, target)
+        condition = condition_for(request) if request.derived[has_conditions] else None
+        if condition is None and not properties.consistent:
+            request.warnings += read_option_warnings(parameters.options)
+        if condition is not None and not api.objects.serializes_conditions:
+            request.warnings += (UNSERIALIZED_CONDITION,)
+
+        timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
+        body, left_s = await read_write_body(self._bodies, request, target, parameters, timeout_s)
+        if isinstance(body, HttpReply):
+            if body.error_code is ErrorCode.TOO_LARGE:
+                return _too_large_reply("request", "PUT", target)._replace(close=body.close)
+            return body
+        put = object_put_of(_parse_item(body, target.key), api.wall_ms())
+        del body  # the memory budget has been charged for only one copy of the value
+        if value_bytes(put.value) > BYTES_MAX:  # it could not be read back as JSON
+            return _too_large_reply("value", "PUT", target)
+        if is_context_of_other_key(put.context, key):
+            request.warnings += (FOREIGN_CONTEXT,)
+
+        stored = await api.objects.put(
+            key,
+            put.value,
+            put.context,
+            put.options_with_ttl(parameters.options),
+            RequestScope(left_s, trace, parameters.session),
+            return_object=True,
+            may_omit_object=True,
+            condition=condition,
+            attempt=attempt,
+        )
+        return self._stored_reply(request, stored)
+
+    def _stored_reply(self, request: HttpRequest, stored: PutResult) -> HttpReply:
+        success = report_replication(request, HttpReply(200, JSON + VARY), stored.replication)
+        is_from_stand_ins = stored.replication.is_from_stand_ins
+        view = stored.view
+        # A write does not read the members of a collection, so it cannot show a data type.
+        if view is not None and view.content is None and _fits_in_json(view):
+            reply = self._render(view, _notices(request, is_from_stand_ins))
+            if self._try_reserve_memory(len(reply.body)):
+                return with_stand_in_header(reply, is_from_stand_ins)
+        request.warnings += (_VALUES_OMITTED,)
+        return success._replace(body=to_json(_notices(request, is_from_stand_ins)) + b"\n")
+
+    def _try_reserve_memory(self, size_bytes: int) -> bool:
+        """Reserve a response now, since the dispatcher would fail the write if it did not fit."""
+        if size_bytes <= LARGE_BYTES:
+            return True
+        return current_reservation(self._api.memory.buffers).try_output(size_bytes)
+
+    def _render(self, view: ObjectView, extra_fields: dict[str, object]) -> HttpReply:
+        head = JSON + VARY
+        document: dict[str, object] = {"values": []}
+        if view.exists:
+            state = view.as_resource_state()
+            head += f'ETag: "{state.tag}"\r\nLast-Modified: {http_date(state.modified_at_ms)}\r\n'
+            document["values"] = [
+                bulk_sibling_of(value, value.left_ms(view.now_ms)) for _, value in view.values
+            ]
+        if view.values:
+            document["context"] = view.context
+        document["clock"] = self._api.admin.named_clock(view)
+        return HttpReply(200, head, to_json(document | extra_fields) + b"\n")
+
+
+def _parse_item(body: bytes, key: bytes) -> PutItem:
+    try:
+        item = from_json(body, _DECODER)
+    except ValueError as error:
+        raise BadRequest(
+            f'request body must be JSON of the form {{"value":"text","context":"..."}}:'
+            f" {error!s:.300}"
+        ) from None
+    if item.key is not None or item.key_base64 is not None:
+        raise BadRequest("the path specifies the key: remove key and key_base64 from the body")
+    return replace(item, key_base64=key)
+
+
+def _notices(request: HttpRequest, is_from_stand_ins: bool) -> dict[str, object]:
+    """The fields that repeat response headers, for clients that read only the body."""
+    fields: dict[str, object] = {}
+    if is_from_stand_ins:
+        fields["primaries"] = 0
+    if request.warnings:
+        fields["warning"] = "; ".join(request.warnings)
+    return fields
+
+
+def _fits_in_json(view: ObjectView) -> bool:
+    return sum(value_bytes(value) for _, value in view.values) <= BYTES_MAX
+
+
+def _too_large_reply(subject: str, method: str, target: PathNames) -> HttpReply:
+    return coded_reply(
+        ErrorCode.TOO_LARGE,
+        f"the {subject} exceeds the limit of {BYTES_MAX} bytes for JSON;"
+        f" use {method} {object_path(target)} instead",
+    )

@@ -1,0 +1,257 @@
+"""The `versions` route: the paper's get and put as JSON."""
+
+import json
+import random
+from base64 import b64decode, b64encode
+from uuid import UUID
+
+import pytest
+
+from dynamo.api.memory.budget import LARGE_BYTES
+from dynamo.api.memory.buffers import Reservation
+from dynamo.core.bulk.bulk import BYTES_MAX
+from dynamo.core.users.permissions import Permission
+from tests.search import sized
+from tests.support.http_client import connected, serving
+from tests.unit.http.authenticated import front_end
+
+KEY = "/types/multi/buckets/b/keys/k"
+VERSIONS = f"{KEY}/versions"
+BUCKETS = ["/buckets/b", "/types/multi/buckets/b", "/types/one/buckets/b"]
+CURL_HEADERS = {"Content-Type": "application/x-www-form-urlencoded"}
+
+
+@pytest.fixture
+async def consistent_type(node):
+    await node.bucket_types.create(b"one", {"consistent": True, "n_val": 1})
+    await node.bucket_types.activate(b"one")
+
+
+async def put(client, path=VERSIONS, headers=(), **fields):
+    return await client.ask("PUT", path, CURL_HEADERS | dict(headers), json.dumps(fields).encode())
+
+
+def document_of(response):
+    assert response.headers["content-type"] == "application/json"
+    return json.loads(response.body)
+
+
+def values_of(response):
+    return sorted(
+        entry["value"].encode() if "value" in entry else b64decode(entry["value_base64"])
+        for entry in document_of(response)["values"]
+        if not entry.get("deleted")
+    )
+
+
+def error_of(response):
+    """The status and code of an error, which must be JSON and definite."""
+    document = document_of(response)
+    assert document["code"] == response.headers["x-dynamo-error"]
+    assert document["definite"] is True
+    assert "<html>" not in document["error"]
+    return response.status, document["code"]
+
+
+async def test_write_with_context_merges_concurrent_values(client):
+    await put(client, value="milk")
+    conflict = await client.ask("POST", VERSIONS, CURL_HEADERS, b'{"value":"eggs"}')
+    assert (conflict.status, values_of(conflict)) == (200, [b"eggs", b"milk"])
+    assert document_of(conflict)["clock"] == {"n1": 2}
+    merged = await put(client, value="eggs, milk", context=document_of(conflict)["context"])
+    assert values_of(merged) == [b"eggs, milk"]
+    assert list(document_of(merged)) == ["values", "context", "clock"]
+
+
+async def test_missing_key_has_no_values_and_only_a_deleted_key_has_a_context(client):
+    missing = await client.get(VERSIONS)
+    await put(client, value="milk")
+    await client.ask("DELETE", KEY)
+    deleted = await client.get(VERSIONS)
+    assert error_of(missing) == error_of(deleted) == (404, "not-found")
+    assert document_of(missing)["values"] == document_of(deleted)["values"] == []
+    assert "context" not in document_of(missing)
+    assert document_of(deleted)["context"] == (await client.get(KEY)).headers["x-riak-vclock"]
+
+
+async def read_by_riak_route(client, path):
+    """The sorted live values of a key, and its context."""
+    response = await client.get(path)
+    reads = [response]
+    if response.status == 300:
+        reads = [await client.get(f"{path}?vtag={tag}") for tag in response.text.split()[1:]]
+    live = [read for read in reads if read.status == 200 and "x-riak-deleted" not in read.headers]
+    return sorted(read.body for read in live), response.headers.get("x-riak-vclock")
+
+
+def random_value(rng):
+    """A value, and the field that represents it."""
+    if rng.random() < 0.5:
+        text = "".join(rng.choices('a"\\\n\0é😀', k=rng.randrange(6)))
+        return text.encode(), {"value": text}
+    binary = rng.randbytes(rng.randrange(6))
+    return binary, {"value_base64": b64encode(binary).decode()}
+
+
+def context_header(context):
+    return {"X-Riak-Vclock": context} if context else {}
+
+
+@pytest.mark.usefixtures("consistent_type")
+@pytest.mark.parametrize("seed", range(sized(2, thorough=30)))
+@pytest.mark.parametrize("bucket", BUCKETS)
+async def test_both_routes_store_and_return_the_same_values(client, bucket, seed):
+    """One random history, with current and stale contexts, is applied to one key per route."""
+    rng = random.Random(seed)
+    riak_key = f"{bucket}/keys/k"
+    json_key = f"{bucket}/keys/versions"
+    history = [{riak_key: None, json_key: None}]
+    for _ in range(25):
+        contexts = rng.choice([history[-1], rng.choice(history)])
+        if rng.random() < 0.2:
+            for key, context in contexts.items():
+                await client.ask("DELETE", key, context_header(context))
+        else:
+            value, field = random_value(rng)
+            expected = await client.put(riak_key, value, **context_header(contexts[riak_key]))
+            stored = await put(client, f"{json_key}/versions", context=contexts[json_key], **field)
+            assert (expected.status, stored.status) in ((204, 200), (412, 412))
+            if stored.status == 200:
+                assert value in values_of(stored)
+                assert stored.body == (await client.get(f"{json_key}/versions")).body
+        values = {}
+        latest = {}
+        for key in contexts:
+            values[key], latest[key] = await read_by_riak_route(client, key)
+            read = await client.get(f"{key}/versions")
+            assert read.status == (200 if values[key] else 404)
+            assert (values_of(read), document_of(read).get("context")) == (values[key], latest[key])
+        assert values[riak_key] == values[json_key]
+        history.append(latest)
+
+
+@pytest.mark.parametrize(
+    "path", ["/buckets/versions/keys/versions", "/riak/b/versions", f"{KEY}%2Fversions"]
+)
+async def test_key_named_versions_is_an_ordinary_key(client, path):
+    assert (await client.get(path)).text == "not found\n"
+    assert (await client.put(path, b"milk")).status == 204
+    assert (await client.get(path)).body == b"milk"
+
+
+async def test_metadata_and_ttl_are_stored(client):
+    await put(client, value="[]", content_type="application/json", meta={"by": "ann"}, ttl_s=60)
+    headers = (await client.get(KEY)).headers
+    assert (headers["content-type"], headers["x-riak-meta-by"]) == ("application/json", "ann")
+    assert 0 < float(headers["x-dynamo-ttl"]) <= 60
+
+
+@pytest.mark.parametrize(
+    ("fields", "cause"),
+    [
+        ({"value": "x", "contxt": "AA=="}, "contxt"),
+        ({"value": "x", "context": "AAAA"}, "earlier read"),
+        ({"value": "x", "key": "other"}, "path"),
+        ({"value": "x", "ttl_s": -1}, "ttl_s"),
+        ({"value": "x", "content_type": "a/b\r\nX: y"}, "line breaks"),
+        ({"value": "\ud800 is unpaired"}, "Unicode"),
+        ({"value": ["x"]}, "$.value"),
+        ({}, "value_base64"),
+    ],
+)
+async def test_invalid_body_is_rejected(client, fields, cause):
+    response = await put(client, **fields)
+    assert error_of(response) == (400, "bad-request")
+    assert cause in document_of(response)["error"]
+    assert (await client.get(KEY)).status == 404
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "headers", "expected"),
+    [
+        ("GET", f"{VERSIONS}?r=9", {}, (400, "quorum-too-large")),
+        ("PUT", VERSIONS, {"X-Riak-Vclock": "AA=="}, (400, "bad-request")),
+        ("PUT", VERSIONS, {"Invalid Name": "x"}, (400, "bad-request")),
+        ("POST", VERSIONS, {"Origin": "http://other.example"}, (403, "cross-site-request")),
+        ("GET", VERSIONS.replace("multi", "none"), {}, (404, "unknown-bucket-type")),
+        ("DELETE", VERSIONS, {}, (405, "method-not-allowed")),
+        ("PUT", VERSIONS, {"If-Match": '"other"'}, (412, "condition-failed")),
+        ("PATCH", VERSIONS, {}, (501, "not-implemented")),
+        ("PUT", VERSIONS, {"X-Dynamo-Deadline": "1000000000000"}, (503, "deadline-passed")),
+        ("GET", "/types/two/buckets/b/keys/k/versions?r=2", {}, (503, "quorum-not-met")),
+    ],
+)
+async def test_errors_are_json(client, method, path, headers, expected):
+    assert error_of(await client.ask(method, path, headers, b'{"value":"x"}')) == expected
+
+
+async def test_write_requires_both_grants_and_access_errors_are_json():
+    async with front_end() as front:
+        client = front.client
+        assert error_of(await put(client, value="x")) == (401, "unauthenticated")
+        for permission in (Permission.GET, Permission.PUT):
+            login = await front.user((permission,))
+            response = await put(client, headers=login, value="x")
+            assert error_of(response) == (403, "permission-denied")
+        login = await front.user((Permission.GET,), (Permission.PUT,))
+        assert values_of(await put(client, headers=login, value="x")) == [b"x"]
+
+
+async def test_etag_works_in_conditions(client):
+    etag = (await put(client, value="1")).headers["etag"]
+    assert (await client.get(VERSIONS, If_None_Match=etag)).status == 304
+    assert values_of(await put(client, headers={"If-Match": etag}, value="2")) == [b"2"]
+    assert (await put(client, headers={"If-Match": etag}, value="3")).status == 412
+
+
+async def test_context_of_another_key_replaces_nothing(client):
+    await put(client, value="1")
+    other = document_of(await put(client, f"{KEY}2/versions", value="other"))
+    response = await put(client, value="2", context=other["context"])
+    assert values_of(response) == [b"1", b"2"]
+    assert document_of(response)["warning"].startswith("foreign-context:")
+
+
+@pytest.mark.usefixtures("consistent_type")
+@pytest.mark.parametrize("bucket", BUCKETS[1:])
+async def test_retry_neither_duplicates_a_value_nor_covers_an_unseen_one(node, client, bucket):
+    path = f"{bucket}/keys/k/versions"
+    key = {"Idempotency-Key": str(UUID(int=node.cluster_ms() << 80 | 7 << 76 | 2 << 62))}
+    await put(client, path, key | {"X-Dynamo-Attempt": "1"}, value="first")
+    first = await put(client, path, key | {"X-Dynamo-Attempt": "2"}, value="first")
+    assert values_of(first) == [b"first"]
+    await put(client, path, value="later", context=document_of(first)["context"])
+    retry = await put(client, path, key | {"X-Dynamo-Attempt": "3"}, value="first")
+    await put(client, path, value="last", context=document_of(retry)["context"])
+    assert b"later" in values_of(retry) + values_of(await client.get(path))
+
+
+@pytest.mark.parametrize("size_bytes", [BYTES_MAX - 20, BYTES_MAX + 1])
+async def test_value_too_large_for_json_is_not_stored(node, size_bytes):
+    async with serving(node) as server, connected(server) as writer, connected(server) as reader:
+        response = await put(writer, value="x" * size_bytes)
+        assert error_of(response) == (413, "too-large")
+        assert f"PUT {KEY} " in document_of(response)["error"]
+        assert (await reader.get(KEY)).status == 404
+
+
+def assert_stored_without_context(response):
+    assert response.status == 200
+    assert document_of(response) == {"warning": response.headers["x-dynamo-warning"]}
+    assert document_of(response)["warning"].startswith("values-omitted:")
+    assert response.headers.keys().isdisjoint({"etag", "x-riak-vclock"})
+
+
+async def test_context_is_withheld_if_values_are_too_large_for_json(client):
+    await client.put(KEY, b"x" * BYTES_MAX)
+    assert_stored_without_context(await put(client, value="small"))
+    read = await client.get(VERSIONS)
+    assert error_of(read) == (413, "too-large")
+    assert "context" not in document_of(read)
+    assert f"GET {KEY} " in document_of(read)["error"]
+    assert (await client.get(KEY)).status == 300
+
+
+async def test_write_succeeds_without_context_if_response_exceeds_memory(client, monkeypatch):
+    monkeypatch.setattr(Reservation, "try_output", lambda *_: False)
+    assert_stored_without_context(await put(client, value="x" * LARGE_BYTES))
