@@ -5,7 +5,7 @@ from typing import TypedDict, TypeVar, cast
 from dynamo.client.paths import Option, Quorum
 from dynamo.client.sessions import Session
 from dynamo.client.usage_warnings import warn_at_caller
-from dynamo.core.support.typos import probably_meant_name
+from dynamo.core.support.typos import suggested_name
 from dynamo.errors import BadRequest
 
 
@@ -102,7 +102,7 @@ def check_options(options: KeyOptions, kind: type[KeyOptions]) -> None:
     """
     known = kind.__annotations__.keys()
     for name in options.keys() - known:
-        suspected = probably_meant_name(name, known)
+        suspected = suggested_name(name, known)
         advice = f"Did you mean {suspected}?" if suspected else f"Use {', '.join(sorted(known))}"
         raise TypeError(f"unexpected keyword argument {name!r}. {advice}")
     if not isinstance(options.get("session"), Session | None):

@@ -7,7 +7,7 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from dynamo.core.buckets.property_rules import DW_REQUIRED, known_property_names
-from dynamo.core.support.typos import probably_meant_name
+from dynamo.core.support.typos import probably_meant_name, suggested_name
 from dynamo.core.support.warning_codes import WarningCode, split_warnings
 
 UNDELETED: Final = "an older value may survive the delete"
@@ -51,7 +51,8 @@ def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:
 
 def warn_of_unknown_properties(names: Iterable[str]) -> None:
     """Warn about each property that the store does not know, and suggest a similar name."""
-    for name, suspected in unknown_properties(names).items():
+    for name, typo_of in unknown_properties(names).items():
+        suspected = typo_of or suggested_name(str(name), known_property_names())
         advice = f"Did you mean {suspected}? If not," if suspected else "If that is intended,"
         warn_at_caller(
             f"the property {name!r} is stored, but has no effect. {advice} pass allow_unknown=True"

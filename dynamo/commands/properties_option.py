@@ -14,7 +14,8 @@ from dynamo.client.answers import JsonObject
 from dynamo.client.errors import Refused
 from dynamo.client.usage_warnings import unknown_properties
 from dynamo.commands.printing import as_one_line
-from dynamo.core.buckets.property_rules import describe_allowed_values
+from dynamo.core.buckets.property_rules import describe_allowed_values, known_property_names
+from dynamo.core.support.typos import suggested_name
 from dynamo.files.text_files import NotTextError, read_text
 
 _CODE = re.compile(r"\b(\w+): not_\w+")
@@ -74,7 +75,9 @@ def check_property_names(properties: JsonObject) -> None:
                 " --allow-unknown to store it anyway, with no effect"
             )
     for name in unknown:
-        click.echo(f"Warning: unknown property {json.dumps(name)} has no effect", err=True)
+        meant = suggested_name(name, known_property_names())
+        advice = f". Did you mean {meant}?" if meant else ""
+        click.echo(f"Warning: unknown property {json.dumps(name)} has no effect{advice}", err=True)
 
 
 def print_properties(properties: Mapping[str, object]) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from functools import cache, lru_cache
 from typing import Final, NamedTuple, cast
 
-from dynamo.core.support.typos import probably_meant_name
+from dynamo.core.support.typos import suggested_name
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.negotiation import has_quoted_etag, parse_condition, parse_http_date_s
@@ -204,7 +204,7 @@ def _unused_parameter(name: str, declared: frozenset[str]) -> str:
         message = ignored_parameter(name, "on this endpoint")
     else:
         message = f"{WarningCode.UNKNOWN_PARAMETER}: {printable_name(name)} has no effect"
-    meant = probably_meant_name(name, sorted(declared))
+    meant = suggested_name(name, sorted(declared))
     return f"{message} (did you mean {meant}?)" if meant else message
 
 

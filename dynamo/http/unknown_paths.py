@@ -11,17 +11,18 @@ _COMMON_ROUTES: Final = """
 <pre>
 No route matches this path. The most common routes are:
 
-  /buckets/BUCKET/keys/KEY        GET, PUT or DELETE a value
-  /buckets/BUCKET/keys?keys=true  list the keys in a bucket
-  /buckets?buckets=true           list the buckets
-  /ping                           liveness check
-  /ready                          readiness check
-  /admin/health                   cluster health
-  /admin/members                  nodes and their status
-  /admin/ring                     ring ownership
-  /metrics                        Prometheus metrics
-  /console                        web console
-  /openapi.json                   all routes
+  /buckets/BUCKET/keys/KEY           GET, PUT or DELETE a value
+  /buckets/BUCKET/keys/KEY/versions  GET or PUT values and their context as JSON
+  /buckets/BUCKET/keys?keys=true     list the keys in a bucket
+  /buckets?buckets=true              list the buckets
+  /ping                              liveness check
+  /ready                             readiness check
+  /admin/health                      cluster health
+  /admin/members                     nodes and their status
+  /admin/ring                        ring ownership
+  /metrics                           Prometheus metrics
+  /console                           web console
+  /openapi.json                      all routes
 </pre>
 """
 

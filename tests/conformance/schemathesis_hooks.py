@@ -29,6 +29,7 @@ PREPARED = "prepared"
 
 _KEYS = "/types/{bucket_type}/buckets/{bucket}/keys"
 _TEXT: dict[str, Any] = {"body": b"text", "media_type": "text/plain"}
+_VERSION: dict[str, Any] = {"body": {"value": "text"}, "media_type": "application/json"}
 CERTAIN: dict[str, list[tuple[dict[str, str], dict[str, Any]]]] = {
     f"GET {_KEYS}/{{key}}": [
         ({"key": "one"}, {"query": {"trace": "true"}}),  # 200, with a receipt
@@ -41,6 +42,15 @@ CERTAIN: dict[str, list[tuple[dict[str, str], dict[str, Any]]]] = {
     ],
     f"PUT {_KEYS}/{{key}}": [({"key": "new"}, _TEXT)],  # 204
     f"POST {_KEYS}": [({}, _TEXT)],  # 201
+    f"GET {_KEYS}/{{key}}/versions": [
+        ({"key": "two"}, {}),  # 200
+        ({"key": "none"}, {}),  # 404
+        ({"key": "one"}, {"query": {"pr": "all"}}),  # 503 with a dead node
+    ],
+    f"PUT {_KEYS}/{{key}}/versions": [
+        ({"key": "json"}, _VERSION),  # 200
+        ({"key": "json"}, {**_VERSION, "headers": {"If-Match": '"other"'}}),  # 412
+    ],
 }
 """Requests in that bucket, so that each usual status is checked whatever is drawn."""
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from dynamo.core.buckets.property_rules import DEFAULTS, known_property_names
-from dynamo.core.support.typos import probably_meant_name
+from dynamo.core.support.typos import suggested_name
 
 RIAK_ONLY: Final = frozenset(
     {
@@ -35,7 +35,7 @@ def why_property_is_ignored(
     value = properties.get(name)
     is_last_write_wins = properties.get("last_write_wins") or properties.get("write_once")
     if name not in known_property_names():
-        meant = probably_meant_name(name[:_NAME_CHARS_MAX], sorted(known_property_names()))
+        meant = suggested_name(name[:_NAME_CHARS_MAX], sorted(known_property_names()))
         return f"did you mean {meant}?" if meant else "it is not a known property"
     if name in RIAK_ONLY and value != DEFAULTS.get(name):
         return "only Riak uses it"

@@ -2,6 +2,7 @@
 
 from collections.abc import Awaitable
 from functools import partial
+from urllib.parse import quote
 
 from msgspec.structs import replace
 
@@ -28,17 +29,19 @@ from dynamo.http.pending import render_when_done
 from dynamo.http.render import DRAWN_BITS, random_name, ttl_header_line
 from dynamo.http.reply import (
     NO_SIBLING,
-    NOT_ACCEPTABLE,
     NOT_FOUND,
     PLAIN,
     PRECONDITION_FAILED,
     VARY,
     VARY_SIBLINGS,
     HttpReply,
+    explanation_line,
+    html_status_reply,
     with_stand_in_header,
 )
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.object_view import (
+    HOW_TO_READ_SIBLINGS,
     context_header_line,
     siblings_reply,
     single_value_header_lines,
@@ -47,6 +50,7 @@ from dynamo.http.resources.object_view import (
 
 _TEXT_OR_PARTS = ("text/plain", "multipart/mixed")
 _JSON = ("application/json",)
+_SHOWN_TYPE_CHARS_MAX = 200
 
 
 class ObjectReadHandlers:
@@ -125,7 +129,7 @@ class ObjectReadHandlers:
         )
         charset = headers.get("Accept-Charset")
         if form is None or not accepts_charset(charset, value.content_type):
-            return NOT_ACCEPTABLE
+            return _not_acceptable_reply(value.content_type)
         if has_read_conditions(headers) and (
             refusal := precondition_reply(
                 request,
@@ -153,7 +157,7 @@ class ObjectReadHandlers:
             request.headers, _JSON
         )
         if form is None:
-            return NOT_ACCEPTABLE
+            return html_status_reply(406, HOW_TO_READ_SIBLINGS)
         if refusal := precondition_reply(request, view, VARY_SIBLINGS, self._api.wall_ms()):
             return refusal
         return siblings_reply(view, target, form, self._random_boundary())
@@ -179,6 +183,15 @@ def precondition_reply(
 def _accepts_any_value(headers: Headers) -> bool:
     """Whether a read has no condition, range or `Accept` restriction to check."""
     return accepts_anything(headers) and not has_read_conditions(headers) and "Range" not in headers
+
+
+def _not_acceptable_reply(content_type: str) -> HttpReply:
+    shown = quote(content_type[:_SHOWN_TYPE_CHARS_MAX], safe='/;=+" ', errors="replace")
+    explanation = (
+        f"the value is stored as {shown}: allow that in the Accept headers, or omit them;"
+        " /buckets/BUCKET/keys/KEY/versions returns any value as JSON"
+    )
+    return html_status_reply(406, explanation_line(explanation))
 
 
 def _deleted_reply(view: ObjectView) -> HttpReply:

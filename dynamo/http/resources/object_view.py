@@ -24,7 +24,7 @@ _INERT_TYPES = frozenset(
     {"text/plain", "application/json", "application/octet-stream", "application/pdf"}
 )
 
-_HOW_TO_READ_SIBLINGS = explanation_line(
+HOW_TO_READ_SIBLINGS = explanation_line(
     "the key has concurrent values (siblings): to see them all, send Accept: multipart/mixed or"
     " Accept: application/json in a GET; to see one, add ?vtag=TAG"
 )
@@ -60,7 +60,7 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
     current = view.as_resource_state()
     lines = version_header_lines(view, current.tag, current.modified_at_ms) + VARY_SIBLINGS
     if form == "text/plain":
-        lines += _HOW_TO_READ_SIBLINGS
+        lines += HOW_TO_READ_SIBLINGS
         return HttpReply(300, PLAIN + lines, siblings_text(dot for dot, _ in view.values))
     if form == "application/json":
         if sum(value_bytes(value) for _, value in view.values) > BYTES_MAX:

@@ -36,7 +36,8 @@ _RESOURCE_LINKS = (
 _RESOURCE_LIST = (
     "<html><body><ul>"
     + "".join(f'<li><a href="{path}">{name}</a></li>' for name, path in _RESOURCES.items())
-    + "</ul></body></html>"
+    + "</ul>\n<p>To read or write a key as JSON, GET or PUT /buckets/BUCKET/keys/KEY/versions."
+    + " /openapi.json describes all routes.</p></body></html>\n"
 ).encode()
 
 _OK = HttpReply(200, HTML, b"OK")

@@ -19,6 +19,7 @@ from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.memory.budget import LARGE_BYTES
 from dynamo.api.objects import PutResult, RequestScope, Trace
 from dynamo.core.bulk.bulk import BYTES_MAX, PutItem, bulk_sibling_of, from_json, to_json
+from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.ids import Key
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.support.error_codes import ErrorCode
@@ -202,6 +203,8 @@ def _notices(request: HttpRequest, is_from_stand_ins: bool) -> dict[str, object]
 
 
 def _fits_in_json(view: ObjectView) -> bool:
+    if view.content is not None and is_chunked(view.content.root):
+        return False  # only a summary was read, but the context would cover every member
     return sum(value_bytes(value) for _, value in view.values) <= BYTES_MAX
 
 

@@ -10,6 +10,7 @@ from dynamo.http.openapi.answers import (
     OF_OBJECT,
     PRIMARIES,
     RESPONSES,
+    TEXT_BODY,
     Answers,
     json_content,
     json_response,
@@ -40,6 +41,8 @@ _ERRORS: Final[Answers] = {
     "403": _json_error("Forbidden"),
     "412": _json_error("ConditionFailed"),
     "413": _json_error("TooLarge"),
+    # The path may be too long for the route to be recognized.
+    "414": {**RESPONSES["UriTooLong"], "content": {**json_content("JsonError"), **TEXT_BODY}},
     "426": _json_error("NeedsTls"),
     "429": _json_error("TooManyRequests"),
 }

@@ -192,3 +192,13 @@ async def test_update_to_quorum_above_n_val_is_accepted_with_a_warning(client, p
     response = await put_json(client, path, {"r": 2})
     assert response.status == 204
     assert response.headers["x-dynamo-warning"].startswith("unattainable-quorum: r ")
+
+
+async def test_n_is_accepted_with_a_warning_that_suggests_n_val(client):
+    write = await client.put("/buckets/b/keys/k?n=5")
+    update = await client.put(
+        "/buckets/b/props", b'{"props":{"n":5}}', Content_Type="application/json"
+    )
+    for response in (write, update):
+        assert response.status == 204
+        assert "did you mean n_val?" in response.headers["x-dynamo-warning"]

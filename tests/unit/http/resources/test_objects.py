@@ -721,3 +721,11 @@ async def test_put_keeps_the_tombstone_in_a_bucket_of_data_types(client):
     await client.ask("DELETE", path)
     await client.put(path)
     assert (await client.get(path)).status == 300
+
+
+@pytest.mark.parametrize(("stored", "shown"), [("image/svg+xml",) * 2, ("a/é", "a/%C3%A9")])
+async def test_406_names_the_stored_media_type(client, stored, shown):
+    await client.put("/buckets/b/keys/k", Content_Type=stored)
+    response = await client.get("/buckets/b/keys/k", Accept="application/json")
+    assert response.status == 406
+    assert f"stored as {shown}:" in response.headers["x-dynamo-explanation"]

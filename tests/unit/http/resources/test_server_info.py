@@ -28,6 +28,7 @@ async def test_root_lists_resources(client):
     assert (await client.get("/", Accept="image/png")).status == 406
     assert page.headers["content-type"] == "text/html"
     assert page.headers["vary"] == "Accept"
+    assert "/buckets/BUCKET/keys/KEY/versions" in page.text
     resources = json.loads(listed.body)
     assert resources["riak_kv_wm_bucket_type"] == "/types"
     assert resources["riak_kv_wm_object"] == "/buckets"

@@ -1,5 +1,6 @@
 """The `versions` route: the paper's get and put as JSON."""
 
+import gzip
 import json
 import random
 from base64 import b64decode, b64encode
@@ -10,10 +11,15 @@ import pytest
 from dynamo.api.memory.budget import LARGE_BYTES
 from dynamo.api.memory.buffers import Reservation
 from dynamo.core.bulk.bulk import BYTES_MAX
+from dynamo.core.datatypes.members import selector
 from dynamo.core.users.permissions import Permission
+from dynamo.errors import OutcomeUnknown
+from dynamo.http.failures import reply_for_error
+from dynamo.http.json_errors import format_error_for_path
 from tests.search import sized
-from tests.support.http_client import connected, serving
+from tests.support.http_client import connected, serving, serving_client
 from tests.unit.http.authenticated import front_end
+from tests.unit.http.nodes import running
 
 KEY = "/types/multi/buckets/b/keys/k"
 VERSIONS = f"{KEY}/versions"
@@ -197,6 +203,30 @@ async def test_write_requires_both_grants_and_access_errors_are_json():
         assert values_of(await put(client, headers=login, value="x")) == [b"x"]
 
 
+async def test_rate_limit_error_says_when_to_retry():
+    async with front_end() as front:
+        login = await front.user((Permission.GET,), requests_per_s=1)
+        responses = [await front.client.get(VERSIONS, **login) for _ in range(20)]
+    limited = next(response for response in responses if response.status != 404)
+    assert error_of(limited) == (429, "rate-limited")
+    assert document_of(limited)["retry_after_s"] >= 1
+
+
+async def test_long_error_is_json_if_the_client_accepts_gzip(client):
+    response = await client.get(f"{VERSIONS}?timeout={'x' * 4000}", Accept_Encoding="gzip")
+    if "content-encoding" in response.headers:
+        response = response._replace(body=gzip.decompress(response.body))
+    assert error_of(response) == (400, "bad-request")
+
+
+def test_write_with_unknown_outcome_is_not_definite():
+    error = OutcomeUnknown("the coordinator failed")
+    error.acks = 1
+    reply = format_error_for_path(reply_for_error(error, "PUT"), "PUT", VERSIONS)
+    document = json.loads(reply.body)
+    assert (document["definite"], document["acks"]) == (False, 1)
+
+
 async def test_etag_works_in_conditions(client):
     etag = (await put(client, value="1")).headers["etag"]
     assert (await client.get(VERSIONS, If_None_Match=etag)).status == 304
@@ -255,3 +285,25 @@ async def test_context_is_withheld_if_values_are_too_large_for_json(client):
 async def test_write_succeeds_without_context_if_response_exceeds_memory(client, monkeypatch):
     monkeypatch.setattr(Reservation, "try_output", lambda *_: False)
     assert_stored_without_context(await put(client, value="x" * LARGE_BYTES))
+
+
+async def test_conditional_write_succeeds_if_its_state_is_too_large_to_return():
+    rng = random.Random(1)
+    async with running(siblings_bytes_max=4096) as node, serving_client(node) as client:
+        await client.put(KEY, rng.randbytes(2000))
+        # Both values fit within the limit, but not together with their clock.
+        value = b64encode(rng.randbytes(2000)).decode()
+        response = await put(client, headers={"If-Match": "*"}, value_base64=value)
+        assert_stored_without_context(response)
+        assert len(values_of(await client.get(VERSIONS))) == 2
+
+
+async def test_context_is_withheld_if_a_collection_is_only_summarized(client, monkeypatch):
+    monkeypatch.setattr(selector, "SELECTED_MAX", 10)
+    bucket = "/types/redis/buckets/0"
+    for number in range(150):
+        update = json.dumps({"add": f"{number:01000}"}).encode()
+        await client.ask("POST", f"{bucket}/redis/k", {"Content-Type": "application/json"}, update)
+    summary = await client.get(f"{bucket}/keys/k")
+    assert summary.headers["content-type"] == "application/riak_summary"
+    assert error_of(await client.get(f"{bucket}/keys/k/versions")) == (413, "too-large")

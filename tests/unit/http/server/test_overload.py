@@ -1,6 +1,7 @@
 """Admission and load shedding of HTTP requests under overload."""
 
 import asyncio
+import json
 from contextlib import asynccontextmanager
 from unittest.mock import Mock
 
@@ -88,6 +89,23 @@ async def test_shed_write_is_definite_and_has_retry_after(monkeypatch, body):
             assert (await client.put(K, body)).status == 204
         assert there.metric("http_shed") == 1
         assert there.metric("http_refused") == 1
+
+
+@pytest.mark.parametrize("headers", [{}, {"Origin": "http://x"}], ids=["unparsed", "parsed"])
+async def test_versions_route_is_shed_in_the_same_workload_with_a_json_error(monkeypatch, headers):
+    async with busy(monkeypatch, limit=1) as there, connected(there.server) as first:
+        await there.fill(first)
+        async with connected(there.server) as client:
+            await client.get("/ping")
+            ordinary = await client.put(K, b"", **headers)
+            response = await client.put(f"{K}/versions", b"", **headers)
+            assert json.loads(response.body) == {
+                "code": "overloaded",
+                "error": ordinary.text.strip(),
+                "definite": True,
+                "retry_after_s": 1,
+            }
+            assert (await client.put(K, b"", **headers)).body == ordinary.body
 
 
 async def test_shed_get_head_and_delete_return_503(monkeypatch):
