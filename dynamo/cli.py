@@ -28,7 +28,7 @@ from dynamo.terminal.options import (
     with_connection_options,
 )
 from dynamo.terminal.streams import InputError, prepare_standard_streams
-from dynamo.terminal.suggestions import SuggestingGroup
+from dynamo.terminal.suggestions import ClusterStartCommand, SuggestingGroup
 from dynamo.terminal.text import escape_terminal_output
 from dynamo.version import VERSION
 
@@ -264,12 +264,13 @@ def main() -> None:
 
 
 @main.command(
+    cls=ClusterStartCommand,
     epilog=_examples(
         "dynamo up",
         "dynamo up --nodes 3 --base-port 18098 --data-dir scratch --fresh",
         "dynamo config cluster > cluster.toml; dynamo up --config cluster.toml",
         "dynamo up --regions eu,us --delay-ms 40",
-    )
+    ),
 )
 @click.option(
     "--nodes",

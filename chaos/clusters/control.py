@@ -142,6 +142,10 @@ class ClusterControl:
         """Return a node's Redis URL."""
         return f"redis://{self._address('redis', node)}"
 
+    def link_url(self, source: str, target: str) -> str:
+        """Return the URL at which the proxy server describes a link and its toxics."""
+        return f"{self.proxy_url}/proxies/{self._mesh.proxy_name_of(Link(source, target))}"
+
     def urls(self, *nodes: str) -> list[str]:
         """Return the HTTP URLs of the given nodes (default: all)."""
         return [self.url(node.name) for node in self._named(*nodes or self.nodes)]

@@ -14,7 +14,7 @@ import click
 from chaos.demo import address
 from chaos.errors import LabError
 from chaos.faults.kinds import KINDS, OPTIONS, FaultKind, FaultScope
-from dynamo.terminal.suggestions import SuggestingGroup
+from dynamo.terminal.suggestions import ClusterStartCommand, SuggestingGroup
 
 _DATA_DIR_DEFAULT: Final = Path("dynamo-demo")
 _ANSWER_S_MAX: Final = 240.0  # HTTP timeout; longer than all deadlines of one subcommand together
@@ -77,7 +77,7 @@ class _VerbCommand(click.Command):
                 yield from value if isinstance(value, tuple) else [str(value)]
 
 
-class _Verbs(SuggestingGroup):
+class _Verbs(ClusterStartCommand, SuggestingGroup):
     advice = _ADVICE
     command_class = _VerbCommand
 

@@ -7,12 +7,19 @@ import sys
 from collections.abc import Iterator
 from contextlib import AbstractAsyncContextManager
 from pathlib import Path
+from typing import Final
 
+from chaos.clusters.control import ClusterControl
 from chaos.clusters.proxies.toxiproxy.install import LinePrinter
+from chaos.clusters.real.logs import describe_exit
 from chaos.demo.address import publish_url
 from chaos.demo.server import RunningDemo
 from dynamo.local.advice import list_startup_warnings
+from dynamo.local.node_process import NodeProcess, ProcessState
+from dynamo.local.readiness import ask_for_removed_nodes
 from dynamo.process.signals import make_stop_signal_event, run_unless_stopped
+
+_POLL_S: Final = 0.25
 
 
 async def run_until_signal(
@@ -24,10 +31,32 @@ async def run_until_signal(
         async with starting as demo:
             with publish_url(demo.url, demo.cluster.data_dir):
                 say("\n".join(_first_steps(demo)))
-                await asyncio.Future()
+                await _announce_deaths(demo.cluster, say)
 
     await run_unless_stopped(make_stop_signal_event(), serve())
     say("The demo has stopped. Its data is kept for the next start; use --fresh to delete it.")
+
+
+async def _announce_deaths(cluster: ClusterControl, say: LinePrinter) -> None:
+    """Report each node that exits unexpectedly, until cancelled."""
+    known: set[NodeProcess] = set()
+    while True:
+        dead = _nodes_in_state(cluster, ProcessState.DIED)
+        if exits := {node: describe_exit(node) for node in dead if node not in known}:
+            # A node also exits by itself once it has left the cluster.
+            removed = await ask_for_removed_nodes(_nodes_in_state(cluster, ProcessState.SERVING))
+            for node, description in exits.items():
+                if node.name not in removed:
+                    say(description)
+                    say(
+                        f"See {node.log_path}, and restart it with `dynamo demo start {node.name}`."
+                    )
+        known = set(dead)
+        await asyncio.sleep(_POLL_S)
+
+
+def _nodes_in_state(cluster: ClusterControl, state: ProcessState) -> list[NodeProcess]:
+    return [node for node in cluster.nodes.values() if node.state is state]
 
 
 def _first_steps(demo: RunningDemo) -> Iterator[str]:
@@ -35,11 +64,14 @@ def _first_steps(demo: RunningDemo) -> Iterator[str]:
     for name, node in demo.cluster.nodes.items():
         port = node.config.redis_port
         yield f"{name}: HTTP on {node.url}" + (f", Redis on port {port}" if port else "")
-    yield f"Inspect the toxics in {demo.cluster.proxy_name}: curl {demo.cluster.proxy_url}/proxies"
+    names = list(demo.cluster.nodes)
+    if len(names) > 1:
+        source, target = names[0], names[-1]  # the suggested partition cuts this link
+        yield f"Inspect the link from {source} to {target} in {demo.cluster.proxy_name}:"
+        yield f"  curl {demo.cluster.link_url(source, target)}"
     yield f"\nOpen {demo.url} to watch the cluster and take the tour."
     if demo.why_no_consistent:
         yield demo.why_no_consistent
-    names = list(demo.cluster.nodes)
     left, right = names[: len(names) // 2], names[len(names) // 2 :]
     if not left:
         steps = ["demo add", f"gossip --node {names[0]}"]

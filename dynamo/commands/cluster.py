@@ -25,6 +25,7 @@ from dynamo.terminal.options import (
     with_connection_options,
     with_node_options,
 )
+from dynamo.terminal.suggestions import SuggestingGroup
 
 TIMEOUT_S: Final = 30.0
 POLL_S: Final = 0.5
@@ -81,7 +82,22 @@ def _parse_weights(
     }
 
 
-@click.group(epilog=help_examples("dynamo cluster change --leave n4", "dynamo cluster upgrade"))
+_ADVICE: Final[dict[tuple[str, ...], str]] = {
+    ("up", "start", "create", "init"): (
+        "To start a local cluster, use `dynamo up`, or `dynamo demo` for fault injection."
+    ),
+    ("down", "stop"): "To stop a local cluster, press Ctrl-C in its terminal.",
+}
+
+
+class _ClusterCommands(SuggestingGroup):
+    advice = _ADVICE
+
+
+@click.group(
+    cls=_ClusterCommands,
+    epilog=help_examples("dynamo cluster change --leave n4", "dynamo cluster upgrade"),
+)
 def cluster() -> None:
     """Add, replace, remove and upgrade nodes without downtime."""
 

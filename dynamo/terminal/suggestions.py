@@ -1,10 +1,37 @@
-"""A command group that tells users what to type when they guess a command that does not exist."""
+"""Tells users what to type when they guess a command or an option that does not exist."""
 
 from collections.abc import Mapping
 from difflib import get_close_matches
-from typing import ClassVar
+from typing import ClassVar, Final
 
 import click
+
+_PROPERTY_BY_GUESS: Final = {
+    "n": "n_val",
+    "n-val": "n_val",
+    "n_val": "n_val",
+    "replicas": "n_val",
+    "r": "r",
+    "w": "w",
+}
+
+
+class ClusterStartCommand(click.Command):
+    """A command with `--nodes` and `--config`, whose users may expect options for N, R and W."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        try:
+            return super().parse_args(ctx, args)
+        except click.NoSuchOption as error:
+            name = _PROPERTY_BY_GUESS.get(error.option_name.lstrip("-").lower())
+            if name is None:
+                raise
+            ctx.fail(
+                f"No such option {error.option_name!r}. The replica count (N) and the quorums (R"
+                f" and W) are bucket properties: set {name} under [cluster.bucket_defaults] in a"
+                " TOML file, and pass the file with --config. To set the number of nodes, use"
+                " --nodes."
+            )
 
 
 class SuggestingGroup(click.Group):

@@ -48,6 +48,23 @@ async def test_no_process_outlives_the_demo(tmp_path_factory, number):
     assert "no demo is running" in await run_command("demo heal", status=1)
 
 
+async def test_terminal_announces_only_unexpected_exits(tmp_path):
+    async with demo("--nodes", 4) as running:
+        await running.says("Ctrl-C", within_s=240)
+        plan = await run_command("cluster change --leave n4 --node n1")
+        commit = re.search(r"--commit \w+", plan)[0]
+        await run_command(f"cluster change {commit} --node n1")
+        await until_none_is_left(tmp_path / "dynamo-demo/n4")
+        await run_command("demo kill n3")
+        url = re.search(r"n2: HTTP on ([^\s,]+)", running.output)[1]
+        async with aiohttp.ClientSession() as http, http.get(f"{url}/stats") as response:
+            os.kill((await response.json())["os_pid"], signal.SIGKILL)
+        await running.says("`dynamo demo start n2`")
+        await run_command("demo start n2")
+        await running.says("start: ")
+    assert re.findall(r"(\w+) exited unexpectedly", running.output) == ["n2"]
+
+
 async def test_page_starts_with_the_quorums_of_the_config_file(tmp_path):
     (tmp_path / "c.toml").write_text('[cluster.bucket_defaults]\nr = 1\nw = "all"\nrw = 4')
     async with demo("--config", "c.toml") as running, aiohttp.ClientSession() as http:

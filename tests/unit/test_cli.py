@@ -97,6 +97,12 @@ def test_python_m_dynamo_runs_cli() -> None:
         ("demo status", "`dynamo demo show`"),
         ("demo partition n1 n2", "`dynamo demo split "),
         ("demo stop", "Ctrl-C"),
+        ("cluster up --nodes 3", "`dynamo up`"),
+        ("demo --n 5", "set n_val under [cluster.bucket_defaults]"),
+        ("demo -N5", "set n_val "),
+        ("up --replicas=5", "set n_val "),
+        ("up -w 1", "set w "),
+        ("demo --fersh", "--fresh"),
     ],
 )
 def test_guessed_command_fails_with_advice(guess: str, advice: str) -> None:
@@ -107,7 +113,8 @@ def test_guessed_command_fails_with_advice(guess: str, advice: str) -> None:
 
 def test_advice_names_only_commands_that_exist() -> None:
     demo = main.get_command(click.Context(main), "demo")
-    sentences = " ".join([*main.advice.values(), *demo.advice.values()])
+    cluster = main.get_command(click.Context(main), "cluster")
+    sentences = " ".join([*main.advice.values(), *demo.advice.values(), *cluster.advice.values()])
     for command in re.findall(r"`dynamo (.*?)`", sentences):
         assert run(*command.split(), "--help").exit_code == 0, command
 

@@ -149,6 +149,10 @@ class ProxyMesh:
         spec = self._specs[link]
         return spec.upstream if link in self.bypassed else spec.listen
 
+    def proxy_name_of(self, link: Link) -> str:
+        """The name of a link's proxy in the proxy server's API."""
+        return self._specs[link].name
+
     async def apply(self, name: str, effect: LinkEffect) -> TimeBounds:
         """Inject a fault, or replace the fault with this name. An empty effect ends it.
 
