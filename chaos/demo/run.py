@@ -1,6 +1,7 @@
 """Runs the demo in a terminal: starts it, prints what to try, and stops it at a signal."""
 
 import asyncio
+import json
 import os
 import shlex
 import sys
@@ -20,6 +21,7 @@ from dynamo.local.readiness import ask_for_removed_nodes
 from dynamo.process.signals import make_stop_signal_event, run_unless_stopped
 
 _POLL_S: Final = 0.25
+_CART_PATH: Final = "/buckets/carts/keys/ann/versions"
 
 
 async def run_until_signal(
@@ -72,25 +74,30 @@ def _first_steps(demo: RunningDemo) -> Iterator[str]:
     yield f"\nOpen {demo.url} to watch the cluster and take the tour."
     if demo.why_no_consistent:
         yield demo.why_no_consistent
-    left, right = names[: len(names) // 2], names[len(names) // 2 :]
-    if not left:
-        steps = ["demo add", f"gossip --node {names[0]}"]
-    else:
-        steps = [
-            f"demo split {','.join(left)} {','.join(right)}",
-            *(
-                f"put carts ann {item} --node {side[0]}{' -w 1' if len(side) == 1 else ''}"
-                for item, side in (("milk", left), ("tea", right))
-            ),
-            f"get carts ann --node {left[0]} --strict",
-            "demo heal",
-            f"get carts ann --node {left[0]} --clocks",
-        ]
     yield "\nTry this in a second terminal, in the same directory:"
     setup, command = shell_invocation(Path(sys.prefix), Path(sys.executable))
     yield from (f"  {line}" for line in setup)
-    yield from (f"  {command} {step}" for step in steps)
+    yield from (f"  {step}" for step in _suggest_commands(demo.cluster, command))
     yield f"\nRun `{command} demo --help` to list all subcommands. Press Ctrl-C to stop the demo."
+
+
+def _suggest_commands(cluster: ClusterControl, command: str) -> Iterator[str]:
+    """Shell commands that create a conflict. `command` is how the user runs `dynamo`."""
+    names = list(cluster.nodes)
+    left, right = names[: len(names) // 2], names[len(names) // 2 :]
+    if not left:
+        yield f"{command} demo add"
+        yield f"{command} gossip --node {names[0]}"
+        return
+    yield f"{command} demo split {','.join(left)} {','.join(right)}"
+    for item, side in (("milk", left), ("tea", right)):
+        url = cluster.url(side[0]) + _CART_PATH
+        if len(side) == 1:
+            url += "?w=1"
+        yield shlex.join(["curl", "-X", "PUT", "-d", json.dumps({"value": item}), url])
+    yield f"{command} get carts ann --node {left[0]} --strict"
+    yield f"{command} demo heal"
+    yield f"curl {cluster.url(left[0])}{_CART_PATH}"
 
 
 def shell_invocation(prefix: Path, python: Path) -> tuple[list[str], str]:

@@ -22,6 +22,7 @@ cluster instead, and their expected output includes standard error.
 """
 
 import asyncio
+import json
 import os
 import re
 import signal
@@ -88,10 +89,18 @@ class Trial(NamedTuple):
     def is_shown_by(self, printed: str) -> bool:
         """Whether `printed` matches the expected output."""
         printed = _SATURATION_WARNING.sub("", printed.replace("\r", "")).rstrip("\n")
+        printed = re.sub(r'^{"values":.*"clock":.*}$', _sort_siblings, printed, flags=re.M)
         lines = (self.shown or "").splitlines()
         if self.in_any_order:
             return all(re.search(rf"^{_pattern(line)}$", printed, re.M) for line in lines)
         return re.fullmatch("\n".join(map(_pattern, lines)), printed) is not None
+
+
+def _sort_siblings(line: re.Match[str]) -> str:
+    """Sort the values of a `/versions` response, whose order depends on random actor ids."""
+    document = json.loads(line[0])
+    document["values"].sort(key=json.dumps)
+    return json.dumps(document, separators=(",", ":"), ensure_ascii=False)
 
 
 def _pattern(line: str) -> str:
@@ -187,6 +196,35 @@ async def test_command_output_matches_docs(trials: list[Trial], tmp_path: Path) 
 async def test_readme_commands_without_the_tutorial(tmp_path: Path) -> None:
     """The `newest` CI step runs this shorter variant."""
     await _check_on_one_cluster(_trials(README), tmp_path)
+
+
+@pytest.mark.timeout(600)
+async def test_readme_inline_commands_run_after_the_first_example(tmp_path: Path) -> None:
+    text = README.read_text()
+    mechanisms = re.findall(r"^\| [\w ]+ \| `(dynamo .*?)`", text, re.M)
+    assert len(mechanisms) == 6
+    (keep_siblings,) = re.findall(r"`(dynamo bucket update .*?)`", text)
+    conflict, merge, *_ = _trials(README)
+    read = Trial(conflict.commands.splitlines()[-1], merge.shown)
+    inline = [Trial(command, "...") for command in (keep_siblings, *mechanisms)]
+    missing = read._replace(shown='{"values":[]...}')
+    await _check_on_one_cluster([missing, conflict, merge, read, *inline], tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("library", "file"),
+    [
+        ("mmh3", "dynamo/core/cluster/ring.py"),
+        ("msgpack", "dynamo/core/encoding/codec/heads.py"),
+        ("msgpack", "dynamo/core/cluster/membership.py"),
+        ("aiohttp", "dynamo/client/network/transport.py"),
+        ("aiohttp", "chaos/demo/server.py"),
+        ("httptools", "dynamo/http/server/reader.py"),
+    ],
+)
+def test_libraries_are_used_where_the_readme_says(library: str, file: str) -> None:
+    assert f"`{library}`" in README.read_text()
+    assert re.search(rf"^ *(import|from) {library}\b", (ROOT / file).read_text(), re.M)
 
 
 async def _check_on_one_cluster(trials: list[Trial], tmp_path: Path) -> None:

@@ -1,8 +1,11 @@
 """`dynamo demo` as a process, with its subcommands run in the same directory."""
 
+import json
 import os
 import re
+import shlex
 import signal
+import subprocess
 
 import aiohttp
 import pytest
@@ -46,6 +49,24 @@ async def test_no_process_outlives_the_demo(tmp_path_factory, number):
         assert await running.ends(number) == (0 if number is signal.SIGINT else -number)
     await until_none_is_left(elsewhere)
     assert "no demo is running" in await run_command("demo heal", status=1)
+
+
+def run_curl(line):
+    done = subprocess.run(shlex.split(line), capture_output=True, check=True, timeout=60)
+    return json.loads(done.stdout)
+
+
+async def test_banner_commands_show_a_cut_link_and_a_conflict():
+    async with demo() as running:
+        await running.says("Ctrl-C", within_s=240)
+        inspect_link, *writes, read = re.findall(r"^  (curl .*)", running.output, re.M)
+        assert not run_curl(inspect_link)["toxics"]
+        await run_command(re.search(r"demo split .*", running.output)[0])
+        assert run_curl(inspect_link)["toxics"]
+        for write in writes:
+            assert len(run_curl(write)["values"]) == 1
+        await run_command("demo heal")
+        assert {sibling["value"] for sibling in run_curl(read)["values"]} == {"milk", "tea"}
 
 
 async def test_terminal_announces_only_unexpected_exits(tmp_path):
