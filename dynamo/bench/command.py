@@ -11,7 +11,7 @@ from typing import IO, TypeVar
 import click
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
 
-from dynamo.bench.plan import BenchPlan, NodeAddress
+from dynamo.bench.plan import BenchPlan, HeaderProfile, NodeAddress
 from dynamo.bench.report import to_json, to_table, to_table_by_second
 from dynamo.bench.run import BenchEnvironment, run_benchmark
 from dynamo.credentials import find_credentials
@@ -128,6 +128,14 @@ def _quorum_options(command: _F) -> _F:
     " writes create siblings in buckets with allow_mult=true.",
 )
 @click.option(
+    "--headers",
+    type=click.Choice([profile.value for profile in HeaderProfile]),
+    default=HeaderProfile.BARE.value,
+    show_default=True,
+    help="Send only the required headers (bare), those of an ordinary HTTP library that accepts"
+    " gzip (library), or those and a different traceparent in each request (traced).",
+)
+@click.option(
     "--n", "n_val", type=click.IntRange(min=1), help="Set the bucket's n_val before the run."
 )
 @_quorum_options
@@ -201,6 +209,7 @@ def bench(
     keys: int,
     value_bytes: int,
     contexts: bool,
+    headers: str,
     n_val: int | None,
     duration_s: float,
     warmup_s: float,
@@ -237,6 +246,7 @@ def bench(
         preload=preload,
         seed=seed,
         direct=direct,
+        headers=HeaderProfile(headers),
         credentials=find_credentials(**given_credential_options()),
     )
     if (files := raise_open_file_limit(connections + _OWN_FILES)) < connections + _OWN_FILES:

@@ -5,7 +5,9 @@ shares a machine with the nodes, so it must use little CPU.
 """
 
 import asyncio
+import zlib
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import cast
 
@@ -15,6 +17,8 @@ from dynamo.bench.pool import IdleConnectionPool
 from dynamo.bench.requests import BenchRequestEncoder
 from dynamo.bench.schedule import PlannedRequest, RequestSchedule, Workload
 from dynamo.bench.tally import BenchResults
+
+_GZIP_MAGIC = b"\x1f\x8b"
 
 _REFUSAL_BYTES_MAX = 300
 
@@ -170,6 +174,10 @@ class PreloadConnection(BenchConnection):
 
     def on_message_complete(self) -> None:
         status = self._parser.get_status_code()
+        if self._body.startswith(_GZIP_MAGIC):
+            with suppress(zlib.error):
+                decoder = zlib.decompressobj(16 + zlib.MAX_WBITS)
+                self._body = decoder.decompress(self._body, _REFUSAL_BYTES_MAX)
         reply_text = self._body.decode(errors="replace")
         self._body = b""
         if 400 <= status < 500 and not self._phase.refusal:

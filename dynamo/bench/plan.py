@@ -14,6 +14,14 @@ class RequestKind(StrEnum):
     WRITE = "write"
 
 
+class HeaderProfile(StrEnum):
+    """The optional headers that requests carry."""
+
+    BARE = "bare"
+    LIBRARY = "library"
+    TRACED = "traced"
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class NodeAddress:
     """The HTTP address of a node."""
@@ -69,6 +77,7 @@ class BenchPlan:
         seed: for the order of keys and the bytes of the value.
         direct: use all members of the cluster, and send each request to a primary of its key.
         credentials: for all requests. They are left out of reports.
+        headers: the optional headers of each request.
     """
 
     nodes: tuple[NodeAddress, ...]
@@ -90,6 +99,7 @@ class BenchPlan:
     seed: int
     direct: bool = False
     credentials: Credentials = field(default_factory=Credentials)
+    headers: HeaderProfile = HeaderProfile.BARE
 
     def __post_init__(self) -> None:
         for node in self.nodes:

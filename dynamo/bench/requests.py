@@ -1,18 +1,23 @@
 """The bytes of requests, joined from prepared pieces. Pure.
 
 The load generator often shares a machine with the nodes, so it must use little CPU: a request costs
-only two concatenations.
+only a few concatenations.
 """
 
 from random import Random
 
-from dynamo.bench.plan import BenchPlan, NodeAddress, RequestKind
+from dynamo.bench.plan import BenchPlan, HeaderProfile, NodeAddress, RequestKind
 
 # The quorum parameters of each operation.
 _PARAMETERS = {
     RequestKind.READ: ("r", "pr", "node_confirms"),
     RequestKind.WRITE: ("w", "pw", "dw", "node_confirms"),
 }
+
+_LIBRARY_LINES = (
+    "User-Agent: dynamo-bench\r\nAccept-Encoding: gzip, deflate\r\nAccept: */*\r\n"
+    "Connection: keep-alive\r\n"
+)
 
 
 class BenchRequestEncoder:
@@ -22,6 +27,10 @@ class BenchRequestEncoder:
         value = Random(plan.seed).randbytes(plan.value_bytes)
         login = "".join(f"{name}: {text}\r\n" for name, text in plan.credentials.headers.items())
         host = f" HTTP/1.1\r\nHost: {node}\r\n{login}"
+        if plan.headers != HeaderProfile.BARE:
+            host += _LIBRARY_LINES
+        self._is_traced = plan.headers == HeaderProfile.TRACED
+        self._trace_number = 0
         about_value = (
             f"Content-Type: application/octet-stream\r\nContent-Length: {len(value)}\r\n\r\n"
         )
@@ -35,15 +44,23 @@ class BenchRequestEncoder:
 
     def read(self, key: bytes) -> bytes:
         """A GET of `key`."""
-        return self._read + key + self._read_end
+        request = self._read + key + self._read_end
+        return self._add_trace(request) if self._is_traced else request
 
     def write(self, key: bytes) -> bytes:
         """A PUT of `key` without a causal context."""
-        return self._write + key + self._write_end
+        request = self._write + key + self._write_end
+        return self._add_trace(request) if self._is_traced else request
 
     def write_with_context(self, key: bytes, context: bytes) -> bytes:
         """A PUT of `key` that replaces the versions seen by the read that gave `context`."""
-        return b"%b%b%b%b%b" % (self._write, key, self._context, context, self._context_end)
+        request = b"%b%b%b%b%b" % (self._write, key, self._context, context, self._context_end)
+        return self._add_trace(request) if self._is_traced else request
+
+    def _add_trace(self, request: bytes) -> bytes:
+        self._trace_number += 1
+        line = b"\r\ntraceparent: 00-%032x-%016x-01\r\n" % (self._trace_number, self._trace_number)
+        return request.replace(b"\r\n", line, 1)
 
 
 def key_names(count: int) -> list[bytes]:

@@ -32,7 +32,7 @@ from dynamo.http.failures import (
     with_retry_headers,
     without_auth_challenge,
 )
-from dynamo.http.flow.compression import Compressor
+from dynamo.http.flow.compression import Compressor, compress_small_reply
 from dynamo.http.flow.large_responses import LargeResponses
 from dynamo.http.json_errors import format_error_for_path
 from dynamo.http.negotiation import accepts_gzip
@@ -140,10 +140,12 @@ class Dispatcher:
             reply = ended.render(key_request.result())
         except Exception as error:
             reply = self._failure_reply(request, error)
-        if reply.body and (len(reply.body) > AT_ONCE_BYTES_MAX or request.derived[_takes_gzip]):
+        if len(reply.body) > AT_ONCE_BYTES_MAX:
             return as_awaitable(reply)
         if reply.status >= 400:
-            return self._finish_error(request, reply)
+            reply = self._finish_error(request, reply)
+        if reply.body and request.derived[_takes_gzip]:
+            return compress_small_reply(reply)
         return reply
 
     def _finish_error(self, request: HttpRequest, reply: HttpReply) -> HttpReply:
@@ -192,7 +194,7 @@ class Dispatcher:
         if type(reply) is HttpReply and reply.status >= 400:
             reply = self._finish_error(request, reply)
         if takes_gzip:
-            reply = await self._compressor.compress_reply(reply)
+            reply = await self._compressor.compress_reply(reply, is_head=request.method == "HEAD")
         return reply
 
     def counted_error_reply(self, error: Exception, method: str) -> HttpReply:

@@ -16,10 +16,11 @@ from typing import Final, NamedTuple, cast
 from dynamo.core.support.typos import suggested_name
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.http.epoch_header import EPOCH, known_epoch
+from dynamo.http.header_cache import CHECKED_PREFIXES, VARYING
 from dynamo.http.negotiation import has_quoted_etag, parse_condition, parse_http_date_s
 from dynamo.http.openapi.parameters import PARAMETERS, PRECONDITIONS
 from dynamo.http.parameters import BOOLEAN_PARAMETERS, parse_n_val, parse_query, query_entries
-from dynamo.http.request import VARYING, Headers, HttpRequest
+from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.value_headers import ATTEMPT
 from dynamo.http.warning_texts import NAME_CHARS_MAX, ignored_parameter, printable_name
 
@@ -45,14 +46,11 @@ _SELECTORS: Final = ("vtag", "member", "prefix")
 _RIAK_ONLY: Final = {"asis": "false", "sync_on_write": "backend"}
 """Parameters that are validated for Riak's clients, with the only value that applies here."""
 
-_CHECKED_HEADERS: Final = ("if-", "x-dynamo-", "x-riak-", "range", "link", "idempotency-key")
-"""The prefixes of checked headers. Browsers and proxies add many others, such as `X-Request-Id`."""
-
 _CLIENT_ID: Final = "x-riak-clientid"  # Riak's clients always send it, and Riak ignores it too
 _HEADER_FAMILIES: Final = ("x-riak-meta-", "x-riak-index-")
 _PRECONDITIONS: Final = frozenset(name.lower() for name in PRECONDITIONS)
 _VARYING: Final = sorted(
-    name for name in map(bytes.decode, VARYING) if name.startswith(_CHECKED_HEADERS)
+    name for name in map(bytes.decode, VARYING) if name.startswith(CHECKED_PREFIXES)
 )
 _EXPECTED_DATE: Final = "must be an HTTP date, such as Tue, 02 Oct 2007 07:00:00 GMT"
 _HEADER_ADVICE: Final = {
@@ -100,7 +98,7 @@ class InputChecker:
         return rejection
 
     def _check_headers(self, headers: Headers) -> Findings:
-        names = [name for name in map(str.lower, headers) if name.startswith(_CHECKED_HEADERS)]
+        names = [name for name in map(str.lower, headers) if name.startswith(CHECKED_PREFIXES)]
         unused = [name for name in names if _family_of(name) not in self._headers]
         unsupported = sorted(name for name in unused if self._restricts_write(name, headers[name]))
         if unsupported:

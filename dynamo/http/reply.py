@@ -20,6 +20,7 @@ class HttpReply(NamedTuple):
         body: for HEAD only its length is sent.
         close: whether the connection is closed after it.
         code: the error code, if it is not the default for the status.
+        omitted_bytes: the length of the body that a response to HEAD has left out, if any.
     """
 
     status: int
@@ -27,6 +28,7 @@ class HttpReply(NamedTuple):
     body: bytes = b""
     close: bool = False
     code: ErrorCode | None = None
+    omitted_bytes: int = 0
 
     @property
     def error_code(self) -> ErrorCode:

@@ -1,45 +1,17 @@
 """A request as handlers see it."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar
+from typing import Any, Final, Protocol
 
 import msgspec
 
 from dynamo.api.logins import ConnectionOrigin
 from dynamo.http.deadlines import WriteDeadline
-
-T = TypeVar("T")
+from dynamo.http.header_cache import HeaderCache
 
 Headers = Mapping[str, str]
 
-VARYING: Final = frozenset(
-    {b"content-length", b"x-riak-vclock", b"x-dynamo-session", b"x-request-id", b"idempotency-key"}
-)
-"""The headers that differ from one request of a client to the next."""
-
 _UNKNOWN: Final = ConnectionOrigin("", is_local=False, is_encrypted=False)
-
-
-class HeaderCache(dict[Callable[[Headers], object], object]):
-    """Caches functions of a request's headers: `cache[function]` is `function(headers)`.
-
-    Requests with equal headers share one cache.
-
-    The function must be pure. It does not see the `VARYING` headers.
-    """
-
-    __slots__ = ("_headers",)
-
-    def __init__(self, headers: Headers) -> None:
-        self._headers = headers
-
-    def __missing__(self, function: Callable[[Headers], T]) -> T:
-        result = self[function] = function(self._headers)
-        return result
-
-    if TYPE_CHECKING:
-
-        def __getitem__(self, function: Callable[[Headers], T]) -> T: ...
 
 
 class Body(Protocol):

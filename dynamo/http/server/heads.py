@@ -10,7 +10,13 @@ import msgspec
 from multidict import CIMultiDict
 
 from dynamo.errors import BadRequest, Overloaded
-from dynamo.http.request import VARYING, HeaderCache
+from dynamo.http.header_cache import (
+    DECLARED_NAMES,
+    DECLARED_PREFIXES,
+    VARYING,
+    CacheKeyHeaders,
+    HeaderCache,
+)
 
 HEADER_LINE_BYTES_MAX: Final = 64 * 1024
 """The longest header line.
@@ -30,6 +36,11 @@ HEADS_BYTES_MAX = 64 * 2**20
 
 LINE_BYTES: Final = 256
 """Memory that a header line takes besides its own bytes."""
+
+CACHED_LINES_MAX: Final = 32
+"""The most header lines in a cache key."""
+
+_CACHED_BYTES_MAX: Final = 4096
 
 _UNIQUE_HEADERS: Final = frozenset({"host", "content-type", "transfer-encoding"})
 """Headers that may occur only once. The parser refuses a second `Content-Length` itself."""
@@ -84,11 +95,10 @@ class HeaderFields(msgspec.Struct, frozen=True):
     names_connection: bool
 
 
-def decode_header_fields(lines: tuple[Line, ...], *, is_short: bool = False) -> HeaderFields:
+def decode_header_fields(lines: tuple[Line, ...]) -> HeaderFields:
     """Decode lines that the parser has accepted, and join those of the same name.
 
-    With `is_short`, the decoding is cached, except that of the headers that change with each
-    request (`VARYING`).
+    Requests share the decoding of the lines in the header cache's key, unless those are large.
 
     Raises:
         UnreadableRequest: a unique header occurs twice, `Host` is invalid, or the body
@@ -96,8 +106,16 @@ def decode_header_fields(lines: tuple[Line, ...], *, is_short: bool = False) -> 
     """
     steady: list[Line] = []
     varying: list[Line] = []
+    steady_bytes = 0
     for line in lines:
-        (varying if line[0].lower() in VARYING else steady).append(line)
+        name = line[0].lower()
+        # This is `is_in_cache_key`, without a call for each line.
+        if name not in VARYING and (name in DECLARED_NAMES or name.startswith(DECLARED_PREFIXES)):
+            steady.append(line)
+            steady_bytes += len(name) + len(line[1])
+        else:
+            varying.append(line)
+    is_short = steady_bytes <= _CACHED_BYTES_MAX and len(steady) <= CACHED_LINES_MAX
     base = (_cached_steady_fields if is_short else _steady_fields)(tuple(steady))
     headers = _with_lines(base.headers.copy(), varying)
     announced = headers.get("Content-Length")
@@ -121,7 +139,21 @@ def decode_header_fields_cached(lines: tuple[Line, ...]) -> HeaderFields:
 
     A client sends the same lines with most of its requests.
     """
-    return decode_header_fields(lines, is_short=True)
+    return decode_header_fields(lines)
+
+
+def decode_with_undeclared_lines(lines: list[Line]) -> HeaderFields:
+    """Like `decode_header_fields_cached`, but keeps undeclared headers out of the cache."""
+    declared: list[Line] = []
+    undeclared: list[Line] = []
+    for line in lines:
+        name = line[0].lower()
+        if name in DECLARED_NAMES or name.startswith(DECLARED_PREFIXES):
+            declared.append(line)
+        else:
+            undeclared.append(line)
+    shared = decode_header_fields_cached(tuple(declared))
+    return msgspec.structs.replace(shared, headers=_with_lines(shared.headers.copy(), undeclared))
 
 
 def _steady_fields(lines: tuple[Line, ...]) -> HeaderFields:
@@ -134,7 +166,7 @@ def _steady_fields(lines: tuple[Line, ...]) -> HeaderFields:
         raise UnreadableRequest("invalid request: Host is not a valid hostname or address")
     return HeaderFields(
         headers,
-        HeaderCache(headers),
+        HeaderCache(CacheKeyHeaders(headers)),
         content_length=None,
         has_body="Transfer-Encoding" in headers,
         has_host="Host" in headers,

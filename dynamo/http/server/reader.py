@@ -12,9 +12,11 @@ import httptools
 
 from dynamo.core.support.deadline_headers import DEADLINE_HEADER
 from dynamo.errors import RequestError
+from dynamo.http.header_cache import DECLARED_NAMES, DECLARED_PREFIXES
 from dynamo.http.request import HttpRequest
 from dynamo.http.server.body import NO_BODY, ArrivingBody
 from dynamo.http.server.heads import (
+    CACHED_LINES_MAX,
     HEAD_BYTES_COMMON,
     LINE_BYTES,
     LargeHeadBudget,
@@ -27,6 +29,7 @@ from dynamo.http.server.heads import (
     check_target_length,
     decode_header_fields,
     decode_header_fields_cached,
+    decode_with_undeclared_lines,
     require_http_1_0_body_length,
     with_host_from_url,
 )
@@ -36,11 +39,7 @@ SLICE_BYTES: Final = 4096
 BODY_AHEAD_BYTES: Final = 64 * 1024
 """How much of a body is parsed before its handler reads it."""
 
-_SHORT_LINES_MAX: Final = 32
-
 _DEADLINE: Final = DEADLINE_HEADER.lower().encode()
-_DEADLINE_ENDINGS: Final = frozenset({b"ne", b"nE", b"Ne", b"NE"})
-"""Rules out other header names without a function call."""
 
 
 class RequestReader:
@@ -60,6 +59,7 @@ class RequestReader:
         "_body_left_bytes",
         "_deadline_text",
         "_failed_head",
+        "_has_undeclared_lines",
         "_head_bytes",
         "_head_ended",
         "_heads",
@@ -88,6 +88,7 @@ class RequestReader:
         self._parser: httptools.HttpRequestParser | None = httptools.HttpRequestParser(self)
         self._target = b""
         self._lines: list[Line] = []
+        self._has_undeclared_lines = False
         self._deadline_text: bytes | None = None
         self._head_ended = False  # all header lines of the request are in `_lines`
         self._failed_head = PartialRequestHead()
@@ -194,15 +195,20 @@ class RequestReader:
 
     def on_message_begin(self) -> None:
         self.is_between_requests = self._head_ended = False
+        self._has_undeclared_lines = False
         self._deadline_text = None
 
     def on_url(self, piece: bytes) -> None:
         self._target += piece
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        # The deadline differs in every request, so it must stay out of the header cache's key.
-        if name[-2:] not in _DEADLINE_ENDINGS or name.lower() != _DEADLINE:
+        lowercase = name.lower()
+        if lowercase in DECLARED_NAMES:
             self._lines.append((name, value))
+        elif lowercase != _DEADLINE:  # the deadline differs in every request, so it is kept apart
+            self._lines.append((name, value))
+            if not lowercase.startswith(DECLARED_PREFIXES):
+                self._has_undeclared_lines = True
         elif self._deadline_text is None:
             self._deadline_text = value.rstrip(b" \t")
         else:
@@ -217,8 +223,11 @@ class RequestReader:
             self._skipped_framing = self._target = b""
             lines.clear()
             return
-        if self._head_bytes <= SLICE_BYTES and len(lines) <= _SHORT_LINES_MAX:
-            fields = decode_header_fields_cached(tuple(lines))
+        if self._head_bytes <= SLICE_BYTES and len(lines) <= CACHED_LINES_MAX:
+            if self._has_undeclared_lines:
+                fields = decode_with_undeclared_lines(lines)
+            else:
+                fields = decode_header_fields_cached(tuple(lines))
         else:
             # Checked only after all headers, so that the error's CORS headers can use `Origin`.
             check_target_length(self._target)

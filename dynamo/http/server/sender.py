@@ -137,5 +137,6 @@ def encode_reply(method: str, reply: HttpReply, lines: str) -> tuple[bytes, byte
         head = f"{STATUS_LINES[status]}{reply.head}{lines}\r\n"
         body = b""
     else:
-        head = f"{STATUS_LINES[status]}{reply.head}Content-Length: {len(body)}\r\n{lines}\r\n"
+        length = len(body) or reply.omitted_bytes
+        head = f"{STATUS_LINES[status]}{reply.head}Content-Length: {length}\r\n{lines}\r\n"
     return head.encode("utf-8", "surrogateescape"), b"" if method == "HEAD" else body

@@ -1,10 +1,11 @@
 """Node addresses, and the encoding of requests from a benchmark plan."""
 
+from dataclasses import replace
 from random import Random
 
 import pytest
 
-from dynamo.bench.plan import BenchPlan, NodeAddress
+from dynamo.bench.plan import BenchPlan, HeaderProfile, NodeAddress
 from dynamo.bench.requests import BenchRequestEncoder, key_names
 
 NODE = NodeAddress(host="127.0.0.1", port=8098)
@@ -94,3 +95,14 @@ def test_keys_are_unique_and_equal_length() -> None:
     keys = key_names(1000)
     assert len(set(keys)) == 1000
     assert {len(key) for key in keys} == {11}
+
+
+@pytest.mark.parametrize("headers", HeaderProfile)
+def test_requests_carry_the_selected_headers(headers: HeaderProfile) -> None:
+    encoder = BenchRequestEncoder(replace(a_plan(), headers=headers), NODE)
+    traces = set()
+    for request in encoder.read(b"k"), encoder.write(b"k"), encoder.write_with_context(b"k", b"c"):
+        lines = request.partition(b"\r\n\r\n")[0].split(b"\r\n")
+        assert (b"Accept-Encoding: gzip, deflate" in lines) == (headers != HeaderProfile.BARE)
+        traces.update(line for line in lines if line.startswith(b"traceparent: "))
+    assert len(traces) == (3 if headers == HeaderProfile.TRACED else 0)

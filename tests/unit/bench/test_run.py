@@ -19,7 +19,7 @@ from click.testing import CliRunner
 from dynamo.bench import command
 from dynamo.bench.cluster import find_node_processes
 from dynamo.bench.command import bench
-from dynamo.bench.plan import BenchPlan, NodeAddress
+from dynamo.bench.plan import BenchPlan, HeaderProfile, NodeAddress
 from dynamo.bench.report import describe_optimisations
 from dynamo.bench.run import BenchEnvironment, BenchFailed, run_benchmark
 from dynamo.core.cluster.ring import Ring
@@ -126,12 +126,18 @@ async def test_preload_retries_failed_writes() -> None:
     assert len(store.held) == 10
 
 
-async def test_rejected_preload_fails_immediately_with_server_message() -> None:
+@pytest.mark.parametrize("headers", HeaderProfile)
+async def test_rejected_preload_fails_immediately_with_server_message(
+    headers: HeaderProfile,
+) -> None:
     def refuse(request: web.Request) -> web.Response:
-        return web.Response(status=404, text="Unknown bucket type: nope\n")
+        response = web.Response(status=404, text="Unknown bucket type: nope\n")
+        if headers != HeaderProfile.BARE:
+            response.enable_compression(web.ContentCoding.gzip)
+        return response
 
     async with server(refuse) as node:
-        plan = replace(a_plan(node), preload=True, timeout_s=600.0)
+        plan = replace(a_plan(node), preload=True, headers=headers, timeout_s=600.0)
         with pytest.raises(BenchFailed) as caught:
             await run_benchmark(plan, environment(), ())
     assert "404: Unknown bucket type: nope" in str(caught.value)

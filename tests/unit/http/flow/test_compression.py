@@ -6,6 +6,7 @@ import zlib
 
 import pytest
 
+from dynamo.http.flow import compression, gzip_encoding
 from dynamo.http.flow.compression import AT_ONCE_MAX, LOOP_BYTES_MAX, WAITING_MAX, Compressor
 from dynamo.http.reply import HTML, PLAIN, VARY, HttpReply, StreamedReply, text_reply
 from tests.support.http_client import PLAIN as SENT_AS_PLAIN
@@ -19,7 +20,7 @@ def unpacked(response):
 
 
 async def test_gzip_response_matches_plain_response(client):
-    await client.put("/buckets/b/keys/k", b"a value " * 100, X_Riak_Meta_M="1")
+    await client.put("/buckets/b/keys/k", b"a value " * 200, X_Riak_Meta_M="1")
     plain = await client.get("/buckets/b/keys/k")
     packed = await client.get("/buckets/b/keys/k", Accept_Encoding="gzip")
     head = await client.ask("HEAD", "/buckets/b/keys/k", GZIP)
@@ -184,4 +185,54 @@ async def test_vary_header_is_not_duplicated():
         assert "Content-Encoding: gzip\r\n" in lines
         assert all(line in lines for line in head.splitlines(keepends=True) if line[0] == "X")
     assert await compressor.compress_reply(text_reply(200, "")) == text_reply(200, "")
+    compressor.close()
+
+
+@pytest.fixture(params=["default", "zlib"])
+def library(request, monkeypatch):
+    if request.param == "zlib":
+        monkeypatch.setattr(gzip_encoding, "_library", zlib)
+
+
+@pytest.mark.usefixtures("library")
+@pytest.mark.parametrize("size", [1, 1400, 1401, 20_000, 65_535, 65_536, 131_070, 300_000])
+async def test_text_anywhere_in_a_body_shrinks_and_head_agrees_with_get(client, size):
+    generator = random.Random(size)
+    for text_size in (0, size // 4, size):
+        text = b"".join(generator.choices([b"milk ", b"tea, ", b"bread"], k=text_size // 5))
+        noise = generator.randbytes(size - len(text))
+        position = generator.randint(0, len(noise))
+        body = noise[:position] + text + noise[position:]
+        path = f"/buckets/b/keys/{text_size}"
+        await client.put(path, body, Content_Type="image/jpeg")
+        head = await client.ask("HEAD", path, GZIP)
+        packed = await client.ask("GET", path, GZIP)
+        assert unpacked(packed) == body
+        assert head.headers | {"date": ""} == packed.headers | {"date": ""}
+        if text and size > gzip_encoding.PACKET_BYTES:
+            assert len(packed.body) < size
+        else:
+            assert packed.body == gzip_encoding.encode_stored(body)
+
+
+async def test_head_compresses_only_text_whose_length_is_not_cached(monkeypatch):
+    compressed = []
+    encode = gzip_encoding.encode_compressed
+
+    def record(body):
+        assert threading.current_thread() is not threading.main_thread()
+        compressed.append(body)
+        return encode(body)
+
+    photo = random.Random(1).randbytes(100_000)
+    text = b"text" * 25_000
+    zeros = bytes(100_000)
+    lengths = {body: len(gzip_encoding.encode_gzip(body)) for body in (photo, text, zeros)}
+    monkeypatch.setattr(gzip_encoding, "encode_compressed", record)
+    monkeypatch.setattr(compression, "CACHED_LENGTHS_MAX", 2)
+    compressor = Compressor()
+    for body in (text, photo, text, zeros, zeros, text):
+        reply = await compressor.compress_reply(HttpReply(200, 'ETag: "a"\r\n', body), is_head=True)
+        assert (reply.body, reply.omitted_bytes) == (b"", lengths[body])
+    assert compressed == [text, zeros, text]
     compressor.close()
