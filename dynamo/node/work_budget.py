@@ -26,6 +26,9 @@ TURN_STEPS: Final = 2**12
 SLICE_STEPS: Final = 2**11
 """How many steps a computation may take before it has to pay for them."""
 
+BYTES_PER_STEP: Final = 2**9
+"""Copying and checksumming this many bytes counts as one step, in addition to the cost per key."""
+
 DEBT_TURNS_MAX: Final = 4
 """Work beyond the budget is deducted from at most this many later iterations.
 

@@ -17,7 +17,8 @@ class ObjectChange(msgspec.Struct, gc=False):
     Attributes:
         storage_key: the storage key of the object's record (`records.py`).
         key: the encoded key.
-        before: the encoded state until now; b"" if there is none, or `UNREAD`.
+        before: the encoded state until now; b"" if there is none, or `UNREAD`. If
+            `is_collected`, it may be only the summary (`core/objects/summaries.py`).
         after: the encoded state from now on; b"" if there is none.
         before_digest: the digest of the old state, or 0. Required if `before` is `UNREAD`.
         is_collected: this is garbage collection: the old state is a durable tombstone or expired

@@ -16,7 +16,7 @@ from itertools import filterfalse
 from typing import Final, TypeVar
 
 from dynamo.storage.engine import Engine
-from dynamo.storage.large_objects import LargeObjectSummaries, size_and_clock_row_key
+from dynamo.storage.large_objects import LargeObjectSummaries, summary_row_key
 from dynamo.storage.records import PARTITION_BYTES, unseal_large_record
 from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import TreeIndex
@@ -105,6 +105,10 @@ class ObjectPrefetcher:
         """Whether `would_wait` may be true for any key."""
         return self._engine.is_cold or self._large.exist
 
+    def is_fetch_needed_for(self, keys: Iterable[bytes]) -> bool:
+        """Whether `would_wait` may be true for any of these keys."""
+        return self._engine.is_cold or bool(self._large.among(keys))
+
     def would_wait(self, key: bytes, clock_only: bool = False) -> bool:
         """Whether an object, or its clock, should be fetched before it is read."""
         if key in self._ready:
@@ -122,7 +126,7 @@ class ObjectPrefetcher:
         """
         missing = self.uncached_keys(keys, keys) if self._engine.is_cold else set()
         if self._large.exist:
-            missing.update(filterfalse(self._ready.__contains__, filter(self.is_large, keys)))
+            missing.update(filterfalse(self._ready.__contains__, self._large.among(keys)))
         return missing
 
     def uncached_keys(self, keys: Sequence[bytes], written: Sequence[bytes]) -> set[bytes]:
@@ -147,7 +151,7 @@ class ObjectPrefetcher:
     ) -> dict[Table, dict[bytes, bytes]]:
         """The rows to prefetch, as {table: {storage key: key}}.
 
-        For a large object, these are only the rows that hold and verify its clock.
+        For a large object, these are only the rows that hold and verify its summary.
         """
         rows = {}
         if written and (hints := self.hint_rows(written)):
@@ -155,7 +159,7 @@ class ObjectPrefetcher:
         if self._large.exist and (large := list(filter(self._large.__contains__, keys))):
             keys = list(filterfalse(set(large).__contains__, keys))
             if self._engine.is_cold:
-                rows[Table.META] = {size_and_clock_row_key(key): key for key in large}
+                rows[Table.META] = {summary_row_key(key): key for key in large}
                 written = [*written, *large]
         if keys:
             rows[Table.OBJECTS] = {self._storage_key(key): key for key in keys}
@@ -168,11 +172,12 @@ class ObjectPrefetcher:
 
         Returns the keys of the large objects that still need a `fetch`.
         """
-        self._require_rows(keys)
+        self.require_summaries_cached(keys)
         large = filter(self._large.__contains__, keys) if self._large.exist else ()
         return [key for key in large if self.would_wait(key, clock_only)]
 
-    def _require_rows(self, keys: Sequence[bytes]) -> None:
+    def require_summaries_cached(self, keys: Sequence[bytes]) -> None:
+        """In a restartable read, raise `PageMiss` unless `summary` would find its rows cached."""
         if self.steps.may_restart:
             for table, rows in self._small_rows(keys, ()).items():
                 self.steps.require_cached(table, list(rows))
@@ -267,7 +272,7 @@ class ObjectPrefetcher:
 
         That read may have evicted the fetch's other rows, so they are loaded again if necessary.
         """
-        self._require_rows(fetch.keys)
+        self.require_summaries_cached(fetch.keys)
         self.steps.may_restart = False
         self._arrived(fetch, found)
 

@@ -17,8 +17,15 @@ from dynamo.core.ids import Bucket, decode_key, encode_bucket
 from dynamo.errors import CodecError, Corrupted, StorageError
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine
 from dynamo.storage.fetcher import ObjectPrefetcher
-from dynamo.storage.large_objects import LargeObjectSummaries
-from dynamo.storage.pages import PAGE_BYTES_MAX, Page, read_page
+from dynamo.storage.large_objects import LARGE_BYTES_MIN, LargeObjectSummaries
+from dynamo.storage.pages import (
+    PAGE_BYTES_MAX,
+    Page,
+    is_in_order,
+    read_listed,
+    read_page,
+    read_summary_page,
+)
 from dynamo.storage.records import (
     CUT_BYTES,
     PARTITION_BYTES,
@@ -29,7 +36,7 @@ from dynamo.storage.records import (
     unseal,
 )
 from dynamo.storage.tables import KeyRange, Table
-from dynamo.storage.tree_index import TreeIndex
+from dynamo.storage.tree_index import TreeIndex, state_digest
 
 _TABLE = Table.OBJECTS
 
@@ -72,6 +79,7 @@ class ObjectReader:
         self.corrupted = 0
         self.repaired = 0
         self._engine = engine
+        self._index = index
         self._partition_of = partition_of
         self._on_loss = on_loss
         self._lost: list[bytes] = []  # storage keys, in order
@@ -113,12 +121,39 @@ class ObjectReader:
         state = self._committed(self._storage_key(key))
         return state and clock_of(state)
 
+    def summary(self, key: bytes) -> bytes | None:
+        """Like `get`, but the bodies of a large object may be left out, and are then not read.
+
+        `core/objects/summaries.py` explains what the result may be used for.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        if self.large.exist and (summary := self.large.summary(key)) and not self.is_lost(key):
+            return summary
+        state = self._committed(self._storage_key(key))
+        if state is not None and len(state) >= LARGE_BYTES_MIN:
+            self.large.rebuild_later(key)
+        return state
+
+    def _stored_summaries_at(
+        self, storage_keys: Sequence[bytes]
+    ) -> dict[bytes, tuple[bytes, bytes]]:
+        keys = self.large.keys_at(storage_keys)
+        self.fetcher.require_summaries_cached(list(keys.values()))
+        found = {}
+        for storage_key, key in keys.items():
+            is_intact = storage_key == self._storage_key(key) and not self._is_lost(storage_key)
+            if is_intact and (summary := self.large.summary(key)):
+                found[storage_key] = (key, summary)
+        return found
+
     def try_get_states_in_bulk(self, keys: Sequence[bytes]) -> list[bytes] | None:
         """The durable state of each key, with b"" for a missing key, read in one lookup.
 
         Returns None if the caller must use `get`: some objects are large, lost or unreadable.
         """
-        if self._lost or self.large.exist:
+        if self._lost or (self.large.exist and self.large.among(keys)):
             return None
         return self._states_at(self.storage_keys_of(keys))
 
@@ -136,7 +171,7 @@ class ObjectReader:
     def _committed(self, storage_key: bytes) -> bytes | None:
         if self._fetched and storage_key in self._fetched:
             key, state = self._fetched[storage_key]
-            if clock_of(state) == self.large.clock(key):
+            if state_digest(key, state) == self._index.digest(key):
                 return state
         record = self._engine.get(_TABLE, storage_key)
         if record is None:
@@ -199,7 +234,8 @@ class ObjectReader:
         Raises:
             StorageError: the disk cannot be read.
         """
-        return self._page(*_range_of(partition, bucket, after), limit)
+        start, stop = _range_of(partition, bucket, after)
+        return read_page(self._engine, _TABLE, start, stop, limit, self._unseal)
 
     def storage_keys(self, partition: int, after: bytes, limit: int) -> list[bytes]:
         """The next storage keys of a partition after `after`. The records are not read.
@@ -260,6 +296,8 @@ class ObjectReader:
         """
         if len(storage_key) < KEY_BYTES_MAX:
             return storage_key[PARTITION_BYTES:]
+        if self.large.exist and (summarized := self._stored_summaries_at([storage_key])):
+            return summarized[storage_key][0]
         if (record := self._engine.get(_TABLE, storage_key)) is None:
             return None
         if (found := self._unseal(storage_key, record)) is None:
@@ -269,7 +307,7 @@ class ObjectReader:
     def keys_including_corrupt(
         self, partition: int, bucket: bytes, after: bytes, limit: int
     ) -> Page:
-        """Like `keys`, but includes the keys of corrupt records, with b"" as their state.
+        """Like `keys`, but with each `summary`. Corrupt records are included, with b"" for it.
 
         Raises:
             Corrupted: a record is lost whose key is too long to be read from its storage key.
@@ -295,7 +333,7 @@ class ObjectReader:
             bucket: an encoded bucket, to ask for only that one; b"" for all.
             after: the last key of the page before; b"" for the first page.
             limit: at most this many keys, at least one.
-            shows_value: whether a state certainly is that of a live key.
+            shows_value: whether a `summary` certainly is that of a live key.
 
         Raises:
             CodecError: `after` is no encoded key.
@@ -306,7 +344,7 @@ class ObjectReader:
         start: bytes | None = prefix + bucket
         stop = prefix_range_end(prefix + bucket)
         if after:
-            held = self._committed(storage_key_of(prefix, after))
+            held = self.summary(after) if self._partition_of(after) == partition else None
             start = _next_storage_key(prefix, after, is_live=held is not None and shows_value(held))
         found: list[tuple[bytes, bytes]] = []
         size_bytes = 0
@@ -357,33 +395,52 @@ class ObjectReader:
                 return keys, states, next_storage_key(storage_key)
         return keys, states, b""
 
-    def non_empty_partitions(self, partitions: Iterable[int]) -> list[int]:
-        """The given partitions that have a durable record, readable or not.
+    def read_summary_range(
+        self, start: bytes, stop: bytes | None, limit: int, bytes_max: int
+    ) -> tuple[list[bytes], list[bytes], bytes]:
+        """Like `read_range`, but returns the `summary` of each object."""
+        listed = self._engine.keys(_TABLE, start, stop, limit) if self.large.exist else []
+        stored = self._stored_summaries_at(listed) if is_in_order(start, listed) else {}
+        if stored:
+            rows, count = read_listed(self._engine, _TABLE, listed, stored, self._unseal, bytes_max)
+            keys = [key for key, _ in rows]
+            summaries = [summary for _, summary in rows]
+            is_last = count == len(listed) < limit
+            next_start = b"" if is_last else next_storage_key(listed[count - 1])
+        else:
+            keys, summaries, next_start = self.read_range(start, stop, limit, bytes_max)
+        self._rebuild_missing_summaries(zip(keys, summaries, strict=True))
+        return keys, summaries, next_start
 
-        It reads at most about `PAGE_BYTES_MAX`. Partitions left unchecked are returned as well.
+    def non_empty_partitions(self, partitions: Iterable[int]) -> list[int]:
+        """The given partitions that have a durable record, readable or not. No record is read.
 
         Raises:
             StorageError: the disk cannot be read.
         """
-        found: list[int] = []
-        free_bytes = PAGE_BYTES_MAX
         ranges = {partition: _range_of(partition, b"", b"") for partition in partitions}
         self.steps.require_ranges_cached(
-            *[KeyRange(_TABLE, *key_range, 1) for key_range in ranges.values()]
+            *[KeyRange(_TABLE, *key_range, 1, values=False) for key_range in ranges.values()]
         )
-        for partition, (start, stop) in ranges.items():
-            rows = self._engine.scan(_TABLE, start, stop, 1) if free_bytes > 0 else None
-            if rows:
-                free_bytes -= len(rows[0][1])
-            if rows is None or rows:
-                found.append(partition)
-        return found
+        return [
+            partition
+            for partition, (start, stop) in ranges.items()
+            if self._engine.keys(_TABLE, start, stop, 1)
+        ]
 
-    def _page(self, start: bytes, stop: bytes | None, limit: int) -> Page:
-        return read_page(self._engine, _TABLE, start, stop, limit, self._unseal)
+    def _rebuild_missing_summaries(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
+        for key, state in rows:
+            if len(state) >= LARGE_BYTES_MIN:
+                self.large.rebuild_later(key)
 
     def _page_with_lost(self, start: bytes, stop: bytes | None, limit: int) -> Page:
-        found, more = self._page(start, stop, limit)
+        if self.large.exist:
+            found, more = read_summary_page(
+                self._engine, _TABLE, start, stop, limit, self._unseal, self._stored_summaries_at
+            )
+        else:
+            found, more = read_page(self._engine, _TABLE, start, stop, limit, self._unseal)
+        self._rebuild_missing_summaries(found)
         if not self._lost:
             return found, more
         prefix = start[:PARTITION_BYTES]

@@ -203,13 +203,26 @@ class ObjectStore(ObjectReader):
             if storage_key[:PARTITION_BYTES] in wanted and state and key.startswith(prefix)
         }
 
-    def newest_states_at(self, storage_keys: Sequence[bytes]) -> Iterable[bytes]:
-        """`newest_state` for some storage keys, with b"" for nothing; valid until the next await.
+    def has_pending_change(self, key: bytes) -> bool:
+        """Whether a change of a key is waiting for the disk."""
+        return self._storage_key(key) in self._pending
 
-        If objects may be large, they are read one at a time, while the result is iterated.
+    def newest_summaries_at(self, storage_keys: Sequence[bytes]) -> Iterable[bytes]:
+        """The `summary` of each `newest_state`, with b"" for nothing; valid until the next await.
+
+        If any object is large, they are read one at a time, while the result is iterated.
         """
-        is_usual = not self.large.exist and self._pending.keys().isdisjoint(storage_keys)
-        return (is_usual and self._states_at(storage_keys)) or map(self._newest, storage_keys)
+        large = self.large.keys_at(storage_keys) if self.large.exist else {}
+        is_usual = not large and self._pending.keys().isdisjoint(storage_keys)
+        if is_usual and (states := self._states_at(storage_keys)):
+            return states
+
+        def newest_summary(storage_key: bytes) -> bytes:
+            if storage_key in large and storage_key not in self._pending:
+                return self.summary(large[storage_key]) or b""
+            return self._newest(storage_key)
+
+        return map(newest_summary, storage_keys)
 
     def _newest(self, storage_key: bytes) -> bytes:
         if (pending := self._pending.get(storage_key)) is None:
@@ -217,11 +230,11 @@ class ObjectStore(ObjectReader):
         pending[1].is_used = True
         return pending[0]
 
-    def get_and_repair_size_and_clock(self, key: bytes) -> bytes | None:
+    def get_and_repair_summary(self, key: bytes) -> bytes | None:
         """Like `get`, and also repairs the key's entry in the table of large objects."""
         state = self.get(key)
         if self._storage_key(key) not in self._pending:
-            self.large.repair_size_and_clock(key, state or b"")
+            self.large.repair(key, state or b"")
         return state
 
     def call_when_durable(self, key: bytes, on_done: OnCommit) -> None:
@@ -443,7 +456,7 @@ class ObjectStore(ObjectReader):
 
         Args:
             keys: the keys, without duplicates.
-            is_agreed: whether a key's newest state is the one that the replicas agreed to collect.
+            is_agreed: whether a key's newest `summary` is of the state that is to be collected.
             on_done: called once the other keys are durably gone, also those that were missing.
 
         Raises:
@@ -457,9 +470,10 @@ class ObjectStore(ObjectReader):
         storage_keys = self.storage_keys_of(keys)
         # Deleting needs free space too, and on a full disk only a small batch may fit.
         bytes_max = _BATCH_BYTES_MAX if self.has_free_space else 0
-        for table in (_TABLE, Table.TOMBSTONES, Table.EXPIRIES):  # there may be several commits
+        self.fetcher.require_summaries_cached(list(keys))
+        for table in (Table.TOMBSTONES, Table.EXPIRIES):  # there may be several commits
             self.steps.require_cached(table, storage_keys)
-        states = self.newest_states_at(storage_keys)
+        states = self.newest_summaries_at(storage_keys)
         for key, storage_key, state in zip(keys, storage_keys, states, strict=True):
             if state and not is_agreed(key, state):
                 kept.append(key)

@@ -1,8 +1,10 @@
 """Reads checksummed records in the order of their storage keys, one page at a time."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping, Sequence
+from itertools import groupby, starmap
 
 from dynamo.storage.engine import Engine
+from dynamo.storage.records import next_storage_key
 from dynamo.storage.tables import KeyRange, Table
 
 Page = tuple[list[tuple[bytes, bytes]], bool]
@@ -18,6 +20,9 @@ _ROWS_AT_ONCE = 16  # few, because a page may end after any of them
 
 Unseal = Callable[[bytes, bytes], tuple[bytes, bytes] | None]
 """Decodes (storage key, record) into (encoded key, state); returns None if it is unreadable."""
+
+FindSummaries = Callable[[Sequence[bytes]], Mapping[bytes, tuple[bytes, bytes]]]
+"""Returns (encoded key, summary) for those of some storage keys that have a valid summary."""
 
 
 def read_page(
@@ -45,6 +50,8 @@ def read_page(
                 found.append(row)
                 size_bytes += len(record)
         start = rows[-1][0]
+        if size_bytes > PAGE_BYTES_MAX:  # the next record may be large too, so do not read it
+            return found, bool(engine.keys(table, next_storage_key(start), stop, 1))
     return found, False
 
 
@@ -64,8 +71,80 @@ def rows_after(
     Raises:
         StorageError: the disk cannot be read.
     """
-    rows = engine.scan(table, start, stop, limit + 1, max(bytes_max, 0))
-    if len(rows) == 1 and rows[0][0] == start:
-        # The value at `start` may have taken all of `bytes_max`.
-        rows = engine.scan(table, start, stop, 2)
-    return rows[1:] if rows and rows[0][0] == start else rows
+    rows = engine.scan(table, next_storage_key(start), stop, limit, max(bytes_max, 0))
+    # A damaged key may be out of order, and must not move the scan backwards.
+    while rows and rows[-1][0] <= start:
+        wanted = len(rows) + 1
+        rows = engine.scan(table, next_storage_key(start), stop, wanted)
+        if len(rows) < wanted:
+            return [row for row in rows if row[0] > start]
+    return rows
+
+
+def read_summary_page(
+    engine: Engine,
+    table: Table,
+    start: bytes,
+    stop: bytes | None,
+    limit: int,
+    unseal: Unseal,
+    find_summaries: FindSummaries,
+) -> Page:
+    """Like `read_page`, but returns a record's summary, if it has one, without reading the record.
+
+    Raises:
+        StorageError: the disk cannot be read.
+    """
+    while listed := engine.keys(table, next_storage_key(start), stop, limit + 1):
+        if not is_in_order(next_storage_key(start), listed):
+            return read_page(engine, table, start, stop, limit, unseal)
+        wanted = listed[:limit]
+        summaries = find_summaries(wanted)
+        found, count = read_listed(engine, table, wanted, summaries, unseal, PAGE_BYTES_MAX)
+        if found:
+            return found, count < len(listed)
+        start = wanted[count - 1]
+    return [], False
+
+
+def is_in_order(start: bytes, storage_keys: list[bytes]) -> bool:
+    """Whether the keys that a scan found from `start` are sorted. If not, one is damaged."""
+    keys = [start, *storage_keys]
+    return keys == sorted(keys)
+
+
+def read_listed(
+    engine: Engine,
+    table: Table,
+    storage_keys: Sequence[bytes],
+    summaries: Mapping[bytes, tuple[bytes, bytes]],
+    unseal: Unseal,
+    bytes_max: int,
+) -> tuple[list[tuple[bytes, bytes]], int]:
+    """Read adjacent records, or take their `summaries`, until they exceed `bytes_max`.
+
+    Returns (encoded key, state or summary) of the readable ones, and how many were examined.
+
+    Raises:
+        StorageError: the disk cannot be read.
+    """
+    runs = [list(run) for _, run in groupby(storage_keys, summaries.__contains__)]
+    if engine.steps.may_restart:
+        unread = [run for run in runs if run[0] not in summaries]
+        engine.steps.require_ranges_cached(
+            *[KeyRange(table, run[0], None, len(run), bytes_max // len(unread)) for run in unread]
+        )
+    found: list[tuple[bytes, bytes]] = []
+    count = 0
+    for run in runs:
+        if run[0] in summaries:
+            rows = [summaries[storage_key] for storage_key in run]
+            found += rows
+        else:
+            rows = engine.scan(table, run[0], None, len(run), bytes_max)
+            found += filter(None, starmap(unseal, rows))
+        count += len(rows)
+        bytes_max -= sum([len(content) for _, content in rows])
+        if bytes_max < 0:
+            break
+    return found, count

@@ -62,11 +62,13 @@ class DueEntriesPage(NamedTuple):
         rows: their undecoded entries, as (storage key, entry).
         read: how many entries were scanned, due or not.
         end: where the next page begins; b"" if this is the last.
+        state_bytes: the total size of their expiring states, if the page was limited by that.
     """
 
     rows: list[_Row]
     read: int
     end: bytes
+    state_bytes: int = 0
 
     @property
     def oldest_ms(self) -> int:
@@ -172,17 +174,25 @@ class DeadKeyList:
         return list(filter(None, starmap(self._decoded, rows))), end
 
     def page_of_due_entries(
-        self, partition: int, after: bytes, limit: int, now_ms: int
+        self, partition: int, after: bytes, limit: int, now_ms: int, bytes_max: int | None = None
     ) -> DueEntriesPage:
         """Like `page`, but returns only the entries whose deletion or expiry is not after `now_ms`.
 
         It also lowers `earliest_ms` to the earliest time of all the entries that it has read.
+        The page ends with the entry that brings the size of the expired states to `bytes_max`.
         """
         rows, end = self._rows(partition, after, limit)
         later = _time(max(now_ms, 0) + 1)
         if rows:
             self.earliest_ms = min(self.earliest_ms, _earliest_ms(rows))
-        return DueEntriesPage([row for row in rows if row[1] < later], len(rows), end)
+        due = [row for row in rows if row[1] < later]
+        state_bytes = 0
+        if bytes_max is not None and self._table is Table.EXPIRIES:
+            for count, (storage_key, entry) in enumerate(due, 1):
+                state_bytes += int.from_bytes(entry[_TIME_BYTES : self._key_at])
+                if state_bytes >= bytes_max:
+                    return DueEntriesPage(due[:count], len(rows), storage_key, state_bytes)
+        return DueEntriesPage(due, len(rows), end, state_bytes)
 
     def keys_in(self, page: DueEntriesPage) -> dict[bytes, bytes]:
         """The keys of a page by their storage keys, without those of damaged entries."""

@@ -273,7 +273,7 @@ class AntiEntropy(Part):
                 await self._objects.steps.run(self._check_later, key)
 
     def _check_later(self, key: bytes) -> None:
-        self._trees.recheck_entry_if_stale(key, self._objects.get(key))
+        self._trees.recheck_entry_if_stale(key, self._objects.summary(key))
 
     def _clock(self, key: bytes) -> DottedVersionVector:
         return decode_clock_reply(self._objects.clock(key) or b"")

@@ -32,6 +32,7 @@ from dynamo.node.repair.handoff import Handoff
 from dynamo.node.repair.hint_expiry import HintExpiry
 from dynamo.node.repair.scrub_position import ScrubPosition
 from dynamo.node.repair.scrubber import Scrubber
+from dynamo.node.repair.summary_builder import SummaryBuilder
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.stores.stores import Stores
@@ -163,6 +164,7 @@ class MaintenanceJobs:
             head_hints,
             hint_expiry,
             self.scrubber,
+            SummaryBuilder(stores.objects),
             upkeep,
             tree_answers,
             tombstone_answers,

@@ -53,7 +53,9 @@ def handle_when_fetched(
     has committed or replied (`storage/steps.py`).
     """
     steps = fetcher.steps
-    if not request.is_step and request.awaits not in _AWAITS_OBJECTS:
+    awaits_objects = request.awaits in _AWAITS_OBJECTS
+    keys = _own_keys(request) if awaits_objects else ()
+    if not ((request.is_step or awaits_objects) and fetcher.is_fetch_needed_for(keys)):
         steps.may_restart = False  # a cache miss must not restart the code that sent this request
         handle(request, incoming)
         return

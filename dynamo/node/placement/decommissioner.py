@@ -28,7 +28,8 @@ from dynamo.node.streaming.partition_inventory import partition_root_digest
 from dynamo.rpc.messages.base import Done, Request
 from dynamo.rpc.messages.chunks import StoreCollectionHint
 from dynamo.rpc.messages.replicas import ReplicaPut
-from dynamo.storage.hints.hint_format import HintRow
+from dynamo.storage.hints.hint_format import HintRow, first_rows_within
+from dynamo.storage.pages import PAGE_BYTES_MAX
 
 log = logging.getLogger(__name__)
 
@@ -126,15 +127,16 @@ class Decommissioner(Part):
             while self.is_dismissed and (
                 rows := await run_step(self._hints.rows, target, after, HINTS_AT_ONCE)
             ):
-                await self._pacer.admit(len(rows))
-                await asyncio.gather(*map(self._forward_hint, rows))
-                after = rows[-1].sequence
+                batch = first_rows_within(rows, PAGE_BYTES_MAX)
+                await self._pacer.admit(len(batch))
+                await asyncio.gather(*map(self._forward_hint, batch))
+                after = batch[-1].sequence
 
     async def _forward_hint(self, row: HintRow) -> None:
         """Hand a hint to its target or to other nodes, and then drop it here."""
         target = row.target
         key = row.key
-        read = partial(self._hints.steps.run, self._hints.get, target, key)
+        read = partial(self._hints.fetch, target, key)
         state = await read()
         keepers = self._hint_recipients(target, key)
         units = self._view.ring.units

@@ -24,10 +24,8 @@ import asyncio
 import contextlib
 import enum
 import logging
-from bisect import bisect_right
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from itertools import accumulate
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.encoding.codec import clock_of
@@ -44,7 +42,7 @@ from dynamo.node.streaming.state_puller import UNIT_BYTES
 from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.base import Done, Reply
 from dynamo.rpc.messages.replicas import ReplicaPut
-from dynamo.storage.hints.hint_format import HintRow
+from dynamo.storage.hints.hint_format import HintRow, first_rows_within
 
 log = logging.getLogger(__name__)
 
@@ -56,6 +54,9 @@ IDLE_BATCH = 256
 
 BATCH_BYTES = 2**20
 """Maximum total size of the hints in flight to one target, unless a single hint is larger."""
+
+OVERSIZED_HINTS_AT_ONCE = 2
+"""Maximum number of hints above `BATCH_BYTES` in flight, to all targets together."""
 
 UNIT_HINTS = 8
 """This many small hints count as one unit of background work: they share a message and a commit."""
@@ -146,6 +147,7 @@ class Handoff(Part):
         self._next: dict[NodeId, int] = {}
         self._clock_s = ctx.clock_s
         self._log_rates = RateLimiter(LOG_PAUSE_S)
+        self._oversized_slots = asyncio.Semaphore(OVERSIZED_HINTS_AT_ONCE)
         self._waiters = 0
         self._wake = asyncio.Event()
         view.on_return.append(self._wake.set)
@@ -234,26 +236,40 @@ class Handoff(Part):
 
     async def _deliver_some(self, rows: Sequence[HintRow]) -> list[_Outcome]:
         """Send as many of `rows` as fit in `BATCH_BYTES`, at least one, and await the results."""
-        sizes_bytes = list(accumulate(row.size_bytes for row in rows))
-        count = max(bisect_right(sizes_bytes, BATCH_BYTES), 1)
-        await self._pacer.admit(
-            min(max(count / UNIT_HINTS, sizes_bytes[count - 1] / UNIT_BYTES), count)
-        )
-        await self._steps.run(self._hints.require_cached, rows[:count])
-        deliveries = _Deliveries(count)
-        for at, row in enumerate(rows[:count]):
-            self._deliver(row, partial(deliveries.end, at))
+        rows = first_rows_within(rows, BATCH_BYTES)
+        count = len(rows)
+        size_bytes = sum(row.size_bytes for row in rows)
+        await self._pacer.admit(min(max(count / UNIT_HINTS, size_bytes / UNIT_BYTES), count))
+        if size_bytes <= BATCH_BYTES:
+            return await self._deliver_batch(rows)
+        async with self._oversized_slots:
+            return await self._deliver_batch(rows)
+
+    async def _deliver_batch(self, rows: Sequence[HintRow]) -> list[_Outcome]:
+        hints = self._hints
+        fetched = {}
+        for row in filter(hints.large.is_current, rows):
+            fetched[row] = await hints.fetch(row.target, row.key)
+        await self._steps.run(hints.require_cached, [row for row in rows if row not in fetched])
+        deliveries = _Deliveries(len(rows))
+        for at, row in enumerate(rows):
+            if row not in fetched:
+                state = hints.get(row.target, row.key)
+            elif hints.large.is_current(row):
+                state = fetched[row]
+            else:  # it was removed meanwhile, or has changed and now comes later in the order
+                state = None
+            self._deliver(row, state, partial(deliveries.end, at))
         await deliveries.ended.wait()
         return deliveries.outcomes
 
-    def _deliver(self, row: HintRow, end: Callable[[_Outcome], None]) -> None:
+    def _deliver(self, row: HintRow, state: bytes | None, end: Callable[[_Outcome], None]) -> None:
         """Send a hint, and drop it after all receivers have confirmed.
 
         `end` is called only after the drop, so that drops cannot pile up on a slow disk.
         """
         target = row.target
         key = row.key
-        state = self._hints.get(target, key)
         receivers = self._receivers(target, key)
         if state is None or not receivers:
             end(_Outcome.SKIPPED)
@@ -312,7 +328,7 @@ class Handoff(Part):
             self._collection_hint_targets.discard(target)
 
     async def _deliver_with_chunks(self, target: NodeId, key: bytes) -> None:
-        state = await self._steps.run(self._hints.get, target, key)
+        state = await self._hints.fetch_summary(target, key)
         receivers = self._receivers(target, key)
         if state is None or not receivers or not root_chunk_ids_in_encoded(state):
             return
@@ -327,7 +343,7 @@ class Handoff(Part):
         """Drop a rejected hint if all receivers already have its write."""
         target = row.target
         key = row.key
-        state = await self._steps.run(self._hints.get, target, key)
+        state = await self._hints.fetch_summary(target, key)
         receivers = self._receivers(target, key)
         if state is None or not receivers:
             return

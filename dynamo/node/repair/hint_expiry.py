@@ -209,11 +209,13 @@ class HintExpiry(Part):
         """
         target = row.target
         key = row.key
-        state = await self._steps.run(self._hints.get, target, key)
+        is_large = (target, key) in self._hints.large.rows
+        async with self._transfer_lock if is_large else contextlib.nullcontext():
+            state = await self._hints.fetch_summary(target, key)
         if state is None:
             return
         clock = clock_of(state)
-        is_small = len(state) < LARGE_BYTES_MIN
+        is_small = len(state) < LARGE_BYTES_MIN and (target, key) not in self._hints.large.rows
         del state  # it may be large, and usually only the clock is needed
         for node in others:
             # Trust equal vector clocks only for a small value. For a large one, a node reports the
@@ -242,7 +244,7 @@ class HintExpiry(Part):
             return held != MISSING and decode_clock(clock_of(held)).covers(decode_clock(clock))
         # Read again: if the hint is gone, the key's tombstone may have been purged, and sending the
         # old state would resurrect the value.
-        state = await self._steps.run(self._hints.get, row.target, row.key)
+        state = await self._hints.fetch(row.target, row.key)
         if state is None or clock_of(state) != clock:
             return False
         await send_state(self._send, node, row.key, state, self._replica_timeout_s)

@@ -262,7 +262,7 @@ class Scrubber(Part):
     def _inspect(self, key: bytes) -> tuple[bytes | None, bool]:
         """The durable state of a key, and whether its index entry matches it."""
         self._objects.fetcher.require_tree_index_cached([key])
-        state = self._objects.get_and_repair_size_and_clock(key)
+        state = self._objects.get_and_repair_summary(key)
         return state, self._trees.index.is_up_to_date(key, state)
 
     async def _fetch(self, keys: Sequence[bytes]) -> None:

@@ -290,7 +290,9 @@ class Replica(Part):
         self._counters.vnode_gets += 1
         try:
             if hint_for is not None:
-                hint = self._hints.get(hint_for, key) or MISSING
+                is_summarized = version_only and self._hints.large.summaries
+                read_hint = self._hints.summary if is_summarized else self._hints.get
+                hint = read_hint(hint_for, key) or MISSING
                 if root_chunk_ids_in_encoded(
                     hint
                 ):  # a large collection's hint lacks the chunks, so hide it

@@ -26,7 +26,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
 from dynamo.storage.chunks.rows import storage_key_in
-from dynamo.storage.large_objects import size_and_clock_row_key
+from dynamo.storage.large_objects import summary_row_key
 from dynamo.storage.records import partition_prefix, prefix_range_end
 from dynamo.storage.tables import Table
 
@@ -217,7 +217,7 @@ class BucketSizeSampler:
                 counts[bucket] += 1
                 if counts[bucket] > LARGE_OBJECTS_MAX:
                     listing.truncated_buckets.add(bucket)
-                    start = prefix_range_end(size_and_clock_row_key(bucket))
+                    start = prefix_range_end(summary_row_key(bucket))
                     break
                 listing.usages[bucket].size_bytes += size_bytes
                 # Checking every key could use up the budget before the last bucket is listed.

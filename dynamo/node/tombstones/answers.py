@@ -27,7 +27,6 @@ from dynamo.rpc.messages.tombstones import (
 )
 from dynamo.rpc.server import Respond
 from dynamo.storage.records import PARTITION_BYTES
-from dynamo.storage.tables import Table
 
 KEYS_MAX = 200
 """Maximum keys per request. Checking one takes the event loop about 10 us, collecting it 20 us."""
@@ -179,7 +178,7 @@ class TombstoneRequestHandler(Part):
         for key in keys:
             self._forget_detached(key)
         storage_keys = objects.storage_keys_of(keys)
-        rows = zip(keys, request.digests, objects.newest_states_at(storage_keys), strict=True)
+        rows = zip(keys, request.digests, objects.newest_summaries_at(storage_keys), strict=True)
         states = [
             _SETTLED
             if state
@@ -198,9 +197,7 @@ class TombstoneRequestHandler(Part):
             prefix for prefix in prefixes if self._watch.may_have_hints(int.from_bytes(prefix))
         )
         if hinted:
-            objects.steps.require_cached(
-                Table.HINTS, list(self._hints.possible_hint_storage_keys(keys))
-            )
+            self._hints.require_small_hints_cached(keys)
         if unquiet or hinted:
             for at, storage_key in enumerate(storage_keys):
                 if states[at] != _SETTLED:

@@ -108,7 +108,6 @@ from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, state_clock_digest
 from dynamo.node.tombstones.questions import SETTLING, CollectableKey, LocalTombstoneInquiry
 from dynamo.node.tombstones.rounds import ClockPoll, ClockPoller
-from dynamo.storage.tables import Table
 from dynamo.storage.tombstones import DeadKeyList, DueEntriesPage
 
 log = logging.getLogger(__name__)
@@ -120,6 +119,12 @@ CHECKS_PER_S = 25_000
 """Maximum tombstones checked per second. A check takes 2 us if the tombstone must still wait."""
 
 CHECKED_AT_ONCE = 500
+
+BYTES_AT_ONCE = 4 * 2**20
+"""A page of expired keys ends, and a batch is sent, once their states have reached this size.
+
+Large objects count in full, because a replica that lacks their summaries has to read them.
+"""
 
 SKIPPED_PER_CHECK = 4
 """For the scan's rate limit, skipping this many unexpired keys counts as checking one key."""
@@ -295,7 +300,8 @@ class TombstoneCollector(Part):
             if (batch := checks.pop(proof)) and batch.collectable:
                 left[proof] -= await self._collect_all(batch.questions, batch.collectable, found)
 
-        async for partition, page in self._paced(partitions):
+        batched_bytes = 0
+        async for partition, page in self._paced(partitions, BYTES_AT_ONCE):
             if not (listed := self._store.keys_in(page)):
                 continue
             # A scan over millions of keys takes long, so switch to each newer poll of the nodes'
@@ -327,6 +333,16 @@ class TombstoneCollector(Part):
                         check.questions, check.collectable[:KEYS_MAX], found
                     )
                     del check.collectable[:KEYS_MAX]
+            batched_bytes += page.state_bytes
+            if batched_bytes >= BYTES_AT_ONCE:
+                batched_bytes = 0
+                for proof, check in checks.items():
+                    if check is not None and check.collectable:
+                        left[proof] -= await self._collect_all(
+                            check.questions, check.collectable, found
+                        )
+                        check.collectable.clear()
+                await asyncio.sleep(0)
         for proof in list(checks):
             await finish(proof)
 
@@ -348,7 +364,9 @@ class TombstoneCollector(Part):
         questions = (proof.new_inquiry if proof else self._questions)(partitions, settled)
         return _CollectionBatch(questions, settled, [])
 
-    async def _paced(self, partitions: Iterable[int]) -> AsyncIterator[tuple[int, DueEntriesPage]]:
+    async def _paced(
+        self, partitions: Iterable[int], bytes_max: int | None = None
+    ) -> AsyncIterator[tuple[int, DueEntriesPage]]:
         """The deleted or expired keys of some partitions, read page by page with pauses."""
         checked = 0
         for partition in partitions:
@@ -361,6 +379,7 @@ class TombstoneCollector(Part):
                     after,
                     CHECKED_AT_ONCE,
                     self._due_ms(),
+                    bytes_max,
                 )
                 after = page.end
                 more = page.end != b""
@@ -378,7 +397,8 @@ class TombstoneCollector(Part):
         """Raise `PageMiss` unless the objects that `_collectable` will read are cached."""
         if self._steps.may_restart:
             settling = self._watch.recently_removed_keys(keys, check.settled.clocks[self._view.me])
-            self._steps.require_cached(Table.OBJECTS, [key for key in keys if key not in settling])
+            quiet = [key for storage_key, key in keys.items() if storage_key not in settling]
+            self._objects.fetcher.require_summaries_cached(quiet)
 
     def _collectable(
         self,
@@ -396,13 +416,13 @@ class TombstoneCollector(Part):
         settling = self._watch.recently_removed_keys(keys, since)
         found.add_waiting([keys[storage_key] for storage_key in sorted(settling)], SETTLING)
         quiet = [storage_key for storage_key in keys if storage_key not in settling]
-        for storage_key, state in zip(quiet, self._objects.newest_states_at(quiet), strict=True):
+        for storage_key, state in zip(quiet, self._objects.newest_summaries_at(quiet), strict=True):
             key = keys[storage_key]
             at_ms = death_ms(state) if state else None
             # The key is alive, or belongs in the other list (of deleted or of expiring keys).
             if at_ms is None or not self._store.is_list_for_expiry_time(at_ms):
                 found.owned -= 1
-                if state == (self._objects.get(key) or b""):
+                if not self._objects.has_pending_change(key):
                     self._store.remove_wrong_entry(key, _removed)
             elif at_ms > now_ms:
                 found.owned -= 1

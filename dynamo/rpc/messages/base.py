@@ -62,8 +62,8 @@ class Precondition(enum.Enum):
 
     Attributes:
         NOTHING: the request reads no stored object, or its handler fetches the objects itself.
-        CLOCKS: the clocks of the receiver's own copies of `key` or `keys`, which may have to be
-            fetched from the disk (`node/peers/cold_reads.py`).
+        CLOCKS: the clocks or summaries of the receiver's own copies of `key` or `keys`, which may
+            have to be fetched from the disk (`node/peers/cold_reads.py`).
         STATES: the whole states of those copies; only their clocks if the request says
             `version_only`.
         CONFIRMED: the request compares or copies data for repair. A node that is refilling a lost

@@ -52,7 +52,7 @@ class TombstoneStates(Reply):
     states: Items[int]
 
 
-@request(20, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.STATES, is_step=True)
+@request(20, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.CLOCKS, is_step=True)
 class TombstoneCheck(Request[TombstoneStates]):
     """Asks whether the peer has held exactly these states of deleted keys since a moment.
 
@@ -80,7 +80,7 @@ class TombstonesKept(Reply):
     keys: Items[bytes]
 
 
-@request(15, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.STATES, is_step=True)
+@request(15, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.CLOCKS, is_step=True)
 class TombstoneCollect(Request[TombstonesKept]):
     """Asks the peer to collect those deleted keys whose states are exactly these.
 

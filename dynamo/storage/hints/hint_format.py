@@ -9,8 +9,11 @@ in either table, and so are those of one partition in `HINTS`. A partition has 2
 number 8. Each record has exactly one row, and both carry a checksum.
 """
 
+from bisect import bisect_right
 from collections import Counter
+from collections.abc import Sequence
 from functools import lru_cache
+from itertools import accumulate
 from struct import Struct
 from typing import Final, NamedTuple
 
@@ -19,7 +22,14 @@ import msgspec
 from dynamo.core.ids import NodeId
 from dynamo.errors import Corrupted
 from dynamo.storage.engine import DeleteRow, Operation, PutRow
-from dynamo.storage.records import PARTITION_BYTES, partition_prefix, seal, storage_key_of, unseal
+from dynamo.storage.records import (
+    PARTITION_BYTES,
+    partition_prefix,
+    seal,
+    storage_key_of,
+    unseal,
+    unseal_large_record,
+)
 from dynamo.storage.tables import Table
 
 LEDGER_STORAGE_KEY: Final = b"hints"
@@ -49,6 +59,12 @@ class HintRow(msgspec.Struct, frozen=True, order=True, gc=False):
     hinted_at_ms: int
     size_bytes: int
     key: bytes
+
+
+def first_rows_within(rows: Sequence[HintRow], bytes_max: int) -> Sequence[HintRow]:
+    """The first rows whose hints fit into `bytes_max` together, but at least one."""
+    sizes_bytes = list(accumulate(row.size_bytes for row in rows))
+    return rows[: max(bisect_right(sizes_bytes, bytes_max), 1)]
 
 
 class HintCounts(NamedTuple):
@@ -118,6 +134,15 @@ def unseal_hint(storage_key: bytes, record: bytes) -> tuple[HintRow, bytes]:
     target = NodeId(storage_key[1:name_end].decode())
     size_bytes = len(key) + len(state)
     return HintRow(target, sequence, since, hinted_at_ms, size_bytes, key), state
+
+
+def unseal_large_hint(storage_key: bytes, record: bytes | memoryview) -> tuple[int, bytes] | None:
+    """A hint's sequence number and state, for use in a thread; None if it is unreadable."""
+    found = unseal_large_record(storage_key, 1 + storage_key[0] + PARTITION_BYTES, record)
+    if found is None:
+        return None
+    _, payload = found
+    return _HEAD.unpack_from(payload)[0], payload[_HEAD.size :]
 
 
 def seal_order_row(row: HintRow) -> bytes:

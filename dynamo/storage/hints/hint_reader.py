@@ -1,10 +1,12 @@
 """Reads the durable hints of a node: by key, in the order of delivery, or by partition."""
 
+import asyncio
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
 
 from dynamo.core.ids import NodeId
-from dynamo.errors import Corrupted
+from dynamo.errors import Corrupted, StorageError
 from dynamo.storage.engine import Engine
 from dynamo.storage.hints.hint_format import (
     HintRow,
@@ -14,15 +16,18 @@ from dynamo.storage.hints.hint_format import (
     split_order_row_key,
     target_prefix,
     unseal_hint,
+    unseal_large_hint,
     unseal_order_row,
 )
 from dynamo.storage.hints.hint_totals import HintBacklog, HintChange, HintTotals, TargetTotals
-from dynamo.storage.pages import Page, read_page
+from dynamo.storage.hints.large_hints import LargeHints
+from dynamo.storage.pages import Page, read_page, read_summary_page
 from dynamo.storage.records import CUT_BYTES, prefix_range_end, storage_key_of
 from dynamo.storage.tables import Table
 
 _OPENING_ROWS = 1000
 _ROWS_AT_ONCE = 8
+_FETCH_S_MAX = 60.0
 
 OnUnreadable = Callable[[NodeId, bytes | int], None]
 """Reports an unreadable hint, by its target node and one of two things.
@@ -51,6 +56,7 @@ class HintReader:
             on_unreadable: called for each record or row that needs repair.
         """
         self.steps = engine.steps
+        self.large = LargeHints()
         self._engine = engine
         self._partition_of = partition_of
         self._totals = totals
@@ -73,6 +79,7 @@ class HintReader:
                 except Corrupted:
                     row = HintRow(target, sequence, sequence, 0, 0, b"")
                 self._totals.record_change(HintChange(None, row))
+                self.large.record_changes([HintChange(None, row)])
             start = found[-1][0] + b"\x00"
 
     def _storage_key(self, target: NodeId, key: bytes) -> bytes:
@@ -120,12 +127,52 @@ class HintReader:
         storage_key = self._storage_key(target, key)
         record = self._engine.get(Table.HINTS, storage_key)
         if record is None:
+            if self.large.rows:
+                self.large.forget((target, key))
             return None
         try:
-            return unseal_hint(storage_key, record)[1]
+            row, state = unseal_hint(storage_key, record)
         except Corrupted:
+            self.large.forget((target, key))
             self._on_unreadable(target, key)
             return None
+        if self.large.rows:
+            self.large.remember_summary(row, state)
+        return state
+
+    def summary(self, target: NodeId, key: bytes) -> bytes | None:
+        """Like `get`, but a large hint's bodies may be left out (`core/objects/summaries.py`)."""
+        return self.large.summaries.get((target, key)) or self.get(target, key)
+
+    async def fetch(self, target: NodeId, key: bytes) -> bytes | None:
+        """Like `get`, but reads a large hint in a thread. The result is current when it returns."""
+        if (row := self.large.rows.get((target, key))) is not None:
+            found = await self._read_in_thread(self._storage_key(target, key))
+            if found is not None and found[0] == row.sequence and self.large.is_current(row):
+                self.large.remember_summary(row, found[1])
+                return found[1]
+        return await self.steps.run(self.get, target, key)
+
+    async def fetch_summary(self, target: NodeId, key: bytes) -> bytes | None:
+        """Like `summary`, but uses `fetch` if the hint has to be read."""
+        return self.large.summaries.get((target, key)) or await self.fetch(target, key)
+
+    async def _read_in_thread(self, storage_key: bytes) -> tuple[int, bytes] | None:
+        results = asyncio.Queue[tuple[int, bytes] | None](1)
+        unseal = partial(unseal_large_hint, storage_key)
+        self._engine.read(Table.HINTS, storage_key, unseal, results.put_nowait)
+        try:
+            async with asyncio.timeout(_FETCH_S_MAX):
+                return await results.get()
+        except TimeoutError:
+            raise StorageError(f"the disk has not responded for {_FETCH_S_MAX:.0f} s") from None
+
+    def require_small_hints_cached(self, keys: Sequence[bytes]) -> None:
+        """In a restartable read, raise `PageMiss` unless the keys' small hints are cached."""
+        if self.steps.may_restart:
+            names = [(target, key) for target in self.counts_by_target() for key in keys]
+            small = [self._storage_key(*name) for name in names if name not in self.large.rows]
+            self.steps.require_cached(Table.HINTS, small)
 
     def possible_hint_storage_keys(self, keys: Sequence[bytes]) -> dict[bytes, bytes]:
         """The storage keys of these keys' possible hints for all nodes, each mapped to its key."""
@@ -201,7 +248,7 @@ class HintReader:
         return iter(next_row, None)
 
     def keys(self, target: NodeId, partition: int, bucket: bytes, after: bytes, limit: int) -> Page:
-        """The keys of a bucket in a partition of which there are hints for one node.
+        """The keys of a bucket in a partition that have hints for one node, with each `summary`.
 
         Unreadable hints are left out; they are repaired when they are due for delivery.
 
@@ -221,12 +268,29 @@ class HintReader:
                 row, state = unseal_hint(storage_key, record)
             except Corrupted:
                 return None
+            self.large.remember_summary(row, state)
             return (row.key, state) if row.key.startswith(bucket) else None
 
         # The storage keys of long keys are truncated, so this range may also hold hints of other
         # buckets with long names. `key_and_state` filters them out.
         bounds = (hint_prefix(target, partition) + bucket)[:CUT_BYTES]
         start = hint_storage_key(target, partition, after) if after else bounds
-        return read_page(
-            self._engine, Table.HINTS, start, prefix_range_end(bounds), limit, key_and_state
+        stop = prefix_range_end(bounds)
+        if not self.large.summaries:
+            return read_page(self._engine, Table.HINTS, start, stop, limit, key_and_state)
+        find_summaries = partial(self._summaries_at, target, partition, bucket)
+        return read_summary_page(
+            self._engine, Table.HINTS, start, stop, limit, key_and_state, find_summaries
         )
+
+    def _summaries_at(
+        self, target: NodeId, partition: int, bucket: bytes, storage_keys: Sequence[bytes]
+    ) -> dict[bytes, tuple[bytes, bytes]]:
+        """The known summaries of a bucket's hints. Truncated storage keys find none."""
+        prefix = hint_prefix(target, partition)
+        found = {}
+        for storage_key in storage_keys:
+            key = storage_key.removeprefix(prefix)
+            if key.startswith(bucket) and (summary := self.large.summaries.get((target, key))):
+                found[storage_key] = (key, summary)
+        return found

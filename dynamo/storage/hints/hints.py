@@ -16,7 +16,7 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from functools import partial
-from itertools import islice, repeat, starmap
+from itertools import islice, starmap
 from typing import Final, Literal, NamedTuple
 
 from dynamo.core.encoding.codec import clock_of, decode_siblings, has_one_sibling
@@ -38,10 +38,12 @@ from dynamo.storage.hints.hint_quota import HintQuota
 from dynamo.storage.hints.hint_reader import HintReader
 from dynamo.storage.hints.hint_repair import plan_hint_repair
 from dynamo.storage.hints.hint_totals import HintChange, HintTotals
+from dynamo.storage.hints.large_hints import Name
+from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.tables import Table
 
 BATCH_BYTES_MAX: Final = 4 * 2**20
-"""The most bytes that one batch reads and writes for merges.
+"""The most bytes that one batch reads and writes.
 
 A larger hint has a batch of its own: if the disk has no free space for it, no other hint fails with
 it.
@@ -62,9 +64,6 @@ _COLD_HINTS_MAX: Final = 512
 
 OnDone = Callable[[DynamoError | None], None]
 """Called once on the event loop: None if the change is durable, else why nothing of it is."""
-
-Name = tuple[NodeId, bytes]
-"""The target and the encoded key of a hint."""
 
 
 class _Merge(NamedTuple):
@@ -97,7 +96,8 @@ class _HintBatch:
         changes: the hints that change.
         merges: the merges whose reserved space is released at the end.
         callbacks: each is paired with an error that overrides the commit's outcome, or None.
-        work_bytes: the bytes that the batch's merges read and write.
+        work_bytes: the bytes that the batch reads and writes.
+        large_states: the large hints that it stores.
         corrupted: how many records and rows it repairs.
         repaired: the unreadable hints that it repairs, each as target and key or sequence.
     """
@@ -109,6 +109,7 @@ class _HintBatch:
     merges: list[_Merge] = field(default_factory=list)
     callbacks: list[tuple[OnDone, DynamoError | None]] = field(default_factory=list)
     work_bytes: int = 0
+    large_states: list[tuple[HintRow, bytes]] = field(default_factory=list)
     corrupted: int = 0
     repaired: set[tuple[NodeId, bytes | int]] = field(default_factory=set)
 
@@ -184,9 +185,12 @@ class HintStore(HintReader):
         """
         if not (self._is_busy or self._totals):
             return False
-        # An unreadable hint does not count: it will never be delivered.
-        stored = map(self.get, self._totals.counts_by_target(), repeat(key))
-        return self.quota.has_reservation(key) or any(stored)
+        # An unreadable hint does not count: it will never be delivered. A large one is not read
+        # here, so it counts until an attempt to deliver it finds the damage.
+        return self.quota.has_reservation(key) or any(
+            (target, key) in self.large.rows or self.get(target, key)
+            for target in self._totals.counts_by_target()
+        )
 
     # -- what is asked for -----------------------------------------------------------------------
 
@@ -360,7 +364,8 @@ class HintStore(HintReader):
 
     def _fill(self, names: list[Name], merges: dict[Name, list[_Merge]], batch: _HintBatch) -> None:
         """Fill a batch with the queued changes of some hints."""
-        self.end_restarts(names)  # a restart would lose the changes dequeued below
+        read = [name for name in names if name in merges or name not in self.large.summaries]
+        self.end_restarts(read)  # a restart would lose the changes dequeued below
         for name in names:
             waiting = merges.get(name, [])
             taken = self._change(batch, name, self._removals.get(name, ()), waiting)
@@ -383,8 +388,11 @@ class HintStore(HintReader):
         """
         target, key = name
         storage_key = self._storage_key(target, key)
+        summary = None if merges else self.large.summaries.get(name)  # a removal needs no bodies
+        if batch.work_bytes > BATCH_BYTES_MAX:
+            return None
         try:
-            record = self._engine.get(Table.HINTS, storage_key)
+            record = None if summary else self._engine.get(Table.HINTS, storage_key)
         except StorageError as error:  # only this hint's changes fail
             batch.callbacks += [(removal.on_done, error) for removal in removals]
             batch.callbacks += [(merge.on_done, error) for merge in merges]
@@ -396,8 +404,14 @@ class HintStore(HintReader):
         try:
             before, state = (None, b"") if record is None else unseal_hint(storage_key, record)
         except Corrupted:
+            self.large.forget(name)
             self._unreadable.add(name)
             return None
+        if summary:
+            before = self.large.rows[name]
+            state = summary
+        if not merges:
+            batch.work_bytes += len(state)
         row = before
         for clock, outcome, on_done in removals:
             batch.callbacks.append((on_done, None))
@@ -435,6 +449,8 @@ class HintStore(HintReader):
         if row != before:
             batch.changes.append(HintChange(before, row))
             batch.operations += replace_hint_operations(storage_key, before, row, state)
+            if row is not None and row.size_bytes >= LARGE_BYTES_MIN:
+                batch.large_states.append((row, state))
         return taken
 
     def _end(self, batch: _HintBatch, counts: HintCounts, error: DynamoError | None) -> None:
@@ -448,6 +464,10 @@ class HintStore(HintReader):
             self._sequence = batch.sequence
             for change in batch.changes:
                 self._totals.record_change(change)
+            if batch.large_states or self.large.rows:
+                self.large.record_changes(batch.changes)
+            for row, state in batch.large_states:
+                self.large.remember_summary(row, state)
         elif batch.repaired:
             # The repair failed. Fail the target's queued changes too, or each would retry it.
             self._take_waiting(batch)

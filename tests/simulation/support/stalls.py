@@ -1,6 +1,7 @@
 """The rule that a cold request delays only itself: no node waits for its disk on the event loop.
 
 It holds from the end of a node's start, in every world with cold stores (`Options.read_s`).
+Copying and verifying a large object or hint blocks the event loop too, even if it is cached.
 """
 
 import traceback
@@ -10,9 +11,12 @@ from pathlib import Path
 
 import dynamo
 from chaos.simulation.process import process_of_context
+from dynamo.storage.large_objects import LARGE_BYTES_MIN
+from dynamo.storage.tables import Table
 from tests.simulation.support.checks import Violation
 
 PACKAGE = Path(dynamo.__file__).parent
+VALUE_TABLES = (Table.OBJECTS, Table.HINTS)
 
 
 class Stalls:
@@ -24,17 +28,41 @@ class Stalls:
 
     async def _watch(self, machine, _wire):
         process = machine.process
+        engine = machine.engine
+        get = engine.get
+        scan = engine.scan
 
-        def note(table):
+        def note(table, kind="cold"):
             if process_of_context(copy_context()) is process:  # the judge reads stores too
-                self._counts[table.value, _calls()] += 1
+                self._counts[kind, table.value, _calls()] += 1
 
-        machine.engine.on_stall = note
+        def watched_get(table, key):
+            record = get(table, key)
+            if record and len(record) >= LARGE_BYTES_MIN and table in VALUE_TABLES:
+                note(table, "large")
+            return record
+
+        def watched_scan(table, *bounds, **options):
+            rows = scan(table, *bounds, **options)
+            if table in VALUE_TABLES:
+                for _, record in rows:
+                    if len(record) >= LARGE_BYTES_MIN:
+                        note(table, "large")
+            return rows
+
+        engine.on_stall = note
+        engine.get = watched_get
+        engine.scan = watched_scan
+
+    def clear(self):
+        self._counts.clear()
 
     def broken_rules(self):
         return [
-            Violation(rule="stalls", key=table, text=f"{count} cold reads on the loop, in {calls}")
-            for (table, calls), count in self._counts.items()
+            Violation(
+                rule="stalls", key=table, text=f"{count} {kind} reads on the loop, in {calls}"
+            )
+            for (kind, table, calls), count in self._counts.items()
         ]
 
 

@@ -51,8 +51,8 @@ def encode_siblings(state: Siblings) -> bytes:
     return b"".join([pack_length(len(clock) * _CLOCK_ENTRY.size), *clock, *values])
 
 
-def decode_siblings(encoded: bytes) -> Siblings:
-    """The inverse of `encode_siblings`.
+def decode_siblings(encoded: bytes, as_views: bool = False) -> Siblings:
+    """The inverse of `encode_siblings`. With `as_views`, even small values are not copied.
 
     Raises:
         CodecError: no state has these bytes.
@@ -64,7 +64,7 @@ def decode_siblings(encoded: bytes) -> Siblings:
         clock_bytes, actor, counter, live, size = ONE_VALUE_HEADER.unpack_from(encoded)
         is_single = clock_bytes == ENTRY_BYTES and live == 1 and size == value_bytes
         if is_single and 0 < counter <= COUNTER_MAX:
-            whole = encoded if size < VIEWED_BYTES_MIN else memoryview(encoded)
+            whole = encoded if size < VIEWED_BYTES_MIN and not as_views else memoryview(encoded)
             return Siblings({actor: (counter, (whole[ONE_VALUE_HEADER_BYTES:],))})
     if len(encoded) > STATE_ENTRIES_MAX and count_actors_and_values(encoded) > STATE_ENTRIES_MAX:
         raise CodecError(
@@ -86,7 +86,8 @@ def decode_siblings(encoded: bytes) -> Siblings:
             for _ in range(live):
                 start = at + U32_BYTES
                 at = start + length_at(encoded, at)[0]
-                whole = encoded if at - start < VIEWED_BYTES_MIN else memoryview(encoded)
+                is_copied = at - start < VIEWED_BYTES_MIN and not as_views
+                whole = encoded if is_copied else memoryview(encoded)
                 values.append(whole[start:at])
             entries[actor] = (counter, tuple(values))
     except struct.error as error:

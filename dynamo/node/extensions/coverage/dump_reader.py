@@ -53,7 +53,7 @@ from dynamo.node.extensions.coverage.bulk_replica_client import PAGE_BYTES, Bulk
 from dynamo.node.extensions.coverage.replica_scans import ReplicaScan, merge_sort_key
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.work_budget import WorkBudget
+from dynamo.node.work_budget import BYTES_PER_STEP, WorkBudget
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
 from dynamo.storage.records import CUT_BYTES, PARTITION_BYTES, prefix_range_end
 
@@ -132,9 +132,10 @@ class DumpReader:
                 if page.cursor == request.cursor:
                     raise
                 break
-            await share.spend(len(more.keys) * _KEY_STEPS)
+            read_bytes = sum(map(len, more.states))
+            await share.spend(len(more.keys) * _KEY_STEPS + read_bytes // BYTES_PER_STEP)
             page = page.concatenate(more)
-            size_bytes += sum(map(len, more.states))
+            size_bytes += read_bytes
             is_full = len(page.keys) >= scans.PAGE_KEYS or size_bytes >= PAGE_BYTES
             if is_full or have_enough_chunks_for_page(page.pieces) or self._clock_s() >= until_s:
                 break

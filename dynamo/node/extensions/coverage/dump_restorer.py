@@ -36,6 +36,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, split_batch_reply
 from dynamo.node.requests.key_request import KeyRequest
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.work_budget import BYTES_PER_STEP
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
 
 PAGE_S: Final = 5.0
@@ -102,11 +103,13 @@ class DumpRestorer:
         outcomes: dict[bytes, Outcome] = {}
         share = self._work_budget.new_share()
         while (done := len(outcomes)) < len(keys) and (not done or self._clock_s() < until_s):
+            page_keys = keys[done : done + scans.PAGE_KEYS]
+            page_bytes = sum([len(states[key]) for key in page_keys])
             # Wait before reading, because states may be held only for a limited time.
-            await share.spend(min(len(keys) - done, scans.PAGE_KEYS) * _KEY_STEPS)
+            await share.spend(len(page_keys) * _KEY_STEPS + page_bytes // BYTES_PER_STEP)
             epoch = self._view.ring.epoch
             began_s = self._clock_s()
-            groups = self._groups(keys[done : done + scans.PAGE_KEYS])
+            groups = self._groups(page_keys)
             nodes = {key: group.reachable for key, group in groups.items()}
             found = await self._replica_client.read(list(groups), nodes.__getitem__, epoch)
             now_ms = self._cluster_ms()

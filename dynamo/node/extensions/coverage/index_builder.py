@@ -134,7 +134,7 @@ class IndexBuilder(Part):
             await self._index([key])
 
     def _is_right(self, key: bytes) -> bool:
-        state = self._objects.get(key)
+        state = self._objects.summary(key)
         return not state or self._terms.is_up_to_date(self._objects.storage_key(key), key, state)
 
     async def _index(self, keys: Sequence[bytes]) -> None:
@@ -146,9 +146,9 @@ class IndexBuilder(Part):
         objects = self._objects
 
         def repair(on_done: OnCommit) -> set[bytes]:
-            objects.fetcher.require_cached(keys)
-            durable = {key: state for key in keys if (state := objects.get(key))}
-            changing = {key for key in durable if objects.newest_state(key) != durable[key]}
+            objects.fetcher.require_summaries_cached(keys)
+            durable = {key: state for key in keys if (state := objects.summary(key))}
+            changing = set(filter(objects.has_pending_change, durable))
             self._terms.repair(
                 [
                     (objects.storage_key(key), key, held)

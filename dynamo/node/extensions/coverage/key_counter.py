@@ -177,10 +177,10 @@ class KeyCounter(Part):
         bounds = max(request.start, whole), prefix_range_end(whole), PAGE_KEYS, PAGE_BYTES
 
         def count() -> KeysCounted:
-            return self._count_page(request, *objects.read_range(*bounds))
+            return self._count_page(request, *objects.read_summary_range(*bounds))
 
         answer = partial(objects.steps.run_and_respond, count, incoming.respond)
-        if objects.fetcher.is_fetch_needed:
+        if objects.fetcher.is_cold and not objects.large.exist:
             objects.prefetch_range(*bounds, answer)
         else:
             answer()

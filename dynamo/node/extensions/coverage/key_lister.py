@@ -46,6 +46,7 @@ from dynamo.node.extensions.coverage.term_encodings import find_in_both_encoding
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
+from dynamo.node.work_budget import BYTES_PER_STEP
 from dynamo.rpc.messages.coverage import FindRows
 
 log = logging.getLogger(__name__)
@@ -220,7 +221,8 @@ class KeyLister(Part):
             pages = find(query._replace(bucket=prefix), coverage.with_prefix(prefix))
             async with aclosing(pages):
                 async for page in pages:
-                    await share.spend(len(page) * _ROW_STEPS)
+                    page_bytes = sum(map(len, page))
+                    await share.spend(len(page) * _ROW_STEPS + page_bytes // BYTES_PER_STEP)
                     if not generations.is_in_current_generation(prefix):
                         break
                     # Leave out keys written after a first flush that this node has not heard of:

@@ -78,7 +78,7 @@ class LocalRangeQueryHandler(Part):
         self._check(request)
         if self._engine.is_cold:
             first = islice(self._candidates(request), request.limit + 1)
-            self._objects.fetcher.require_cached(
+            self._objects.fetcher.require_summaries_cached(
                 [candidate.key for candidate in first if candidate.key]
             )
         return self._page(request)
@@ -223,7 +223,7 @@ class _QueryPage:
             digest = UNSURE if local_rows is None else local_rows.digest_of(start)
             if digest is not None and query.contains_row(row := start + name):
                 self._digests[row] = digest
-        elif query.field != KEYS and self._objects.newest_state(key) == self._objects.get(key):
+        elif query.field != KEYS and not self._objects.has_pending_change(key):
             self.surplus.append(candidate.storage_key)
 
     def _recover_truncated_term(self, candidate: Candidate, key: bytes) -> bytes | None:
@@ -244,7 +244,7 @@ class _QueryPage:
         """The index rows and digest of the local copy of a key; None if its record is damaged."""
         if key in self._objects.unverified.keys:
             return None
-        if (state := self._objects.get(key)) is None:
+        if (state := self._objects.summary(key)) is None:
             return None if self._objects.is_lost(key) else _LocalRows(NO_ROWS, UNSURE)
         self._read_bytes += len(state)
         rows = self._cache.rows(key, state, self._query.field, self._conflicts)

@@ -148,7 +148,7 @@ class Evictor:
         elif has_non_tombstone_value(own):  # another node has written the tombstone
             commits.begin(partial(objects.merge, key, state))
         for target in sorted(hints.counts_by_target()):
-            if has_non_tombstone_value(decode_siblings(hints.get(target, key) or b"")):
+            if has_non_tombstone_value(decode_siblings(hints.summary(target, key) or b"")):
                 commits.begin(partial(hints.merge, target, key, state, self._ctx.wall_ms()))
 
     def _write(

@@ -203,10 +203,12 @@ class VictimSelector:
         rows = hints.oldest_rows()
         while row := await run(next, rows, None):
             state = (
-                await run(hints.get, row.target, row.key) if row.size_bytes > SMALL_BYTES else None
+                await hints.fetch_summary(row.target, row.key)
+                if row.size_bytes > SMALL_BYTES
+                else None
             )
             if state is not None and (at_ms := death_ms(state)) != 0:
-                yield row.key, at_ms or math.inf, len(state)
+                yield row.key, at_ms or math.inf, row.size_bytes - len(row.key)
             if state is not None or not row.sequence % _PAGE:
                 await asyncio.sleep(0)
         if only_hints:
