@@ -122,7 +122,9 @@ class LargeObjectSummaries:
 
     def size_bytes(self, key: bytes) -> int:
         """The probable size of a large object; 0 for others."""
-        record = self._read(key) if key in self else None
+        if self._has_all and key not in self._keys:
+            return 0
+        record = self._read(key)
         return 0 if record is None else record.size_bytes
 
     def list_sizes(self, start: bytes, limit: int) -> tuple[list[tuple[bytes, int]], bytes | None]:

@@ -19,8 +19,10 @@ import dynamo
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Key, encode_key
+from dynamo.core.quorums.quorum import WriteQuorum
 from tests.benchmarks.simulated_scaling import count_work
 from tests.simulation.support import lasting_faults
+from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.redis_clients import Error
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import HttpSocket, RedisSocket
@@ -158,6 +160,19 @@ def test_request_costs_match_recorded_baseline(name):
     """A gain fails too until it is recorded, so that it cannot be lost unseen."""
     recorded = json.loads(RECORD.read_text())[name]
     assert costs_of(name, Counter()) == pytest.approx(recorded, rel=TOLERANCE, abs=0.05)
+
+
+@pytest.mark.parametrize("name", ["spread_http_get", "spread_http_put"])
+def test_large_object_adds_only_a_lookup_to_requests_for_small_keys(name, monkeypatch):
+    usual_calls = costs_of(name, Counter())["calls"]
+
+    async def with_large_object(world):
+        await put(world, "n1", key_of("large"), "x", WriteQuorum(n=3, w=3), bytes_min=2**19)
+        return await lasting_faults.healthy(world)
+
+    monkeypatch.setitem(STATES, "spread", (3, with_large_object))
+    # Each request must still find out that its own key is small, to reserve no memory for it.
+    assert costs_of(name, Counter())["calls"] <= usual_calls + 8
 
 
 def test_incr_after_idle_period_needs_no_extra_flushes():

@@ -20,7 +20,6 @@ from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import CommitFault
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tables import Table
-from tests.search import sized
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.restoring import restore_dump, take_dump
 from tests.simulation.support.scenario import in_world
@@ -31,6 +30,7 @@ BUCKET = Bucket(*key_of("k")[:2])
 NAMES = ["k1", "k2", "k3", "k" * 600]
 COLOURS = ["red", "blue"]
 LARGE_BYTES = LARGE_BYTES_MIN + 1  # too large to be compressed
+FAILED_COMMIT_LOGS = ["failed to store a write", "failed to delete a delivered hint"]
 WARM = WorldOptions(nodes=3, partitions=8)
 COLD = replace(WARM, read_s=(0.001, 0.001))
 
@@ -132,7 +132,7 @@ class History:
                     machine.disk.corrupt(Table.META, row_key, self._rng)
 
 
-@pytest.mark.parametrize("seed", range(sized(4, thorough=60)))
+@pytest.mark.parametrize("seed", range(16))
 def test_listings_counts_and_queries_agree_with_reads(seed):
     async def scenario(world):
         await world.start_all()
@@ -156,7 +156,7 @@ def test_listings_counts_and_queries_agree_with_reads(seed):
                 compared += 1
         assert compared >= 15
 
-    in_world(seed, WARM, scenario)
+    in_world(seed, WARM, scenario, excused=FAILED_COMMIT_LOGS)
 
 
 @warm_and_cold

@@ -11,13 +11,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.encoding.codec import clock_of
+from dynamo.node.repair.summary_builder import SummaryBuilder
 from dynamo.storage import large_objects
 from dynamo.storage.disk import lmdb_read_ahead
 from dynamo.storage.disk.lmdb_read_ahead import file_range_of_value
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.engine import PutRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
-from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
+from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import seal, storage_key_of, unseal_large_record
 from dynamo.storage.tables import KeyRange, Table
@@ -61,6 +62,59 @@ async def test_corrupt_or_stale_head_is_ignored(opened):
     assert opened.store.clock(KEY) == clock
     opened.disk.apply(PutRow(Table.META, storage_key, old))
     assert opened.store.clock(KEY) == clock != clock_of(LARGE)
+
+
+async def test_summary_of_lost_record_is_not_used(opened):
+    opened.corrupt(KEY)
+    assert opened.store.get(KEY) is None
+    assert opened.store.summary(KEY) is None
+    assert opened.store.keys_including_corrupt(7, b"", b"", 10) == ([(KEY, b"")], False)
+
+
+async def test_summary_is_used_while_removal_is_pending_and_after_it_fails(opened):
+    on_loop = objects_read_on_loop(opened.engine)
+    commit = CommitWaiter()
+    opened.engine.fail_next_commit(CommitFault.FULL)
+    opened.store.drop_unread_objects({KEY: 1}, commit)
+    assert opened.store.summary(KEY) == state(A, b"")
+    assert await commit.error() is not None
+    assert opened.store.summary(KEY) == state(A, b"")
+    assert on_loop == []
+
+
+async def test_row_of_older_release_provides_clock_and_is_rebuilt(opened):
+    row_key, current = opened.head()
+    payload = len(LARGE).to_bytes(8) + clock_of(LARGE)
+    opened.disk.apply(PutRow(Table.META, row_key, seal(row_key, KEY, payload)))
+    upgraded = WithTrees(opened.disk)
+    assert upgraded.store.large.clock(KEY) == clock_of(LARGE)
+    assert upgraded.store.large.summary(KEY) is None
+    await SummaryBuilder(upgraded.store).rebuild_when_needed()
+    await upgraded.engine.close()
+    assert upgraded.head() == (row_key, current)
+
+
+@pytest.mark.parametrize("limit", [1, 2, 3, 7, 100])
+@pytest.mark.parametrize("bytes_max", [1, 2**20])
+async def test_pages_of_mixed_sizes_contain_each_key_once(limit, bytes_max):
+    opened = WithTrees()
+    keys = [key(b"%d" % number) for number in range(7)]
+    for name, size in zip(keys, "LssLLsL", strict=True):
+        await opened.merge(name, LARGE if size == "L" else state(A, b"x"))
+    on_loop = objects_read_on_loop(opened.engine)
+    listed = []
+    more = True
+    while more:
+        after = listed[-1] if listed else b""
+        rows, more = opened.store.keys_including_corrupt(7, b"", after, limit)
+        listed += [name for name, _ in rows]
+    counted = []
+    start = b"\0"
+    while start:
+        page, _, start = opened.store.read_summary_range(start, None, limit, bytes_max)
+        counted += page
+    assert listed == counted == keys
+    assert on_loop == []
 
 
 async def test_drop_removes_head_without_reading_object(opened):

@@ -18,6 +18,7 @@ from tests.unit.storage.samples import (
     blind,
     deleted,
     key,
+    objects_read_on_loop,
     state,
     texts,
     value,
@@ -322,9 +323,9 @@ async def test_partition_with_any_record_is_not_empty():
     assert opened.store.get(K) is None
     assert opened.store.non_empty_partitions([6, 7, 8]) == [7]
     await opened.merge(K, state(A, bytes(PAGE_BYTES_MAX)))
-    assert opened.store.non_empty_partitions([6, 7, 8]) == [7, 8], (
-        "too much was read to look any further"
-    )
+    on_loop = objects_read_on_loop(opened.engine)
+    assert opened.store.non_empty_partitions([6, 7, 8]) == [7]
+    assert on_loop == []
 
 
 async def test_dot_is_not_reused_after_restoring_collected_value():

@@ -104,7 +104,7 @@ class DumpRestorer:
         share = self._work_budget.new_share()
         while (done := len(outcomes)) < len(keys) and (not done or self._clock_s() < until_s):
             page_keys = keys[done : done + scans.PAGE_KEYS]
-            page_bytes = sum([len(states[key]) for key in page_keys])
+            page_bytes = sum([len(states[key].encoded) for key in page_keys])
             # Wait before reading, because states may be held only for a limited time.
             await share.spend(len(page_keys) * _KEY_STEPS + page_bytes // BYTES_PER_STEP)
             epoch = self._view.ring.epoch
