@@ -139,13 +139,18 @@ class ObjectReader:
     def _stored_summaries_at(
         self, storage_keys: Sequence[bytes]
     ) -> dict[bytes, tuple[bytes, bytes]]:
+        """The valid summaries at some storage keys, until they fill a page."""
         keys = self.large.keys_at(storage_keys)
         self.fetcher.require_summaries_cached(list(keys.values()))
         found = {}
+        size_bytes = 0
         for storage_key, key in keys.items():
             is_intact = storage_key == self._storage_key(key) and not self._is_lost(storage_key)
             if is_intact and (summary := self.large.summary(key)):
                 found[storage_key] = (key, summary)
+                size_bytes += len(summary)
+                if size_bytes > PAGE_BYTES_MAX:
+                    break
         return found
 
     def try_get_states_in_bulk(self, keys: Sequence[bytes]) -> list[bytes] | None:

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.encoding.codec import clock_of
 from dynamo.node.repair.summary_builder import SummaryBuilder
-from dynamo.storage import large_objects
+from dynamo.storage import large_objects, object_reader, pages
 from dynamo.storage.disk import lmdb_read_ahead
 from dynamo.storage.disk.lmdb_read_ahead import file_range_of_value
 from dynamo.storage.disk.lmdb_store import LmdbStore
@@ -114,6 +114,15 @@ async def test_pages_of_mixed_sizes_contain_each_key_once(limit, bytes_max):
         page, _, start = opened.store.read_summary_range(start, None, limit, bytes_max)
         counted += page
     assert listed == counted == keys
+    assert on_loop == []
+
+
+async def test_page_of_summaries_is_limited_by_their_size(opened, monkeypatch):
+    await opened.merge(key(b"later"), LARGE)
+    for module in (object_reader, pages):
+        monkeypatch.setattr(module, "PAGE_BYTES_MAX", 10)
+    on_loop = objects_read_on_loop(opened.engine)
+    assert opened.store.keys_including_corrupt(7, b"", b"", 10) == ([(KEY, state(A, b""))], True)
     assert on_loop == []
 
 

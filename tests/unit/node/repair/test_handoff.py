@@ -365,3 +365,14 @@ async def test_rejected_hint_is_not_checked_if_it_was_removed_in_the_meantime():
         assert await holder.held() == {}
         holder.answer_all(BadRequest("no"))
         assert await holder.sent(0) == []
+
+
+async def test_only_two_oversized_hints_are_in_flight_to_all_targets() -> None:
+    async with holding(reachable=[N2, N3, N4]) as holder:
+        for target in (N2, N3, N4):
+            await holder.keep(target, b"large", text=bytes(BATCH_BYTES))
+        start(holder)
+        for in_flight in (2, 1):
+            await holder.sent(in_flight)
+            holder.answer_all(Done())
+        assert await holder.held() == {}
