@@ -13,7 +13,7 @@ in which it arrives. Tombstone collection relies on this: no old state may be ke
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 
 from dynamo.core.ids import NodeId
 from dynamo.core.versioning.siblings import DottedVersionVector
@@ -230,8 +230,7 @@ class AntiEntropy(Part):
             await self._pull(peer, lacking)
             self._counters.exchange_keys_compared += len(lacking)
             differences = [difference for difference in differences if difference.ours]
-        for start in range(0, len(differences), KEYS_AT_ONCE):
-            batch = differences[start : start + KEYS_AT_ONCE]
+        for batch in self._batches_of(differences):
             await self._pacer.admit(len(batch))
             self._counters.exchange_keys_compared += len(batch)
             outcomes = await asyncio.gather(
@@ -245,6 +244,17 @@ class AntiEntropy(Part):
                     _log_failure(peer, outcome)
                 elif isinstance(outcome, BaseException):
                     raise outcome
+
+    def _batches_of(self, differences: Sequence[Difference]) -> Iterator[list[Difference]]:
+        """Group keys for concurrent repair, with at most one large local object in each group."""
+        batch: list[Difference] = []
+        for difference in differences:
+            batch.append(difference)
+            if len(batch) == KEYS_AT_ONCE or difference.key in self._objects.large:
+                yield batch
+                batch = []
+        if batch:
+            yield batch
 
     async def _repair(self, peer: NodeId, difference: Difference) -> None:
         """Send each side the versions of a key that it lacks.

@@ -13,6 +13,7 @@ from dynamo.core.queries.query import term_query
 from dynamo.core.queries.rows import key_name_in_row
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
+from dynamo.node.anti_entropy import anti_entropy
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.tombstones import collector
 from dynamo.storage.engine import DeleteRow, PutRow
@@ -236,3 +237,32 @@ def test_large_hints_are_delivered_without_blocking_the_event_loop(options, rest
 
     settings = replace(options.settings, anti_entropy=False, hints_bytes_max=2**24)
     in_world(1, replace(options, settings=settings), scenario)
+
+
+def test_anti_entropy_sends_one_large_object_at_a_time(monkeypatch):
+    senders = []
+    concurrent_counts = []
+    send_state = anti_entropy.send_state
+
+    async def record_send(send, *arguments):
+        senders.append(send)
+        concurrent_counts.append(senders.count(send))
+        try:
+            await send_state(send, *arguments)
+        finally:
+            senders.remove(send)
+
+    monkeypatch.setattr(anti_entropy, "send_state", record_send)
+    # Otherwise the returning node would fetch the objects before its peers send them.
+    monkeypatch.setattr(anti_entropy.AntiEntropy, "_pull", lambda *_: asyncio.sleep(0))
+
+    async def scenario(world):
+        await world.start_all()
+        await world.stop("n3")
+        for number in range(30):
+            await put(world, f"k{number}")
+        await world.start_all()
+        await until(lambda: world.machines["n3"].disk.count(Table.OBJECTS) == 30, within_s=120)
+        assert max(concurrent_counts) == 1
+
+    in_world(1, replace(WARM, settings=replace(WARM.settings, hinted_handoff=False)), scenario)
