@@ -1,8 +1,17 @@
 """A framed connection, the common base of both ends, and the set of open connections.
 
 The first frame is the handshake. All frames written in one iteration of the event loop leave in one
-system call. Malformed bytes end the connection. This is an `asyncio.Protocol` because streams cost
-18 us per call instead of 4.
+system call, except that a large value is written separately to avoid copying it. Malformed bytes
+end the connection. This is an `asyncio.Protocol` because streams cost 18 us per call instead of 4.
+
+Frames are sent whole and in order, so a large one delays those behind it. The following rely on
+that order, and would have to change before frames could be interleaved or use a second connection:
+
+* The majority rule takes the reply to a later probe as proof that a peer has received a write
+  (`node/requests/primary_wait.py`).
+* `GoAway` names the last call that was handled, so that all later ones can safely be retried.
+* `OutgoingConnection._written_id` separates the calls that may have been sent from the others.
+* `RpcServer.on_first_request` closes a peer's previous connection, assuming that it has only one.
 """
 
 import asyncio
@@ -11,8 +20,9 @@ import math
 from collections.abc import Iterable
 from typing import cast
 
+from dynamo.core.encoding.spliced import SPLICED_BYTES_MIN, SplicedBytes
 from dynamo.errors import ProtocolError
-from dynamo.rpc.frames import Body, FrameDecoder
+from dynamo.rpc.frames import Body, Frame, FrameDecoder
 from dynamo.rpc.handshake import HELLO_BYTES_MAX
 from dynamo.tls.names import verified_peer_uri
 
@@ -124,7 +134,7 @@ class PeerConnection(asyncio.Protocol):
         self._greeted = False
         self._transport: asyncio.Transport | None = None
         self._ended = False
-        self._outbox: list[bytes] = []
+        self._outbox: list[Frame] = []
         # What the transport still held after the last flush, plus the outbox.
         self._unsent_bytes = 0
         self.lost: asyncio.Future[None] = loop.create_future()
@@ -192,7 +202,7 @@ class PeerConnection(asyncio.Protocol):
 
     # -- out --
 
-    def write(self, frame: bytes) -> None:
+    def write(self, frame: Frame) -> None:
         """Queue `frame`. All frames of one event loop iteration are sent together."""
         if not self._outbox:
             self._loop.call_soon(self.flush)
@@ -206,8 +216,15 @@ class PeerConnection(asyncio.Protocol):
         if not outbox or transport is None or self._ended or transport.is_closing():
             return
         self._outbox = []
-        data = b"".join(outbox)
-        transport.write(data)
+        data: Frame
+        if self._unsent_bytes < SPLICED_BYTES_MIN:
+            data = b"".join(outbox)  # type: ignore[arg-type]  # a spliced frame would be larger
+            transport.write(data)
+        else:
+            data = SplicedBytes(outbox)
+            for piece in data.pieces:
+                if not transport.is_closing():  # writing the previous piece may have failed
+                    transport.write(piece)
         self._owner.bytes_out += (size_bytes := len(data))
         if size_bytes >= _BULK_WRITE_BYTES_MIN:
             sent_s = self._loop.time() + size_bytes / BYTES_PER_S_MIN

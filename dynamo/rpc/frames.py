@@ -14,6 +14,7 @@ from typing import Annotated, Any
 
 import msgspec
 
+from dynamo.core.encoding.spliced import SPLICED_BYTES_MIN, SplicedBytes, encode_spliced
 from dynamo.errors import BadRequest, ProtocolError
 from dynamo.rpc.messages.base import LIST_LEN_MAX, REPLIES, REQUESTS, Message, Reply, Request
 
@@ -46,6 +47,7 @@ _OTHER_PROTOCOLS = (
 """How the streams of other protocols begin. Read as a length, each exceeds `FRAME_BYTES_MAX`."""
 
 Body = bytes | bytearray
+Frame = bytes | SplicedBytes
 
 
 class _RequestBody(msgspec.Struct, array_like=True, forbid_unknown_fields=True, gc=False):
@@ -150,7 +152,7 @@ class FrameEncoder:
         timeout_ms: int,
         sent_ms: int,
         is_level_1: bool = False,
-    ) -> bytes:
+    ) -> Frame:
         """The frame of a request. `is_level_1` omits the fields that release 0.1.0 does not know.
 
         Raises:
@@ -159,23 +161,34 @@ class FrameEncoder:
         fields: object = request
         if is_level_1 and request.added:
             fields = msgspec.structs.astuple(request)[: -request.added]
-        body = _encode((call_id, request.wire_number, timeout_ms, sent_ms, fields))
+        content = (call_id, request.wire_number, timeout_ms, sent_ms, fields)
+        if (name := request.payload_field) and len(getattr(request, name)) >= SPLICED_BYTES_MIN:
+            return self._splice_frame(encode_spliced(content), request)
+        body = _encode(content)
         if len(body) > _SMALL_BYTES:
-            self._check(body, request)
+            return self._splice_frame(body, request)
         return _SIZE.pack(len(body)) + body
 
-    def encode_reply(self, call_id: int, reply: Reply) -> bytes:
+    def encode_reply(self, call_id: int, reply: Reply) -> Frame:
         """The frame of a reply.
 
         Raises:
             BadRequest: the reply is too large.
         """
-        body = _encode((call_id, reply.wire_number, reply))
+        content = (call_id, reply.wire_number, reply)
+        if (name := reply.payload_field) and len(getattr(reply, name)) >= SPLICED_BYTES_MIN:
+            return self._splice_frame(encode_spliced(content), reply)
+        body = _encode(content)
         if len(body) > _SMALL_BYTES:
-            self._check(body, reply)
+            return self._splice_frame(body, reply)
         return _SIZE.pack(len(body)) + body
 
-    def _check(self, body: bytes, message: Message) -> None:
+    def _splice_frame(self, body: bytes | SplicedBytes, message: Message) -> Frame:
+        self._check(body, message)
+        frame = SplicedBytes((_SIZE.pack(len(body)), body))
+        return frame if len(frame.pieces) > 1 else frame.pieces[0]
+
+    def _check(self, body: bytes | SplicedBytes, message: Message) -> None:
         name = type(message).__name__
         if len(body) > self._frame_bytes_max:
             raise BadRequest(

@@ -18,7 +18,7 @@ from dynamo.core.ids import Address, NodeId
 from dynamo.errors import BadRequest, DynamoError, NotReady, ProtocolError, RequestError
 from dynamo.rpc.connection import PeerConnection, PeerConnections, wait_until_closed
 from dynamo.rpc.failures import to_failed
-from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, FrameEncoder, parse_request
+from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, Frame, FrameEncoder, parse_request
 from dynamo.rpc.handshake import HandshakeParty, encode_refusal
 from dynamo.rpc.instances import NodeIdClaim, PeerProcessRegistry
 from dynamo.rpc.messages.base import GoAway, Reply, Request
@@ -308,7 +308,7 @@ class _PeerConnection(PeerConnection):
         if self._is_paused:
             self._update_reading()
 
-    def _encoding_failure_reply(self, call_id: int, error: Exception) -> bytes:
+    def _encoding_failure_reply(self, call_id: int, error: Exception) -> Frame:
         """The error reply that replaces one that cannot be encoded."""
         if isinstance(error, BadRequest):  # the reply is too large
             self._server.warnings.log(

@@ -21,12 +21,14 @@ no reader can mistake it for a full record.
 """
 
 import hashlib
+from io import BytesIO
 from zlib import crc32
 
-from mmh3 import hash_bytes, mmh3_x64_128
+from mmh3 import hash_bytes
 
 from dynamo.errors import Corrupted
 from dynamo.storage.engine import KEY_BYTES_MAX
+from dynamo.storage.hashing import hash_pieces
 from dynamo.storage.short_forms import FORMS
 
 PARTITION_BYTES = 2
@@ -124,7 +126,7 @@ def unseal_large_record(
     """Like `unseal`, but piece by piece, for a large record in a thread; None if it is damaged.
 
     To copy or hash 40 MB in one call would keep the interpreter's lock from the event loop for
-    20 ms. `join` releases it.
+    20 ms.
     """
     if len(record) <= _STEP_BYTES:  # this includes every record in a short form
         try:
@@ -137,11 +139,11 @@ def unseal_large_record(
         key_start = start + _LENGTH_BYTES
         start = key_start + int.from_bytes(record[start:key_start], "big")
         key = bytes(record[key_start:start])
-    checksum = mmh3_x64_128(seed=crc32(storage_key))
-    checksum.update(bytes(record[_CHECKSUM_BYTES:start]))
-    pieces = [bytes(record[at : at + _STEP_BYTES]) for at in range(start, len(record), _STEP_BYTES)]
-    for piece in pieces:
-        checksum.update(piece)
-    if checksum.digest()[:_CHECKSUM_BYTES] != record[:_CHECKSUM_BYTES]:
+    copy = BytesIO(bytes(len(record) - start))  # `getvalue` returns this buffer without a copy
+    for offset in range(start, len(record), _STEP_BYTES):
+        copy.write(record[offset : offset + _STEP_BYTES])
+    payload = copy.getvalue()
+    checksum = hash_pieces((bytes(record[_CHECKSUM_BYTES:start]), payload), crc32(storage_key))
+    if checksum[:_CHECKSUM_BYTES] != record[:_CHECKSUM_BYTES]:
         return None
-    return key, b"".join(pieces)
+    return key, payload

@@ -1,6 +1,6 @@
 """Runs a node whose disk the lab can break while it runs: `faulty_disk serve --config FILE`.
 
-A node writes its write-ahead log with `os.pwrite`, and its store in LMDB transactions. Both are
+A node writes its log with `os.pwrite` and `os.pwritev`, and its store in LMDB transactions. All are
 wrapped to check a few bytes that the lab sets in a memory-mapped file. A healthy disk therefore
 costs no extra system call, and the store itself needs no code for injecting faults. The node
 also follows the lab's repair switches (`switch_file.py`).
@@ -60,7 +60,6 @@ def run_node(arguments: list[str]) -> None:
     path.write_bytes(bytes(LAYOUT.size))
     with path.open("rb") as file:
         faults = mmap.mmap(file.fileno(), LAYOUT.size, access=mmap.ACCESS_READ)
-    pwrite = os.pwrite
     open_lmdb = lmdb.open
 
     def has_space() -> bool:
@@ -69,15 +68,17 @@ def run_node(arguments: list[str]) -> None:
             time.sleep(delay_ms / 1000)
         return not is_full
 
-    def faulty_pwrite(descriptor: int, data: bytes, offset: int) -> int:
+    def faulty_write(write: Callable[..., int], *arguments: object) -> int:
         if not has_space():
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-        return pwrite(descriptor, data, offset)
+        return write(*arguments)
 
     def faulty_open(path: str, **options: Any) -> object:  # noqa: ANN401  passed on as they are
         return _FaultyEnvironment(open_lmdb(path, **options), has_space)
 
-    os.pwrite, lmdb.open = faulty_pwrite, faulty_open  # type: ignore[assignment]
+    os.pwrite = partial(faulty_write, os.pwrite)
+    os.pwritev = partial(faulty_write, os.pwritev)
+    lmdb.open = faulty_open  # type: ignore[assignment]
     main(arguments, prog_name="dynamo", obj=make_switches)
 
 

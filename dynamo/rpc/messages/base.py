@@ -82,9 +82,11 @@ class Message(msgspec.Struct, array_like=True, gc=False):
 
     Attributes:
         wire_number: never reused for another message.
+        payload_field: the field that may hold a large byte string, which is sent without a copy.
     """
 
     wire_number: ClassVar[int]
+    payload_field: ClassVar[str] = ""
 
 
 class Reply(Message):

@@ -95,6 +95,8 @@ class ReplicaPut(Request[Done]):
             write is not checked against the peer's Paxos promises.
     """
 
+    payload_field = "state"
+
     key: bytes
     state: bytes
     stands_in_for: str
@@ -184,6 +186,8 @@ class CopyPartReply(Reply):
         may_lack: as in `CopyReply`.
     """
 
+    payload_field = "data"
+
     data: bytes
     size_bytes: int
     version: bytes
@@ -228,6 +232,8 @@ class ReplicaPutPart(Request[Done]):
         stamp: see `ReplicaPut`.
     """
 
+    payload_field = "data"
+
     key: bytes
     stands_in_for: str
     transfer: int
@@ -248,6 +254,8 @@ class PutDone(Reply):
         receipt: JSON (`core/receipts.py`); "" if not asked for.
     """
 
+    payload_field = "state"
+
     acks: int
     state: bytes
     receipt: str
@@ -262,6 +270,8 @@ class PutDoneAtPrimaries(PutDone):
     Attributes:
         primary_acks: how many primaries are known to have stored the write.
     """
+
+    payload_field = "state"
 
     primary_acks: int
 
@@ -284,6 +294,8 @@ class ForwardPut(Request[PutDone | PutDoneAtPrimaries], omit_defaults=True):
             read made for it.
         waited_ms: how much of its grace period the request has used. 0 below feature level 8.
     """
+
+    payload_field = "value"
 
     key: bytes
     value: bytes
@@ -411,6 +423,8 @@ class Probe(Request[Done]):
 @request(244, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING, level=7)
 class RelayPut(Request[Done]):
     """Asks the peer to send a `ReplicaPut` to `primary`, and to return that node's reply."""
+
+    payload_field = "state"
 
     key: bytes
     state: bytes

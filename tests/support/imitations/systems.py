@@ -26,7 +26,7 @@ _LINUX_ONLY = {
 }
 _UNIX_ONLY = {
     "os": "fork register_at_fork geteuid getuid killpg sysconf statvfs getloadavg fchmod"
-    " pread pwrite O_NOFOLLOW O_DIRECTORY O_CLOEXEC",
+    " pread pwrite pwritev O_NOFOLLOW O_DIRECTORY O_CLOEXEC",
     "select": "poll",
     "selectors": "PollSelector EpollSelector",
     "signal": "SIGHUP SIGKILL SIGQUIT SIGCHLD SIGSTOP SIGCONT SIGUSR1 SIGUSR2 pthread_sigmask",

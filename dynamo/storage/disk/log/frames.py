@@ -22,8 +22,10 @@ from typing import Final, NamedTuple
 import mmh3
 import msgspec
 
+from dynamo.core.encoding.spliced import SPLICED_BYTES_MIN, SplicedBytes, encode_spliced
 from dynamo.errors import Corrupted
 from dynamo.storage.engine import Batch, Operation
+from dynamo.storage.hashing import hash_pieces
 
 BLOCK_BYTES: Final = 4096
 SALT_BYTES: Final = 8
@@ -33,7 +35,7 @@ _FIELDS: Final = struct.Struct(">8sQQQQ8s")
 _CHECKSUM_BYTES: Final = 8
 _HEAD_BYTES: Final = _FIELDS.size + _CHECKSUM_BYTES
 
-encode_body: Final = msgspec.msgpack.Encoder().encode
+_encode: Final = msgspec.msgpack.Encoder().encode
 _decode_body: Final = msgspec.msgpack.Decoder(list[list[Operation]]).decode
 
 
@@ -69,10 +71,27 @@ def empty_log_file_bytes(salt: bytes) -> bytes:
     return (_MAGIC + salt).ljust(2 * BLOCK_BYTES, b"\0")
 
 
-def encode_frame(salt: bytes, generation: int, offset: int, end_before: int, body: bytes) -> bytes:
+def encode_body(batches: Sequence[Batch]) -> bytes | SplicedBytes:
+    """The body of a frame. Large values are not copied."""
+    if not any(map(_has_large_value, batches)):
+        return _encode(batches)
+    return encode_spliced(
+        [batch if _has_large_value(batch) else msgspec.Raw(_encode(batch)) for batch in batches]
+    )
+
+
+def _has_large_value(batch: Batch) -> bool:
+    return any([len(row.value or b"") >= SPLICED_BYTES_MIN for row in batch])
+
+
+def encode_frame(
+    salt: bytes, generation: int, offset: int, end_before: int, body: bytes | SplicedBytes
+) -> bytes | SplicedBytes:
     """The frame to write at `offset`."""
     fields = _FIELDS.pack(salt, generation, offset, end_before, len(body), _checksum(body))
     padding = bytes(-(_HEAD_BYTES + len(body)) % BLOCK_BYTES)
+    if isinstance(body, SplicedBytes):
+        return SplicedBytes((fields, _checksum(fields), body, padding))
     return b"".join((fields, _checksum(fields), body, padding))
 
 
@@ -141,5 +160,7 @@ def _head_at(content: bytes, offset: int, salt: bytes) -> _FrameHead | None:
     return _FrameHead(*_FIELDS.unpack(fields))
 
 
-def _checksum(data: bytes) -> bytes:
+def _checksum(data: bytes | SplicedBytes) -> bytes:
+    if isinstance(data, SplicedBytes):
+        return hash_pieces(data.pieces)[:_CHECKSUM_BYTES]
     return mmh3.hash_bytes(data)[:_CHECKSUM_BYTES]

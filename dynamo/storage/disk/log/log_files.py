@@ -11,6 +11,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from dynamo.core.encoding.spliced import SplicedBytes
 from dynamo.errors import Corrupted, NoDiskSpace
 from dynamo.storage.disk.files import NO_SPACE_CODES
 from dynamo.storage.disk.lmdb_store import CheckpointPosition
@@ -26,6 +27,9 @@ from dynamo.system.files import FULL_FSYNC, fsync_descriptor, is_unlinked, sync_
 log = logging.getLogger(__name__)
 
 LOG_FILES: Final = ("log.0", "log.1")
+
+_PIECES_PER_WRITE_MAX: Final = 1024
+"""`IOV_MAX` on Linux and macOS."""
 
 _GROWTH_BYTES: Final = 2**18  # zero-filled at once, which delays a commit by under 1 ms
 
@@ -140,7 +144,7 @@ class LogWriter:
         for file in self._files:
             fsync_descriptor(file)
 
-    def append(self, body: bytes, *, use_spare: bool = False) -> None:
+    def append(self, body: bytes | SplicedBytes, *, use_spare: bool = False) -> None:
         """Write a frame, durably. After an error, the next frame takes its place.
 
         Raises:
@@ -172,11 +176,19 @@ class LogWriter:
             self._sizes[turn] = needed_bytes + _GROWTH_BYTES
 
 
-def _write(file: int, data: bytes, offset: int) -> None:
+def _write(file: int, data: bytes | SplicedBytes, offset: int) -> None:
     try:
-        done = os.pwrite(file, data, offset)
-        while done < len(data):  # a short write: the next call raises the error
-            done += os.pwrite(file, memoryview(data)[done:], offset + done)
+        if isinstance(data, SplicedBytes):
+            pieces = data.pieces
+            written_end = offset + os.pwritev(file, pieces[:_PIECES_PER_WRITE_MAX], offset)
+        else:
+            pieces = [data]
+            written_end = offset + os.pwrite(file, data, offset)
+        for piece in pieces:
+            while written_end < offset + len(piece):  # after a short write, this raises the error
+                rest = memoryview(piece)[written_end - offset :]
+                written_end += os.pwrite(file, rest, written_end)
+            offset += len(piece)
     except OSError as error:
         if error.errno in NO_SPACE_CODES:
             raise NoDiskSpace(f"no room on the disk: {error.strerror}") from error
