@@ -81,7 +81,7 @@ def encode_body(batches: Sequence[Batch]) -> bytes | SplicedBytes:
 
 
 def _has_large_value(batch: Batch) -> bool:
-    return any([len(row.value or b"") >= SPLICED_BYTES_MIN for row in batch])
+    return any(len(row.value or b"") >= SPLICED_BYTES_MIN for row in batch)
 
 
 def encode_frame(
