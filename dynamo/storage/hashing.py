@@ -13,11 +13,12 @@ def hash_pieces(pieces: Iterable[bytes], seed: int = 0) -> bytes:
     """The result of `mmh3.hash_bytes` for the concatenation of the pieces."""
     hasher = mmh3_x64_128(seed=seed)
     hashed_bytes = 0
-    for piece in map(memoryview, pieces):
+    for piece in pieces:
+        view = memoryview(piece)
         # The library is twice as fast if its input begins at the start of a block.
         block_start = -hashed_bytes % _BLOCK_BYTES
-        hasher.update(piece[:block_start])
+        hasher.update(view[:block_start])
         for start in range(block_start, len(piece), _STEP_BYTES):
-            hasher.update(piece[start : start + _STEP_BYTES])
+            hasher.update(view[start : start + _STEP_BYTES])
         hashed_bytes += len(piece)
     return hasher.digest()
