@@ -172,18 +172,18 @@ def test_scans_read_large_values_only_until_missing_summaries_are_rebuilt(option
         for machine in world.machines.values():
             machine.engine.cache.evict_all()
         assert await world.ask("n1", results_of_scans) == expected
-        assert not world.stalls.broken_rules()
+        assert not world.stalls.broken_rules(include_large_reads=True)
 
         for machine in world.machines.values():
             for row_key in summary_rows(machine):
                 machine.disk.apply(DeleteRow(Table.META, row_key))
         assert await world.ask("n1", results_of_scans) == expected
-        assert "large reads" in str(world.stalls.broken_rules())
+        assert "large reads" in str(world.stalls.broken_rules(include_large_reads=True))
 
         await asyncio.sleep(1)
         world.stalls.clear()
         assert await world.ask("n1", results_of_scans) == expected
-        assert not world.stalls.broken_rules()
+        assert not world.stalls.broken_rules(include_large_reads=True)
 
     in_world(1, options, scenario)
 
@@ -207,7 +207,7 @@ def test_expired_values_are_collected_unread_in_batches_limited_by_size(options,
             await put(world, f"k{number}", w=3, ttl_s=5)
         disks = [machine.disk for machine in world.machines.values()]
         await until(lambda: not any(disk.count(Table.OBJECTS) for disk in disks), within_s=600)
-        assert not world.stalls.broken_rules()
+        assert not world.stalls.broken_rules(include_large_reads=True)
         assert max(batch_sizes) <= 3
         for machine in world.machines.values():
             assert not summary_rows(machine)
@@ -233,7 +233,7 @@ def test_large_hints_are_delivered_without_blocking_the_event_loop(options, rest
         await until(lambda: world.node("n1").stores.hints.is_empty, within_s=60)
         assert world.machines["n3"].disk.count(Table.OBJECTS) == len(NAMES)
         assert not world.node("n1").stores.hints.large.rows
-        assert not world.stalls.broken_rules()
+        assert not world.stalls.broken_rules(include_large_reads=True)
 
     settings = replace(options.settings, anti_entropy=False, hints_bytes_max=2**24)
     in_world(1, replace(options, settings=settings), scenario)

@@ -36,7 +36,6 @@ MISSING_SAFEGUARDS = {
         replace(LARGE, endings=("deadline",)),
         "deadline",
     ),
-    "tickets": (f"{SCHEDULER}.finish", None, LARGE, "leaked requests"),
     "leases": ("dynamo.api.memory.gate.MemoryGate.release_kept", None, LARGE, "leaked memory"),
     "buffers": (
         "dynamo.api.memory.buffers.Reservation.release",
@@ -86,6 +85,14 @@ def test_missing_safeguard_is_detected(monkeypatch, name):
     method, constant, plan, rule = MISSING_SAFEGUARDS[name]
     monkeypatch.setattr(method, lambda *_, **__: constant)
     assert is_detected(plan, rule)
+
+
+def test_leaked_requests_are_detected(monkeypatch):
+    def only_leave_queue(_scheduler, ticket):
+        ticket.workload.waiting.pop(ticket, None)  # starting it would fail an assertion instead
+
+    monkeypatch.setattr(FairScheduler, "finish", only_leave_queue)
+    assert is_detected(LARGE, "leaked requests")
 
 
 def test_leaked_seats_are_detected_although_they_expire():
