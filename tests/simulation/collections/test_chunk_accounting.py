@@ -139,6 +139,7 @@ def test_leaving_node_forwards_collection_hint(is_sloppy):
             first, lambda api: api.objects.put(KEY, SMALL, None, NO_OPTIONS, RequestScope(5))
         )
         await until(lambda: hints(world, KEY) == [(first, third)], within_s=5)
+        await asyncio.sleep(0.1)  # the hint may predate the PUT, and is kept if it changes
         [row] = world.node(first).stores.hints.oldest_rows()
         await world.call(first, lambda it: it.rebalancing.decommissioner._forward_hint(row))
         await until(lambda: (first, third) not in hints(world, KEY), within_s=5)
