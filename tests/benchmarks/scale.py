@@ -17,18 +17,17 @@ No test: on a machine that is busy otherwise the figures are worthless.
 
 import argparse
 import asyncio
-import atexit
-import os
 import statistics
 import tempfile
 import time
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from pathlib import Path
 
 from dynamo.bench.cpu import cpu_s
 from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import bench, memory_mb, tell
+from tests.benchmarks.memory_limits import memory_limit
 from tests.support.processes import eventually, free_base_port
 
 FEW_KEYS = 10_000
@@ -86,27 +85,9 @@ async def compare(small, large, options):
         tell(f"{name} costs {statistics.median(ratios):.2f} times what it does with few keys")
 
 
-@contextmanager
-def inside_cgroup(parent, node):
-    """Processes that are started meanwhile belong to the control group of this node."""
-    if parent is None:
-        yield
-        return
-    group = parent / f"dynamo-{os.getpid()}-{node.url.rpartition(':')[2]}"
-    if not group.exists():
-        group.mkdir()
-        atexit.register(group.rmdir)
-    (group / "memory.limit_in_bytes").write_text(str(MEMORY_BYTES_MAX))
-    (group / "cgroup.procs").write_text(str(os.getpid()))
-    try:
-        yield
-    finally:
-        (parent / "cgroup.procs").write_text(str(os.getpid()))
-
-
 async def start(node, after, cgroup):
     began_s = time.monotonic()
-    with inside_cgroup(cgroup, node):
+    with memory_limit(cgroup, node, MEMORY_BYTES_MAX):
         await node.start()
     await node.wait_until_ready()
     serving_s = time.monotonic() - began_s
