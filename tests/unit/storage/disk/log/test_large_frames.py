@@ -6,6 +6,7 @@ import random
 import msgspec
 import pytest
 
+from dynamo.core.encoding import spliced
 from dynamo.core.encoding.spliced import SPLICED_BYTES_MIN
 from dynamo.storage.disk.lmdb_store import CheckpointPosition
 from dynamo.storage.disk.log.frames import BLOCK_BYTES, encode_body, encode_frame
@@ -42,3 +43,17 @@ def test_frame_is_complete_wherever_its_first_write_ends(tmp_path, monkeypatch, 
     assert log.content[BLOCK_BYTES : writer.end] == ordinary
     assert log.frames.batches == batches
     assert any(piece is value for piece in written_pieces)
+
+
+def test_frame_may_have_more_pieces_than_one_system_call_accepts(tmp_path, monkeypatch):
+    monkeypatch.setattr(spliced, "SPLICED_BYTES_MIN", 10)
+    batches = [[PutRow(Table.OBJECTS, b"%d" % number, bytes(10)) for number in range(600)]]
+    body = spliced.encode_spliced(batches)
+    assert len(body.pieces) > 1024
+    create_log(tmp_path, POSITION.salt)
+    writer = LogWriter(tmp_path, POSITION, sync=False)
+    writer.append(body)
+    writer.close()
+
+    log, _ = read_log(tmp_path, POSITION)
+    assert log.frames.batches == batches
