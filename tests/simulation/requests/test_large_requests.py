@@ -145,3 +145,17 @@ def test_frozen_replica_holds_memory_only_briefly():
 
     distant = LatencyProfile(base_s=(0.05, 0.05), spike_share=0)
     in_world(1, WorldOptions(nodes=3, weather=distant), scenario)
+
+
+@pytest.mark.parametrize(("size", "hint_count"), [(MIB // 2, 1), (MIB, 0)])
+def test_hint_that_does_not_fit_in_the_disk_queue_is_not_counted(small_queues, size, hint_count):
+    async def scenario(world):
+        await world.start_all()
+        world.crash("n3")
+        await asyncio.sleep(10)
+        await put(world, "n1", KEYS[0], bytes(size))
+        await asyncio.sleep(1)
+        assert world.node("n1").stores.hints.hint_count == hint_count
+        assert world.sum_counters()["hints_kept_by_coordinator"] == hint_count
+
+    in_world(1, replace(small_queues, nodes=3), scenario)

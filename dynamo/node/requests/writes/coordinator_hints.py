@@ -90,9 +90,10 @@ class CoordinatorHints:
         def on_reply(node: NodeId, reply: Done | DynamoError) -> None:
             if trace_reply is not None:
                 trace_reply(node, reply)
+            if isinstance(reply, Done):
+                ctx.counters.hints_kept_by_coordinator += 1
             self.record_reply(reply)
             on_end()
 
-        ctx.counters.hints_kept_by_coordinator += 1
         self.in_flight += 1
         self._send(ctx.me, request, ctx.config.replica_timeout_s, on_reply)
