@@ -45,6 +45,7 @@ from dynamo.storage.disk.directory import (
 from dynamo.storage.disk.lineage import LINEAGE_FILE, LineageFile, detached_lineage, encode_lineage
 from dynamo.storage.disk.lmdb_check import (
     DATA_FILE,
+    REMEDY_IN_MANUAL,
     find_damage,
     reason_to_suspect_damage,
     require_intact,
@@ -134,7 +135,9 @@ def _copy(source: Path, copy: Path, console: Console, *, is_cluster: bool, compa
         _copy_nodes(source, copy, stores, console, made_at_ms)
     # Verify each copy, since a damaged store is copied without any error.
     for node, suspicion in suspicions.items():
-        damaged = StorageError(f"the store in {source / node / ENGINE} is damaged")
+        damaged = StorageError(
+            f"the store in {source / node / ENGINE} is damaged; {REMEDY_IN_MANUAL}"
+        )
         try:
             require_intact(copy / node / ENGINE)
         except StartupError as error:

@@ -30,6 +30,7 @@ from dynamo.files.private_files import DIRECTORY_MODE
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.files import NO_SPACE_CODES, write_durably
 from dynamo.storage.disk.lineage import LineageFile
+from dynamo.storage.disk.lmdb_check import DAMAGE_ERRORS, REMEDY, describe_damage
 from dynamo.storage.disk.migration import move_hints
 from dynamo.system.files import sync_directory
 
@@ -116,7 +117,7 @@ class DataDirectory:
             map_bytes_max: the most that the store may hold.
 
         Raises:
-            StartupError: the disk has no free space for it, or failed.
+            StartupError: the store is damaged, or the disk is full or has failed.
         """
         try:
             if self._format == _FORMAT_WITHOUT_LINEAGE and self.lineage.read() is None:
@@ -134,10 +135,14 @@ class DataDirectory:
                 f"cannot convert {self.path}: the store needs more than map_bytes_max"
                 f" ({map_bytes_max} bytes); increase that setting"
             ) from error
+        except DAMAGE_ERRORS as error:
+            raise StartupError(describe_damage(self.engine_path, error)) from error
         except (lmdb.Error, OSError, StorageError) as error:
+            action = f"open the store in {self.engine_path}"
+            if self._format < FORMAT_VERSION:
+                action = f"convert {self.path} from format {self._format} to {FORMAT_VERSION}"
             raise StartupError(
-                f"cannot convert {self.path} from format {self._format} to {FORMAT_VERSION}:"
-                f" {error}"
+                f"cannot {action}: {error}; check the disk, its free space and the file permissions"
             ) from error
         if moved:
             log.info("hints migrated to the new storage layout", extra={"hints": moved})
@@ -269,7 +274,7 @@ def _found_format(path: Path, owner: dict[str, object]) -> int | None:
     except FileNotFoundError:
         return None
     except ValueError as error:
-        raise StartupError(f"{file} is damaged: {error}") from error
+        raise StartupError(f"{file} is damaged: {error}; restore the file, or {REMEDY}") from error
     if not isinstance(found, dict) or found.get("what") != _WHAT:
         raise StartupError(f"{path} is not a data directory: {file} was not written by dynamo")
     version = found.get("format")

@@ -41,6 +41,17 @@ REMEDY: Final = (
     " made by `dynamo backup`"
 )
 
+REMEDY_IN_MANUAL: Final = "to rebuild the node, see docs/operate/disks.md#a-damaged-store"
+"""The remedy for commands that do not start the node, which may still be running."""
+
+DAMAGE_ERRORS: Final = (
+    lmdb.CorruptedError,
+    lmdb.IncompatibleError,
+    lmdb.InvalidError,
+    lmdb.PageNotFoundError,
+)
+"""LMDB's errors for a damaged file. A file of another LMDB version may be intact."""
+
 TABLES_MAX: Final = len(Table) + 2
 """The number of LMDB tables: each `Table`, the checkpoint position, and the old hints table."""
 
@@ -98,6 +109,12 @@ def require_intact(store: Path) -> None:
     if damage is not None:
         raise StartupError(f"{data} is damaged: {damage} ({suspicion}); {REMEDY}")
     mark_unused(store)
+
+
+def describe_damage(store: Path, error: lmdb.Error, remedy: str = REMEDY) -> str:
+    """The message for one of the `DAMAGE_ERRORS`."""
+    reason = str(error).removeprefix(f"{store}: ")
+    return f"{store / DATA_FILE} is damaged: {reason}; {remedy}"
 
 
 def reason_to_suspect_damage(store: Path) -> str | None:

@@ -20,8 +20,11 @@ from rich.filesize import decimal
 
 from dynamo.errors import StorageError
 from dynamo.storage.disk.lmdb_check import (
+    DAMAGE_ERRORS,
     DATA_FILE,
+    REMEDY_IN_MANUAL,
     TABLES_MAX,
+    describe_damage,
     find_damage,
     open_without_lock,
     require_intact,
@@ -89,6 +92,8 @@ def _copy(store: Path, new: Path) -> None:
             ) as copy:
                 _append_tables(env, copy)
             fsync_descriptor(file.fileno())
+    except DAMAGE_ERRORS as error:
+        raise StorageError(describe_damage(store, error, REMEDY_IN_MANUAL)) from error
     except lmdb.Error as error:
         raise StorageError(f"cannot compact {store}: {error}") from error
 

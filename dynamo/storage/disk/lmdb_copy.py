@@ -24,7 +24,13 @@ from typing import Final, Self
 import lmdb
 
 from dynamo.errors import Corrupted, StorageError
-from dynamo.storage.disk.lmdb_check import DATA_FILE, TABLES_MAX
+from dynamo.storage.disk.lmdb_check import (
+    DAMAGE_ERRORS,
+    DATA_FILE,
+    REMEDY_IN_MANUAL,
+    TABLES_MAX,
+    describe_damage,
+)
 from dynamo.storage.disk.lmdb_files import preallocate_lock_file
 from dynamo.storage.disk.lmdb_space import table_pages_bytes
 from dynamo.storage.disk.lmdb_store import read_checkpoint_position
@@ -87,6 +93,8 @@ class LmdbSnapshot:
                     self.bytes_max = min(self.bytes_max, compacted_size_bytes(self._env))
                 self.changed_at_ms = _changed_at_ms(store)
                 self._exit_stack = opened.pop_all()
+        except DAMAGE_ERRORS as error:
+            raise StorageError(describe_damage(store, error, REMEDY_IN_MANUAL)) from error
         except (lmdb.Error, OSError) as error:
             raise StorageError(f"cannot open the store in {store}: {error}") from error
         self.bytes_max += sum(map(len, self.log.values()))

@@ -25,7 +25,7 @@ from dynamo.errors import Corrupted, StartupError, StorageError
 from dynamo.settings.schema import MAP_BYTES_UNLIMITED
 from dynamo.storage.commits import SLOW_COMMIT_S, CommitQueue, QueuedCommit
 from dynamo.storage.disk.cached_keys import CachedKeys
-from dynamo.storage.disk.lmdb_check import DATA_FILE, REMEDY
+from dynamo.storage.disk.lmdb_check import DAMAGE_ERRORS, DATA_FILE, REMEDY, describe_damage
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.disk.log.logged_store import Errors, LoggedStore, LogLimits
 from dynamo.storage.disk.log.memtable import Memtable
@@ -100,6 +100,8 @@ class LmdbEngine:
                 opened.pop_all()
         except Corrupted as error:
             raise StartupError(f"{error}; {REMEDY}") from error
+        except DAMAGE_ERRORS as error:
+            raise StartupError(describe_damage(path, error)) from error
         except (lmdb.Error, OSError) as error:
             raise StartupError(f"cannot open the store in {path}: {error}") from error
         self._overlay = overlay = self._store.overlay

@@ -1,0 +1,64 @@
+"""Everything that opens a damaged store reports the damage and a remedy."""
+
+import mmap
+from contextlib import closing
+
+import pytest
+
+from dynamo.core.ids import NodeId
+from dynamo.errors import StartupError, StorageError
+from dynamo.storage.disk.directory import DataDirectory
+from dynamo.storage.disk.lmdb_check import DATA_FILE, REMEDY, REMEDY_IN_MANUAL
+from dynamo.storage.disk.lmdb_compact import compact_store
+from dynamo.storage.disk.lmdb_copy import LmdbSnapshot
+from dynamo.storage.disk.lmdb_engine import LmdbEngine
+from dynamo.storage.disk.lmdb_files import create_store
+
+HEADER_BYTES = 2 * mmap.PAGESIZE
+DAMAGES = {
+    "header": lambda data: bytes(HEADER_BYTES) + data[HEADER_BYTES:],
+    "pages": lambda data: data[:HEADER_BYTES].ljust(len(data), b"\0"),
+    "truncated": lambda data: data[:100],
+}
+OPENERS = {
+    "migrate": lambda directory: directory.migrate(map_bytes_max=2**26),
+    "engine": lambda directory: LmdbEngine(
+        directory.engine_path, durability="os", map_bytes_max=2**26
+    ),
+    "backup": lambda directory: LmdbSnapshot(directory.engine_path, compact=False),
+    "compact": lambda directory: compact_store(directory.engine_path),
+}
+
+
+@pytest.fixture
+def directory(tmp_path):
+    with closing(DataDirectory(tmp_path, cluster="c", node_id=NodeId("a"), partitions=8)) as opened:
+        create_store(opened.engine_path)
+        yield opened
+
+
+@pytest.mark.parametrize("damage", DAMAGES)
+@pytest.mark.parametrize("opener", OPENERS)
+async def test_damage_is_reported_with_a_remedy(directory, opener, damage):
+    file = directory.engine_path / DATA_FILE
+    file.write_bytes(DAMAGES[damage](file.read_bytes()))
+    with pytest.raises((StartupError, StorageError)) as raised:
+        OPENERS[opener](directory)
+    assert str(raised.value).startswith(f"{file} is damaged: ")
+    assert str(raised.value).endswith((REMEDY, REMEDY_IN_MANUAL))
+
+
+def test_other_error_is_reported_as_neither_damage_nor_a_conversion(directory):
+    (directory.engine_path / "lock.mdb").mkdir()
+    with pytest.raises(StartupError, match=r"^cannot open the store") as raised:
+        directory.migrate(map_bytes_max=2**26)
+    assert REMEDY not in str(raised.value)
+
+
+def test_store_of_an_unknown_lmdb_version_gets_no_advice_to_delete_it(directory):
+    with (directory.engine_path / DATA_FILE).open("r+b") as file:
+        file.seek(20)  # the version field of the first header
+        file.write(b"\x55")
+    with pytest.raises(StartupError, match=r"^cannot open the store") as raised:
+        directory.migrate(map_bytes_max=2**26)
+    assert REMEDY not in str(raised.value)
