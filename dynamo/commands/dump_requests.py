@@ -183,7 +183,7 @@ async def retry_request(attempt: Callable[[bool], Awaitable[_T]], retry_s: float
 class ProgressLine:
     """Shows progress on standard error: in one updated line on a terminal, else every 10 s."""
 
-    def __init__(self, what: str, partitions: int) -> None:
+    def __init__(self, what: str, partitions: int = 1) -> None:
         self._label = what
         self._partitions = partitions
         self._is_terminal = sys.stderr.isatty()
@@ -197,10 +197,13 @@ class ProgressLine:
         export count keys or bytes in these, instead of partitions.
         """
         if time.monotonic() >= self._next_s:
+            self.show(f"{100 * partition // self._partitions}%, {pluralize(keys, 'key')}")
+
+    def show(self, amount: str) -> None:
+        """Show a description of the work done so far, if the next report is due."""
+        if time.monotonic() >= self._next_s:
             self._next_s = time.monotonic() + self._every_s
-            line = (
-                f"{self._label}: {100 * partition // self._partitions}%, {pluralize(keys, 'key')}"
-            )
+            line = f"{self._label}: {amount}"
             shown = f"\x1b[K{line}\r" if self._is_terminal else f"{line}\n"
             click.echo(shown, unescaped_stream(sys.stderr), nl=False)
 

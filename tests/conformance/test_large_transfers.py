@@ -1,8 +1,11 @@
 """Import and export of collections that are too large for a single response."""
 
 import asyncio
+import itertools
 import json
+import re
 import time
+from types import SimpleNamespace
 from unittest.mock import patch
 
 import pytest
@@ -163,3 +166,17 @@ async def test_rate_covers_copying_verifying_and_chunks(tmp_path, monkeypatch):
         await at.old.pipeline(("FLUSHALL",), ("SADD", "s", *NAMES))
         assert (await at.imports("--rate", "100")).exit_code == 0
         assert max(batches) == 5
+
+
+async def test_progress_is_shown_within_a_large_collection(tmp_path, monkeypatch):
+    monkeypatch.setattr(ImportPacer, "wait_to_send", lambda _, keys: None)
+    clock = SimpleNamespace(monotonic=itertools.count(step=10).__next__)
+    monkeypatch.setattr("dynamo.commands.dump_requests.time", clock)
+    async with both(tmp_path) as at:
+        await at.old.ask("SADD", "s\x1b", *NAMES)
+        done = await at.imports("--rate", "8")
+    assert done.exit_code == 0, done.output
+    shown = re.findall(r"importing 's\\x1b': (\d+) of (\d+) chunks", done.stderr)
+    assert len(shown) > 1
+    assert shown == [(str(sent), str(len(shown))) for sent in range(1, len(shown) + 1)]
+    assert r"reading 's\x1b': 1 page" in done.stderr

@@ -142,6 +142,16 @@ class SpooledCollection:
                 yield (data := self._encoded(waiting.pop()))
                 waiting += child_chunk_ids(data)
 
+    @_as_storage_error()
+    def count_chunks(self, roots: Iterable[ChunkId]) -> int:
+        """The number of chunks that `chunks` yields for these roots."""
+        count = 0
+        level = list(roots)
+        while level:
+            count += len(level)
+            level = [child for parent in level for child in child_chunk_ids(self._encoded(parent))]
+        return count
+
     def load(self, chunk_id: ChunkId) -> TrieChunk:
         """A chunk that `build_tries` has made, by its id."""
         return decode_chunk(self._encoded(chunk_id))

@@ -302,6 +302,8 @@ def _import(
             progress.update(summary.total, summary.total)
         elif before // _PIPE_STEP < summary.total // _PIPE_STEP:  # a pipe's length is unknown
             ProgressLine.print_message(f"importing: {pluralize(summary.total, 'key')}")
+        else:
+            progress.show(pluralize(summary.total, "key"))
         return goes_on
 
     try:

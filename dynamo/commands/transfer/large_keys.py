@@ -19,7 +19,7 @@ from dynamo.client.errors import BadAnswer, Denied
 from dynamo.client.paths import key_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Found
-from dynamo.commands.dump_requests import DumpClient, retry_request
+from dynamo.commands.dump_requests import DumpClient, ProgressLine, retry_request
 from dynamo.commands.transfer.collection_spool import SpooledCollection, spool_collection
 from dynamo.commands.transfer.pacing import UNLIMITED, ImportPacer
 from dynamo.commands.transfer.redis_values import as_record_value
@@ -40,11 +40,13 @@ from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.encoding.codec import decode_context, encode_siblings, encode_value
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, Key, encode_key
+from dynamo.core.reports.wording import pluralize
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, NotPresent
 
 _PIECE_BYTES: Final = 2**20
+_SHOWN_KEY_CHARS_MAX: Final = 30
 _NO_CLUSTER: Final = DumpOrigin("", 0)
 
 
@@ -120,6 +122,7 @@ class LargeKeyTransfer:
         Returns whether the collection was stored. Without `replaces`, it is not stored if it
         conflicts with an earlier write.
         """
+        progress = ProgressLine(f"importing {_quote(key)}")
         dot = Dot(Actor(secrets.token_bytes(ACTOR_BYTES)), 1)
         now_ms = self._requests.fetch_cluster_time_ms()
         members = ChunkedMembers(collection.kind, collection.build_tries(dot, now_ms))
@@ -147,9 +150,11 @@ class LargeKeyTransfer:
                     outcomes += await retry_request(partial(give, client, page), self._retry_s)
             return outcomes
 
+        total = collection.count_chunks(roots)
+        batches = _with_progress(_pieces(collection.chunks(roots), self._pacer), total, progress)
         pieces = (
             CollectionChunkBatch(encoded, roots, chunks, is_first=not at)
-            for at, chunks in enumerate(_pieces(collection.chunks(roots), self._pacer))
+            for at, chunks in enumerate(batches)
         )
         last = RestorePageRequest(
             _NO_CLUSTER, [encoded], [encode_siblings(state)], undelete=True, replace=replaces
@@ -192,6 +197,8 @@ class LargeKeyTransfer:
                     f"invalid page of members in the response: {error}", definite=True
                 ) from None
 
+        progress = ProgressLine(f"reading {_quote(key)}")
+        page_count = 0
         continuation: str | None = "0"
         with asyncio.Runner() as runner:
             runner.run((opened := AsyncExitStack()).enter_async_context(client))
@@ -202,8 +209,26 @@ class LargeKeyTransfer:
                         page := runner.run(retry_request(partial(ask, continuation), self._retry_s))
                     )
                     continuation = page.continuation
+                    page_count += 1
+                    progress.show(pluralize(page_count, "page"))
             finally:
                 runner.run(opened.aclose())
+
+
+def _quote(key: bytes) -> str:
+    """A key's escaped name, short enough for a progress line."""
+    name = repr(key.decode(errors="surrogateescape"))
+    return name if len(name) <= _SHOWN_KEY_CHARS_MAX else f"{name[:_SHOWN_KEY_CHARS_MAX]}..."
+
+
+def _with_progress(
+    batches: Iterable[list[bytes]], total: int, progress: ProgressLine
+) -> Iterator[list[bytes]]:
+    sent = 0
+    for chunks in batches:
+        yield chunks
+        sent += len(chunks)
+        progress.show(f"{sent:,} of {pluralize(total, 'chunk')}")
 
 
 def _pieces(chunks: Iterator[bytes], pacer: ImportPacer) -> Iterator[list[bytes]]:

@@ -1,5 +1,6 @@
 """`dynamo import` and `dynamo export` against a real node."""
 
+import itertools
 import json
 import os
 from dataclasses import replace
@@ -229,3 +230,14 @@ async def test_import_with_rate_paces_small_pages(at, file, monkeypatch):
     assert (await run(at, "import", "b", path, "--rate", "0")).exit_code == 2
     assert (await run(at, "import", "b", path, "--rate", "100")).exit_code == 0
     assert (batches, len(await texts(at))) == ([5, 5, 2], 12)
+
+
+async def test_slow_import_from_pipe_shows_progress(at, monkeypatch):
+    clock = SimpleNamespace(monotonic=itertools.count(step=10).__next__)
+    monkeypatch.setattr("dynamo.commands.dump_requests.time", clock)
+    reading, writing = os.pipe()
+    os.write(writing, b"key,value\na,1\nb,2\n")
+    os.close(writing)
+    done = await run(at, "import", "b", f"/dev/fd/{reading}")
+    os.close(reading)
+    assert "importing: 2 keys" in done.stderr
