@@ -24,6 +24,7 @@ from dynamo.core.reports.traffic_rankings import (
     EstimatedLoad,
     ListingCount,
     TrafficClient,
+    shorten_ranking,
 )
 from dynamo.core.reports.traffic_workloads import ThrottledWorkload
 from dynamo.core.reports.wording import format_duration
@@ -97,7 +98,7 @@ def _load_sections(traffic: Traffic, period_s: float) -> Iterator[str]:
     else:
         yield f"{period}, no key, bucket or client dominated reads and writes."
     for subject, ranking in rankings.items():
-        rows = [_load_row(name, load) for name, load in ranking[:_ROWS_MAX]]
+        rows = [_load_row(name, load) for name, load in shorten_ranking(ranking, _ROWS_MAX)]
         heading = (f"Busiest {subject}", "now/s", "peak/s", "total", "")
         yield from _table(heading, rows, "none with enough requests for an estimate")
 

@@ -160,15 +160,17 @@ def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Tra
             shown.append(_notable_request(node, request, now_ms))
     parts = told.values()
     hot = _hot_keys(parts)
-    buckets = busiest(row for part in parts for row in part.buckets)
-    clients = busiest(row for part in parts for row in part.clients)
+    period_s = max((part.period_s or 0 for part in parts), default=0)
+    recent_s = _mean_recent_s(list(parts))
+    buckets = busiest((row for part in parts for row in part.buckets), recent_s, period_s)
+    clients = busiest((row for part in parts for row in part.clients), recent_s, period_s)
     return Traffic(
         requests_s=round(sum(part.requests_s for part in parts), 2),
         hot=list(hot.values()),
         notable=shown,
         silent=[node for node in reports if node not in told],
         at_ms=now_ms,
-        period_s=round(max((part.period_s or 0 for part in parts), default=0), 1),
+        period_s=round(period_s, 1),
         keys=busiest_keys([row for part in parts for row in part.keys], list(hot)),
         buckets=[BusyBucket(*name, load) for name, load in buckets],
         clients=[BusyClient(*name, load) for name, load in clients],
@@ -195,6 +197,14 @@ def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Tra
         workloads=most_throttled((row for part in parts for row in part.workloads or ()), ROWS_MAX),
         workloads_unknown=[node for node, report in told.items() if report.workloads is None],
     )
+
+
+def _mean_recent_s(reports: Sequence[NodeTraffic]) -> float:
+    """The period of the nodes' current rates, weighted by those rates."""
+    total_rate = sum(report.requests_s for report in reports)
+    if not total_rate:
+        return WINDOW_S
+    return sum(report.requests_s * report.recent_s for report in reports) / total_rate
 
 
 def _client(name: ClientName | None) -> TrafficClient | None:

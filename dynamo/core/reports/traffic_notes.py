@@ -3,12 +3,15 @@
 These notes are not part of the verdict, because only some observers may see key names.
 """
 
-from collections.abc import Iterable, Iterator
-from typing import Final
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, TypeVar
 
 from dynamo.core.reports.fields import KeyName
 from dynamo.core.reports.traffic import Traffic
+from dynamo.core.reports.traffic_rankings import BusyClient, BusyKey, EstimatedLoad
 from dynamo.core.reports.wording import format_duration
+
+_Row = TypeVar("_Row", BusyClient, BusyKey)
 
 _SIBLINGS_MIN: Final = 10
 _VALUE_BYTES_MIN: Final = 256 * 2**10
@@ -21,14 +24,14 @@ def siblings_worth_noting(siblings_max: int) -> int:
 
 
 def traffic_notes(traffic: Traffic, sibling_limits: Iterable[int]) -> Iterator[str]:
-    """One sentence for the worst case of each kind. An even load of small values has none."""
-    if client := next((client for client in traffic.clients if client.estimate.stands_out), None):
+    """Describe the worst cases of each kind. An even load of small values has none."""
+    for client in _current_and_highest(traffic.clients):
         yield (
             f"{client.kind.capitalize()} {_quote(client.name)} was far busier than other clients,"
-            f" at up to about {client.estimate.peak_s:,.0f} requests/s."
+            f" {_describe_rate(client.estimate)}."
         )
-    if hot := next((key for key in traffic.keys if key.estimate.stands_out), None):
-        yield f"{_describe_key(hot)} was hot, at up to about {hot.estimate.peak_s:,.0f} requests/s."
+    for hot in _current_and_highest(traffic.keys):
+        yield f"{_describe_key(hot)} was hot, {_describe_rate(hot.estimate)}."
     if traffic.large_values and traffic.large_values[0].size_bytes >= _VALUE_BYTES_MIN:
         value = traffic.large_values[0]
         sender = (
@@ -43,6 +46,19 @@ def traffic_notes(traffic: Traffic, sibling_limits: Iterable[int]) -> Iterator[s
             f"{_describe_key(key)} had {key.siblings:,} siblings {age} ago. At siblings_max, writes"
             " without the key's context are rejected."
         )
+
+
+def _current_and_highest(ranking: Sequence[_Row]) -> Iterator[_Row]:
+    """Among the rows that stand out, the busiest one now and the one with the highest past peak."""
+    if current := [row for row in ranking if row.estimate.stands_out_now]:
+        yield max(current, key=lambda row: row.estimate.requests_s)
+    if earlier := [row for row in ranking if row.estimate.stands_out and row not in current]:
+        yield earlier[0]
+
+
+def _describe_rate(load: EstimatedLoad) -> str:
+    peak = f"at up to about {load.peak_s:,.0f} requests/s"
+    return f"{peak} (now {load.requests_s:,.0f})" if load.stands_out_now else peak
 
 
 def _describe_key(name: KeyName) -> str:

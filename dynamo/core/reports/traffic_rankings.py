@@ -2,13 +2,15 @@
 
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
+from itertools import zip_longest
 from operator import attrgetter
 from typing import Final, Literal, TypeVar
 
 from msgspec import Struct
 
 from dynamo.core.reports.fields import Amount, KeyName, Name, Whole
-from dynamo.core.reports.sampling import is_outlier
+from dynamo.core.reports.sampling import SAMPLE_EVERY, is_outlier
+from dynamo.core.reports.traffic_dominance import dominated_an_interval, dominates
 
 _T = TypeVar("_T")
 
@@ -30,6 +32,7 @@ class NodeLoad(Struct, frozen=True):
     Attributes:
         peak_samples: the number of samples in its busiest interval.
         expected_samples: the number that an even load would explain in that interval.
+        history: the number of samples in each interval, newest first. Empty up to release 0.10.0.
     """
 
     requests: Whole
@@ -37,6 +40,7 @@ class NodeLoad(Struct, frozen=True):
     peak_s: Amount
     peak_samples: Whole
     expected_samples: Amount
+    history: Sequence[Whole] = ()
 
 
 class NodeMaximum(Struct, frozen=True):
@@ -73,13 +77,16 @@ class EstimatedLoad(Struct, frozen=True):
         requests_s: The rate in the last 30 to 60 seconds.
         peak_s: The sum of each node's highest 30-second rate.
         stands_out: The load is at least three times that of the average key, or of any other bucket
-            or client, and chance is unlikely to explain the difference.
+            or client at the same time, and chance is unlikely to explain the difference.
+        stands_out_now: The load stands out in the last 30 to 60 seconds. Releases up to 0.10.0
+            omit this field.
     """
 
     requests: int
     requests_s: float
     peak_s: float
     stands_out: bool
+    stands_out_now: bool = False
 
 
 class BusyKey(KeyName, frozen=True):
@@ -167,19 +174,64 @@ def busiest_keys(loads: Sequence[tuple[Name, NodeLoad]], hot: Sequence[Name]) ->
     for name, load in _add_up(loads):
         stands_out = name in hot or is_outlier(load.peak_samples, load.expected_samples)
         if stands_out or name in measured:
-            keys.append(BusyKey(*name, _estimate(load, stands_out)))
-    return keys[:ROWS_MAX]
+            keys.append((name, _estimate(load, stands_out, name in hot)))
+    return [BusyKey(*name, estimate) for name, estimate in shorten_ranking(keys, ROWS_MAX)]
 
 
-def busiest(loads: Iterable[tuple[_T, NodeLoad]]) -> list[tuple[_T, EstimatedLoad]]:
-    """Rank buckets or clients. A sole entry, such as a proxy's address, does not stand out."""
-    ranked = _add_up(loads)[:ROWS_MAX]
+def busiest(
+    loads: Iterable[tuple[_T, NodeLoad]], recent_s: float, period_s: float
+) -> list[tuple[_T, EstimatedLoad]]:
+    """Rank buckets or clients. A sole entry, such as a proxy's address, does not stand out.
+
+    Args:
+        loads: the rows of all nodes.
+        recent_s: the typical period of their `requests_s`.
+        period_s: the period of their `requests`.
+    """
+    ranked = _add_up(loads)
+    current = max((load for _, load in ranked), key=attrgetter("requests_s"), default=None)
     estimates = []
-    for name, load in ranked:
-        others = [other.peak_samples for _, other in ranked if other is not load]
-        stands_out = bool(others) and is_outlier(load.peak_samples, max(others))
-        estimates.append((name, _estimate(load, stands_out)))
-    return estimates
+    for rank, (name, load) in enumerate(ranked):
+        if rank < ROWS_MAX or load is current:
+            others = [other for _, other in ranked if other is not load]
+            stands_out_now = load is current and _dominates_now(load, others, recent_s, period_s)
+            stands_out = stands_out_now or _dominated_earlier(load, others)
+            estimates.append((name, _estimate(load, stands_out, stands_out_now)))
+    return shorten_ranking(estimates, ROWS_MAX)
+
+
+def shorten_ranking(
+    rows: Sequence[tuple[_T, EstimatedLoad]], rows_max: int
+) -> list[tuple[_T, EstimatedLoad]]:
+    """Keep the order, but prefer the rows that stand out now, and then those that did earlier."""
+
+    def priority(index: int) -> tuple[float, bool]:
+        _, load = rows[index]
+        return load.requests_s if load.stands_out_now else 0, load.stands_out
+
+    kept = sorted(range(len(rows)), key=priority, reverse=True)[:rows_max]
+    return [rows[index] for index in sorted(kept)]
+
+
+def _dominates_now(
+    load: NodeLoad, others: Sequence[NodeLoad], recent_s: float, period_s: float
+) -> bool:
+    rates = [other.requests_s for other in others]
+    if not any(rates):
+        # The others are idle or too slow to be sampled, so compare with their average rates.
+        rates = [other.requests / max(period_s, 1) for other in others]
+    samples_per_rate = recent_s / SAMPLE_EVERY
+    return dominates(
+        load.requests_s * samples_per_rate, (rate * samples_per_rate for rate in rates)
+    )
+
+
+def _dominated_earlier(load: NodeLoad, others: Sequence[NodeLoad]) -> bool:
+    # A peak far above all other peaks needs no history, which older releases do not send.
+    if others and is_outlier(load.peak_samples, max(other.peak_samples for other in others)):
+        return True
+    histories = [other.history for other in others]
+    return all(histories) and dominated_an_interval(load.history, histories)
 
 
 def _add_up(loads: Iterable[tuple[_T, NodeLoad]]) -> list[tuple[_T, NodeLoad]]:
@@ -193,15 +245,23 @@ def _add_up(loads: Iterable[tuple[_T, NodeLoad]]) -> list[tuple[_T, NodeLoad]]:
             peak_s=sum(load.peak_s for load in parts),
             peak_samples=sum(load.peak_samples for load in parts),
             expected_samples=sum(load.expected_samples for load in parts),
+            history=_add_up_histories([load.history for load in parts]),
         )
         for name, parts in by_name.items()
     }
     return sorted(totals.items(), key=lambda entry: -entry[1].peak_s)
 
 
-def _estimate(load: NodeLoad, stands_out: bool) -> EstimatedLoad:
+def _add_up_histories(histories: Sequence[Sequence[int]]) -> list[int]:
+    """The total of each interval; empty if any node's history is unknown."""
+    if not all(histories):
+        return []
+    return [sum(counts) for counts in zip_longest(*histories, fillvalue=0)]
+
+
+def _estimate(load: NodeLoad, stands_out: bool, stands_out_now: bool) -> EstimatedLoad:
     return EstimatedLoad(
-        load.requests, round(load.requests_s, 2), round(load.peak_s, 2), stands_out
+        load.requests, round(load.requests_s, 2), round(load.peak_s, 2), stands_out, stands_out_now
     )
 
 

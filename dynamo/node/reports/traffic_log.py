@@ -59,6 +59,9 @@ _ERROR_CHARS_MAX: Final = 300
 _NAME_BYTES_MAX: Final = 1024
 """Rankings abbreviate longer names, which could make the report too large to send."""
 
+_CURRENT_ROWS_MAX: Final = 5
+"""The rows reserved for the names that are busiest now, which earlier peaks must not displace."""
+
 _SAMPLES_MIN: Final = 2
 """A key is reported only with this many samples, since one says nothing about a rate."""
 
@@ -256,14 +259,22 @@ class TrafficLog:
 
 
 def _loads(windows: Sequence[Leaders[_T]], per_s: float) -> list[tuple[_T, NodeLoad]]:
-    """The names with the highest peaks. A sample in the last two windows stands for `per_s`."""
+    """The names that are busiest now, and those with the highest peaks.
+
+    A sample in the last two windows stands for `per_s`.
+    """
     peaks: dict[_T, Leaders[_T]] = {}
     for window in windows:
         for name, count in window.counts.items():
             if name not in peaks or count > peaks[name].counts[name]:
                 peaks[name] = window
+    recent = Counter[_T]()
+    for window in windows[-2:]:
+        recent.update(window.counts)
+    current = dict(recent.most_common(_CURRENT_ROWS_MAX))
+    ranked = sorted(peaks, key=lambda name: (name not in current, -peaks[name].counts[name]))
     loads = []
-    for name in sorted(peaks, key=lambda name: -peaks[name].counts[name])[:SENT_ROWS_MAX]:
+    for name in ranked[:SENT_ROWS_MAX]:
         counts = [window.counts.get(name, 0) for window in windows]
         peak = max(counts)
         requests_s = per_s * sum(counts[-2:])
@@ -274,6 +285,7 @@ def _loads(windows: Sequence[Leaders[_T]], per_s: float) -> list[tuple[_T, NodeL
             peak_samples=peak,
             # The highest of many small counts exceeds their mean, even under an even load.
             expected_samples=1 + mean_of_others(peak, peaks[name].samples, peaks[name].distinct),
+            history=counts[::-1],
         )
         loads.append((name, load))
     return loads

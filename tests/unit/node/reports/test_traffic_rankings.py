@@ -12,6 +12,7 @@ from dynamo.core.ids import Key
 from dynamo.core.reports.fields import encode_report
 from dynamo.core.reports.sampling import SAMPLE_EVERY
 from dynamo.core.reports.traffic import NodeTraffic, traffic_of
+from dynamo.core.reports.traffic_notes import traffic_notes
 from dynamo.node.reports.report_requests import REPORT_BYTES_MAX
 from dynamo.node.reports.traffic_log import TrafficLog
 
@@ -35,10 +36,22 @@ class Nodes:
                 key = Key(b"default", b"%d" % (number % 4), b"%d" % number)
                 self.rng.choice(self.logs).on_sample(key, "get", ("user", str(number % 5)))
 
-    def traffic(self, old=()):
+    def run_clients(self, seconds, **samples_s):
+        """Each client reads a key and a bucket that are named after it."""
+        for _ in range(seconds):
+            self.now_s += 1
+            for name, count in samples_s.items():
+                key = Key(b"default", name.encode(), name.encode())
+                for log in self.rng.choices(self.logs, k=count):
+                    log.on_sample(key, "get", ("user", name))
+
+    def traffic(self, old=(), without_history=()):
         reports = {}
         for number, log in enumerate(self.logs):
             sent = json.loads(encode_report(log.report()))
+            if number in without_history:
+                for _, load in (*sent["keys"], *sent["buckets"], *sent["clients"]):
+                    del load["history"]
             if number in old:
                 sent = {field: sent[field] for field in ("requests_s", "hot", "notable")}
             reports[f"n{number}"] = msgspec.convert(sent, NodeTraffic)
@@ -83,6 +96,53 @@ def test_incident_is_kept_for_ten_minutes():
     assert [*culprits(traffic), *traffic.large_values, *traffic.siblings, *traffic.failures] == []
     nodes.now_s += 10**9
     assert not nodes.traffic().clients
+
+
+@pytest.mark.parametrize("without_history", [(), (0,), (0, 1, 2)])
+@pytest.mark.parametrize("bursts", [1, 12, 30])
+def test_current_culprit_is_named_first_despite_earlier_bursts(bursts, without_history):
+    nodes = Nodes(3)
+    for number in range(bursts):
+        nodes.run_clients(4, **{f"job{number}": 150})
+    nodes.run_clients(70, job0=1, hammer=9)
+    traffic = nodes.traffic(without_history=without_history)
+    key, bucket, client = [row for row in culprits(traffic) if row.estimate.stands_out_now]
+    assert (key.key, bucket.bucket, client.name) == ("hammer",) * 3
+    notes = list(traffic_notes(traffic, []))
+    for subject in ("User", "Key"):
+        assert "hammer" in next(note for note in notes if note.startswith(subject))
+
+
+def test_past_culprit_stands_out_despite_a_burst_at_another_time():
+    nodes = Nodes(3)
+    nodes.run_clients(2, app=100)
+    nodes.run_clients(120, app=1)
+    nodes.run_clients(60, app=1, hammer=9)
+    nodes.run_clients(120, app=1)
+    (client,) = [client for client in nodes.traffic().clients if client.estimate.stands_out]
+    assert (client.name, client.estimate.stands_out_now) == ("hammer", False)
+
+
+def test_current_culprit_stands_out_while_the_other_client_is_idle():
+    nodes = Nodes(3)
+    nodes.run_clients(2, app=100)
+    nodes.now_s += 60
+    nodes.run_clients(70, hammer=9)
+    assert "User 'hammer'" in next(traffic_notes(nodes.traffic(), []))
+
+
+@pytest.mark.parametrize("seed", range(10))
+def test_equal_clients_on_different_nodes_do_not_stand_out(seed):
+    rng = random.Random(seed)
+    nodes = Nodes(1)
+    nodes.now_s += rng.randrange(30)
+    nodes.logs.append(TrafficLog(nodes.clock_s))
+    for step in range(110):
+        nodes.now_s += 5
+        is_burst = step < 90 and rng.random() < 0.03
+        for number in rng.choices(range(2), k=400 if is_burst else 4):
+            nodes.logs[number].on_sample(HOT, "get", ("user", str(number)))
+    assert not any(client.estimate.stands_out for client in nodes.traffic().clients)
 
 
 def test_older_node_contributes_hot_keys_and_is_listed():
