@@ -63,6 +63,7 @@ from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.local_admin import write_local_admin
 from dynamo.storage.disk.mounts import network_file_system
+from dynamo.storage.disk.restarts import RestartHistory
 from dynamo.system.allocator import share_heap_between_threads
 from dynamo.system.files import read_mount_table
 from dynamo.system.processes import raise_open_file_limit, signal_when_parent_dies
@@ -306,6 +307,9 @@ async def _serving(
             certificates=certificates,
         )
         node.statistics.add([*process_metrics(), *put_away.enter_context(pause_metrics())])
+        restarts = RestartHistory(directory.engine_path, _wall_clock(config.clock_offset_s))
+        restarts.record_start()
+        node.statistics.add(restarts.metrics())
         if certificates is not None:
             node.statistics.add(certificates.metrics())
             watching = asyncio.create_task(certificates.watch(), name="certificates")
@@ -322,6 +326,7 @@ async def _serving(
         for server in node.servers:
             await server.start()
         await _joined(node)
+        put_away.enter_context(restarts.mark_serving())
         _warn_of_size(node)
         reserve.write_reserve_file(directory.engine_path, settings.cluster.partitions)
         yield node

@@ -13,6 +13,7 @@ from dynamo.client.reports import HintUsage, parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, connect_to_one_node
 from dynamo.commands.printing import ExitStatus, escape_unprintable, new_table, print_json
+from dynamo.commands.status_notes import expired_key_notes, restart_notes
 from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.health_summary import Severity
@@ -329,12 +330,8 @@ def _notes(seen: _StatusReports) -> Iterator[str]:
                 f"{member.node} is running twice, at {' and '.join(addresses)}; stop one of them"
             )
             yield f"{message} and give it a unique node_id"
-    if stuck := {
-        node: vitals.expired for node, vitals in seen.vitals.items() if vitals.expired.obstacle
-    }:
-        most = max(stuck.values(), key=lambda expired: expired.size_bytes)
-        keys = f"{pluralize(most.keys, 'expired key')} ({decimal(most.size_bytes)})"
-        yield f"up to {keys} awaiting collection on {list_nodes(stuck)}: {most.obstacle}"
+    yield from restart_notes(seen.vitals)
+    yield from expired_key_notes(seen.vitals)
     if seen.health is not None and seen.health.can_upgrade:
         yield "all nodes support a higher feature level; run `dynamo cluster upgrade` to enable it"
     if seen.health is not None:

@@ -15,6 +15,8 @@ from dynamo.core.reports.tombstones import ExpiredKeys
 
 State = Literal["waiting", "joining", "receiving", "member", "leaving", "gateway"]
 
+RESTARTS_KEPT_H: Final = 24
+
 RECENT_MIN = 5
 """How many minutes a failure stays in the report."""
 
@@ -114,6 +116,9 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
 
     Attributes:
         uptime_s: The time since the process started, or null if the node runs version 0.1.0.
+        unplanned_restarts: The number of restarts after a crash, kill or fatal error in the last
+            24 hours, up to 1,000. Null for releases up to 0.10.0.
+        unplanned_restart_age_s: The time since the latest of them, or 0 if there was none.
         unreached: The members that the node cannot reach.
         recent: Event counts for the last five minutes, or since startup if that is more recent.
         current: Event counts for the last ten seconds. Null before version 0.6.0.
@@ -173,6 +178,8 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     """
 
     uptime_s: int | None = None
+    unplanned_restarts: Whole | None = None
+    unplanned_restart_age_s: Whole = 0
     unreached: Sequence[NodeId] = ()
     recent: EventCounts = EventCounts()
     current: EventCounts | None = None

@@ -84,6 +84,8 @@ class LocalReports:
         keys = trees.key_count()
         return LocalHealthReport(
             uptime_s=int(self._clock_s() - self._started_s),
+            unplanned_restarts=int(recorder.read_metric("unplanned_restarts")),
+            unplanned_restart_age_s=int(recorder.read_metric("unplanned_restart_age_seconds")),
             unreached=sorted(self._view.peers() - self._view.reachable),
             recent=recent,
             current=recorder.counts_of_last_seconds(),

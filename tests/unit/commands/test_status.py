@@ -195,6 +195,23 @@ async def test_expired_key_backlog_is_reported_with_escaped_reason(node):
     assert "n3\\x1b[2J" in output
 
 
+async def test_expired_key_backlog_is_added_up_over_nodes(node):
+    vitals = {"expired": ExpiredKeys(keys=1250, size_bytes=10**6, obstacle="n3 cannot be reached")}
+    is_in(node, situation(3, down=["n3"], n1=vitals, n2=vitals))
+    assert "2,500 replicas of expired keys (2.0 MB)" in (await run("status", node.url)).stdout
+
+
+async def test_unplanned_restarts_are_shown_and_do_not_fail_check(node):
+    is_in(node, situation(3, n1={"unplanned_restarts": 0}))
+    assert "restart" not in (await run("status", node.url)).stdout
+    earlier = {"unplanned_restarts": 1, "unplanned_restart_age_s": 900}
+    later = {"unplanned_restarts": 2, "unplanned_restart_age_s": 5}
+    is_in(node, situation(3, n2=earlier, n3=later))
+    done = await run("status --check", node.url)
+    assert "3 unplanned restarts of n2 and n3 in 24 h, last 5 s ago" in done.stdout
+    assert done.exit_code == 0
+
+
 async def test_addresses_are_not_truncated_on_narrow_terminal(node):
     is_in(node, situation(1))
     output = (await run("status", node.url, columns=40)).stdout.split()
