@@ -1,11 +1,14 @@
 """`dynamo status`: the nodes of a cluster, and its health."""
 
 import asyncio
+import shutil
+import textwrap
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final, NamedTuple
 
 import click
 import msgspec
+from click.core import ParameterSource
 from rich.filesize import decimal
 
 from dynamo.client.client import Client
@@ -14,19 +17,37 @@ from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, connect_to_one_node
 from dynamo.commands.printing import ExitStatus, escape_unprintable, new_table, print_json
 from dynamo.commands.status_notes import expired_key_notes, restart_notes
+from dynamo.commands.status_survey import Survey, without_unreliable_advice
 from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
+from dynamo.core.reports.combined_health import (
+    combine_health,
+    describe_other_faults,
+    describe_service,
+    describe_sides,
+)
 from dynamo.core.reports.health_summary import Severity
 from dynamo.core.reports.hidden_writes import HiddenWrites
 from dynamo.core.reports.members import CallerRights, Member, MemberList
 from dynamo.core.reports.node_health import LocalHealthReport, NodeHealth
+from dynamo.core.reports.reachability import (
+    Reachability,
+    diagnose_reachability,
+    has_unreachable_peers,
+)
 from dynamo.core.reports.traffic import Traffic
 from dynamo.core.reports.traffic_notes import traffic_notes
-from dynamo.core.reports.verdict import Health
+from dynamo.core.reports.verdict import Health, Verdict
 from dynamo.core.reports.wording import group_by_machine, list_nodes, pluralize
 from dynamo.errors import ConfigError, DynamoError
+from dynamo.local.discovery import urls_of_local_cluster
 from dynamo.terminal.console import plain_console
-from dynamo.terminal.options import FiniteRange, with_connection_options, with_node_options
+from dynamo.terminal.options import (
+    FiniteRange,
+    typed_connection_options,
+    with_connection_options,
+    with_node_options,
+)
 
 _EXITS: Final = {
     Severity.OK: ExitStatus.DONE,
@@ -34,7 +55,10 @@ _EXITS: Final = {
     Severity.BAD: ExitStatus.BAD,
 }
 _COLUMNS: Final = ("state", "replicas", "data", "free space", "hints", "version", "zone")
+_ADDRESS_COLUMNS: Final = ("HTTP", "peer address")
 _UNKNOWN: Final = "?"
+_TEXT_WIDTH: Final = 80
+_FAILURES_SHOWN_MAX: Final = 3
 _QUORUM_UNIT_NOTES: Final = {
     "machine": "quorums count machines",
     "machine_pending": "quorums count machines (pending): dumps and flushes count nodes until"
@@ -47,7 +71,8 @@ _MACHINES_TO_RECOMMEND: Final = 3
 class _StatusReports(NamedTuple):
     """The reports of the node that was asked. `health` is None if it is starting or stopping.
 
-    `traffic_notes` is None if the Traffic report was not available to the user.
+    `traffic_notes` is None if the Traffic report was not available to the user. `reachability`
+    is None unless other addresses were asked; `failed_addresses` then gives each failure's reason.
     """
 
     members: MemberList
@@ -55,6 +80,14 @@ class _StatusReports(NamedTuple):
     hint_usages: Mapping[NodeId, HintUsage | None]
     hidden_writes: HiddenWrites = HiddenWrites()
     traffic_notes: Sequence[str] | None = None
+    reachability: Reachability | None = None
+    failed_addresses: Mapping[str, str] = {}
+
+    @property
+    def seen_from(self) -> str:
+        if self.reachability is None:
+            return self.members.node
+        return list_nodes([side.health.node for side in self.reachability.sides])
 
     @property
     def exit(self) -> ExitStatus:
@@ -97,14 +130,56 @@ def status(urls: list[str], check: bool, wait_s: float | None, as_json: bool) ->
     level, which `dynamo cluster upgrade` raises. "replicas" is the number of partition replicas on
     a node, and "hints" is the number of writes that it is holding for other nodes. Event loop lag
     rises with load; --json shows it for each node.
+
+    If some nodes are unreachable, the command also asks the other addresses in --node, or those of
+    the local cluster, to recognize a network partition. --check then judges the worst side. If you
+    specify exactly one node, --check and --json judge that node's view.
     """
-    seen = asyncio.run(_wait_until_healthy(urls, wait_s or 0.0))
+    first = asyncio.run(_wait_until_healthy(urls, wait_s or 0.0))
+    seen = asyncio.run(_with_other_views(first, urls))
+    judged = seen
+    if _is_one_node_specified(urls):
+        judged = first._replace(
+            reachability=seen.reachability, failed_addresses=seen.failed_addresses
+        )
     if as_json:
-        _print_json(seen)
+        _print_json(judged)
     else:
         _print(seen)
     if check or wait_s is not None:
-        raise SystemExit(seen.exit)
+        raise SystemExit(judged.exit)
+
+
+def _is_one_node_specified(urls: Sequence[str]) -> bool:
+    source = click.get_current_context().get_parameter_source("urls")
+    is_specified = source is not ParameterSource.DEFAULT or "--config" in typed_connection_options()
+    return is_specified and len(set(urls)) == 1
+
+
+async def _with_other_views(first: _StatusReports, urls: Sequence[str]) -> _StatusReports:
+    """Add what the nodes at the other addresses report, if any node is unreachable."""
+    if first.health is None or not has_unreachable_peers(first.health):
+        return first
+    urls = list(urls_of_local_cluster(urls).values()) or urls
+    if len(set(urls)) == 1:
+        return first
+    survey = Survey(first.members, first.health)
+    await survey.ask(urls)
+    member_lists = list(survey.member_lists.values())
+    reachability = diagnose_reachability(survey.healths, member_lists)
+    members: dict[NodeId, Member] = {}
+    for member_list in (first.members, *member_lists):
+        for member in member_list.members:
+            members.setdefault(member.node, member)
+    for node in members.keys() - set(reachability.silent):
+        members[node] = msgspec.structs.replace(members[node], opinion="up")
+    return first._replace(
+        members=msgspec.structs.replace(first.members, members=list(members.values())),
+        health=combine_health(reachability, survey.healths),
+        hint_usages={**first.hint_usages, **survey.hint_usages},
+        reachability=reachability,
+        failed_addresses=survey.failures,
+    )
 
 
 async def _wait_until_healthy(urls: Sequence[str], wait_s: float) -> _StatusReports:
@@ -133,17 +208,9 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
         hidden_writes = await _ask_hidden_writes(asked.client, health)
         notes = await _ask_traffic_notes(asked.client, health)
         members = await _with_waiting_machines(asked.client, asked.members, health)
-    if asked.is_old_release:
-        verdict = msgspec.structs.replace(
-            health.verdict,
-            clients=f"Unknown: {health.node} runs version 0.1.0, whose health status ignores R and"
-            " W.",
-            can_wait="Unknown. Connect to an upgraded node.",
-        )
-        health = msgspec.structs.replace(health, verdict=verdict)
     return _StatusReports(
         members,
-        health,
+        without_unreliable_advice(health, members),
         parse_report(reports[1], dict[NodeId, HintUsage | None]),
         hidden_writes,
         notes,
@@ -223,7 +290,7 @@ def _print_json(seen: _StatusReports) -> None:
             "health": nodes.get(member.node),
         }
         members.append(msgspec.structs.asdict(member) | more)
-    report = {
+    report: dict[str, object] = {
         "cluster": seen.members.cluster,
         "level": seen.members.level,
         "can_upgrade": health is not None and health.can_upgrade,
@@ -234,6 +301,23 @@ def _print_json(seen: _StatusReports) -> None:
     }
     if health is not None and health.quorum_unit in _QUORUM_UNIT_NOTES:
         report["quorum_unit"] = health.quorum_unit
+    if (reachability := seen.reachability) is not None:
+        report["reachability"] = {
+            "partitioned": reachability.is_partitioned,
+            "sides": [
+                {
+                    "nodes": side.nodes,
+                    "seen_from": side.health.node,
+                    "tone": side.health.verdict.tone,
+                    "clients": describe_service(side),
+                }
+                for side in reachability.sides
+            ],
+            "broken_links": reachability.broken_links,
+            "not_serving": reachability.not_serving,
+            "silent": reachability.silent,
+            "failed_addresses": seen.failed_addresses,
+        }
     print_json(msgspec.to_builtins(report))
 
 
@@ -259,12 +343,12 @@ def _print(seen: _StatusReports) -> None:
     # Scripts written for earlier releases match this wording, as in "5 answer".
     counts += f", {pluralize(len(seen.vitals) or 1, 'answers', 'answer')}"
     level = members.level or 1  # a release that reports no level supports only level 1
-    console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {members.node}")
+    console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {seen.seen_from}")
     nodes = (
         {} if health is None else {node_health.node: node_health for node_health in health.nodes}
     )
     name_columns = ["node", "machine"] if has_machines else ["node"]
-    table = new_table(*name_columns, *_COLUMNS, "HTTP", "peer address")
+    table = new_table(*name_columns, *_COLUMNS, *_ADDRESS_COLUMNS)
     for member in group_by_machine(members.present_members):
         node_health = nodes.get(member.node)
         machine = [member.machine or member.node] if has_machines else []
@@ -278,8 +362,21 @@ def _print(seen: _StatusReports) -> None:
         table.add_row(
             *map(escape_unprintable, (member.node, *cells, member.zone, member.http, member.rpc))
         )
+    verdict_lines = _verdict_lines(health, members.node)
+    if health and seen.reachability and seen.reachability.is_partitioned:
+        verdict_lines = _partition_lines(seen.reachability, health.verdict)
+        # Wrapped rows would take twice the space. Scripts always get every column.
+        is_too_wide = console.measure(table).maximum > shutil.get_terminal_size().columns
+        if is_too_wide and console.file.isatty():
+            del table.columns[-len(_ADDRESS_COLUMNS) :]
     console.print(table)
-    for line in (*_notes(seen), "", *_verdict_lines(health, members.node), *_loop_lag_lines(seen)):
+    for line in (
+        *_notes(seen),
+        "",
+        *verdict_lines,
+        *_viewpoint_lines(seen),
+        *_loop_lag_lines(seen),
+    ):
         console.print(escape_unprintable(with_connection_options(line)))
     if seen.traffic_notes:
         heading = "Unusual traffic in the last 10 min; run `dynamo top` for details:"
@@ -367,6 +464,44 @@ def _verdict_lines(health: Health | None, node: str) -> Iterator[str]:
     if verdict.tone is not Severity.OK:
         yield f"  Can it wait? {verdict.can_wait}"
         yield f"  What to do: {verdict.to_do}"
+    yield from _other_finding_lines(verdict)
+
+
+def _partition_lines(reachability: Reachability, verdict: Verdict) -> Iterator[str]:
+    yield f"Partitioned: {describe_sides(reachability)}"
+    for paragraph in (
+        *map(describe_service, reachability.sides),
+        *describe_other_faults(reachability),
+        f"What to do: {verdict.to_do}",
+    ):
+        yield from textwrap.wrap(
+            paragraph,
+            _TEXT_WIDTH,
+            initial_indent="  ",
+            subsequent_indent="    ",
+            break_long_words=False,
+            break_on_hyphens=False,
+        )
+    yield from _other_finding_lines(verdict)
+
+
+def _viewpoint_lines(seen: _StatusReports) -> Iterator[str]:
+    """Say whose view is shown, because a node that appears to be down may only be cut off."""
+    if seen.health is None or not (away := seen.health.verdict.away):
+        return
+    viewpoint = f"This is the view from {seen.seen_from}"
+    if not seen.failed_addresses:
+        yield f"{viewpoint}. To ask {list_nodes(away)} too, list all nodes in --node."
+        return
+    failures = list(seen.failed_addresses.items())
+    yield f"{viewpoint}; {pluralize(len(failures), 'address', 'addresses')} provided no status:"
+    for url, reason in failures[:_FAILURES_SHOWN_MAX]:
+        yield f"  {reason}" if url in reason else f"  {url}: {reason}"
+    if len(failures) > _FAILURES_SHOWN_MAX:
+        yield "  Use --json to list the others."
+
+
+def _other_finding_lines(verdict: Verdict) -> Iterator[str]:
     for finding in verdict.also:
         if finding.caused_by:
             yield f"    Same cause: {finding.sentence}"

@@ -207,3 +207,17 @@ async def test_regions_card_shows_replication_problems(tab, reports):
     reports |= {"regions": restored, "health": replace(reports["health"], nodes=[first, *others])}
     await drawn_anew(tab, "overview")
     await tab.shows("redis/0 takes no writes")
+
+
+@pytest.mark.parametrize(
+    ("equal", "title"),
+    [(0, "could not be fully compared"), (6, "Only 6 of 64"), (64, "All replicas are in sync")],
+)
+async def test_overview_states_whose_view_it_shows_and_what_was_compared(
+    tab, reports, equal, title
+):
+    counts = {"at_ms": NOW_MS, "equal": equal, "incomplete": 64 - equal, "different": 0}
+    await serve(tab, reports | {"comparison": counts})
+    await tab.open("overview")
+    await tab.shows(title)
+    await tab.shows("view from n1, which cannot reach n17", ".state")

@@ -107,7 +107,7 @@ def _cause(seen: HealthSummary, n: int) -> tuple[str, str]:
     )
     if seen.away:
         to_do = f"{_unreachable_advice(seen)} Missed writes are repaired automatically."
-        if 2 * len(seen.away) >= len(situation.nodes):
+        if 2 * len(seen.away) >= len(situation.nodes) and _on_silent_machines(seen):
             to_do = f"Check the network first: {situation.me} may be isolated. {to_do}"
         return (f"{_away_text(seen)}, and {refills}" if refills else _away_text(seen)), to_do
     if refills:
@@ -121,16 +121,31 @@ def _cause(seen: HealthSummary, n: int) -> tuple[str, str]:
     return "Rebalancing is not complete", "Monitor its progress with `dynamo cluster status`."
 
 
-def _unreachable_advice(seen: HealthSummary) -> str:
-    """The advice for unreachable nodes. It covers both a stopped node and a network failure.
+def _on_silent_machines(seen: HealthSummary) -> set[NodeId]:
+    """The unreachable nodes on whose machines no other node responds either."""
+    responding = {seen.machines[node] for node in seen.vitals}
+    return {node for node in seen.away if seen.machines[node] not in responding}
 
-    No node can distinguish the two cases.
+
+def _unreachable_advice(seen: HealthSummary) -> str:
+    """The advice for unreachable nodes.
+
+    A stopped node looks like a network failure, unless another node on its machine responds.
     """
-    away = seen.node_or_machine_names(seen.away)
-    return (
-        f"Check whether {subject_and_verb(away, 'is', 'are')} running. If so, fix the network."
-        f" Otherwise, start {pronoun_for(away)} (on a new disk if one was lost)."
-    )
+    advice = []
+    on_silent_machines = _on_silent_machines(seen)
+    if away := seen.node_or_machine_names(on_silent_machines):
+        advice.append(
+            f"Check whether {subject_and_verb(away, 'is', 'are')} running. If so, fix the network."
+            f" Otherwise, start {pronoun_for(away)} (on a new disk if one was lost)."
+        )
+    if processes := seen.away - on_silent_machines:
+        advice.append(
+            f"{subject_and_verb(processes, 'is', 'are')} probably stopped or frozen, because"
+            " another node on the same machine responds. Check the log, and restart"
+            f" {pronoun_for(processes)}."
+        )
+    return " ".join(advice)
 
 
 def _away_text(seen: HealthSummary) -> str:

@@ -25,7 +25,7 @@ export function banner({ health, name }, views, current) {
       h(
         "a.warning",
         { href: "#overview" },
-        sign(tone, away.length ? `${listed(away)} down` : meaning),
+        sign(tone, away.length ? `${health.node} cannot reach ${listed(away)}` : meaning),
       ),
     h(
       "details.seen-from",

@@ -65,10 +65,16 @@ function hints(nodes) {
   ];
 }
 
+function comparisonTitle(equal, incomplete, different) {
+  if (different) return `Replicas differ in ${many(different, "partition")}`;
+  if (!equal) return "Replicas could not be fully compared";
+  if (!incomplete) return "All replicas are in sync";
+  return `Only ${number(equal)} of ${many(equal + incomplete, "partition")} could be fully compared`;
+}
+
 function repair({ equal, incomplete, different, at_ms }, nodes) {
-  const agreed = incomplete ? "No differences found between replicas" : "All replicas are in sync";
   return [
-    h("h2", different ? `Replicas differ in ${many(different, "partition")}` : agreed),
+    h("h2", comparisonTitle(equal, incomplete, different)),
     facts([
       ["Partitions in sync", number(equal)],
       ["Not fully compared", number(incomplete)],

@@ -44,6 +44,7 @@ function verdictCard({ health, isOld, mayWrite }) {
       sign(verdict.tone, isOld && `At ${clock(health.at_ms)} UTC: `, verdict.meaning),
     ),
     headline(verdict.sentence),
+    viewpoint(health),
     verdict.live.slice(0, -1).some(Boolean) && replicaBar(verdict.live),
     h(
       "dl.questions",
@@ -76,6 +77,15 @@ function verdictCard({ health, isOld, mayWrite }) {
         "see docs/operate/security.md.",
       ),
   );
+}
+
+/** One node cannot distinguish a stopped peer from a peer on the other side of a partition. */
+function viewpoint(health) {
+  const unreached = health.nodes.filter((one) => one.opinion !== "up").map((one) => one.node);
+  const text =
+    `This is the view from ${health.node}, which cannot reach ${listed(unreached)}. ` +
+    "During a network partition, nodes that appear to be down may still be serving clients.";
+  return unreached.length > 0 && h("p.note", text);
 }
 
 /** Show the cause in large type, and the details after the colon in small type. */
