@@ -8,7 +8,12 @@ from typing import Final, NamedTuple
 
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.objects import ObjectStore
-from dynamo.storage.records import PARTITION_BYTES, next_storage_key, prefix_range_end
+from dynamo.storage.records import (
+    PARTITION_BYTES,
+    next_storage_key,
+    partition_prefix,
+    prefix_range_end,
+)
 from dynamo.storage.trees import MerkleTrees
 
 DROP_KEYS_MAX: Final = 256
@@ -61,7 +66,11 @@ def drop_page_of_objects(
     digests = {key: digest for key, digest in rows if digest}
     if len(digests) < len(keys):
         for key in keys:
-            if key not in digests:
+            if key in digests:
+                continue
+            if key in objects.large:  # the scrubber reads these one at a time
+                trees.mark_suspect(partition_prefix(partition) + key)
+            else:
                 trees.recheck_entry_if_stale(key, objects.get(key))
     dropped = objects.drop_unread_objects(digests, on_done)
     rest = StorageKeyRange(next_storage_key(found[-1]), storage_keys.stop) if found else None

@@ -14,6 +14,7 @@ import asyncio
 import contextlib
 import logging
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from functools import partial
 
 from dynamo.core.ids import NodeId
 from dynamo.core.versioning.siblings import DottedVersionVector
@@ -39,6 +40,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.catch_up import QUIET_S
 from dynamo.node.stores.stores import Stores
+from dynamo.node.streaming.large_transfers import LargeTransferQueue
 from dynamo.node.streaming.state_puller import StatePuller
 from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.anti_entropy import ListTreeKeys, ReadTrees, TreeDigests
@@ -48,7 +50,7 @@ from dynamo.rpc.messages.replicas import ReplicaGet
 log = logging.getLogger(__name__)
 
 KEYS_AT_ONCE = 16
-"""Number of keys that are repaired concurrently."""
+"""Number of keys that are repaired concurrently. Large states are transferred one at a time."""
 
 KEYS_MAX = 10_000
 """Maximum keys per exchange with one peer. The rest wait until the other peers have had a turn."""
@@ -224,17 +226,19 @@ class AntiEntropy(Part):
             PeerError: the peer is unreachable.
             Overloaded: the peer or this node is overloaded.
         """
+        large_transfers = LargeTransferQueue()
         # Fetch locally missing keys in pages. If a page fails, each key is retried individually.
         with contextlib.suppress(ChunksMissing, CodecError, Overloaded, StorageError):
             lacking = [difference.key for difference in differences if not difference.ours]
-            await self._pull(peer, lacking)
+            await self._pull(peer, lacking, large_transfers)
             self._counters.exchange_keys_compared += len(lacking)
             differences = [difference for difference in differences if difference.ours]
         for batch in self._batches_of(differences):
             await self._pacer.admit(len(batch))
             self._counters.exchange_keys_compared += len(batch)
             outcomes = await asyncio.gather(
-                *(self._repair(peer, difference) for difference in batch), return_exceptions=True
+                *(self._repair(peer, difference, large_transfers) for difference in batch),
+                return_exceptions=True,
             )
             for outcome in outcomes:
                 if isinstance(outcome, PeerError | Overloaded):
@@ -256,7 +260,9 @@ class AntiEntropy(Part):
         if batch:
             yield batch
 
-    async def _repair(self, peer: NodeId, difference: Difference) -> None:
+    async def _repair(
+        self, peer: NodeId, difference: Difference, large_transfers: LargeTransferQueue
+    ) -> None:
         """Send each side the versions of a key that it lacks.
 
         Raises:
@@ -264,18 +270,18 @@ class AntiEntropy(Part):
         """
         key = difference.key
         if not difference.theirs:
-            await self._push(peer, key)
+            await self._push(peer, key, large_transfers)
         elif not difference.ours:
-            await self._pull(peer, [key])
+            await self._pull(peer, [key], large_transfers)
         else:
             theirs = await self._clock_at(peer, key)
             ours = await self._objects.steps.run(self._clock, key)
             lacking = not ours.covers(theirs)
             ahead = not theirs.covers(ours)
             if lacking:
-                await self._pull(peer, [key])
+                await self._pull(peer, [key], large_transfers)
             if ahead:
-                await self._push(peer, key)
+                await self._push(peer, key, large_transfers)
             if not lacking and not ahead:
                 # The digests differed but the clocks are equal, so the key was probably being
                 # written. Otherwise a hash tree entry is wrong: check ours, as the peer will check
@@ -296,11 +302,19 @@ class AntiEntropy(Part):
             return DottedVersionVector(entries={})
         return decode_clock_reply(held.data)
 
-    async def _pull(self, peer: NodeId, keys: Sequence[bytes]) -> None:
-        pulled = await self._puller.pull(peer, keys)
+    async def _pull(
+        self, peer: NodeId, keys: Sequence[bytes], large_transfers: LargeTransferQueue
+    ) -> None:
+        pulled = await self._puller.pull(peer, keys, large_transfers=large_transfers)
         self._counters.exchange_keys_pulled += pulled
 
-    async def _push(self, peer: NodeId, key: bytes) -> None:
+    async def _push(self, peer: NodeId, key: bytes, large_transfers: LargeTransferQueue) -> None:
+        if key in self._objects.large:
+            await large_transfers.run(partial(self._read_and_send, peer, key))
+        else:
+            await self._read_and_send(peer, key)
+
+    async def _read_and_send(self, peer: NodeId, key: bytes) -> None:
         fetcher = self._objects.fetcher
         now_s = asyncio.get_running_loop().time()
         if fetcher.would_wait(key) and not await fetcher.fetch_for_write(

@@ -24,6 +24,7 @@ from dynamo.node.calls import await_commit
 from dynamo.node.pacing import Pacer
 from dynamo.node.part import Job, Part
 from dynamo.node.repair.scrub_position import ScrubPosition
+from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.tree_index import TreeEntry
 from dynamo.storage.trees import MerkleTrees
@@ -249,7 +250,7 @@ class Scrubber(Part):
         ):
             keys = [await objects.fetch_key_at(storage_key) for storage_key in storage_keys]
             if unindexed := await self._run_step(self._unindexed, list(filter(None, keys))):
-                await self._fetch(unindexed)
+                await self._fetch([key for key in unindexed if key not in objects.large])
             for key in unindexed:
                 await self._check(key)
             after = storage_keys[-1]
@@ -300,6 +301,8 @@ class Scrubber(Part):
         state, is_right = await self._run_step(self._inspect, key)
         for check in self.on_object:
             await check(key, state)
+        if state is not None and len(state) >= LARGE_BYTES_MIN:
+            await asyncio.sleep(0)  # without a valid summary, it was read on the event loop
         if is_right:
             return
         with contextlib.suppress(StorageError):

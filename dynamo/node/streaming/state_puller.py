@@ -10,7 +10,7 @@ instead, the reply says how long to wait before the next request.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from itertools import chain
+from itertools import chain, takewhile
 from typing import Any, Final
 
 from dynamo.core.ids import NodeId
@@ -18,6 +18,7 @@ from dynamo.errors import ChunksMissing, Corrupted, DeadlineExceeded, DynamoErro
 from dynamo.node.calls import Send, raise_if_error
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.streaming.large_transfers import LargeTransferQueue
 from dynamo.rpc.messages.anti_entropy import ReadStates, StatesReply
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.chunks import TransferKind
@@ -83,39 +84,65 @@ class StatePuller(Part):
         respond = partial(
             self._objects.steps.run_and_respond, partial(self._states, request), incoming.respond
         )
-        self._objects.prefetch(request.keys[:PAGE_KEYS_MAX], self.page_bytes_max, respond)
+        large = self._objects.large
+        small = takewhile(lambda key: key not in large, request.keys[:PAGE_KEYS_MAX])
+        self._objects.prefetch(small, self.page_bytes_max, respond)
 
     def _states(self, request: ReadStates) -> StatesReply:
         states: list[bytes] = []
-        size_bytes = 0
+        free_bytes = self.page_bytes_max
         for key in request.keys[:PAGE_KEYS_MAX]:
-            state = self._objects.get(key) or MISSING
-            if size_bytes + len(state) > self.page_bytes_max:
+            size_bytes = self._objects.large.size_bytes(key)
+            if size_bytes <= free_bytes:
+                state = self._objects.get(key) or MISSING
+                size_bytes = len(state)
+            if size_bytes > free_bytes:
                 # A state larger than a page is charged to the pacer now; the peer fetches it
-                # separately.
-                return StatesReply(states, self._charge_ms(request, states or [state]))
-            size_bytes += len(state)
+                # separately. That works for any state, so an outdated size is harmless.
+                units = state_cost_units(states) if states else size_bytes / UNIT_BYTES
+                return StatesReply(states, self._charge_ms(request, units))
+            free_bytes -= size_bytes
             states.append(state)
-        return StatesReply(states, self._charge_ms(request, states))
+        return StatesReply(states, self._charge_ms(request, state_cost_units(states)))
 
     async def pull(
-        self, peer: NodeId, keys: Sequence[bytes], pace: TransferKind = TransferKind.REPAIR
+        self,
+        peer: NodeId,
+        keys: Sequence[bytes],
+        pace: TransferKind = TransferKind.REPAIR,
+        large_transfers: LargeTransferQueue | None = None,
     ) -> int:
         """Durably merge a peer's states of these keys. Returns how many of the keys it held.
+
+        Concurrent calls that share `large_transfers` take turns with states that exceed a page.
 
         Raises:
             DynamoError: the peer did not reply, a state is malformed, or the write failed.
         """
+        large_transfers = large_transfers or LargeTransferQueue()
         pulled = start = 0
-        while page := list(keys[start : start + PAGE_KEYS_MAX]):
+        while page := self._next_page(keys, start):
             request = ReadStates(page, pace is TransferKind.REFILL)
             held = await self.ask_and_merge(peer, request, partial(_states_in, page), pace)
-            states = held.states or [await self.pull_large(peer, page[0], pace)]
+            states = held.states
+            if not states:
+                states = [await large_transfers.run(partial(self.pull_large, peer, page[0], pace))]
             start += len(states)
             pulled += len(states) - states.count(MISSING)
-            if pause_ms := max(self._charge_ms(request, states), held.pause_ms):
+            units = state_cost_units(states)
+            del states  # do not keep a large state in memory during the pause
+            if pause_ms := max(self._charge_ms(request, units), held.pause_ms):
                 await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
         return pulled
+
+    def _next_page(self, keys: Sequence[bytes], start: int) -> list[bytes]:
+        """The next keys to request. A merge reads the local copy, so at most one may be large."""
+        page = []
+        for key in keys[start : start + PAGE_KEYS_MAX]:
+            page.append(key)
+            if key in self._objects.large:
+                break
+        return page
 
     async def pull_large(self, peer: NodeId, key: bytes, pace: TransferKind) -> bytes:
         """Fetch and merge one state of any size, and return it or `MISSING`.
@@ -133,10 +160,10 @@ class StatePuller(Part):
         except Corrupted:
             return MISSING
 
-    def _charge_ms(self, request: ReadStates, states: Sequence[bytes]) -> int:
+    def _charge_ms(self, request: ReadStates, units: float) -> int:
         """Charge a page to this node's pacer. Returns how long to wait before the next one."""
         pace = TransferKind.REFILL if request.is_refill else TransferKind.REPAIR
-        return charge_transfer_ms(self._ctx, pace, state_cost_units(states))
+        return charge_transfer_ms(self._ctx, pace, units)
 
     async def ask_and_merge(
         self,

@@ -36,7 +36,7 @@ from dynamo.storage.hints.hint_format import (
 from dynamo.storage.hints.hint_limits import HintLimits
 from dynamo.storage.hints.hint_quota import HintQuota
 from dynamo.storage.hints.hint_reader import HintReader
-from dynamo.storage.hints.hint_repair import plan_hint_repair
+from dynamo.storage.hints.hint_repair import HintRepairPlanner
 from dynamo.storage.hints.hint_totals import HintChange, HintTotals
 from dynamo.storage.hints.large_hints import Name
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
@@ -166,6 +166,7 @@ class HintStore(HintReader):
         self._merges: dict[Name, list[_Merge]] = {}
         self._waiting_bytes = 0
         self._large_merges: set[Name] = set()  # may include hints that have left `_merges`
+        self._repair_planner: HintRepairPlanner | None = None
         self._unreadable: set[tuple[NodeId, bytes | int]] = set()
         self._is_busy = False
         self._has_failed = False
@@ -352,11 +353,18 @@ class HintStore(HintReader):
 
     def _repair(self, batch: _HintBatch) -> None:
         """Repair the unreadable hints of one target, before any other change."""
-        target, _ = next(iter(self._unreadable))
-        batch.repaired = {hint_id for hint_id in self._unreadable if hint_id[0] == target}
-        keys = [what for _, what in batch.repaired if isinstance(what, bytes)]
-        sequences = {what for _, what in batch.repaired if isinstance(what, int)}
-        repaired = plan_hint_repair(self._engine, self._storage_key, target, keys, sequences)
+        if self._repair_planner is None:
+            target, _ = next(iter(self._unreadable))
+            unreadable = [what for node, what in self._unreadable if node == target]
+            self._repair_planner = HintRepairPlanner(
+                self._engine, self._storage_key, target, unreadable
+            )
+        planner = self._repair_planner
+        batch.repaired = {(planner.target, what) for what in planner.unreadable}
+        repaired = planner.advance()
+        if repaired is None:  # this batch stays empty, and the next one continues the search
+            batch.repaired = set()
+            return
         batch.operations += repaired.operations
         batch.changes += [HintChange(row, None) for row in repaired.gone]
         batch.counted["expired"] = len(repaired.gone)
@@ -456,7 +464,9 @@ class HintStore(HintReader):
     def _end(self, batch: _HintBatch, counts: HintCounts, error: DynamoError | None) -> None:
         """Finish a batch: count it if it was stored, release its space and run its callbacks."""
         self.steps.may_restart = False
-        self._unreadable -= batch.repaired
+        if batch.repaired:
+            self._unreadable -= batch.repaired
+            self._repair_planner = None
         self._has_failed = error is not None
         if error is None:
             self.counts = counts

@@ -2,7 +2,7 @@
 
 It holds from the end of a node's start, in every world with cold stores (`Options.read_s`).
 Copying and verifying a large object or hint blocks the event loop too, even if it is cached. Those
-reads are reported on request, because transfers, dumps and region replication still make them.
+reads are reported on request, because some remain ("Large objects" in docs/design/storage.md).
 """
 
 import traceback

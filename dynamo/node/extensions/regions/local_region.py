@@ -94,6 +94,23 @@ class LocalRegion:
             self._objects.prefetch(keys, self._page_bytes_max, fetched.set)
             await wait_for_event(fetched, self._ctx.cluster.stragglers_s_max)
 
+    def needs_large_read(self, key: bytes) -> bool:
+        """Whether `state_of` would read a large object from the store."""
+        return key in self._objects.large and not self._objects.has_pending_change(key)
+
+    def large_read_bytes(self, key: bytes) -> int:
+        """The probable size of the large object that `state_of` would read; 0 if there is none."""
+        return self._objects.large.size_bytes(key) if self.needs_large_read(key) else 0
+
+    async def fetch_if_large(self, key: bytes) -> None:
+        """Read a large object in a thread, for a `state_of` call before the caller's next wait.
+
+        The store uses that copy only if it is still current, so no old state can be sent.
+        """
+        if self.needs_large_read(key):
+            until_s = self._ctx.clock_s() + self._ctx.cluster.stragglers_s_max
+            await self._objects.fetcher.fetch_for_write([key], until_s)
+
     def state_of(self, key: bytes) -> bytes:
         """The newest local state of an encoded key; b"" if only other replicas have it."""
         try:

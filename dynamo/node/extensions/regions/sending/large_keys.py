@@ -10,6 +10,7 @@ import asyncio
 import math
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from dynamo.core.chunks.heads import bytes_with_chunks, root_chunk_ids_in_encoded
@@ -215,7 +216,7 @@ class LargeKeySender:
         await self._local.prefetch([key])
         has_it = waiting.size_bytes > window.size_bytes and await self._region_has_key(key, waiting)
         if not has_it:
-            await window.admit(TrafficLane.LARGE)
+            await window.admit(TrafficLane.LARGE, partial(self._local.fetch_if_large, key))
             if not (state := await self._local.run_step(self._read, key, waiting)):
                 self._give_up(key)
                 return
@@ -259,6 +260,7 @@ class LargeKeySender:
 
         Another node may have sent it.
         """
+        await self._local.fetch_if_large(key)
         digest = state_digest(key, await self._local.run_step(self._read, key, waiting))
         if not (digest and self._link.can_replicate_to(self._origin, self._region, [key])):
             return False

@@ -11,6 +11,7 @@ import asyncio
 import math
 from collections import OrderedDict
 from collections.abc import Sequence
+from functools import partial
 from typing import Final
 
 from dynamo.core.chunks.heads import bytes_with_chunks, root_chunk_ids_in_encoded
@@ -169,8 +170,15 @@ class Outbox:
                 self.large_keys.on_rewrite(key, since_s)
             keys = [key for key in keys if key not in self.large_keys]
         while keys:
+            size_bytes = await self._local.run_step(self._local.large_read_bytes, keys[0])
+            if size_bytes > self._window.size_bytes:
+                if not self._link.can_replicate_to(self._origin, self._region, keys):
+                    return False
+                is_whole &= self._hand_over(keys[0], size_bytes, since_s, is_paced)
+                keys = keys[1:]
+                continue
             await self._local.prefetch(keys)
-            await self._window.admit(lane)
+            await self._window.admit(lane, partial(self._local.fetch_if_large, keys[0]))
             states = await self._local.run_step(self._read, keys)
             if not self._link.can_replicate_to(self._origin, self._region, keys):
                 return False
@@ -194,6 +202,8 @@ class Outbox:
         states: dict[bytes, bytes] = {}
         free_bytes = self._local.message_bytes_max(self._region)
         for key in keys:
+            if states and self._local.needs_large_read(key):
+                break
             state = self._local.state_of(key)
             free_bytes -= len(key) + len(state)
             if free_bytes < 0 and states:

@@ -11,6 +11,7 @@ neither a comparison nor a large key, except for the target delay on the link.
 import asyncio
 import enum
 import math
+from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 BYTES_MIN: Final = 2 * 2**10
@@ -66,15 +67,20 @@ class CongestionWindow:
         """The bytes in flight, over all classes of traffic."""
         return sum(self._in_flight_bytes.values())
 
-    async def admit(self, lane: TrafficLane) -> None:
+    async def admit(
+        self, lane: TrafficLane, prepare: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
         """Wait in line until a message may be sent in this event loop iteration.
 
-        The wait is bounded, because the earlier messages have timeouts.
+        The wait is bounded, because the earlier messages have timeouts. `prepare` runs once there
+        is room, while later messages still wait, so it must have a timeout too.
         """
         async with self._turns[lane]:
             while self._in_flight_bytes[lane] >= self.size_bytes:
                 self._freed[lane].clear()
                 await self._freed[lane].wait()
+            if prepare is not None:
+                await prepare()
 
     def on_sent(self, lane: TrafficLane, size_bytes: int) -> MessageInFlight:
         """Count a message as in flight. `on_ended` must follow."""
