@@ -16,12 +16,13 @@ from rich.table import Column, Table
 
 from chaos.checkers.history.entries import BYTES_MAX
 from chaos.checkers.history.judging import LEVELS, judge_history, verdict_for_level
-from chaos.checkers.history.reading import read_history
+from chaos.checkers.history.reading import is_lab_history, read_history
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.recording import write_file
 from chaos.clusters.local.packages import CHART_PACKAGES, missing_packages, require_packages
 from chaos.commands import SEED_MAX, exec_, new, search
 from chaos.errors import LabError, RecordingError, SettingError
+from chaos.experiments.catalogue.cap import CapTradeOff
 from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, NUMPY_EXPERIMENTS, SETS
 from chaos.experiments.catalogue.matrix import FAULTS, Matrix
 from chaos.experiments.catalogue.soak import Soak
@@ -155,7 +156,7 @@ def list_() -> None:
     table = Table(
         "ID", Column("name", no_wrap=True), "simulated", "description", box=None, pad_edge=False
     )
-    for experiment in EXPERIMENTS:
+    for experiment in sorted(EXPERIMENTS, key=lambda entry: entry.name != CapTradeOff.name):
         can_simulate = "no" if find_real_requirement(experiment) else "yes"
         table.add_row(experiment.id, experiment.name, can_simulate, experiment.title)
     console = Console()
@@ -303,6 +304,13 @@ def check(file: str, level: str) -> None:
     try:
         history = read_history(content)
     except RecordingError as error:
+        if is_lab_history(content):
+            directory = Path(file).parent
+            argument = str(directory) if (directory / "take.json").exists() else "RUN_DIRECTORY"
+            raise RecordingError(
+                f"{file} is part of a lab run, and is checked together with the run's faults and"
+                f" final state. Run: dynamo chaos report {shlex.quote(argument)}"
+            ) from None
         raise RecordingError(f"{file}: {error}") from None
     judged = judge_history(history)
     show_history_verdict(Console(highlight=False), file, history, judged, level)

@@ -82,6 +82,15 @@ def read_history(content: bytes) -> History:
     return reader.history()
 
 
+def is_lab_history(content: bytes) -> bool:
+    """Whether this is the `history.jsonl` of a lab run, which has a different format."""
+    try:
+        msgspec.json.decode(content.partition(b"\n")[0], type=Operation)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return False
+    return True
+
+
 @dataclass(slots=True)
 class _Reader:
     """Builds a `History` from the entries of a file, one at a time.

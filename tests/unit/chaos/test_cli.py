@@ -154,6 +154,7 @@ def test_all_experiments_are_listed() -> None:
     assert "quick: E0 E1" in output
     marks = dict(re.findall(r"^\w+ +([\w-]+) +(yes|no) ", output, re.M))
     assert len(marks) == len(EXPERIMENTS)
+    assert next(iter(marks)) == "cap"
     assert (marks["half-split"], marks["hinted-handoff"]) == ("yes", "no")
 
 

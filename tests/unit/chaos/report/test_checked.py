@@ -9,7 +9,9 @@ import pytest
 from click.testing import CliRunner, Result
 
 from chaos.checkers.history.judging import HistoryRule
+from chaos.checkers.recordings.recording import save_trial
 from chaos.cli import main
+from tests.unit.chaos.checkers.histories import HistoryBuilder
 
 OPERATIONS = [
     {"client": "a", "op": "write", "key": "k", "value": "old", "start": 0, "end": 1},
@@ -82,3 +84,14 @@ def test_output_escapes_terminal_control_characters() -> None:
     result = check("-", given=json.dumps(written | {"op": "read"}).encode())
     assert result.exit_code == 1
     assert "\x1b" not in result.output
+
+
+def test_lab_history_is_referred_to_the_report_command(tmp_path: Path) -> None:
+    history = HistoryBuilder()
+    history.write("x")
+    save_trial(tmp_path / "my run", history.trial())
+    [path] = tmp_path.rglob("history.jsonl")
+    result = check(path)
+    assert result.exit_code == 2
+    assert f"dynamo chaos report '{path.parent}'" in result.output
+    assert "dynamo chaos report RUN_DIRECTORY" in check("-", given=path.read_bytes()).output
