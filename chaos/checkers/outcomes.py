@@ -47,6 +47,7 @@ class Breach(msgspec.Struct, frozen=True, omit_defaults=True, rename={"descripti
             because `Trial.last_reads` are numbered separately from the other operations.
         at_s: when it was found, if neither a recorded request nor the final state shows it.
         kind: distinguishes the ways in which one rule can be violated.
+        cells: pairs of a column heading and a value, for showing the violation as a table row.
     """
 
     description: str
@@ -56,6 +57,7 @@ class Breach(msgspec.Struct, frozen=True, omit_defaults=True, rename={"descripti
     read: Operation | None = None
     at_s: float | None = None
     kind: str = ""
+    cells: tuple[tuple[str, str], ...] = ()
 
 
 class RuleOutcome(msgspec.Struct, frozen=True, kw_only=True, rename={"trial": "take"}):

@@ -6,7 +6,7 @@ cluster.
 """
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import ClassVar
 
 from chaos.checkers.findings import Finding, Findings, collect_findings
@@ -57,6 +57,7 @@ class Experiment(ABC):
             lists them even if they held.
         is_brief: the conclusion and table explain themselves, so the terminal shows only those
             if the run passed.
+        mode_labels: labels for the rows of the results table, by the name of the mode.
     """
 
     id: ClassVar[str]
@@ -72,6 +73,7 @@ class Experiment(ABC):
     expect: ClassVar[Sequence[Expectation]] = ()
     has_headline_rules: ClassVar[bool] = False
     is_brief: ClassVar[bool] = False
+    mode_labels: ClassVar[Mapping[str, str]] = {}
 
     def __init_subclass__(cls) -> None:
         if not hasattr(cls, "title"):

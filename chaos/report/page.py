@@ -28,6 +28,7 @@ from chaos.report.words import (
     explain_verdict,
     format_number,
     format_prediction_error,
+    is_nonzero_count,
     label_of,
     make_printable,
     unit_of,
@@ -119,6 +120,7 @@ def make_jinja_environment() -> jinja2.Environment:
         number=format_number, apart=format_prediction_error, label=label_of, unit=unit_of
     )
     made.filters.update(sentence=describe_outcome, observed=describe_findings)
+    made.tests.update(nonzero_count=is_nonzero_count)
     made.globals.update(
         css=Markup(files("chaos.report").joinpath("page.css").read_text("utf-8")), sign=SIGNS
     )

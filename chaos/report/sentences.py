@@ -31,7 +31,7 @@ CASES_MAX: Final = 3
 _SIDES_MAX: Final = 3
 
 
-def describe_outcome(outcome: RuleOutcome) -> str:
+def describe_outcome(outcome: RuleOutcome, *, with_breaches: bool = True) -> str:
     """Describe a rule's outcome in one line.
 
     Such as `2 violations in 40 keys (limit: 30 s): FIRST; SECOND`, or `40 keys checked`.
@@ -46,7 +46,7 @@ def describe_outcome(outcome: RuleOutcome) -> str:
     if count:
         head = f"{pluralize(count, 'violation')}{head and f' in {cases}'}"
     head = f"{head} ({numbers})" if head and numbers else head or numbers
-    if count:
+    if count and with_breaches:
         head += f": {_join_few([breach.description for breach in outcome.breaches])}"
     return "; ".join(filter(None, [head, _join_few(outcome.unknown), outcome.remark]))
 

@@ -17,11 +17,12 @@ from chaos.checkers.findings import (
     sum_proportions,
 )
 from chaos.checkers.recordings.modes import Conflicts
-from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.recordings.recording import CONDITION_FAILED, Trial
 from chaos.checkers.recordings.windows import fault_window, whole_fault_window
 from chaos.report.sentences import describe_findings
-from chaos.report.times import fault_spans
+from chaos.report.times import fault_spans, requests_under_load
 from chaos.report.words import NOTHING, format_count, make_printable
+from dynamo.core.reports.wording import pluralize
 
 COLUMNS: Final = (
     "mode",
@@ -42,18 +43,29 @@ _MEASURES: Final[Mapping[str, Callable[[ClientImpact], Proportion]]] = {
 }
 
 
-def summarize_run(trials: Sequence[Trial], findings: Findings) -> RunSummary:
-    """Summarize the findings. Without a conclusion from the experiment, name the worst rows."""
+def summarize_run(
+    trials: Sequence[Trial],
+    findings: Findings,
+    *,
+    mode_labels: Mapping[str, str] = {},
+    is_brief: bool = False,
+) -> RunSummary:
+    """Summarize the findings. Without a conclusion from the experiment, name the worst rows.
+
+    With `is_brief`, the notes omit the general explanations of lost writes and dashes.
+    """
     headlines = tuple(found for found in findings.observations if not found.is_detail)
     conclusion = describe_findings(replace(findings, observations=headlines))
     tables = tuple(
-        _tabulate(trial, rows)
+        _tabulate(trial, rows, mode_labels)
         for trial in trials
         if (rows := [row for row in findings.impact if row.trial == trial.name])
     )
-    notes = [*_describe_sides(trials), *_explain_losses(trials, findings.impact)]
-    if any(NOTHING in row for table in tables for row in table.rows):
-        notes.append("A dash means that there was nothing to check.")
+    notes = [*_describe_sides(trials), *_describe_rejected_writes(trials)]
+    if not is_brief:
+        notes += _explain_losses(trials, findings.impact)
+        if any(NOTHING in row for table in tables for row in table.rows):
+            notes.append("A dash means that there was nothing to check.")
     return RunSummary(
         conclusion=make_printable(conclusion or " ".join(_describe_worst(findings.impact))),
         columns=COLUMNS,
@@ -62,11 +74,14 @@ def summarize_run(trials: Sequence[Trial], findings: Findings) -> RunSummary:
     )
 
 
-def _tabulate(trial: Trial, rows: Sequence[ClientImpact]) -> SummaryTable:
+def _tabulate(
+    trial: Trial, rows: Sequence[ClientImpact], mode_labels: Mapping[str, str]
+) -> SummaryTable:
     consistent = _mode_names([trial], Conflicts.CONSISTENT)
+    labels = {mode: f"consistent ({mode})" for mode in consistent} | dict(mode_labels)
     cells = tuple(
         (
-            make_printable(f"consistent ({row.mode})" if row.mode in consistent else row.mode),
+            make_printable(labels.get(row.mode, row.mode)),
             make_printable(row.side),
             format_count(row.during.failed),
             format_count(row.after.failed) if row.after else NOTHING,
@@ -133,6 +148,16 @@ def _describe_sides(trials: Sequence[Trial]) -> Iterator[str]:
     for layout, names in trials_by_layout.items():
         where = f" in {', '.join(names)}" if len(trials_by_layout) > 1 else ""
         yield f"Sides{where}: {layout}."
+
+
+def _describe_rejected_writes(trials: Sequence[Trial]) -> Iterator[str]:
+    """Count the writes whose condition did not hold, because the table treats them as served."""
+    requests = (request for trial in trials for request in requests_under_load(trial))
+    if rejected := sum(request.status == CONDITION_FAILED for request in requests):
+        yield (
+            f"Failures exclude {pluralize(rejected, 'conflicting write')} rejected with"
+            f" {CONDITION_FAILED}."
+        )
 
 
 def _explain_losses(trials: Sequence[Trial], impact: Sequence[ClientImpact]) -> Iterator[str]:

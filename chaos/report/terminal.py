@@ -17,9 +17,9 @@ from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.report import times
 from chaos.report.cap_table import make_cap_tables
 from chaos.report.counterexample import find_counterexamples
-from chaos.report.grouping import summarize_rules
+from chaos.report.grouping import RuleSummary, summarize_rules
 from chaos.report.impact_table import render_impact
-from chaos.report.sentences import describe_findings
+from chaos.report.sentences import describe_findings, describe_outcome
 from chaos.report.words import (
     NOTHING,
     SIGNS,
@@ -41,6 +41,7 @@ _COLOURS: Final[dict[Verdict, str]] = {
 _BLOCKS = "▁▂▃▄▅▆▇█"
 _BINS_MAX = 48
 _TRIALS_MAX = 3
+_VIOLATIONS_MAX = 5
 
 _CellFormat = Callable[[Availability], Text]
 
@@ -54,14 +55,31 @@ def show_judgement(
     details: bool = False,
 ) -> None:
     """Print the result. With `details`, also print every invariant and measurement."""
-    body = Group(*_body(recording, judgement, details=details))
+    footer = None
+    if judgement.is_brief and judgement.verdict is Verdict.PASS and not details:
+        summary = judgement.summary
+        body = Group(Text(summary.conclusion), *render_impact(summary, is_brief=True))
+        footer = Text(" ").join(_summary_row(judgement.findings))
+    else:
+        body = Group(*_body(recording, judgement, details=details))
     title = _verdict(judgement)
     if console.is_terminal:
         colour = _COLOURS[judgement.verdict]
-        console.print(Panel(body, title=title, title_align="left", border_style=colour))
+        console.print(
+            Panel(
+                body,
+                title=title,
+                title_align="left",
+                subtitle=footer,
+                subtitle_align="left",
+                border_style=colour,
+            )
+        )
     else:
         console.print(title)
         console.print(body)
+        if footer:
+            console.print(footer)
     if page is not None:
         console.print(_line("report  ", str(page)), soft_wrap=True)
     console.print(_line("rerun   ", judgement.command), soft_wrap=True)
@@ -105,12 +123,6 @@ def _body(
     recording: Recording, judgement: RunJudgement, *, details: bool
 ) -> Iterator[RenderableType]:
     summary = judgement.summary
-    if judgement.is_brief and judgement.verdict is Verdict.PASS and not details:
-        yield Text(summary.conclusion)
-        yield Text()
-        yield from render_impact(summary)
-        yield _rules(judgement, details=False)
-        return
     found = judgement.findings
     observations = tuple(
         observation for observation in found.observations if details or not observation.is_detail
@@ -124,7 +136,10 @@ def _body(
         or summary.conclusion,
     }
     yield _facts({name: text for name, text in story.items() if text})
-    for example in find_counterexamples(recording, judgement)[:1]:
+    examples = find_counterexamples(recording, judgement)
+    # In an inconclusive run, a counterexample proves nothing and distracts from the cause.
+    if examples and (details or judgement.verdict is not Verdict.INVALID):
+        example = examples[0]
         yield _heading(f"Counterexample from trial {make_printable(example.trial)}")
         yield _facts({"invariant": example.rule, "violation": example.description, **example.facts})
     yield Text()
@@ -196,22 +211,41 @@ def _rules(judgement: RunJudgement, *, details: bool) -> RenderableType:
         text = Text(
             make_printable(rule.name), style="bold" if rule.verdict is not Verdict.PASS else ""
         )
-        text.append(f"\n{make_printable(rule.description)}", style="not bold dim")
-        table.add_row(Text(SIGNS[rule.verdict], style=_COLOURS[rule.verdict]), text)
-    skipped = {outcome.rule for outcome in judgement.findings.skipped_rules} - {
-        rule.name for rule in rules
-    }
+        sign = Text(SIGNS[rule.verdict], style=_COLOURS[rule.verdict])
+        table.add_row(sign, Group(text, *_explain_rule(rule)))
     if details:
-        for name in sorted(skipped):
+        for name in sorted(_skipped_rule_names(judgement.findings)):
             table.add_row(NOTHING, Text(f"{make_printable(name)}\nnothing to check", style="dim"))
     else:
-        held = sum(rule.verdict is Verdict.PASS for rule in rules)
-        table.add_row(*_summary_row(held, len(skipped)))
+        table.add_row(*_summary_row(judgement.findings))
     return table
 
 
-def _summary_row(held: int, skipped: int) -> tuple[Text, Text]:
+def _explain_rule(rule: RuleSummary) -> Iterator[RenderableType]:
+    """Describe a rule's worst outcome, with its violations in a table if they have cells."""
+    worst = rule.outcomes[0]
+    rows = [dict(breach.cells) for breach in worst.breaches if breach.cells]
+    if not rows:
+        yield Text(make_printable(rule.description), style="dim")
+        return
+    yield Text(make_printable(describe_outcome(worst, with_breaches=False)), style="dim")
+    table = Table(*rows[0], box=None, pad_edge=False, header_style="dim")
+    for row in rows[:_VIOLATIONS_MAX]:
+        table.add_row(*(Text(make_printable(cell)) for cell in row.values()))
+    yield table
+    if len(rows) > _VIOLATIONS_MAX:
+        yield Text(f"and {len(rows) - _VIOLATIONS_MAX} more in the HTML report", style="dim")
+
+
+def _skipped_rule_names(found: Findings) -> set[str]:
+    checked = {outcome.rule for outcome in found.rules}
+    return {outcome.rule for outcome in found.skipped_rules} - checked
+
+
+def _summary_row(found: Findings) -> tuple[Text, Text]:
     """The sign and the text of the line that stands for all invariants that held."""
+    held = sum(rule.verdict is Verdict.PASS for rule in summarize_rules(found.rules))
+    skipped = len(_skipped_rule_names(found))
     text = Text(f"{pluralize(held, 'invariant')} held")
     if skipped:
         text.append(f", and {skipped} had nothing to check")

@@ -1,5 +1,6 @@
 """Formats numbers, labels and verdicts, in the same way for the page, charts and terminal."""
 
+import re
 from collections.abc import Iterable
 from math import isfinite
 from typing import Final
@@ -28,16 +29,18 @@ MEANINGS: Final[dict[Verdict, str]] = {
 
 
 def explain_verdict(verdict: Verdict, rules: Iterable[RuleOutcome]) -> str:
-    """The sentence beside a verdict. It names the rules that decided it."""
-    decisive = (
+    """The sentence beside a verdict. It names the deciding rules, after any cause of INVALID."""
+    decisive = [
         outcome for outcome in outcomes_deciding_verdict(rules) if outcome.verdict is verdict
-    )
+    ]
     names = join_words(list(dict.fromkeys(f"“{outcome.rule}”" for outcome in decisive)))
     if not names:
         return MEANINGS[verdict]
     if verdict is Verdict.FAIL:
         return f"Violated: {names}."
-    return f"{MEANINGS[verdict]} Not verified: {names}."
+    reasons = [reason for outcome in decisive for reason in outcome.unknown]
+    cause = f"Inconclusive: {reasons[0].removesuffix('.')}." if reasons else MEANINGS[verdict]
+    return f"{cause} Not verified: {names}."
 
 
 def make_printable(text: str) -> str:
@@ -71,6 +74,11 @@ def format_sample(value: float | None) -> str:
 def format_count(count: Proportion) -> str:
     """A count with its sample size, such as `5/8`; a dash if nothing was checked."""
     return f"{count.affected}/{count.checked}" if count.checked else NOTHING
+
+
+def is_nonzero_count(cell: str) -> bool:
+    """Whether a table cell is a result of `format_count` with at least one affected request."""
+    return re.fullmatch(r"[1-9]\d*/\d+", cell) is not None
 
 
 def percent(part: int, whole: int) -> float | None:

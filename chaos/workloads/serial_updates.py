@@ -20,8 +20,11 @@ class SerialUpdates(Workload):
             return
         self._busy_keys.add(key := rng.choice(idle_keys))
         try:
-            reply = await self._get(client, key, rng, intended_s)
-            if reply.shown is not None:
-                await self._put(client, key, rng, based_on=reply)
+            await self._update(client, key, rng, intended_s)
         finally:
             self._busy_keys.remove(key)
+
+    async def _update(self, client: LabClient, key: str, rng: Random, intended_s: float) -> None:
+        reply = await self._get(client, key, rng, intended_s)
+        if reply.shown is not None:
+            await self._put(client, key, rng, based_on=reply)

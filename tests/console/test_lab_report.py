@@ -38,7 +38,8 @@ async def report(browser, run_directory):
 async def test_conclusion_and_table_are_visible_without_scrolling(report):
     for selector in (".verdict", ".conclusion", ".results", ".results table"):
         await expect(report.locator(selector)).to_be_in_viewport(ratio=1)
-    await expect(report.locator(".results tbody tr")).to_have_count(6)
+    await expect(report.locator(".results tbody tr")).to_have_count(8)
+    await expect(report.locator(".results mark").first).to_have_css("font-weight", "700")
     await expect(report.get_by_text("Charts were left out")).to_be_visible()
     await expect(report.locator("details[open]")).to_have_count(0)
     await report.get_by_text("About this run").click()
@@ -49,7 +50,7 @@ async def test_terminal_page_and_json_show_the_same_summary(report, run_director
     summary = json.loads((run_directory / "summary.json").read_bytes())["summary"]
     [table] = summary["tables"]
     rows = " ".join(cell for row in table["rows"] for cell in row)
-    terminal = (run_directory / "terminal.txt").read_text()
+    terminal = (run_directory / "terminal.txt").read_text().replace("*", "")
     for shown in (terminal, await report.locator("header").inner_text()):
         for expected in (summary["conclusion"], rows, table["periods"], *summary["notes"]):
             assert expected in " ".join(shown.split())

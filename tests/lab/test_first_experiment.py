@@ -2,6 +2,7 @@
 
 import json
 import sys
+from dataclasses import replace
 from pathlib import Path
 
 import msgspec
@@ -9,9 +10,11 @@ import pytest
 from click.testing import CliRunner
 
 from chaos.checkers.findings import RunJudgement
-from chaos.checkers.recordings.recording import load_recording
+from chaos.checkers.recordings.modes import SLOPPY_LWW
+from chaos.checkers.recordings.recording import Outcome, load_recording
 from chaos.cli import main
-from chaos.experiments.catalogue.cap import MINORITY_FAILS
+from chaos.experiments.catalogue.cap import MINORITY_FAILS, CapTradeOff
+from chaos.experiments.measurements.impact import measure_impact
 from tests.planted.bugs import counts_stand_ins_in_strict_mode
 from tests.unit.chaos.report.terminal_output import printed
 
@@ -40,19 +43,34 @@ def test_result_fits_one_screen_and_agrees_with_json(tmp_path):
     judgement = msgspec.json.decode(path.read_bytes(), type=RunJudgement)
     lines = printed(load_recording(path.parent), judgement, terminal=True)
     assert len(lines) + NOTICE_LINES <= SCREEN_LINES
-    screen = " ".join(" ".join(lines).replace("│", "").split())
+    screen = " ".join(" ".join(lines).replace("│", "").replace("*", "").split())
     [table] = judgement.summary.tables
-    assert len(table.rows) == 6
+    assert len(table.rows) == 8
+    assert not any("2/2" in row[0] for row in table.rows)
+    assert {row.mode for row in judgement.findings.impact if row.lost.affected} == {SLOPPY_LWW.name}
+    assert "siblings lost none" in screen
     assert all(" ".join(row) in screen for row in table.rows)
     assert judgement.summary.conclusion in screen
     assert "requests failed on the minority side." in screen
-    for row in judgement.findings.impact[:4]:  # consistent buckets have no availability entries
+    for row in judgement.findings.impact[:6]:  # consistent buckets have no availability entries
         served = sum(
             entry.headline_count.affected
             for entry in judgement.findings.availability
             if (entry.mode, entry.side) == (row.mode, row.side)
         )
         assert served == row.during.failed.checked - row.during.failed.affected
+
+
+def test_load_has_no_loss_stale_read_or_rejection_without_the_partition(tmp_path, monkeypatch):
+    [plan] = CapTradeOff().plan_trials(["drop"], 1)
+    monkeypatch.setattr(
+        CapTradeOff, "plan_trials", lambda *_: (replace(plan, faults=(), calm_s=6),)
+    )
+    [trial] = load_recording(simulate(tmp_path, status=3).parent).trials
+    assert {request.outcome for request in trial.operations} == {Outcome.OK}
+    rows = list(measure_impact(trial))
+    assert [(row.lost.affected, row.during.stale.affected) for row in rows] == [(0, 0)] * 4
+    assert all(row.lost.checked > 40 for row in rows)
 
 
 def test_strict_writes_on_the_minority_side_fail_the_run_and_change_its_conclusion(tmp_path):

@@ -6,9 +6,11 @@ the key's placement, so it applies to fast and slow requests alike.
 """
 
 import enum
+from collections.abc import Iterator
 from itertools import pairwise
 from typing import Final
 
+from chaos.checkers.outcomes import Breach
 from chaos.checkers.recordings.recording import Operation, RecordedFault, Trial
 from chaos.checkers.support.spans import possible_fault_span
 
@@ -39,14 +41,31 @@ class LatencyGuarantee:
 
     def find_exclusion(self, request: Operation) -> Exclusion | None:
         """Why a request is excluded; None if it is covered."""
-        # A fault does not excuse a request that was already late when the fault began.
-        until_s = min(request.returned_s, request.intended_s + LIMIT_MS / 1000)
-        for fault in self._trial.head.faults:
-            span = possible_fault_span(fault)
-            overlaps = span.from_s <= until_s and request.invoked_s <= span.until_s
-            if overlaps and (exclusion := self._exclusion_by(fault, request)):
+        for fault in self._faults_during(request):
+            if exclusion := self._exclusion_by(fault, request):
                 return exclusion
         return None
+
+    def is_cut_off(self, request: Operation) -> bool:
+        """Whether a fault separated the receiving node from most of the key's primaries."""
+        primaries = self._primaries.get(request.bucket_and_key, ())
+        return any(
+            2 * sum(_impairs(fault, request.node, node) for node in primaries) > len(primaries)
+            for fault in self._faults_during(request)
+        )
+
+    def make_breach(self, request: Operation) -> Breach:
+        """The violation for a covered request that was late or failed."""
+        cells = {
+            "request": f"{request.action} #{request.index}",
+            "sent": f"{request.invoked_s:.2f} s",
+            "node": request.node,
+            "primaries": " ".join(self._primaries.get(request.bucket_and_key, ("unknown",))),
+            "fault": ", ".join(fault.kind for fault in self._faults_during(request)) or "none",
+            "latency": f"{1000 * request.latency_s:.0f} ms",
+            "result": "late" if request.is_answered else "failed",
+        }
+        return Breach(self.describe_request(request), (request.index,), cells=tuple(cells.items()))
 
     def describe_request(self, request: Operation) -> str:
         """A request's outcome, primaries and latest fault, and any pause of the lab itself."""
@@ -59,6 +78,14 @@ class LatencyGuarantee:
             f" sent {self._describe_latest_fault(request)},"
             f" longest gap in all client traffic {1000 * self._longest_gap_s(request):.0f} ms"
         )
+
+    def _faults_during(self, request: Operation) -> Iterator[RecordedFault]:
+        # A fault does not excuse a request that was already late when the fault began.
+        until_s = min(request.returned_s, request.intended_s + LIMIT_MS / 1000)
+        for fault in self._trial.head.faults:
+            span = possible_fault_span(fault)
+            if span.from_s <= until_s and request.invoked_s <= span.until_s:
+                yield fault
 
     def _exclusion_by(self, fault: RecordedFault, request: Operation) -> Exclusion | None:
         mode = self._modes[request.mode]

@@ -3,14 +3,19 @@
 A quorum counts a key's replicas, not the cluster's nodes. The load uses only keys with exactly one
 primary on the smaller side, so that "minority" is true of every request there. `half-split`
 measures keys with any placement.
+
+Clients take turns to read and then overwrite a key. Without the partition, no update is lost and no
+conditional write is rejected, so the table shows only what the partition costs.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from random import Random
 from typing import Final
 
 from chaos.checkers.findings import ClientImpact, Finding, Observation, sum_proportions
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.modes import CONSISTENT, SLOPPY, STRICT
+from chaos.checkers.recordings.modes import BUCKET_TYPES, CONSISTENT, SLOPPY, SLOPPY_LWW, STRICT
 from chaos.checkers.recordings.recording import Placement, Trial
 from chaos.checkers.recordings.windows import Window, fault_window
 from chaos.checkers.rules.coverage import HINT, UNMET
@@ -22,7 +27,10 @@ from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind, preferred_cut
 from chaos.faults.schedule import schedule_after_detection
 from chaos.report.words import format_count
-from chaos.workloads.registers import Registers
+from chaos.workloads.clients.lab_client import LabClient
+from chaos.workloads.serial_updates import SerialUpdates
+from chaos.workloads.workload import assign_writers
+from dynamo.core.reports.wording import pluralize
 
 MINORITY: Final = "minority"
 MAJORITY: Final = "majority"
@@ -32,15 +40,33 @@ MINORITY_FAILS: Final = Rule(
     "no strict or consistent request succeeds on the minority side", "request", needs_cases=True
 )
 
-_CANDIDATE_KEYS: Final = 30
-_KEYS: Final = 8
-_RATE_HZ: Final = 20
+_MODE_LABELS: Final = {
+    SLOPPY_LWW.name: "default (last write wins)",
+    SLOPPY.name: "sloppy, with siblings",
+    STRICT.name: "strict, with siblings",
+}
+_SLOPPY_MODES: Final = (SLOPPY_LWW.name, SLOPPY.name)
+
+_BUCKET_TYPES: Final = BUCKET_TYPES | {
+    # This is the default bucket's conflict policy. Other experiments also set `last_write_wins`.
+    SLOPPY_LWW.bucket_type: {"allow_mult": False},
+    CONSISTENT.bucket_type: {"consistent": True},
+}
+
+_CANDIDATE_KEYS: Final = 48
+_KEYS: Final = 16
+"""Enough that some keys stay idle while the minority side's requests wait for their timeouts."""
+_RATE_HZ: Final = 8
+"""Updates per second in each mode. An update is a read and a write."""
 _PARTITION_S: Final = 10
 _AFTER_S: Final = 4
 
 
-class _DividedRegisters(Registers):
-    """Registers with one primary on the minority side, and two on the majority side."""
+class _DividedUpdates(SerialUpdates):
+    """Updates of keys with one primary on the minority side, and two on the majority side."""
+
+    async def prepare(self, clients: Mapping[str, LabClient]) -> None:
+        self._last_replies = await self._preload(assign_writers(self.keys, clients))
 
     def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
         minority = set(SIDES[MINORITY])
@@ -51,6 +77,13 @@ class _DividedRegisters(Registers):
         ]
         self.keys = tuple(divided[:_KEYS])
 
+    async def _update(self, client: LabClient, key: str, rng: Random, intended_s: float) -> None:
+        reply = await self._get(client, key, rng, intended_s)
+        if reply.is_ok:
+            self._last_replies[key] = reply
+        # Write even if the read failed. Otherwise, the minority side would try no strict write.
+        await self._put(client, key, rng, based_on=self._last_replies[key])
+
 
 def check_minority_fails(trial: Trial) -> RuleOutcome:
     """Check the minority side's requests that both began and ended within the partition."""
@@ -59,7 +92,7 @@ def check_minority_fails(trial: Trial) -> RuleOutcome:
         request
         for request in partition.select(trial)
         if request.side == MINORITY
-        and request.mode != SLOPPY.name
+        and request.mode not in _SLOPPY_MODES
         and partition.contains(request.returned_s)
     ]
     breaches = [
@@ -75,8 +108,10 @@ def check_minority_fails(trial: Trial) -> RuleOutcome:
 @conclude_each_trial
 def _conclude(trial: Trial) -> Iterator[Finding]:
     rows = list(measure_impact(trial))
-    yield Observation(_describe_sloppy([row for row in rows if row.mode == SLOPPY.name]))
-    yield Observation(_describe_strict([row for row in rows if row.mode != SLOPPY.name]))
+    yield Observation(_describe_sloppy([row for row in rows if row.mode in _SLOPPY_MODES]))
+    if losses := _describe_losses(rows):
+        yield Observation(losses)
+    yield Observation(_describe_strict([row for row in rows if row.mode not in _SLOPPY_MODES]))
 
 
 def _describe_sloppy(rows: Sequence[ClientImpact]) -> str:
@@ -89,14 +124,22 @@ def _describe_sloppy(rows: Sequence[ClientImpact]) -> str:
     else:
         conjunction = "but" if stale.affected else "and"
         availability = f"served all {failed.checked} requests, {conjunction}"
+    return f"Sloppy quorums {availability} {format_count(stale)} reads were stale."
+
+
+def _describe_losses(rows: Sequence[ClientImpact]) -> str:
+    default = sum_proportions(row.lost for row in rows if row.mode == SLOPPY_LWW.name)
+    siblings = sum_proportions(row.lost for row in rows if row.mode == SLOPPY.name)
+    if not (default.checked and siblings.checked):
+        return ""
     return (
-        f"During the partition, sloppy quorums {availability} {format_count(stale)} reads were"
-        " stale."
+        f"The default bucket lost {pluralize(default.affected, 'acknowledged write')}; siblings"
+        f" lost {siblings.affected or 'none'}."
     )
 
 
 def _describe_strict(rows: Sequence[ClientImpact]) -> str:
-    subject = "Strict quorums and the consistent bucket"
+    subject = "The strict and consistent buckets"
     minority = sum_proportions(row.during.failed for row in rows if row.side == MINORITY)
     majority = sum_proportions(row.during.failed for row in rows if row.side == MAJORITY)
     stale = sum_proportions(row.during.stale for row in rows)
@@ -122,33 +165,38 @@ class CapTradeOff(Experiment):
     name = "cap"
     hypothesis = (
         "During a network partition, sloppy quorums stay available on both sides but return stale"
-        " reads. Strict quorums and consistent buckets return no stale reads, but fail on the side"
-        " with a minority of the key's replicas."
+        " reads, and last write wins loses updates that siblings keep. Strict quorums and"
+        " consistent buckets return no stale reads, but fail on the side with a minority of the"
+        " key's replicas."
     )
     faults = (
         "n1 and n2 are cut off from n3, n4 and n5. The load uses only keys with exactly one replica"
         " on n1 or n2; with arbitrary keys, some strict requests fail on each side."
     )
     must_hold = (
-        "No acknowledged write is lost. Strict and consistent requests never return stale data,"
-        " and never succeed on the minority side."
+        "Only the default bucket may lose an acknowledged write. Strict and consistent requests"
+        " never return stale data, and never succeed on the minority side."
     )
     predicted = "Sloppy requests succeed on both sides, and strict requests on the majority side."
     meets = (HINT, UNMET)
     safety = (check_minority_fails,)
     expect = (_conclude, check_predicted_availability)
     is_brief = True
+    mode_labels = _MODE_LABELS
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         cut = preferred_cut(cuts)
         split = Fault.of("split", *SIDES.values(), how=cut)
-        modes = (SLOPPY, STRICT, CONSISTENT)
+        modes = (SLOPPY_LWW, SLOPPY, STRICT, CONSISTENT)
+        loads = load_per_mode(modes, _DividedUpdates, _RATE_HZ, keys=_CANDIDATE_KEYS)
         plan = TrialPlan(
             name="partition",
             title=f"links {PAST[CutKind(cut)]}",
             sides=SIDES,
-            load=load_per_mode(modes, _DividedRegisters, _RATE_HZ, keys=_CANDIDATE_KEYS),
+            cluster={"bucket_types": _BUCKET_TYPES},
+            load=[replace(load, seed=str(seed)) for load in loads],
             faults=(schedule_after_detection(split, _PARTITION_S),),
             after_s=_AFTER_S,
+            light_sampling=True,
         )
         return (plan,)

@@ -15,7 +15,7 @@ from chaos.checkers.findings import (
     make_observation,
 )
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.modes import SLOPPY, Conflicts, ConsistencyMode
+from chaos.checkers.recordings.modes import SLOPPY, SLOPPY_LWW, ConsistencyMode
 from chaos.checkers.recordings.recording import LATE, Operation, Trial
 from chaos.checkers.rules.last_write_wins import find_anomalies, find_lost_updates
 from chaos.checkers.rules.latency_guarantee import LIMIT_MS, Exclusion, LatencyGuarantee
@@ -27,7 +27,6 @@ from chaos.experiments.trial.plan import NODES, PARTITIONS, TrialPlan, load_per_
 from chaos.faults.fault import Fault
 from chaos.faults.links import preferred_cut
 from chaos.faults.schedule import ScheduledFault
-from chaos.report.sentences import CASES_MAX
 from chaos.report.times import quantile, requests_under_load
 from chaos.report.words import percent
 from chaos.workloads.registers import Registers
@@ -46,7 +45,7 @@ HEDGED = "hedging-on"
 UNHEDGED = "hedging-off"
 NO_GRACE = "no-grace"
 
-WITHOUT_SIBLINGS: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)
+WITHOUT_SIBLINGS: Final = SLOPPY_LWW
 
 _TARGET: Final = f"{ON_TIME_PERCENT_MIN}% of requests succeed within {LIMIT_MS} ms"
 _EXCLUSION: Final = "excluding writes in flight when a fault begins"
@@ -59,7 +58,8 @@ MEETS_SLA: Final = Rule(
     exported_as=f"in the bucket with siblings, {_TARGET} ({_EXCLUSION})",
 )
 MEETS_SLA_AFTER_GRACE: Final = Rule(
-    f"in the last-write-wins bucket, {_COVERED_TARGET} plus the {GRACE_S:g} s grace period",
+    f"in the last-write-wins bucket, {_COVERED_TARGET}, plus the {GRACE_S:g} s grace period"
+    " if cut off from most of their primaries",
     "request",
     needs_cases=True,
     exported_as=f"in the last-write-wins bucket, {_TARGET}, plus the {GRACE_S:g} s grace period if"
@@ -83,14 +83,17 @@ _STALL_INTERVAL_S: Final = 1.5
 _RATE_HZ: Final = 60
 """Requests per second to each of the two buckets."""
 
+_FULL_LOAD_CORES: Final = 3
+"""The lab, the proxy and the nodes share the CPU, and need spare capacity when a fault ends.
+
+With two cores, each bucket still gets about the thousand requests that a 99.9% target calls for.
+"""
+
 _UPDATED_KEYS: Final = 12
 """Few enough that some keys are updated twice within one brief stall."""
 
 _LAB_DELAY_S_MAX: Final = 0.1
 """If the lab falls this far behind its own schedule, the machine may have caused an SLA miss."""
-
-_PRINTED_MISSES_MAX: Final = 12
-"""The terminal describes this many misses per bucket. The report and the JSON have all of them."""
 
 _CLIENT_TIMEOUT_S: Final = 10.0
 """The Python client's default. Nodes would shorten the grace period to fit the lab's usual 1 s."""
@@ -157,7 +160,10 @@ def _misses_sla(request: Operation, limit_ms: float = LIMIT_MS) -> bool:
 
 
 class _BucketResult(NamedTuple):
-    """One bucket's requests. The `missed` ones are `covered`, and failed or exceeded the limit."""
+    """One bucket's requests. The `missed` ones are `covered`, and failed or exceeded their limit.
+
+    `limit_ms` applies to those that were cut off from most of their primaries.
+    """
 
     limit_ms: float
     covered: list[Operation]
@@ -172,7 +178,6 @@ class _BucketResult(NamedTuple):
 
 def _classify_requests(trial: Trial, mode: ConsistencyMode) -> _BucketResult:
     guarantee = LatencyGuarantee(trial)
-    # Without siblings, every request could lose data, and so may wait for the grace period.
     limit_ms = LIMIT_MS + 1000 * GRACE_S if mode == WITHOUT_SIBLINGS else LIMIT_MS
     result = _BucketResult(limit_ms, covered=[], missed=[], excluded={})
     for request in requests_under_load(trial):
@@ -182,7 +187,7 @@ def _classify_requests(trial: Trial, mode: ConsistencyMode) -> _BucketResult:
             result.excluded.setdefault(exclusion, []).append(request)
             continue
         result.covered.append(request)
-        if _misses_sla(request, limit_ms):
+        if _misses_sla(request, limit_ms if guarantee.is_cut_off(request) else LIMIT_MS):
             result.missed.append(request)
     return result
 
@@ -204,14 +209,11 @@ def _check_sla(trial: Trial, mode: ConsistencyMode, rule: Rule) -> RuleOutcome:
     ]
     if result.is_met:
         return rule.judge(trial, len(result.covered), numbers, remark="; ".join(remarks))
-    describe = LatencyGuarantee(trial).describe_request
-    misses = [Breach(describe(request), (request.index,)) for request in result.missed]
-    remarks += [f"also {miss.description}" for miss in misses[CASES_MAX:_PRINTED_MISSES_MAX]]
     return rule.judge(
         trial,
         len(result.covered),
         numbers,
-        breaches=misses,
+        breaches=map(LatencyGuarantee(trial).make_breach, result.missed),
         unknown=_describe_busy_machine(trial),
         remark="; ".join(remarks),
     )
@@ -275,7 +277,10 @@ def _check_reads(trial: Trial) -> RuleOutcome:
 def _describe_busy_machine(trial: Trial) -> str:
     if (delay_s := trial.head.figures.get(LATE, 0.0)) <= _LAB_DELAY_S_MAX:
         return ""
-    return f"the machine delayed the lab by {1000 * delay_s:.0f} ms; retry when it is idle"
+    return (
+        f"the lab itself fell {1000 * delay_s:.0f} ms behind schedule, so this machine is too busy"
+        " or too slow to measure latency; stop other programs, or use --simulated"
+    )
 
 
 def _schedule_faults(cut: str) -> list[ScheduledFault]:
@@ -314,9 +319,9 @@ class Sla(Experiment):
     )
     must_hold = (
         f"With the default settings, {_TARGET} in the bucket with siblings. In the last-write-wins"
-        f" bucket, a request may take {GRACE_S:g} s longer, and no read is stale before the"
-        " partition. Requests that the documented guarantee excludes are listed separately, and"
-        " are included in the chart and measurements."
+        f" bucket, a request that is cut off from most of its primaries may take {GRACE_S:g} s"
+        " longer, and no read is stale before the partition. Requests that the documented guarantee"
+        " excludes are listed separately, and are included in the chart and measurements."
     )
     expect = (measure_sla,)
     has_headline_rules = True
@@ -337,6 +342,8 @@ class Sla(Experiment):
             after_s=_RECOVERY_S,
             client_timeout_s=_CLIENT_TIMEOUT_S,
             light_sampling=True,
+            samples_replicas=False,  # these bursts of requests would delay the measured ones
+            full_load_cores=_FULL_LOAD_CORES,
             latency_spikes=False,  # they would be unrecorded faults on the healthy nodes
         )
         disabled = {**_PRODUCTION_TIMING, "hedge_delay_s": 0.0}

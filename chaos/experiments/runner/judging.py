@@ -85,7 +85,12 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
             impact=impact,
         ),
         headline_rules=tuple(outcome.rule for outcome in headlines),
-        summary=summarize_run(recording.trials, replace(findings, impact=impact)),
+        summary=summarize_run(
+            recording.trials,
+            replace(findings, impact=impact),
+            mode_labels=experiment.mode_labels,
+            is_brief=experiment.is_brief,
+        ),
         is_brief=experiment.is_brief,
         seed=run.seed,
         command=run.command,

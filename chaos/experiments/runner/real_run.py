@@ -51,7 +51,9 @@ from chaos.experiments.trial.plan import TrialPlan
 from chaos.experiments.trial.sampling import Sampler
 from chaos.faults.links import Link
 from chaos.workloads.clients.lab_client import LabClient, RequestLog
+from dynamo.core.reports.wording import pluralize
 from dynamo.local.cluster_directory import remove_secrets
+from dynamo.system.processes import count_available_cores
 from dynamo.version import VERSION
 
 _LAST_LOOK_S_MAX: Final = 15.0
@@ -124,8 +126,12 @@ async def run(
     head = save_run_metadata(order, {"toxiproxy-server": version or "none (built-in relay)"})
     trials = []
     opener = partial(_opened, api, order.wiring)
-    for plan in order.plans():
+    cores = count_available_cores()
+    for full_plan in order.plans():
+        plan = full_plan.fit_to_cores(cores)
         progress.begin(plan)
+        if plan is not full_plan:
+            progress.print_line(f"reducing the load to fit {pluralize(cores, 'CPU core')}")
         with freeze_heap():
             trial = await perform_trial(order, plan, opener, progress)
         if reason := spoiled(trial):

@@ -124,7 +124,8 @@ class TrialContext(Nemesis):
             workload.set_placements(placements)
         known = list(self.placements)
         watched = WATCHED_KEYS_LIGHT if self.plan.light_sampling else WATCHED_MAX
-        self._watch(self.rng.sample(known, min(watched, len(known))))
+        if self.plan.samples_replicas:
+            self._watch(self.rng.sample(known, min(watched, len(known))))
 
     async def set_database_properties(
         self, database: str, properties: Mapping[str, str | int]

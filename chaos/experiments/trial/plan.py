@@ -1,7 +1,7 @@
 """The plan of a trial as plain data: its nodes, clients, load and faults."""
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from random import Random
 from typing import Final
 
@@ -124,6 +124,8 @@ class TrialPlan:
             ports, and Redis clients connect directly.
         light_sampling: compare the replicas of few keys in each sample, and make each
             key's final read through only one node.
+        samples_replicas: whether samples compare replicas at all. The final check always does.
+        full_load_cores: the CPU cores that real nodes need for the whole load; see `fit_to_cores`.
         latency_spikes: simulated links have random latency spikes in addition to the faults.
         parameters: further values that the experiment or the store under test reads.
     """
@@ -152,6 +154,8 @@ class TrialPlan:
     direct: bool = False
     redis_only: bool = False
     light_sampling: bool = False
+    samples_replicas: bool = True
+    full_load_cores: int = 1
     latency_spikes: bool = True
     parameters: Mapping[str, object] = field(default_factory=dict)
 
@@ -180,6 +184,15 @@ class TrialPlan:
     def joining_node_count(self) -> int:
         """The number of nodes that are not members at first, and join during the trial."""
         return 0 if self.change is None else len(self.change.join) + len(self.change.replace)
+
+    def fit_to_cores(self, cores: int) -> "TrialPlan":
+        """This plan, with proportionally lower rates if there are fewer than `full_load_cores`."""
+        if cores >= self.full_load_cores:
+            return self
+        load = [
+            replace(spec, rate_hz=spec.rate_hz * cores / self.full_load_cores) for spec in self.load
+        ]
+        return replace(self, load=load, full_load_cores=cores)
 
 
 def clients_for_sides(

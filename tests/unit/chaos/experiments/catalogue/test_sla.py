@@ -8,7 +8,7 @@ import pytest
 
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import SLOPPY
-from chaos.checkers.recordings.recording import LATE, Action, StoredSibling
+from chaos.checkers.recordings.recording import LATE, Action, Recording, RunMetadata, StoredSibling
 from chaos.checkers.rules.latency_guarantee import Exclusion, LatencyGuarantee
 from chaos.experiments.catalogue.sla import (
     GRACE_S,
@@ -21,10 +21,11 @@ from chaos.experiments.catalogue.sla import (
     Sla,
     measure_sla,
 )
+from chaos.experiments.runner.judging import judge_run
 from chaos.experiments.trial.deployments.dynamo_nodes import NODE
 from chaos.experiments.trial.deployments.simulated import SimulatedNodes
 from chaos.report.charts.sla import draw_sla
-from chaos.report.sentences import describe_findings, describe_outcome
+from chaos.report.sentences import describe_findings
 from chaos.simulation.loop import simulate
 from dynamo.client.client import Client
 from dynamo.core.quorums.grace import longest_wait_s
@@ -32,6 +33,7 @@ from dynamo.settings.schema import NodeConfig
 from tests.unit.chaos.checkers.histories import fault
 from tests.unit.chaos.experiments.findings import measured, rule
 from tests.unit.chaos.experiments.recordings import Cut
+from tests.unit.chaos.report.terminal_output import printed
 
 RULES = {SLOPPY.name: MEETS_SLA, WITHOUT_SIBLINGS.name: MEETS_SLA_AFTER_GRACE}
 
@@ -139,7 +141,7 @@ def test_excluded_request_is_measured_and_listed_with_its_reason():
 
 def test_each_miss_is_described_with_its_primaries_and_fault():
     findings = measure_sla([make_trial(Action.GET, [10.25] * 5, took_s=0.4)])
-    text = describe_outcome(rule(findings, MEETS_SLA, HEDGED))
+    text = " ".join(miss.description for miss in rule(findings, MEETS_SLA, HEDGED).breaches)
     assert text.count("took 400 ms, with primaries n1 n2 n3, sent 250 ms after the start") == 5
 
 
@@ -148,14 +150,17 @@ def test_each_miss_is_described_with_its_primaries_and_fault():
     [
         ({}, Verdict.PASS),
         pytest.param({"mode": SLOPPY}, Verdict.FAIL, marks=pytest.mark.violates("sla.MEETS_SLA")),
-        ({"side": "A"}, Verdict.PASS),
+        ({"side": "A"}, Verdict.FAIL),
+        ({"at_s": [5] * 2}, Verdict.FAIL),
+        ({"at_s": [9.5] * 2}, Verdict.FAIL),
+        ({"at_s": [21] * 2}, Verdict.FAIL),
         pytest.param(
             {"took_s": 1.31}, Verdict.FAIL, marks=pytest.mark.violates("sla.MEETS_SLA_AFTER_GRACE")
         ),
         ({"answered": False}, Verdict.FAIL),
     ],
 )
-def test_only_requests_that_could_lose_data_may_wait_for_the_grace_period(change, expected):
+def test_only_cut_off_requests_that_could_lose_data_get_the_grace_period(change, expected):
     options = {"side": "B", "at_s": [10.1] * 2, "took_s": 1.29, **change}
     cut = Cut(mode=options.pop("mode", WITHOUT_SIBLINGS))
     cut.asks(action=Action.GET, **options)
@@ -192,6 +197,29 @@ def test_sla_miss_is_invalid_on_a_busy_machine():
     trial = make_trial(Action.GET, [11, 11], took_s=0.4)
     head = msgspec.structs.replace(trial.head, figures={LATE: 0.2})
     assert verdict_of(msgspec.structs.replace(trial, head=head)) is Verdict.INVALID
+
+
+def test_invalid_result_starts_with_its_cause_and_tabulates_the_first_misses():
+    trial = make_trial(Action.GET, [11] * 7, took_s=0.4)
+    head = msgspec.structs.replace(trial.head, figures={LATE: 0.2})
+    run = RunMetadata(
+        experiment="sla", seed=1, command="", started_at="", versions={}, trials=(HEDGED,)
+    )
+    recording = Recording(run=run, trials=(msgspec.structs.replace(trial, head=head),))
+    judgement = msgspec.structs.replace(
+        judge_run(Sla(), recording), findings=measure_sla(recording.trials)
+    )
+    lines = [" ".join(line.split()) for line in printed(recording, judgement)]
+    assert lines[1].startswith("Inconclusive: the lab itself fell 200 ms behind")
+    assert sum(line.endswith("11.00 s n1 n1 n2 n3 cut 400 ms late") for line in lines) == 5
+    assert "and 2 more in the HTML report" in lines
+    assert "took 400 ms" not in " ".join(lines)
+
+
+@pytest.mark.parametrize(("cores", "rates_hz"), [(1, [20, 10]), (2, [40, 20]), (16, [60, 30])])
+def test_load_is_reduced_on_small_machines(cores, rates_hz):
+    for plan in Sla().plan_trials(["drop"], 1):
+        assert [load.rate_hz for load in plan.fit_to_cores(cores).load] == rates_hz
 
 
 def test_trials_use_default_timing_and_differ_only_in_hedging():

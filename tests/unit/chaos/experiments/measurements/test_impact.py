@@ -34,12 +34,21 @@ def test_requests_are_counted_by_side_and_period():
     operations = tuple(replace(op, side="B" if op == late else "A") for op in history.operations)
     trial = replace(history.trial(), operations=operations)
     assert render([trial], measure_impact(trial))[2:7] == [
-        "strict 2/2 A 0/1 - 0/1 - 1/2",
-        "strict 2/2 B - 0/1 - 1/1 -",
+        "strict 2/2 A 0/1 - 0/1 - *1/2",
+        "strict 2/2 B - 0/1 - *1/1 -",
         "Measured for 1.7 s during the fault and 55.0 s after it. While it began or",
         "ended, another 1/1 requests failed.",
         "Sides: A = n1, n2; B = n3.",
     ]
+
+
+def test_rejected_conditions_are_counted_apart_from_failures():
+    history = HistoryBuilder(mode=CONSISTENT, head=HEAD | {"modes": (CONSISTENT,)})
+    write = history.write("outdated", outcome=FAIL, at=(4, 4.1))
+    trial = replace(history.trial(), operations=(replace(write, status=412),))
+    [row] = measure_impact(trial)
+    assert row.during.failed == Proportion(0, 1)
+    assert "Failures exclude 1 conflicting write rejected with 412." in render([trial], [row])
 
 
 def test_write_is_not_counted_as_kept_if_its_replicas_were_not_read():
