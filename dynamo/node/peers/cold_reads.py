@@ -16,6 +16,7 @@ from dynamo.core.encoding.codec import latest_stored_expiry_ms
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.part import Handler, IncomingCall
 from dynamo.node.peers.large_states import BYTES_PER_S_MIN, LARGE_BYTES
+from dynamo.node.peers.split_puts import SplitPuts, split_by_stored_size
 from dynamo.rpc.messages.base import Precondition, Reply, Request
 from dynamo.rpc.messages.chunks import StoreChunks
 from dynamo.rpc.messages.replicas import (
@@ -89,6 +90,13 @@ def _fetch_and_handle(
     if not large:
         handle(request, incoming)
         return
+    if type(request) is ReplicaPuts:
+        parts = split_by_stored_size(request, fetcher.size_bytes)
+        if len(parts) > 1:
+            handle_part = partial(handle_when_fetched, fetcher, handle=handle, is_own=is_own)
+            resume = partial(_resume, handle=handle_part, is_in_time=True)
+            SplitPuts(parts, incoming, resume).handle_next_part()
+            return
     if type(request) is ReplicaGet and (size_bytes := fetcher.size_bytes(request.key)):
         # A large state gets a longer deadline. For its own request this node extends it here. A
         # peer is only told the size, and extends the deadline when it asks for the parts.

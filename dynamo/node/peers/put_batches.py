@@ -6,7 +6,7 @@ checking, timing and acknowledging each write separately.
 
 import asyncio
 import logging
-from collections.abc import Sized
+from collections.abc import Sequence, Sized
 from typing import Any
 
 from msgspec.structs import astuple
@@ -15,7 +15,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, PeerLost, PeerUnreachable
 from dynamo.node.calls import DONE, Send
 from dynamo.rpc.caller import OnReply
-from dynamo.rpc.failures import to_error
+from dynamo.rpc.failures import to_error, to_failed
 from dynamo.rpc.messages.base import Done, Failed, Reply, Request
 from dynamo.rpc.messages.replicas import (
     KEYS_MAX,
@@ -118,6 +118,20 @@ def make_put_message(
     if stands_in_for:
         return HintPuts(keys, states, stands_in_for, epoch, stamps)
     return ReplicaPuts(keys, states, epoch, stamps)
+
+
+def join_batch_replies(outcomes: Sequence[Done | DynamoError]) -> Done | PutsFailed:
+    """Combine one reply per write into the reply to a batch."""
+    failed = {
+        at: to_failed(outcome)
+        for at, outcome in enumerate(outcomes)
+        if isinstance(outcome, DynamoError)
+    }
+    if not failed:
+        return DONE
+    codes = [failure.code for failure in failed.values()]
+    texts = [failure.text for failure in failed.values()]
+    return PutsFailed(list(failed), codes, texts, [failure.definite for failure in failed.values()])
 
 
 def split_batch_reply(reply: Reply | DynamoError, count: int) -> list[Done | DynamoError]:

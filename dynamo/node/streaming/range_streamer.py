@@ -155,6 +155,7 @@ class RangeStreamer(Part):
         own: list[tuple[bytes, bytes]] = []
 
         def states_in(page: RangePage) -> list[tuple[bytes, bytes]]:
+            self._truncate_at_second_large_object(page, partition)
             own[:] = self._own_states(page)
             return own
 
@@ -185,6 +186,14 @@ class RangeStreamer(Part):
         return len(states), StorageKeyRange(
             rest, key_range.stop
         ) if rest > key_range.start else None
+
+    def _truncate_at_second_large_object(self, page: RangePage, partition: int) -> None:
+        """A merge reads the local copies, so leave further large ones to the next page."""
+        large = self._objects.large.among(page.keys)
+        if len(large) > 1:
+            end = sorted(map(page.keys.index, large))[1]
+            page.rest = storage_key_of(partition_prefix(partition), page.keys[end])
+            del page.keys[end:], page.states[end:]
 
     def _own_states(self, page: RangePage) -> list[tuple[bytes, bytes]]:
         if len(page.keys) != len(page.states):

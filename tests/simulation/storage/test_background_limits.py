@@ -9,11 +9,19 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.ids import encode_key
-from dynamo.errors import PeerLost
+from dynamo.errors import PeerLost, StaleEpoch
 from dynamo.node.anti_entropy import anti_entropy
-from dynamo.node.calls import await_commit
+from dynamo.node.calls import DONE, await_commit
+from dynamo.node.part import IncomingCall
+from dynamo.node.peers import split_puts
+from dynamo.node.peers.cold_reads import handle_when_fetched
+from dynamo.node.peers.put_batches import split_batch_reply
 from dynamo.node.repair.scrubber import Scrubber
+from dynamo.node.replica.batches import BatchRequestHandler
+from dynamo.node.streaming.range_streamer import RangeStreamer
 from dynamo.node.streaming.state_puller import StatePuller
+from dynamo.rpc.messages.base import ANY_EPOCH
+from dynamo.rpc.messages.replicas import ReplicaPuts
 from dynamo.storage import pages
 from dynamo.storage.engine import DeleteRow
 from dynamo.storage.large_objects import LARGE_BYTES_MIN
@@ -257,3 +265,81 @@ def test_regions_replicate_large_values_without_reading_them_on_the_event_loop(o
         assert not globe.worlds["eu"].stalls.broken_rules(include_large_reads=True)
 
     on_globe(story, replace(options_of(), read_s=options.read_s))
+
+
+def test_streamed_range_is_merged_into_one_large_object_at_a_time():
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(2)
+        await store(world, "n1", LARGE)
+        await store(world, "n2", SMALL)
+        reads = LargeReads(world.machines["n1"].engine)
+        streamer = part_of(world, "n1", RangeStreamer)
+        copied = 0
+        for partition in range(WARM.partitions):
+            rest = range_with_prefix(partition_prefix(partition))
+            while rest:
+                count, rest = await world.call(
+                    "n1", lambda _, at=rest: streamer.fetch_page("n2", at)
+                )
+                copied += count
+        assert (copied, reads.most) == (len(KEYS), 1)
+        assert merged_keys(world) == KEYS
+
+    in_world(1, WARM, scenario)
+
+
+def merged_keys(world):
+    return [key for key in KEYS if world.node("n1").stores.objects.get(key) != LARGE]
+
+
+@warm_and_cold
+@pytest.mark.parametrize("is_late", [False, True])
+@pytest.mark.parametrize("seed", range(8))
+def test_batch_changes_large_objects_in_steps_and_reports_each_outcome(
+    monkeypatch, options, is_late, seed
+):
+    monkeypatch.setattr(split_puts, "PAGE_BYTES_MAX", 3 * LARGE_BYTES)
+
+    async def scenario(world):
+        await world.start_all()
+        await asyncio.sleep(2)
+        await store(world, "n1", LARGE)
+        reads = LargeReads(world.machines["n1"].engine)
+        timeout_s = world.rng("deadline").uniform(0.005, 0.015) if is_late else 2
+
+        async def send(node):
+            loop = asyncio.get_running_loop()
+            reply = loop.create_future()
+            handle_when_fetched(
+                node.stores.objects.fetcher,
+                ReplicaPuts(KEYS, [SMALL] * len(KEYS), ANY_EPOCH),
+                IncomingCall("n2", loop.time() + timeout_s, reply.set_result, loop.time()),
+                part_of(world, "n1", BatchRequestHandler).handlers()[ReplicaPuts],
+            )
+            return split_batch_reply(await reply, len(KEYS))
+
+        outcomes = await world.call("n1", send)
+        assert reads.most <= 2
+        stored = [key for key, outcome in zip(KEYS, outcomes, strict=True) if outcome == DONE]
+        assert (stored != KEYS) == is_late
+        assert merged_keys(world) == stored
+        await asyncio.sleep(1)
+        assert merged_keys(world) == stored
+
+    in_world(seed, options, scenario)
+
+
+@pytest.mark.parametrize("stored_count", [0, 1])
+async def test_placement_error_rejects_a_whole_batch_only_if_nothing_was_stored(stored_count):
+    def handle(part, incoming):
+        incoming.respond(DONE if part.keys[0] in KEYS[:stored_count] else StaleEpoch("stale"))
+
+    batch = ReplicaPuts(KEYS[:2], [SMALL, SMALL], 1)
+    parts = split_puts.split_by_stored_size(batch, lambda _key: pages.PAGE_BYTES_MAX)
+    replied = asyncio.get_running_loop().create_future()
+    incoming = IncomingCall("n2", 1.0, replied.set_result, 0.0)
+    split_puts.SplitPuts(parts, incoming, handle).handle_next_part()
+    reply = await replied
+    assert isinstance(reply, StaleEpoch) == (stored_count == 0)
+    assert split_batch_reply(reply, 2).count(DONE) == stored_count

@@ -5,7 +5,8 @@ from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
 from dynamo.errors import ChunksMissing, OutcomeUnknown, Overloaded
-from dynamo.node.extensions.chunks.chunked_puts import ChunkSupplyingSender, _as_one_reply
+from dynamo.node.extensions.chunks.chunked_puts import ChunkSupplyingSender
+from dynamo.node.peers.put_batches import join_batch_replies
 from dynamo.rpc.messages.replicas import ReplicaPuts
 from tests.unit.node.replicas import N1, N2, Replicas
 from tests.unit.storage.samples import Opened
@@ -22,7 +23,7 @@ async def test_rejected_resend_keeps_outcome_of_first_attempt():
     )
     batch = ReplicaPuts([b"large", b"small"], [b"", b""], 1)
     puts.send(N2, batch, 60, lambda _, reply: replies.put_nowait(reply))
-    replicas.answer(N2, _as_one_reply([ChunksMissing(), OutcomeUnknown("the disk failed")]))
+    replicas.answer(N2, join_batch_replies([ChunksMissing(), OutcomeUnknown("the disk failed")]))
     await replicas.until([N2])
     replicas.answer(N2, Overloaded("busy"))
     assert (await replies.get()).definite == [True, False]

@@ -19,12 +19,11 @@ from typing import Any, Final
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, DynamoError, NoDiskSpace, Overloaded
-from dynamo.node.calls import DONE, Send, call_all
+from dynamo.node.calls import Send, call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
-from dynamo.node.peers.put_batches import split_batch_reply
+from dynamo.node.peers.put_batches import join_batch_replies, split_batch_reply
 from dynamo.rpc.caller import OnReply
-from dynamo.rpc.failures import to_failed
 from dynamo.rpc.messages.base import ANY_EPOCH, Done, Reply, Request
 from dynamo.rpc.messages.chunks import OfferChunks, TransferKind
 from dynamo.rpc.messages.replicas import PutsFailed, ReplicaPut, ReplicaPuts
@@ -129,7 +128,7 @@ class ChunkSupplyingSender:
                 )
         finally:
             self._waiting -= 1
-        on_reply(node, outcomes[0] if type(request) is ReplicaPut else _as_one_reply(outcomes))
+        on_reply(node, outcomes[0] if type(request) is ReplicaPut else join_batch_replies(outcomes))
 
     async def _supply(
         self,
@@ -186,19 +185,6 @@ def _combined_outcome(first: Done | DynamoError, second: Done | DynamoError) -> 
     """The outcome of a write that was sent twice."""
     is_undone = isinstance(first, DynamoError) and first.definite
     return second if is_undone or isinstance(second, Done) else first
-
-
-def _as_one_reply(outcomes: _Outcomes) -> Done | PutsFailed:
-    failed = {
-        at: to_failed(outcome)
-        for at, outcome in enumerate(outcomes)
-        if isinstance(outcome, DynamoError)
-    }
-    if not failed:
-        return DONE
-    codes = [failure.code for failure in failed.values()]
-    texts = [failure.text for failure in failed.values()]
-    return PutsFailed(list(failed), codes, texts, [failure.definite for failure in failed.values()])
 
 
 def _ignore(_node: NodeId, _reply: object) -> None:
