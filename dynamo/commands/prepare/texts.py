@@ -7,6 +7,7 @@ from dataclasses import fields
 from pathlib import Path
 from typing import Final
 
+from dynamo.commands.prepare.haproxy import render_haproxy_config
 from dynamo.commands.prepare.site import PORTS, PreparedCluster
 from dynamo.commands.samples import read_sample
 from dynamo.core.ids import Address
@@ -119,7 +120,7 @@ def render_shared_files(site: PreparedCluster, directory: Path) -> dict[str, str
             f"export {key}={shlex.quote(value)}\n" for key, value in variables.items()
         ),
         f"logins/{INSTALL}": read_sample("install/logins.sh").replace("10.0.0.1", first),
-        "haproxy/haproxy.cfg": _haproxy_config(site),
+        "haproxy/haproxy.cfg": _with_cluster_title(render_haproxy_config(site), site),
         f"haproxy/{INSTALL}": read_sample("install/haproxy.sh"),
         "prometheus/prometheus.yml": _prometheus_config(site),
         "prometheus/dynamo-nodes.yml": f"- targets: {toml_value(addresses)}\n",
@@ -147,31 +148,6 @@ def render_shared_files(site: PreparedCluster, directory: Path) -> dict[str, str
 
 def _address(site: PreparedCluster, node: str, port: str) -> Address:
     return Address(site.nodes[node].host, site.fixed[port])
-
-
-def _haproxy_config(site: PreparedCluster) -> str:
-    """The HAProxy sample, with each server line for n1 repeated for every node."""
-    ports = {str(default): site.fixed[port] for port, default in PORTS.items()}
-    has_ipv6 = any(":" in host for host in site.balancers)
-    sample = "haproxy-by-key.cfg" if site.route_by_key else "haproxy.cfg"
-    text = _with_cluster_title(read_sample(sample), site)
-    text = re.sub(r"(?<=[: ])(8098|6379)\b", lambda port: str(ports[port[0]]), text)
-    text = re.sub(r"bind :(\d+)", r"bind :::\1 v4v6" if has_ipv6 else r"\g<0>", text)
-    text = re.sub(r" +server n[23].*\n", "", text)
-
-    def for_all(line: re.Match[str]) -> str:
-        start, port, end = line.groups()
-        lines = []
-        for process in site.members:
-            options = end.replace("n1", process.node_id)
-            if process.number > 1:  # `default-server` has the first process's health check port
-                check_port = process.address(site.fixed["http_port"]).port
-                options = options.replace(" check", f" check port {check_port}", 1)
-            server = start.replace("n1", process.node_id)
-            lines.append(f"{server}{process.address(int(port))}{options}")
-        return "".join(lines)
-
-    return re.sub(r"( +server n1\S* )10\.0\.0\.1:(\d+)(.*\n)", for_all, text)
 
 
 def _prometheus_config(site: PreparedCluster) -> str:
