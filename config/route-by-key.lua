@@ -1,5 +1,5 @@
--- Finds the primaries of a request's key for haproxy-by-key.cfg. Any node can serve any key, so a
--- missing or outdated result only costs a forwarded request.
+-- Finds the responsive primaries of a request's key for haproxy-by-key.cfg. Any node can serve any
+-- key, so a missing or outdated placement only costs a forwarded request.
 --
 -- Each HAProxy thread runs its own copy of this script, so requests never wait for a lock.
 
@@ -189,8 +189,113 @@ local function follow_placement()
   end
 end
 
-core.register_converters("primaries", find_primaries)
+-- Unresponsive nodes
+--
+-- Marking a server as down aborts its requests, so it must not happen during a brief stall. Until
+-- then, the server is only a suspect: it keeps its requests, but gets no new ones.
+
+local PROBE_BACKEND = "responsive"
+local POLL_MS = 100
+-- After a reload, HAProxy reports a probe as down on its first failure, so count the time too.
+local SILENT_POLLS_MAX = 15
+
+local suspects = nil -- a set of server names, or nil if there are none
+local substitutes = {} -- the names of the healthy servers, while there are suspects
+local substitute_index = 0
+
+local function choose_servers(path)
+  local names = find_primaries(path)
+  if not suspects then
+    return names
+  end
+  local chosen = {}
+  for name in string.gmatch(names, "[^,]+") do
+    if not suspects[name] then
+      chosen[#chosen + 1] = name
+    end
+  end
+  -- HAProxy's own round robin would include the suspects.
+  substitute_index = substitute_index % #substitutes + 1
+  chosen[#chosen + 1] = substitutes[substitute_index]
+  return table.concat(chosen, ",")
+end
+
+local function is_up(server)
+  return find(server:get_stats().status, "^UP") ~= nil
+end
+
+-- The nodes that have both a server and a probe. A configuration does not need any probes.
+local function list_probed_nodes()
+  local nodes = {}
+  local backend = core.backends[PROBE_BACKEND]
+  for name, probe in pairs(backend and backend.servers or {}) do
+    local server = core.backends[BACKEND].servers[name]
+    if server then
+      nodes[#nodes + 1] = { name = name, server = server, probe = probe, silent_polls = 0 }
+    end
+  end
+  return nodes
+end
+
+-- The nodes that are in service although their last probe timed out. A refused connection does not
+-- count, because a node that is shutting down still completes its requests.
+local function poll_silent_nodes(nodes)
+  local silent = {}
+  for _, node in ipairs(nodes) do
+    local last_result = node.probe:get_stats().check_status or ""
+    if find(last_result, "TOUT", 1, true) and is_up(node.server) then
+      node.silent_polls = node.silent_polls + 1
+      silent[#silent + 1] = node
+    else
+      node.silent_polls = 0
+    end
+  end
+  return silent
+end
+
+local function list_healthy_names(nodes)
+  local names = {}
+  for _, node in ipairs(nodes) do
+    if node.silent_polls == 0 and is_up(node.server) then
+      names[#names + 1] = node.name
+    end
+  end
+  return names
+end
+
+local function update_suspects(nodes)
+  local silent = poll_silent_nodes(nodes)
+  if #silent == 0 then
+    suspects = nil
+    return
+  end
+  local healthy = list_healthy_names(nodes)
+  if #healthy < #silent then -- the cluster is overloaded, and the rest could not take over
+    suspects = nil
+    return
+  end
+  local names = {}
+  for _, node in ipairs(silent) do
+    names[node.name] = true
+    if node.silent_polls > SILENT_POLLS_MAX and not is_up(node.probe) then
+      node.server:check_force_down()
+    end
+  end
+  substitutes = healthy
+  suspects = names
+end
+
+local function follow_probes()
+  local nodes = list_probed_nodes()
+  while #nodes > 0 do
+    update_suspects(nodes)
+    core.msleep(POLL_MS)
+  end
+end
+
+core.register_converters("primaries", choose_servers)
 core.register_fetches("placement_login", function()
   return LOGIN
 end)
 core.register_task(follow_placement)
+core.register_task(follow_probes)

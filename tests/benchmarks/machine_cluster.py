@@ -12,7 +12,7 @@ from dynamo.local.node_process import COMMAND
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 from dynamo.settings.toml_files import Settings
 from tests.benchmarks.http_store import dynamo_cluster
-from tests.support.http_proxies import proxy_process
+from tests.support.http_proxies import proxy_process, with_shipped_timeouts
 from tests.support.processes import free_base_port
 
 MACHINES = 3
@@ -48,7 +48,8 @@ def load_balancer(name, store, nodes):
     urls = {f"n{node + 1}": f"http://127.0.0.1:{store.ports[node]}" for node in nodes}
     stack = AsyncExitStack()
     with tempfile.TemporaryDirectory() as home, asyncio.Runner() as runner:
-        balancer = runner.run(stack.enter_async_context(proxy_process(name, Path(home), urls)))
+        process = proxy_process(name, Path(home), urls, with_shipped_timeouts)
+        balancer = runner.run(stack.enter_async_context(process))
         try:
             os.setpriority(os.PRIO_PROCESS, balancer.pid, -10)
             yield balancer

@@ -17,6 +17,9 @@ from tests.support.processes import START_S_MAX, eventually, free_base_port
 
 MANUAL = Path(__file__).parents[2] / "docs/operate/deployment.md"
 
+_PATIENT_CHECKS = "    timeout check 30s\n"
+"""A busy machine must not fail the health checks."""
+
 _NGINX_DEFAULTS = """
 upstream dynamo {
     server 10.0.0.1:8098 fail_timeout=1s;
@@ -41,11 +44,15 @@ def _nginx(text, home, port):
 
 def _local_haproxy(sample, port, connections_max):
     text = re.sub(r" +(user|group) haproxy| port 8098", "", read_sample(sample))
-    text = re.sub(r"(?m)^(frontend|backend) redis\n.*?\n\n", "", text, flags=re.DOTALL)
+    text = re.sub(r"(?m)^(frontend redis-in|backend redis)\n.*?\n\n", "", text, flags=re.DOTALL)
     text = text.replace("bind :8098", f"bind 127.0.0.1:{port}")
     text = text.replace("global\n", f"global\n    maxconn {connections_max}\n    nbthread 1\n")
-    # A busy machine must not fail the health checks.
-    return text.replace("defaults\n", "defaults\n    timeout check 30s\n")
+    return text.replace("defaults\n", f"defaults\n{_PATIENT_CHECKS}")
+
+
+def with_shipped_timeouts(text):
+    """Restore the sample's health check timeouts, for tests of failure detection."""
+    return text.replace(_PATIENT_CHECKS, "")
 
 
 def _haproxy(_home, port, *, is_http):
@@ -53,7 +60,7 @@ def _haproxy(_home, port, *, is_http):
     if is_http:
         tuning = "\n    ".join(re.findall(r"`(tune\.\S+ \d+)`", MANUAL.read_text()))
         text = text.replace("global\n", f"global\n    {tuning}\n")
-        text = re.sub(r"(?m)^(frontend|backend) http\n", r"\g<0>    mode http\n", text)
+        text = re.sub(r"(?m)^(frontend http-in|backend http)\n", r"\g<0>    mode http\n", text)
     return text, ("haproxy", "-db", "-f")
 
 
@@ -113,11 +120,11 @@ async def running_proxy(name, home, node_urls):
 
 
 @asynccontextmanager
-async def proxy_process(name, home, node_urls):
-    """Like `running_proxy`, but yield a `ProxyProcess`."""
+async def proxy_process(name, home, node_urls, edit=str):
+    """Like `running_proxy`, but yield a `ProxyProcess`. `edit` can change the configuration."""
     port = free_base_port(1)
     text, (program, *options) = PROXIES[name](home, port)
-    (config := home / f"{name}.conf").write_text(with_servers(text, node_urls))
+    (config := home / f"{name}.conf").write_text(edit(with_servers(text, node_urls)))
     path = shutil.which(program, path=f"{os.environ['PATH']}:/usr/sbin")
     assert path, f"{program} is not installed: apt-get install {program}"
     process = await asyncio.create_subprocess_exec(path, *options, config, stdin=subprocess.DEVNULL)
