@@ -7,7 +7,7 @@ three nodes, multiplied by the cores of the two remaining machines, and by the s
 a machine has several. Each load is a percentage of that prediction.
 
 One machine is frozen under the load, which takes longer to detect than a crash. HAProxy routes by
-key, but only to the other two, so the results exclude requests whose coordinator freezes.
+key to all three, so the results include the requests that it sends to the frozen machine.
 
 Requires HAProxy, root on Linux, and an otherwise idle machine.
 """
@@ -55,9 +55,8 @@ def signal_first_machine(store, number):
 
 
 def offer_during_failure(store, rate, requests, duration_s):
-    survivors = [node for node in store.nodes if node % MACHINES != 0]
     with (
-        load_balancer("haproxy-by-key", store, survivors) as balancer,
+        load_balancer("haproxy-by-key", store, store.nodes) as balancer,
         Clients(HttpStore([balancer.port]), CLIENTS, [0]) as clients,
     ):
         run = partial(clients.run, requests, rate=rate)
