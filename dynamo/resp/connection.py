@@ -14,6 +14,7 @@ from typing import Final, Protocol, cast
 from dynamo.api.api import Api
 from dynamo.api.freezes import DELIVERY_S
 from dynamo.api.logins import origin_of
+from dynamo.api.memory.buffers import READ_PROGRESS_BYTES_MIN
 from dynamo.core.ids import Address
 from dynamo.resp.commands import subscriptions
 from dynamo.resp.commands.command import (
@@ -325,6 +326,8 @@ class RedisConnection(asyncio.Protocol):
         if self in self._freezes.stale:
             await self._recover_from_freeze(session)
         for start in range(0, len(replies), _PIECE_BYTES):
+            if start and start % READ_PROGRESS_BYTES_MIN == 0:
+                self._set_timer(None)
             self._send(replies[start : start + _PIECE_BYTES])
             if self._is_blocked and session.awaits_login:
                 self.abort()

@@ -25,6 +25,9 @@ from msgspec import Struct
 from dynamo.api.memory.work_queue import add_to_count
 from dynamo.errors import Overloaded
 
+READ_PROGRESS_BYTES_MIN: Final = 2**20
+"""Reading this much of a response renews the time that a client has for the rest."""
+
 TICK_S: Final = 0.1
 STALLED_TICKS: Final = 30
 STALLED_READER_TICKS: Final = 50

@@ -6,13 +6,14 @@ from collections.abc import Callable
 from contextlib import aclosing
 from typing import Final
 
+from dynamo.api.memory.buffers import READ_PROGRESS_BYTES_MIN
 from dynamo.core.support.error_codes import ERROR_HEADER, ErrorCode
 from dynamo.http.reply import STATUS_LINES, HttpReply, StreamedReply
 
 log = logging.getLogger(__name__)
 
 SEND_S_MAX = 60.0
-"""How long a client may take to read an answer, or a piece of a streamed one."""
+"""How long a client may take to read an answer, or the next `READ_PROGRESS_BYTES_MIN` of it."""
 
 _COPIED_BYTES_MAX: Final = 64 * 1024  # up to this size, copying is cheaper than a second write
 
@@ -62,16 +63,21 @@ class ReplySender:
             self.resumed = None
 
     async def drain(self, timeout_s: float | None = None) -> None:
-        """Wait until the client has caught up, and disconnect it if that takes too long."""
-        if self.resumed is None:
-            return
-        try:
-            async with asyncio.timeout(SEND_S_MAX if timeout_s is None else timeout_s):
-                await self.resumed.wait()
-        except TimeoutError:
-            peer = self._transport.get_extra_info("peername")
-            log.info("client is reading the response too slowly", extra={"peer": peer and peer[0]})
-            self._transport.abort()
+        """Wait until the client has caught up. Disconnect it if it makes too little progress."""
+        while (resumed := self.resumed) is not None:
+            unsent_bytes = self.unsent_bytes
+            try:
+                async with asyncio.timeout(SEND_S_MAX if timeout_s is None else timeout_s):
+                    await resumed.wait()
+            except TimeoutError:
+                if unsent_bytes - self.unsent_bytes < READ_PROGRESS_BYTES_MIN:
+                    self._disconnect_slow_reader()
+                    return
+
+    def _disconnect_slow_reader(self) -> None:
+        peer = self._transport.get_extra_info("peername")
+        log.info("client is reading the response too slowly", extra={"peer": peer and peer[0]})
+        self._transport.abort()
 
     def send_continue(self) -> None:
         """Send `100 Continue`, so that the client sends its body."""
@@ -93,8 +99,9 @@ class ReplySender:
         head, body = encode_reply(method, reply, lines)
         self._transport.set_write_buffer_limits(high=TLS_PIECE_BYTES)
         self._write(head)
-        deadline_s = asyncio.get_running_loop().time() + SEND_S_MAX
         for start in range(0, len(body), TLS_PIECE_BYTES):
+            if start % READ_PROGRESS_BYTES_MIN == 0:
+                deadline_s = asyncio.get_running_loop().time() + SEND_S_MAX
             self._write(body[start : start + TLS_PIECE_BYTES])
             self._unwritten_bytes = max(len(body) - start - TLS_PIECE_BYTES, 0)
             await self.drain(deadline_s - asyncio.get_running_loop().time())

@@ -186,3 +186,20 @@ async def test_abandoned_transaction_does_not_block_stop(monkeypatch):
         await at.client.ask("MULTI")
         await asyncio.wait_for(at.clients.drain(), 5)
         assert await at.client.read() == CLOSED
+
+
+async def test_reading_part_of_a_large_reply_renews_the_timeout(monkeypatch):
+    timers = set()
+
+    def write_slowly(self, data):
+        timers.add(self._timer)
+        self.write(data)
+        self.pause_writing()
+        asyncio.get_running_loop().call_soon(self.resume_writing)
+
+    value = bytes(7 * MIB // 2)
+    async with front_end() as at:
+        await at.client.ask("SET", "k", value)
+        monkeypatch.setattr(connection.RedisConnection, "_send", write_slowly)
+        assert await at.client.ask("GET", "k") == value
+    assert len(timers - {None}) == 4
