@@ -60,6 +60,7 @@ class ReadinessCheck:
         self._redis_addresses.is_ready = lambda: not admin.why_not_ready() and self._serves_redis()
         self._databases = databases
         self._admin = admin
+        self._failed_checks: set[FrontEnd | None] = set()
         self._reports = node.reports.report_requests
         self._reports.offers["readiness"] = lambda _: [
             front_end for front_end in FrontEnd if not self.why_not_ready(front_end)
@@ -75,14 +76,22 @@ class ReadinessCheck:
         an expired certificate is then never ready, even if no other node is: a rolling restart must
         wait for a refill.
         """
-        if not (reason := self.why_not_ready(front_end)):
-            return
-        if (
+        reason = self.why_not_ready(front_end)
+        if reason and (
             front_end is None
             or self._why_not_served(front_end)
             or front_end in await self._served_by_peers.get()
         ):
+            self._failed_checks.add(front_end)
             raise NotReady(reason)
+        self._failed_checks.discard(front_end)
+
+    def is_failing_check(self, front_end: FrontEnd) -> bool:
+        """Whether the last check failed, and the node is still not ready.
+
+        Without a load balancer there are no checks, and clients gain nothing by reconnecting.
+        """
+        return front_end in self._failed_checks and bool(self.why_not_ready(front_end))
 
     def why_not_ready(self, front_end: FrontEnd | None = None) -> str:
         """Why clients should prefer other nodes, or "" if they need not.

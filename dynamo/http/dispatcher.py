@@ -11,6 +11,7 @@ from functools import partial
 
 from dynamo.api.api import Api
 from dynamo.api.memory.budget import LARGE_BYTES
+from dynamo.api.readiness import FrontEnd
 from dynamo.core.support.deadline_headers import CLOCK_HEADER
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
@@ -162,6 +163,7 @@ class Dispatcher:
 
     def _failure_reply(self, request: HttpRequest, error: Exception) -> HttpReply:
         if isinstance(error, QuorumError):
+            request.has_missed_quorum = True
             self._router.explain(request, error)
         if isinstance(error, AttemptRejected):
             definite = is_rejection_definite(self._api, request)
@@ -227,6 +229,10 @@ class Dispatcher:
             )
             self._failures += 1
         return reply
+
+    def is_failing_health_check(self) -> bool:
+        """Whether load balancers have been told to send HTTP clients elsewhere."""
+        return self._api.readiness.is_failing_check(FrontEnd.HTTP)
 
     @property
     def epoch(self) -> int:

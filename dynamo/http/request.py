@@ -55,6 +55,7 @@ class HttpRequest(msgspec.Struct):
         on_body: must be awaited between reading the body and acting on it, with the body's size and
             the time at which the request times out. It waits for admission control.
         waited_s: how much of its timeout was spent waiting for admission control.
+        has_missed_quorum: it has failed with a quorum error, at least for one key.
     """
 
     method: str
@@ -74,3 +75,4 @@ class HttpRequest(msgspec.Struct):
     resolved: tuple[Any, str] = (None, "")
     on_body: Callable[["HttpRequest", int, float], Awaitable[None]] | None = None
     waited_s: float = 0.0
+    has_missed_quorum: bool = False

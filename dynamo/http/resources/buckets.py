@@ -220,7 +220,7 @@ class BucketHandlers:
         prefix = given["prefix"].encode("utf-8", "surrogateescape") if "prefix" in given else None
         pages = self._buckets.list_keys(bucket, timeout_s, options, prefix, unsure := set[int]())
         if keys_mode == "true":
-            return await self._buffered_reply("keys", pages, unsure, first)
+            return await self._buffered_reply(request, "keys", pages, unsure, first)
         return StreamedReply(
             JSON + VARY,
             _stream_pages("keys", pages, unsure, first, old=target.style is PathStyle.OLD),
@@ -244,11 +244,12 @@ class BucketHandlers:
             return json_reply({"buckets": []})
         pages = self._buckets.list_buckets(target.bucket_type, timeout_s, unsure := set[int]())
         if buckets_mode == "true":
-            return await self._buffered_reply("buckets", pages, unsure, {})
+            return await self._buffered_reply(request, "buckets", pages, unsure, {})
         return StreamedReply(JSON + VARY, _stream_pages("buckets", pages, unsure, {}, old=False))
 
     async def _buffered_reply(
         self,
+        request: HttpRequest,
         name: str,
         pages: AsyncIterator[list[bytes]],
         unsure: set[int],
@@ -259,6 +260,7 @@ class BucketHandlers:
                 list(map(name_as_text, page)) async for page in pages
             )
         except DynamoError as error:
+            request.has_missed_quorum = isinstance(error, QuorumError)
             return self._failed_listing_reply(error)
         head = json_bytes({**first, **_stand_in_fields(unsure), name: []}).removesuffix(b"]}")
         reply = HttpReply(200, JSON + VARY, b"%b%b]}" % (head, listed))

@@ -188,6 +188,7 @@ class BulkHandlers:
             await share.spend(_FAILURE_STEPS)
             weaker = None
             if isinstance(failure, QuorumError):
+                request.has_missed_quorum = True
                 key = Key(*bucket, KeyItem(key=result.key, key_base64=result.key_base64).name())
                 access = _ACCESS[kind.method]
                 weaker = self._api.cluster.weaker_quorums(failure, key, parameters.options, access)

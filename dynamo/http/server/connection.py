@@ -411,7 +411,11 @@ class HttpConnection(asyncio.Protocol):
             closes = closes or reader.error is not None or body.expects_continue
         if body.expects_continue:
             self._sender.send_continue()
-        if self._clients.is_draining and not reader.requests and not reader.unparsed:
+        # A load balancer's old process keeps its connections after a reload, without health checks.
+        is_sent_away = self._clients.is_draining or (
+            request.has_missed_quorum and self._dispatcher.is_failing_health_check()
+        )
+        if is_sent_away and not reader.requests and not reader.unparsed:
             closes = True
         if closes or not request.keeps_alive:
             self._is_ending = True
