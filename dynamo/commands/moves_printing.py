@@ -41,9 +41,9 @@ def print_move_status(status: MoveStatus) -> None:
         notes.append(
             ("waiting", "for all nodes to confirm that earlier writes span enough machines")
         )
-    if any(wait.reason == "does not answer" for wait in status.waits):
-        dead = suggested_command_line("cluster", "change", "--dead", "NODE")
-        notes.append(("", f"if a node will never return: {dead}"))
+    if silent := ",".join(wait.node for wait in status.waits if wait.reason == "does not answer"):
+        dead = suggested_command_line("cluster", "change", "--dead", silent)
+        notes.append(("", f"if {silent} will never return: {dead}"))
     needed = status.majority.needed
     reached = status.majority.reached
     if reached < needed:

@@ -33,7 +33,7 @@ def missing_replica_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Ite
                 _safety_text(seen),
                 message,
                 "Yes.",
-                _unreachable_advice(seen),
+                _with_rebalance_advice(_unreachable_advice(seen), seen),
             ).about(condition, seen.away)
         return
     n = min(short, key=lambda n: (min(seen.live[n]), n != usual, n))
@@ -99,6 +99,18 @@ def shared_machine_findings(seen: HealthSummary) -> Iterator[Finding]:
         ).about(Condition.ONE_MACHINE_LEFT)
 
 
+def _with_rebalance_advice(to_do: str, seen: HealthSummary) -> str:
+    """Add the command that unblocks a rebalance, which is reported under the nodes' failure."""
+    moving = seen.situation.moving
+    awaited = sorted(node for node in seen.away if node in moving.waits)
+    if not awaited or moving.lacks_majority:
+        return to_do
+    return (
+        f"{to_do} If {list_nodes(awaited)} will never return, unblock the rebalance with"
+        f" `dynamo cluster change --dead {','.join(awaited)}`."
+    )
+
+
 def _cause(seen: HealthSummary, n: int) -> tuple[str, str]:
     """Why replicas are missing, and what to do about it."""
     situation = seen.situation
@@ -107,6 +119,7 @@ def _cause(seen: HealthSummary, n: int) -> tuple[str, str]:
     )
     if seen.away:
         to_do = f"{_unreachable_advice(seen)} Missed writes are repaired automatically."
+        to_do = _with_rebalance_advice(to_do, seen)
         if 2 * len(seen.away) >= len(situation.nodes) and _on_silent_machines(seen):
             to_do = f"Check the network first: {situation.me} may be isolated. {to_do}"
         return (f"{_away_text(seen)}, and {refills}" if refills else _away_text(seen)), to_do

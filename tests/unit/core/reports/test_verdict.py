@@ -89,6 +89,14 @@ def test_urgency_is_consistent_with_severity_and_advice(now):
         assert (finding.tone, finding.presses) not in {("bad", False), ("ok", True)}
 
 
+@pytest.mark.parametrize("has_majority", [True, False])
+def test_majority_is_told_how_to_unblock_a_rebalance_that_waits_for_a_dead_node(has_majority):
+    waits = {"n2": "is full", "n3": "does not answer"}
+    moving = MoveSummary(partitions=9, waits=waits, lacks_majority=not has_majority)
+    verdict = judge_health(situation(down=["n3"], moving=moving))
+    assert ("`dynamo cluster change --dead n3`" in verdict.to_do) == has_majority
+
+
 def test_all_findings_are_listed_worst_first():
     verdict = judge_health(situation(down=["n3"], n2={"room_bytes": 0}))
     assert [finding.sentence[:2] for finding in (verdict, *verdict.also)] == ["n2", "n3"]
