@@ -7,6 +7,7 @@ import pytest
 
 from tests.deployment.guide import FRONTS, booted, run_section
 from tests.deployment.hosts import until
+from tests.support.printed_steps import follow_steps
 
 pytestmark = [pytest.mark.thorough, pytest.mark.linux, pytest.mark.timeout(1800)]
 
@@ -70,8 +71,6 @@ def test_documented_operating_procedures_work(machines):
     # This region was prepared with one node per machine.
     second_front("dynamo put carts bob tea")
     printed = second_front("dynamo prepare shop-us --processes 2")
-    for step in printed.partition("Next steps (run as root):\n")[2].splitlines():
-        second_front(f"{step} || exit")
-    second_front("dynamo cluster status --wait-s 600")
+    follow_steps(printed, lambda step: second_front(f"{step} || exit"))
     until(lambda: "6 nodes on 3 machines, 6 answer" in second_front("dynamo status --check"))
     assert second_front("dynamo get carts bob").strip() == "tea"

@@ -1,7 +1,6 @@
 """`dynamo prepare`: its options, its prompt for the partition count, and the advice it prints."""
 
 import os
-import shlex
 import sys
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
@@ -9,6 +8,7 @@ from typing import Final, TypeVar
 
 import click
 
+from dynamo.commands.prepare.advice import deployment_warnings
 from dynamo.commands.prepare.directory import (
     WrittenFiles,
     create_cluster_directory,
@@ -16,6 +16,7 @@ from dynamo.commands.prepare.directory import (
     update_cluster_directory,
 )
 from dynamo.commands.prepare.site import (
+    ALTERNATIVE_RPC_PORT,
     PORTS,
     PROCESSES_MAX,
     PrepareArguments,
@@ -25,15 +26,11 @@ from dynamo.commands.prepare.site import (
     parse_machine,
     update_deployment,
 )
+from dynamo.commands.prepare.steps import ChangeSteps, new_cluster_steps
 from dynamo.commands.prepare.texts import (
-    ADMIN_FILE,
-    BALANCER_LOGIN_FILE,
-    BALANCER_USER,
-    INSTALL,
     USERS,
 )
 from dynamo.core.cluster.ring import PARTITIONS_MAX
-from dynamo.core.ids import Address
 from dynamo.errors import ConfigError
 from dynamo.settings.schema import PARTITIONS_MIN, ClusterConfig
 
@@ -48,7 +45,6 @@ _PARTITIONS_ADVICE: Final = (
     " Choose a power of two close to 50 per expected node: 256 for up to 10 nodes, or 1024 for 20."
 )
 _PARTITIONS_PER_NODE: Final = 50
-_PARTITIONS_PER_NODE_MIN: Final = 20
 _DERIVED_PARTITIONS_MAX: Final = 4096
 
 _F = TypeVar("_F", bound=Callable[..., object])
@@ -63,11 +59,14 @@ def _parse_partitions(text: object) -> int:
 
 def _port_options(command: _F) -> _F:
     for port, default in reversed(PORTS.items()):
+        shown = str(default)
+        if port == "rpc_port":
+            shown += f", or {ALTERNATIVE_RPC_PORT} for a new cluster with three or more processes"
         command = click.option(
             f"--{port.replace('_', '-')}",
             type=click.IntRange(1024, 65535),
             metavar="PORT",
-            help=f"Port for connections from {_PORT_OF[port]}.  [default: {default}]",
+            help=f"Port for connections from {_PORT_OF[port]}.  [default: {shown}]",
         )(command)
     return command
 
@@ -107,6 +106,13 @@ Examples:
     " many as the previous one.",
 )
 @click.option(
+    "--reduce",
+    "may_reduce",
+    is_flag=True,
+    help="Allow a lower --processes. The dropped nodes must never have started, or must have left"
+    " the cluster and had their data directories deleted.",
+)
+@click.option(
     "--route-by-key/--no-route-by-key",
     default=None,
     help="Make HAProxy terminate TLS and send each HTTP request to a primary of its key. Requires"
@@ -117,7 +123,7 @@ Examples:
     multiple=True,
     metavar="NODE",
     help="Remove a machine (n2) or an additional node (n2-4) that has left the cluster from the"
-    " node lists. Can be repeated.",
+    " node lists. With a new HOST, the printed steps replace the machine. Can be repeated.",
 )
 @_port_options
 @click.argument("directory", type=click.Path(file_okay=False, path_type=Path), metavar="NAME")
@@ -125,6 +131,7 @@ Examples:
 def prepare(
     balancers: Sequence[str],
     processes: int | None,
+    may_reduce: bool,
     route_by_key: bool | None,
     without: Sequence[str],
     directory: Path,
@@ -141,6 +148,8 @@ def prepare(
     updates the node lists, and leaves the existing nodes' settings and all secrets unchanged. To
     renew the certificates, run `dynamo cert create NAME`.
     """
+    if may_reduce and processes is None:
+        raise click.UsageError("--reduce requires --processes")
     wish = PrepareArguments(
         machines=list(map(parse_machine, machines)),
         balancers=list(map(parse_host, balancers)),
@@ -148,6 +157,7 @@ def prepare(
         fixed={name: value for name, value in fixed.items() if value is not None},
         processes=processes,
         route_by_key=route_by_key,
+        may_reduce=may_reduce,
     )
     try:
         with open_deployment(directory) as before:
@@ -160,32 +170,18 @@ def prepare(
     except OSError as error:
         named = error.filename if error.filename and ".draft" not in str(error) else directory
         raise ConfigError(f"{named}: {error.strerror}") from error
-    lines = (
-        _change_lines(directory, before, site, written)
-        if before
-        else _new_cluster_lines(directory, site)
-    )
-    steps = _next_steps(directory, site, written, is_new=before is None)
-    click.echo(os.fsencode("\n".join([*lines, *steps])))  # a path need not be UTF-8
-    for path in written.edited:
-        click.echo(
-            f"Warning: {directory / path} has local edits and was not changed. Merge"
-            f" {directory / path}.new into it, then delete the .new file.",
-            err=True,
-        )
-    if site.processes and (written.nodes or written.expanded):
-        _warn_of_few_partitions(site)
-
-
-def _warn_of_few_partitions(site: PreparedCluster) -> None:
-    partitions = site.fixed["partitions"]
-    nodes = len(site.members)
-    if partitions < _PARTITIONS_PER_NODE_MIN * nodes:
-        click.echo(
-            f"Warning: {partitions} partitions are fewer than {_PARTITIONS_PER_NODE_MIN} for each"
-            f" of {nodes} nodes, so the load may be uneven. More partitions require a new cluster.",
-            err=True,
-        )
+    if before is None:
+        lines = list(_new_cluster_lines(directory, site))
+        steps = new_cluster_steps(directory, site, written)
+    else:
+        change = ChangeSteps(directory, before, site, written)
+        lines = [*_change_lines(directory, before, site, written), *change.notes()]
+        steps = change.commands()
+    if steps:
+        lines += ["", "Next steps (run as root):", *(f"  {step}" for step in steps)]
+    click.echo(os.fsencode("\n".join(lines)))  # a path need not be UTF-8
+    for warning in deployment_warnings(directory, before, site, written):
+        click.echo(os.fsencode(f"Warning: {warning}"), err=True)
 
 
 def _partitions_for(nodes: int) -> int:
@@ -252,7 +248,7 @@ def _change_lines(
     directory: Path, before: PreparedCluster, site: PreparedCluster, written: WrittenFiles
 ) -> Iterator[str]:
     yield f"Nodes in cluster {site.name}: {', '.join(member.node_id for member in site.members)}."
-    changed = [*written.expanded, *written.nodes]
+    changed = [*written.reduced, *written.expanded, *written.nodes]
     yield from _node_lines(site, changed, directory)
     if site.processes and changed:
         yield _ports_line(site)
@@ -264,49 +260,3 @@ def _change_lines(
         yield "The other nodes' directories, the credentials and the CA are unchanged."
     else:
         yield "Nothing has changed."
-
-
-def _next_steps(
-    directory: Path, site: PreparedCluster, written: WrittenFiles, *, is_new: bool
-) -> list[str]:
-    def path(*names: str) -> str:
-        return shlex.quote(str(directory.joinpath(*names)))
-
-    admin = f". {shlex.quote(os.path.abspath(directory / ADMIN_FILE))}"
-    changed = [*written.expanded, *written.nodes]
-    steps = []
-    if not is_new and any(site.process_count(node) > 1 for node in changed):
-        steps.append(admin)
-        if not written.counts_machines:  # first, so that no machine ever forms a quorum alone
-            steps.append("dynamo cluster change --quorum-unit machine")
-    for node in changed:
-        host = site.nodes[node].host
-        target = shlex.quote(f"[{host}]:" if ":" in host else f"{host}:")
-        steps.append(f"scp -r {path(node)} {target} && ssh {host} {node}/{INSTALL}")
-        if node in written.expanded:
-            steps.append(
-                "dynamo status --wait-s 600 && dynamo hints wait"
-                f" && ssh {host} systemctl restart dynamo"
-            )
-    if changed and not is_new:
-        newest = Address(site.nodes[changed[-1]].host, site.fixed["http_port"])
-        if admin not in steps:
-            steps.append(admin)
-        steps.append(f"dynamo status --wait-s 60 --node {shlex.quote(f'https://{newest}')}")
-    touched = {Path(file).parent.name for file in (*written.files, *written.edited)}
-    folders = ["haproxy", "prometheus", "dump"]
-    if is_new:
-        folders.insert(0, "logins")
-    elif BALANCER_LOGIN_FILE in written.files:
-        # Rerunning logins/install would also restore any grants that were revoked since.
-        if admin not in steps:
-            steps.append(admin)
-        steps.append(
-            f"cut -d: -f2- {path(BALANCER_LOGIN_FILE)} | dynamo user add {BALANCER_USER} --choose"
-        )
-    steps += [path(folder, INSTALL) for folder in folders if folder in touched]
-    if not steps:
-        return []
-    if admin not in steps:
-        steps.append(admin)
-    return ["", "Next steps (run as root):", *(f"  {step}" for step in steps)]

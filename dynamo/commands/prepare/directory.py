@@ -21,17 +21,18 @@ from typing import Final
 
 import msgspec
 
+from dynamo.commands.prepare.machine_settings import common_cluster_settings, read_machine_settings
 from dynamo.commands.prepare.site import PreparedCluster, validate_deployment
 from dynamo.commands.prepare.texts import (
     BALANCER_FOLDER,
     BALANCER_LOGIN_FILE,
     BALANCER_USER,
     INSTALL,
-    SETTINGS_FILE,
     UNIT_FILE,
     USERS,
     render_node_files,
     render_shared_files,
+    unit_with_oom_policy,
     unit_with_processes,
 )
 from dynamo.commands.samples import read_sample
@@ -40,7 +41,7 @@ from dynamo.errors import ConfigError
 from dynamo.files.private_files import DIRECTORY_MODE, FILE_MODE, write_atomically
 from dynamo.files.text_files import NotTextError, read_text
 from dynamo.settings.schema import ClusterConfig
-from dynamo.settings.toml_files import load
+from dynamo.settings.toml_files import Settings
 from dynamo.tls.authority import (
     BALANCER_FILE,
     CA_KEY_FILE,
@@ -67,6 +68,8 @@ class WrittenFiles:
         files: the new or changed files that belong to no node, such as HAProxy's.
         edited: files left unchanged because a user edited them. Each has a FILE.new beside it.
         expanded: the existing machines that received more processes.
+        reduced: the existing machines that now have fewer processes.
+        existing_settings: the settings of the existing machines, as they were read.
         counts_machines: whether the settings files have `quorum_unit = "machine"`.
     """
 
@@ -74,6 +77,8 @@ class WrittenFiles:
     files: list[str] = field(default_factory=list)
     edited: list[str] = field(default_factory=list)
     expanded: list[str] = field(default_factory=list)
+    reduced: list[str] = field(default_factory=list)
+    existing_settings: dict[str, Settings] = field(default_factory=dict)
     counts_machines: bool = False
 
 
@@ -181,19 +186,26 @@ def update_cluster_directory(
         )
     if site.balancers != before.balancers:
         _require_balancers(directory, site, old)
-    cluster = _cluster_of(directory, old, site)
+    settings = read_machine_settings(directory, old)
+    cluster = common_cluster_settings(directory, site, settings)
     with _draft_directory(directory) as draft:
         for name in (CA_FILE, CA_KEY_FILE):
             shutil.copy(directory / name, draft)
         # Only existing nodes are seeds, so a new node cannot found a separate cluster.
         written = _fill_draft(draft, directory, site, cluster, new=new, seeds=old)
         written.files += _draft_balancer_secrets(draft, directory, before, site)
+        written.existing_settings = settings
         beside = [f"{path}.new" for path in written.edited]
         process_files = []
         for node in old:
-            if site.process_count(node) > before.process_count(node):
-                process_files += _draft_processes(draft, directory, site, node)
+            previous = before.process_count(node)
+            if site.process_count(node) == previous:
+                continue
+            process_files += _draft_processes(draft, directory, site, node, previous)
+            if site.process_count(node) > previous:
                 written.expanded.append(node)
+            else:
+                written.reduced.append(node)
         _move_all([*written.files, *beside, *new, *process_files, SITE_FILE], draft, directory)
     return written
 
@@ -222,15 +234,18 @@ def _write_login(path: Path, user: str) -> None:
     _write(path, f"{user}:{password}\n")
 
 
-def _draft_processes(draft: Path, directory: Path, site: PreparedCluster, node: str) -> list[str]:
-    """Draft the files that give an existing machine more processes, and return their paths.
+def _draft_processes(
+    draft: Path, directory: Path, site: PreparedCluster, node: str, previous: int
+) -> list[str]:
+    """Draft the files that change an existing machine's process count, and return their paths.
 
     The machine keeps its settings and its existing certificates.
     """
     processes = site.process_count(node)
     unit_path = f"{node}/{UNIT_FILE}"
+    unit = unit_with_oom_policy(os.fsdecode((directory / unit_path).read_bytes()))
     try:
-        unit = unit_with_processes(os.fsdecode((directory / unit_path).read_bytes()), processes)
+        unit = unit_with_processes(unit, processes, previous)
     except ConfigError as error:
         raise ConfigError(f"{directory / unit_path}: {error}") from error
     _write(draft / unit_path, unit)
@@ -257,19 +272,6 @@ def _move_all(paths: list[str], draft: Path, directory: Path) -> None:
             (draft / path).replace(target)
             undo.callback(os.replace, *((former, target) if is_replaced else (target, former)))
         undo.pop_all()
-
-
-def _cluster_of(directory: Path, nodes: list[str], site: PreparedCluster) -> ClusterConfig:
-    """The `[cluster]` settings in the folders of these nodes, which a user may have edited."""
-    paths = [path for node in nodes if (path := directory / node / SETTINGS_FILE).exists()]
-    found = [load(path).cluster for path in paths]
-    for path, cluster in zip(paths, found, strict=True):
-        if cluster != found[0]:
-            raise ConfigError(
-                f"[cluster] differs between {paths[0]} and {path}; it must be identical on all"
-                " nodes"
-            )
-    return found[0] if found else ClusterConfig(name=site.name, partitions=site.fixed["partitions"])
 
 
 def _require_balancers(directory: Path, site: PreparedCluster, nodes: list[str]) -> None:

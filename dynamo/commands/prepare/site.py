@@ -20,6 +20,12 @@ PROCESSES_MAX: Final = 256
 
 PORTS: Final = {"http_port": 8098, "redis_port": 6379, "rpc_port": 9098, "link_port": 9198}
 
+EXPORTER_PORT: Final = 9100
+"""The default port of Prometheus's node exporter, which many machines run."""
+
+ALTERNATIVE_RPC_PORT: Final = 19098
+"""The first peer port of a new deployment whose default range would include `EXPORTER_PORT`."""
+
 _LABEL: Final = r"[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?"
 _HOST_NAME: Final = re.compile(rf"(?=.{{1,253}}\Z)({_LABEL}\.)*(?!\d+\Z){_LABEL}")
 
@@ -93,7 +99,8 @@ class PrepareArguments(NamedTuple):
     """The arguments of one run.
 
     `fixed` has the partition count and the ports that the user gave. They cannot change after the
-    first run. `processes` applies to `machines`, or to every machine if none is listed.
+    first run. `processes` applies to `machines`, or to every machine if none is listed. It can be
+    lower than before only with `may_reduce`.
     """
 
     machines: Sequence[Machine] = ()
@@ -102,6 +109,7 @@ class PrepareArguments(NamedTuple):
     fixed: Mapping[str, int] = {}
     processes: int | None = None
     route_by_key: bool | None = None
+    may_reduce: bool = False
 
 
 def parse_host(text: str) -> str:
@@ -170,10 +178,19 @@ def new_deployment(name: str, wish: PrepareArguments, partitions: int) -> Prepar
             f" {MACHINES_MIN} machines. To add a node, specify the directory that the first run"
             " created"
         )
-    fixed = {"partitions": partitions, **PORTS, **wish.fixed}
+    fixed = {"partitions": partitions, **_default_ports(wish), **wish.fixed}
     if len({fixed[port] for port in PORTS}) < len(PORTS):
         raise ConfigError(f"the ports must differ: {_options_text({p: fixed[p] for p in PORTS})}")
     return update_deployment(PreparedCluster(name=name, fixed=fixed), wish)
+
+
+def _default_ports(wish: PrepareArguments) -> dict[str, int]:
+    processes = wish.processes or 1
+    chosen = [port for name, port in wish.fixed.items() if name in PORTS]
+    is_alternative_free = all(abs(port - ALTERNATIVE_RPC_PORT) >= processes for port in chosen)
+    if PORTS["rpc_port"] + processes > EXPORTER_PORT and is_alternative_free:
+        return PORTS | {"rpc_port": ALTERNATIVE_RPC_PORT}
+    return PORTS
 
 
 def update_deployment(site: PreparedCluster, wish: PrepareArguments) -> PreparedCluster:
@@ -263,12 +280,13 @@ def _process_counts(
     for name, machine in machines.items():
         count = before.processes.get(name if name in before.nodes else newest)
         if wish.processes and (machine.host in listed_hosts or not listed_hosts):
-            if wish.processes < before.process_count(name):
+            if wish.processes < before.process_count(name) and not wish.may_reduce:
                 last = process_node_id(name, before.process_count(name))
                 raise ConfigError(
                     f"{machine.host} has {count} processes, and --processes {wish.processes} would"
                     " abandon the data of the others. To run fewer, retire them with `dynamo"
-                    f" cluster change --leave {last}`, then use --without {last} instead"
+                    f" cluster change --leave {last}`, then use --without {last} instead. If they"
+                    " have never started, add --reduce"
                 )
             count = wish.processes
         if count is not None:

@@ -20,6 +20,7 @@ INSTALL: Final = "install"
 
 SETTINGS_FILE: Final = "node.toml"
 UNIT_FILE: Final = "dynamo.service"
+DATA_DIRECTORY: Final = "/var/lib/dynamo"
 ADMIN_FILE: Final = "admin.env"
 BALANCER_FOLDER: Final = "haproxy"
 BALANCER_USER: Final = "haproxy"
@@ -56,7 +57,7 @@ def render_node_files(
     own = {
         "node_id": node,
         **({"zone": machine.zone} if machine.zone else {}),
-        "data_dir": "/var/lib/dynamo",
+        "data_dir": DATA_DIRECTORY,
         "http_host": machine.host,
         "rpc_host": machine.host,
         **{port: site.fixed[port] for port in PORTS},
@@ -78,11 +79,19 @@ def render_node_files(
     }
 
 
-def unit_with_processes(unit: str, processes: int) -> str:
+def unit_with_oom_policy(unit: str) -> str:
+    """Add the sample's `OOMPolicy` to a unit that has none, such as an earlier release's."""
+    if re.search(r"(?m)^[ \t]*OOMPolicy\b", unit):
+        return unit
+    return re.sub(r"(?m)^[ \t]*\[Service][ \t]*(\r?\n)", r"\g<0>OOMPolicy=continue\1", unit)
+
+
+def unit_with_processes(unit: str, processes: int, previous: int = 1) -> str:
     """Set the process count in a systemd unit, preserving a user's other edits.
 
     Raises:
-        ConfigError: the unit's command is not recognized, or it starts more processes.
+        ConfigError: the unit's command is not recognized, or it was edited to start more
+            processes than both the new and the `previous` count.
     """
     commands = list(re.finditer(r"(?m)^[ \t]*ExecStart *=.*\bdynamo serve\b[^\r\n]*", unit))
     unrecognized = ConfigError(
@@ -96,11 +105,11 @@ def unit_with_processes(unit: str, processes: int) -> str:
     remainder = command[0].replace(option[0], "", 1) if option else command[0]
     if re.search(r"""--processes|[\\$"';]""", remainder):
         raise unrecognized
-    if option and int(option[1]) > processes:
+    if option and int(option[1]) > max(processes, previous):
         raise ConfigError(f"it already starts {option[1]} processes; specify at least that many")
-    if processes == 1:
-        return unit
-    return f"{unit[: command.start()]}{remainder} --processes {processes}{unit[command.end() :]}"
+    if processes > 1:
+        remainder += f" --processes {processes}"
+    return f"{unit[: command.start()]}{remainder}{unit[command.end() :]}"
 
 
 def render_shared_files(site: PreparedCluster, directory: Path) -> dict[str, str]:
