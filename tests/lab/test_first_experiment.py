@@ -52,7 +52,13 @@ def test_result_fits_one_screen_and_agrees_with_json(tmp_path):
     assert all(" ".join(row) in screen for row in table.rows)
     assert judgement.summary.conclusion in screen
     assert "requests failed on the minority side." in screen
-    for row in judgement.findings.impact[:6]:  # consistent buckets have no availability entries
+    # Programs may select rows by position, so those of release 0.10.0 come first.
+    modes = [row.mode for row in judgement.findings.impact[::2]]
+    assert modes == ["sloppy 2/2", "strict 2/2", "linearizable", "sloppy 2/2 lww"]
+    assert judgement.findings.availability[0].mode == "sloppy 2/2"
+    for row in judgement.findings.impact:
+        if row.mode == "linearizable":
+            continue  # consistent buckets have no availability entries
         served = sum(
             entry.headline_count.affected
             for entry in judgement.findings.availability

@@ -109,9 +109,9 @@ def check_minority_fails(trial: Trial) -> RuleOutcome:
 def _conclude(trial: Trial) -> Iterator[Finding]:
     rows = list(measure_impact(trial))
     yield Observation(_describe_sloppy([row for row in rows if row.mode in _SLOPPY_MODES]))
+    yield Observation(_describe_strict([row for row in rows if row.mode not in _SLOPPY_MODES]))
     if losses := _describe_losses(rows):
         yield Observation(losses)
-    yield Observation(_describe_strict([row for row in rows if row.mode not in _SLOPPY_MODES]))
 
 
 def _describe_sloppy(rows: Sequence[ClientImpact]) -> str:
@@ -187,7 +187,8 @@ class CapTradeOff(Experiment):
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         cut = preferred_cut(cuts)
         split = Fault.of("split", *SIDES.values(), how=cut)
-        modes = (SLOPPY_LWW, SLOPPY, STRICT, CONSISTENT)
+        # This is also the order of the rows in `summary.json`, so add new modes at the end.
+        modes = (SLOPPY, STRICT, CONSISTENT, SLOPPY_LWW)
         loads = load_per_mode(modes, _DividedUpdates, _RATE_HZ, keys=_CANDIDATE_KEYS)
         plan = TrialPlan(
             name="partition",
