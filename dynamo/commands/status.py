@@ -152,14 +152,20 @@ def status(urls: list[str], check: bool, wait_s: float | None, as_json: bool) ->
 
 def _is_one_node_specified(urls: Sequence[str]) -> bool:
     source = click.get_current_context().get_parameter_source("urls")
-    is_specified = source is not ParameterSource.DEFAULT or "--config" in typed_connection_options()
+    is_specified = source is not ParameterSource.DEFAULT or _is_local_admin()
     return is_specified and len(set(urls)) == 1
+
+
+def _is_local_admin() -> bool:
+    return "--config" in typed_connection_options()
 
 
 async def _with_other_views(first: _StatusReports, urls: Sequence[str]) -> _StatusReports:
     """Add what the nodes at the other addresses report, if any node is unreachable."""
     if first.health is None or not has_unreachable_peers(first.health):
         return first
+    if _is_local_admin():
+        return first  # other nodes would reject the password, and log a failed login
     urls = list(urls_of_local_cluster(urls).values()) or urls
     if len(set(urls)) == 1:
         return first
@@ -491,7 +497,10 @@ def _viewpoint_lines(seen: _StatusReports) -> Iterator[str]:
         return
     viewpoint = f"This is the view from {seen.seen_from}"
     if not seen.failed_addresses:
-        yield f"{viewpoint}. To ask {list_nodes(away)} too, list all nodes in --node."
+        remedy = "list all nodes in --node"
+        if _is_local_admin():
+            remedy += " instead of using --config"
+        yield f"{viewpoint}. To ask {list_nodes(away)} too, {remedy}."
         return
     failures = list(seen.failed_addresses.items())
     yield f"{viewpoint}; {pluralize(len(failures), 'address', 'addresses')} provided no status:"

@@ -7,8 +7,10 @@ from contextlib import AsyncExitStack
 
 import msgspec
 import pytest
+from click.testing import CliRunner
 from msgspec.structs import replace
 
+from dynamo.cli import main
 from dynamo.commands import status, status_survey
 from tests.unit.commands.asked import fake_node
 from tests.unit.commands.reporting import run
@@ -93,6 +95,20 @@ async def test_one_specified_node_of_a_local_cluster_is_judged_alone(nodes, monk
         assert (done.exit_code, "Partitioned" in done.stdout) == (exit_code, True)
     shown = json.loads((await run("status --json", urls["n2"])).stdout)
     assert (shown["verdict"]["away"], shown["reachability"]["partitioned"]) == (["n1"], True)
+
+
+async def test_local_admin_password_is_sent_only_to_its_own_node(nodes, monkeypatch, tmp_path):
+    urls = dict(zip(nodes, serve(nodes, N1_ISOLATED), strict=True))
+    monkeypatch.setattr(status, "urls_of_local_cluster", lambda _: urls)
+    port = urls["n1"].rpartition(":")[2]
+    settings = tmp_path / "node.toml"
+    settings.write_text(f'[node]\nnode_id = "n1"\ndata_dir = "."\nhttp_port = {port}\n')
+    (tmp_path / "local-admin").write_text("local-admin:secret")
+    (tmp_path / "local-admin").chmod(0o600)
+    done = await asyncio.to_thread(CliRunner().invoke, main, ["status", f"--config={settings}"])
+    assert done.exit_code == 0, done.output
+    assert [name for name, node in nodes.items() if node.asked] == ["n1"]
+    assert "instead of using --config" in done.stdout
 
 
 @pytest.mark.parametrize("http_status", [200, 401, 403, 503])
