@@ -5,6 +5,7 @@ with other implementations.
 """
 
 import asyncio
+import faulthandler
 import gc
 import logging
 import os
@@ -199,6 +200,7 @@ def _warn_of_exposure(config: NodeConfig, store: Path) -> None:
 
 
 def _report_unreadable(store: Path, drain_log: Callable[[], None]) -> None:
+    faulthandler.dump_traceback()
     mark_unreadable(store)
     log.critical(
         "store page cannot be read: the disk has failed, or a Btrfs file system is full; the whole"

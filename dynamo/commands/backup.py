@@ -87,7 +87,10 @@ def back_up(source: Path, copy: Path, console: Console, *, compact: bool) -> Non
 
     def say_unreadable() -> None:
         _empty_directory(copy)
-        sys.stderr.write(f"Error: cannot copy {source}: the store contains an unreadable page\n")
+        sys.stderr.write(
+            f"Error: cannot copy {source}: the store contains an unreadable page, so it is damaged"
+            f" or its disk has failed; {REMEDY_IN_MANUAL}\n"
+        )
         sys.stderr.flush()
 
     try:

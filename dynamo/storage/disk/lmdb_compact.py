@@ -52,7 +52,10 @@ def compact_store(store: Path) -> None:
 
     def say_unreadable() -> None:
         new.unlink(missing_ok=True)
-        sys.stderr.write(f"Error: cannot read a page of {data}\n")
+        sys.stderr.write(
+            f"Error: cannot read a page of {data}, so it is damaged or its disk has failed;"
+            f" {REMEDY_IN_MANUAL}\n"
+        )
         sys.stderr.flush()
 
     require_intact(store)

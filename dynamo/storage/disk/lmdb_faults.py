@@ -8,7 +8,6 @@ or of the interpreter that the handler would wait for.
 """
 
 import ctypes
-import faulthandler
 import os
 import signal
 from collections.abc import Callable, Iterator
@@ -19,11 +18,10 @@ _Handler = ctypes.CFUNCTYPE(None, ctypes.c_int)
 
 @contextmanager
 def exit_on_unreadable_page(say: Callable[[], None]) -> Iterator[None]:
-    """On an unreadable page within the block, print a traceback, call `say` and exit with 1."""
+    """On an unreadable page within the block, call `say` and exit with 1."""
 
     def end(_: int) -> None:
         try:
-            faulthandler.dump_traceback()
             say()
         finally:
             os._exit(1)

@@ -1,6 +1,9 @@
 """Everything that opens a damaged store reports the damage and a remedy."""
 
 import mmap
+import os
+import subprocess
+import sys
 from contextlib import closing
 
 import pytest
@@ -46,6 +49,19 @@ async def test_damage_is_reported_with_a_remedy(directory, opener, damage):
         OPENERS[opener](directory)
     assert str(raised.value).startswith(f"{file} is damaged: ")
     assert str(raised.value).endswith((REMEDY, REMEDY_IN_MANUAL))
+
+
+@pytest.mark.slow
+def test_backup_of_a_store_with_missing_pages_gives_a_remedy(directory, tmp_path_factory):
+    os.truncate(directory.engine_path / DATA_FILE, HEADER_BYTES)
+    copy = tmp_path_factory.mktemp("copy")
+    # Reading a missing page raises SIGBUS, which ends the process.
+    command = [sys.executable, "-m", "dynamo", "backup", copy, "--data-dir", directory.path]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.returncode, list(copy.iterdir())) == (1, [])
+    [message] = done.stderr.splitlines()
+    assert "is damaged" in message
+    assert message.endswith(REMEDY_IN_MANUAL)
 
 
 def test_other_error_is_reported_as_neither_damage_nor_a_conversion(directory):
