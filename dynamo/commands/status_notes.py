@@ -34,8 +34,11 @@ def expired_key_notes(reports: Mapping[NodeId, LocalHealthReport]) -> Iterator[s
         return
     count = sum(expired.keys for expired in blocked.values())
     size = decimal(sum(expired.size_bytes for expired in blocked.values()))
-    largest = max(blocked.values(), key=lambda expired: expired.size_bytes)
+    largest = max(blocked, key=lambda node: blocked[node].size_bytes)
+    obstacle = blocked[largest].obstacle
+    if any(expired.obstacle != obstacle for expired in blocked.values()):
+        obstacle = f"{obstacle} (seen from {largest})"
     amount = pluralize(count, "expired key")
     if len(blocked) > 1:
         amount = f"{count:,} replicas of expired keys"
-    yield f"{amount} ({size}) awaiting collection on {list_nodes(blocked)}: {largest.obstacle}"
+    yield f"{amount} ({size}) awaiting collection on {list_nodes(blocked)}: {obstacle}"

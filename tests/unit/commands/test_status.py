@@ -201,6 +201,13 @@ async def test_expired_key_backlog_is_added_up_over_nodes(node):
     assert "2,500 replicas of expired keys (2.0 MB)" in (await run("status", node.url)).stdout
 
 
+async def test_obstacle_to_collection_names_its_node_if_the_nodes_disagree(node):
+    first = ExpiredKeys(keys=2, size_bytes=20, obstacle="n2 cannot be reached")
+    second = ExpiredKeys(keys=1, size_bytes=10, obstacle="n1 cannot be reached")
+    is_in(node, situation(3, n1={"expired": first}, n2={"expired": second}))
+    assert "n2 cannot be reached (seen from n1)" in (await run("status", node.url)).stdout
+
+
 async def test_unplanned_restarts_are_shown_and_do_not_fail_check(node):
     is_in(node, situation(3, n1={"unplanned_restarts": 0}))
     assert "restart" not in (await run("status", node.url)).stdout
