@@ -43,12 +43,18 @@ def machine_cluster(processes, keys):
 
 
 @contextmanager
-def load_balancer(name, store, nodes):
+def load_balancer(name, store, nodes, *, stats_socket=None):
     """Run HAProxy in front of these nodes, at a high priority in place of cores of its own."""
     urls = {f"n{node + 1}": f"http://127.0.0.1:{store.ports[node]}" for node in nodes}
+
+    def edit(text):
+        if stats_socket:
+            text = text.replace("global\n", f"global\n    stats socket {stats_socket}\n")
+        return with_shipped_timeouts(text)
+
     stack = AsyncExitStack()
     with tempfile.TemporaryDirectory() as home, asyncio.Runner() as runner:
-        process = proxy_process(name, Path(home), urls, with_shipped_timeouts)
+        process = proxy_process(name, Path(home), urls, edit)
         balancer = runner.run(stack.enter_async_context(process))
         try:
             os.setpriority(os.PRIO_PROCESS, balancer.pid, -10)

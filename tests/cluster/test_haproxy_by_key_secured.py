@@ -90,8 +90,12 @@ class Deployment:
         if grants:
             self.administer("grant", grants, "on", "any", "to", user)
 
-    def request(self, login, path=PATH, method="GET", *, host=BALANCER, scheme="Basic "):
+    def request(
+        self, login, path=PATH, method="GET", *, host=BALANCER, scheme="Basic ", announced_bytes=0
+    ):
         headers = {"Content-Type": "text/plain"}
+        if announced_bytes:
+            headers["Content-Length"] = str(announced_bytes)
         if login:
             headers["Authorization"] = scheme + base64.b64encode(login.encode()).decode()
         connection = http.client.HTTPSConnection(host, self.port, timeout=30, context=self._tls)
@@ -165,6 +169,20 @@ def test_local_admin_is_rejected_through_a_balancer_on_the_same_machine(shop):
     for scheme in ("Basic ", "basic  "):
         statuses = {shop.request(login, "/admin/users", scheme=scheme).status for _ in range(6)}
         assert statuses == {401}
+
+
+def test_balancer_does_not_offer_http2(shop):
+    tls = ssl.create_default_context(cafile=shop.home / "ca.pem")
+    tls.set_alpn_protocols(["h2", "http/1.1"])
+    with closing(http.client.HTTPSConnection(BALANCER, shop.port, timeout=30, context=tls)) as link:
+        link.connect()
+        assert link.sock.selected_alpn_protocol() == "http/1.1"
+
+
+def test_rejected_upload_does_not_affect_the_next_request(shop):
+    for _ in range(10):
+        assert shop.request(shop.app, f"{PATH}?w=9", "PUT", announced_bytes=10**6).status == 400
+        assert shop.request(shop.app, method="PUT").status == 204
 
 
 def test_balancer_does_not_forward_plain_http(shop):

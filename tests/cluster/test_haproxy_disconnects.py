@@ -46,6 +46,9 @@ def config_without_checks(home, port, sample_port, mode):
         text = read_sample("haproxy.cfg")
         text = text.replace("global\n", "global\n    maxconn 20\n    nbthread 1\n")
         text = text.replace("mode tcp", f"mode {mode}")
+        if mode == "http":  # as the manual advises for clients that half-close
+            text = text.replace("option abortonclose", "no option abortonclose")
+            text = text.replace("defaults\n", "defaults\n    no option abortonclose\n")
         text = text.replace(f"bind :{sample_port}", f"bind 127.0.0.1:{port}")
         text = re.sub(r"bind :\d+", "disabled", text)
     return re.sub(r"(?m)^ +(user|group) .*| check$| track .*", "", text)
