@@ -19,7 +19,14 @@ from dynamo.core.cluster.replica_counts import ReplicaCount
 from dynamo.core.cluster.zones import spread_over_domains
 from dynamo.core.ids import TAG_BYTE, NodeId, without_generation_tag
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.core.quorums.requirements import QuorumRequirement, Slots, require_machines
+from dynamo.core.quorums.requirements import (
+    QuorumRequirement,
+    Slots,
+    count_machines,
+    majority_requirements,
+    require_in_each_replica_set,
+    require_machines,
+)
 from dynamo.core.quorums.tally import ReadTally, Tally
 from dynamo.core.quorums.units import QuorumUnits
 from dynamo.errors import ConfigError
@@ -77,23 +84,38 @@ class PreferenceList:
 
     def new_tally(self, quorum: ReadQuorum | WriteQuorum, slots: Slots) -> Tally:
         """A tally for the replies of `slots` to a request for this partition."""
-        return Tally(quorum, slots, self.sets, self.machines, self.machines_max)
+        return Tally(quorum, slots, self.sets, self.machines, machines_max=self.machines_max)
 
     def new_read_tally(self, quorum: ReadQuorum, slots: Slots) -> ReadTally:
         """Like `new_tally`, with the rules for "not found" replies."""
-        return ReadTally(quorum, slots, self.sets, self.machines, self.machines_max)
+        return ReadTally(quorum, slots, self.sets, self.machines, machines_max=self.machines_max)
 
-    def machine_requirements(self, *requirements: QuorumRequirement) -> list[QuorumRequirement]:
-        """The same requirements in distinct machines; empty unless quorums count machines."""
-        return require_machines(requirements, self.machines, self.machines_max)
+    def requirements_for(
+        self, needs: Sequence[QuorumRequirement], n: int, sloppy_slots: Slots = ()
+    ) -> list[QuorumRequirement]:
+        """Everything that `needs`, which are given for `n` replicas, require of this partition.
+
+        They apply in each replica set of a move, in total, and in machines if quorums count those.
+        An error names the first one that is unmet, in that order.
+        """
+        return [
+            *require_in_each_replica_set(needs, n, self.sets, sloppy_slots),
+            *needs,
+            *require_machines(needs, self.machines, self.machines_max),
+        ]
+
+    def majority_requirements_for(self, w: int, n: int) -> list[QuorumRequirement]:
+        """Like `requirements_for`, for a majority of the primaries, or `w` of `n` if more."""
+        needs = majority_requirements(self.replica_sets, w, n)
+        if self.has_shared_machine:
+            smallest = QuorumRequirement("PW", min(need.count for need in needs))
+            needs += require_machines([smallest], self.machines, self.machines_max)
+        return needs
 
     def quorum_size_of(self, nodes: Collection[NodeId], slots: Slots = ()) -> int:
         """The highest R or W that these nodes could meet, in their roles in `slots`."""
         if self.machines_max:
-            stands_in_for = dict(slots)
-            holders = {self.machines.get(node, node) for node in nodes}
-            targets = {self.machines.get(stands_in_for.get(node) or node, node) for node in nodes}
-            spanned = min(len(holders), len(targets))
+            spanned = count_machines(nodes, self.machines, dict(slots))
             if spanned < self.machines_max:
                 return spanned
         return len(nodes)

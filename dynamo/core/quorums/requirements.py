@@ -1,7 +1,7 @@
 """Expresses a quorum as requirements, each a number of replies from certain nodes or machines.
 
 All replies are counted by `QuorumRequirement.count_acks`, whether for key requests (`tally.py`),
-listings, queries or regions.
+listings, queries or regions. `PreferenceList` builds the requirements for a partition.
 
 While a partition moves from one replica set to another, a request needs its quorum in both. It
 therefore shares a replica with every request that knows only one of the sets, and neither request
@@ -27,7 +27,7 @@ machines, or from all of them if the key's replicas span fewer. These requiremen
 those for nodes, so quorums overlap whether or not both coordinators count machines.
 """
 
-from collections.abc import Iterable, Mapping, Sequence, Set
+from collections.abc import Collection, Iterable, Mapping, Sequence, Set
 from functools import lru_cache
 from typing import Final, NamedTuple
 
@@ -79,11 +79,17 @@ class QuorumRequirement(Struct, frozen=True, eq=False):
             nodes = {node for node in nodes if stands_in_for.get(node) is None}
         if self.machines is None:
             return len(nodes)
-        holders = {self.machines[node] for node in nodes}
-        if not self.survives_handoff:
-            return len(holders)
-        targets = {self.machines[stands_in_for.get(node) or node] for node in nodes}
-        return min(len(holders), len(targets))
+        handoffs = stands_in_for if self.survives_handoff else _NO_STAND_INS
+        return count_machines(nodes, self.machines, handoffs)
+
+
+def count_machines(
+    nodes: Collection[NodeId], machines: Mapping[NodeId, str], stands_in_for: StandIns
+) -> int:
+    """How many machines hold the copies on `nodes`, before or after handoff, whichever is fewer."""
+    holders = {machines.get(node, node) for node in nodes}
+    targets = {machines.get(stands_in_for.get(node) or node, node) for node in nodes}
+    return min(len(holders), len(targets))
 
 
 class Shortfall(NamedTuple):
@@ -128,14 +134,14 @@ def requirements_of(
     slots: Slots,
     sets: Sets,
     machines: Mapping[NodeId, str],
-    machines_max: int = 0,
+    machines_max: int,
 ) -> Sequence[QuorumRequirement]:
     """All quorum requirements of a request to the nodes in `slots`.
 
     During a move, they apply in each replica set and to both sets together. `node_confirms` also
     counts distinct machines, and every other requirement does so up to `machines_max`.
     """
-    requirements = _requirements(quorum)
+    requirements = node_requirements(quorum)
     if sets:
         is_sloppy = quorum.sloppy and not any(
             requirement.of_primaries for requirement in requirements
@@ -152,7 +158,7 @@ def requirements_of(
     if machines_max > 1:
         requirements = (
             *requirements,
-            *require_machines(_requirements(quorum), machines, machines_max),
+            *require_machines(node_requirements(quorum), machines, machines_max),
         )
     return requirements
 
@@ -207,8 +213,8 @@ def scaled_quorum(needed: int, nodes: int, n: int) -> int:
 
 
 @lru_cache
-def _requirements(quorum: ReadQuorum | WriteQuorum) -> tuple[QuorumRequirement, ...]:
-    """The requirements of a quorum, in the order in which Riak's errors name them."""
+def node_requirements(quorum: ReadQuorum | WriteQuorum) -> tuple[QuorumRequirement, ...]:
+    """A quorum's requirements in nodes alone, in the order in which Riak's errors name them."""
     confirms = QuorumRequirement("node_confirms", quorum.node_confirms)
     if isinstance(quorum, WriteQuorum):
         durable = QuorumRequirement("DW", max(quorum.dw, 1))

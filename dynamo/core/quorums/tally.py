@@ -40,7 +40,8 @@ class Tally:
         slots: Slots,
         sets: Sets = (),
         machines: Mapping[NodeId, str] | None = None,
-        machines_max: int = 0,
+        *,
+        machines_max: int,
     ) -> None:
         """Count replies from `slots`. `PreferenceList.new_tally` supplies the other arguments."""
         self._stands_in_for = dict(slots)
@@ -196,9 +197,10 @@ class ReadTally(Tally):
         slots: Slots,
         sets: Sets = (),
         machines: Mapping[NodeId, str] | None = None,
-        machines_max: int = 0,
+        *,
+        machines_max: int,
     ) -> None:
-        super().__init__(quorum, slots, sets, machines, machines_max)
+        super().__init__(quorum, slots, sets, machines, machines_max=machines_max)
         self._quorum = quorum
         self._authoritative_replicas = authoritative = self._requirements[0].among
         self._authoritative_requirements = [

@@ -20,7 +20,7 @@ from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.quorums.requirements import (
     choose_primaries,
     first_unmet_requirement,
-    requirements_of,
+    node_requirements,
 )
 from dynamo.core.quorums.timing import serve_uncommitted_after_s
 from dynamo.errors import BadRequest, DynamoError, NotReady
@@ -114,11 +114,10 @@ class KeyCounter(Part):
         view = self._view
         quorum = properties.read_quorum()
         prefix = view.generations.add_generation_tag(bucket)
-        needs = requirements_of(quorum, (), (), {})
         replicas = view.ring.preference_list(
             partition, quorum.n, view.replica_count_overrides.override_for(bucket, quorum.n)
         )
-        needs = [*needs, *replicas.machine_requirements(*needs)]
+        needs = replicas.requirements_for(node_requirements(quorum), quorum.n)
         request = CountKeys(partition, prefix, b"", properties.conflicts, view.ring.epoch)
         while view.level >= CountKeys.level and not replicas.sets:
             askable = view.reachable - failed

@@ -30,7 +30,6 @@ from dynamo.core.quorums.requirements import (
     QuorumRequirement,
     choose_primaries,
     first_unmet_requirement,
-    require_in_each_replica_set,
 )
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError, StaleEpoch
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
@@ -144,8 +143,7 @@ class IndexSearch:
             (node for node in primaries if node in view.reachable and node not in coverage.failed),
             key=lambda node: (node in preference.newcomers, node < view.me, node),
         )
-        needs = [*require_in_each_replica_set([need], coverage.quorum.n, preference.sets), need]
-        needs += preference.machine_requirements(need)
+        needs = preference.requirements_for([need], coverage.quorum.n)
         if shortfall := first_unmet_requirement(needs, set(usable)):
             self._mark_partial_or_raise(coverage.quorum_error(*shortfall))
         return choose_primaries(needs, view.sort_lagging_last(usable))

@@ -26,7 +26,6 @@ from dynamo.core.quorums.requirements import (
     QuorumRequirement,
     Shortfall,
     first_unmet_requirement,
-    require_in_each_replica_set,
 )
 from dynamo.errors import (
     CodecError,
@@ -301,11 +300,9 @@ class PartitionScan:
     ) -> Shortfall | None:
         """By how much the scanning replicas miss the quorum `need`; None if they meet it."""
         scanning = dict(replica.slot for replica in self._replicas)
-        in_sets = require_in_each_replica_set(
-            [need], self.coverage.quorum.n, self._preference.sets, sloppy_slots
-        )
-        on_machines = self._preference.machine_requirements(need)
-        return first_unmet_requirement([need, *in_sets, *on_machines], scanning.keys(), scanning)
+        needs = self._preference.requirements_for([need], self.coverage.quorum.n, sloppy_slots)
+        # A listing's error reports a shortfall in total before one in a single replica set.
+        return first_unmet_requirement([need, *needs], scanning.keys(), scanning)
 
     def _add(self, slot: Slot) -> None:
         self._tried_nodes.add(slot.node)

@@ -15,7 +15,6 @@ from dynamo.core.quorums.requirements import (
     QuorumRequirement,
     choose_primaries,
     first_unmet_requirement,
-    majority_requirements,
 )
 from dynamo.core.regions.changes import key_prefix_of
 from dynamo.core.regions.region_config import Share
@@ -50,11 +49,7 @@ class KeyWriteQuorum(NamedTuple):
 
 
 def _quorum(preference: PreferenceList, w: int, n: int) -> KeyWriteQuorum:
-    needs = majority_requirements(preference.replica_sets, w, n)
-    if preference.has_shared_machine:
-        count = min(need.count for need in needs)
-        needs += preference.machine_requirements(QuorumRequirement("PW", count))
-    return KeyWriteQuorum(preference.primaries, needs)
+    return KeyWriteQuorum(preference.primaries, preference.majority_requirements_for(w, n))
 
 
 def too_few_primaries_error(region: str) -> NotReady:

@@ -16,7 +16,9 @@ THREE = st.frozensets(st.sampled_from(NODES), min_size=3, max_size=3)
 
 
 def asking(make, quorum, old="abc", new="abd"):
-    return make(quorum, [(node, None) for node in {*old, *new}], (set(old), set(new)))
+    return make(
+        quorum, [(node, None) for node in {*old, *new}], (set(old), set(new)), machines_max=0
+    )
 
 
 def tell(outcome, nodes):
@@ -62,7 +64,7 @@ def test_majority_scales_to_majority_for_any_set_size():
 def test_a_replica_that_fails_without_a_stand_in_counts_as_unreachable(old, new, bad, sloppy, pw):
     quorum = WriteQuorum(n=3, w=2, pw=pw, sloppy=sloppy)
     good, failing = (old | new) - bad, asking(Tally, quorum, old, new)
-    unreachable = Tally(quorum, [(node, None) for node in good], (old, new))
+    unreachable = Tally(quorum, [(node, None) for node in good], (old, new), machines_max=0)
     for record in (failing.record_failure, failing.record_no_stand_in):
         tell(record, bad)
     for tally in (failing, unreachable):
@@ -73,7 +75,7 @@ def test_a_replica_that_fails_without_a_stand_in_counts_as_unreachable(old, new,
 
 def test_stand_in_counts_only_in_replica_sets_of_its_primary():
     slots = [("a", None), ("b", None), ("e", "c"), ("d", None)]
-    tally = Tally(WriteQuorum(n=3, w=2), slots, (set("abc"), set("abd")))
+    tally = Tally(WriteQuorum(n=3, w=2), slots, (set("abc"), set("abd")), machines_max=0)
     tell(tally.record_success, "a")
     tally.record_success("e")
     assert tally.verdict is QuorumVerdict.PENDING

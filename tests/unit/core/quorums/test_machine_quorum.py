@@ -47,7 +47,9 @@ def test_the_stand_ins_for_a_dead_machine_are_spread_over_all_other_nodes():
 
 
 def writing(sets, slots=SLOTS, machines=2):
-    return Tally(WriteQuorum(n=3, w=2, node_confirms=machines), slots, sets, MACHINES)
+    return Tally(
+        WriteQuorum(n=3, w=2, node_confirms=machines), slots, sets, MACHINES, machines_max=0
+    )
 
 
 @moving_or_not
@@ -80,7 +82,9 @@ def test_node_confirms_counts_machine_of_latest_stand_in(sets):
 
 
 def reading(sets, **quorum):
-    return ReadTally(ReadQuorum(n=3, r=2, node_confirms=2, **quorum), SLOTS, sets, MACHINES)
+    return ReadTally(
+        ReadQuorum(n=3, r=2, node_confirms=2, **quorum), SLOTS, sets, MACHINES, machines_max=0
+    )
 
 
 @moving_or_not

@@ -18,11 +18,15 @@ def _slots(primaries, stand_ins):
 
 
 def _write_tally(primaries, stand_ins=0, **quorum):
-    return Tally(WriteQuorum(n=3, **{"w": 2, **quorum}), _slots(primaries, stand_ins))
+    return Tally(
+        WriteQuorum(n=3, **{"w": 2, **quorum}), _slots(primaries, stand_ins), machines_max=0
+    )
 
 
 def _read_tally(primaries, stand_ins=0, **quorum):
-    return ReadTally(ReadQuorum(n=3, **{"r": 2, **quorum}), _slots(primaries, stand_ins))
+    return ReadTally(
+        ReadQuorum(n=3, **{"r": 2, **quorum}), _slots(primaries, stand_ins), machines_max=0
+    )
 
 
 def test_write_quorum_is_met_after_w_acks() -> None:
@@ -53,7 +57,9 @@ def test_stand_in_keeps_write_pending_after_primary_fails() -> None:
 
 @pytest.mark.parametrize("late", ["a", "x"])
 def test_late_node_and_its_stand_in_count_once(late: str) -> None:
-    tally = Tally(WriteQuorum(n=3, w=2), [(late, None if late == "a" else "a"), ("b", None)])
+    tally = Tally(
+        WriteQuorum(n=3, w=2), [(late, None if late == "a" else "a"), ("b", None)], machines_max=0
+    )
     tally.record_stand_in_asked("y", "a")
     tally.record_success("y")
     tally.record_success(late)
@@ -229,7 +235,7 @@ def test_write_tally_agrees_with_a_model(
     w, pw, dw, node_confirms = counts
     quorum = WriteQuorum(n=5, w=w, pw=pw, dw=dw, node_confirms=node_confirms)
     slots = [(i, None if primary else f"down{i}") for i, (primary, _) in enumerate(nodes)]
-    tally = Tally(quorum, slots)
+    tally = Tally(quorum, slots, machines_max=0)
     model = _WriteModel(
         quorum,
         primaries={i for i, (primary, _) in enumerate(nodes) if primary},
@@ -263,7 +269,7 @@ def test_read_tally_without_stand_ins_agrees_with_model(
     r: int, pr: int, notfound_ok: bool, basic_quorum: bool, answers: list[str]
 ) -> None:
     quorum = ReadQuorum(n=4, r=r, pr=pr, notfound_ok=notfound_ok, basic_quorum=basic_quorum)
-    tally = ReadTally(quorum, [(node, None) for node in range(len(answers))])
+    tally = ReadTally(quorum, [(node, None) for node in range(len(answers))], machines_max=0)
     good = 0
     final = tally.verdict
     for node, answer in enumerate(answers):

@@ -62,7 +62,10 @@ def failing(names, down, refilling, quorums):
         spare = [node for node in names if node not in {*down, *primaries}]
         asked = live + spare[: (len(primaries) - len(live)) * quorums.read.sloppy]
         slots = [(node, None if node in live else f"down-{node}") for node in asked]
-        read, write = ReadTally(quorums.read, slots), Tally(quorums.write, slots)
+        read, write = (
+            ReadTally(quorums.read, slots, machines_max=0),
+            Tally(quorums.write, slots, machines_max=0),
+        )
         for node in asked:
             answer = read.record_failure if node in refilling else read.record_success
             answer(node) if node in live else read.record_not_found(node)
@@ -121,8 +124,8 @@ def failing_on_machines(machines, down, quorums):
         preference = ring.preference_list(partition, quorums.read.n)
         slots = preference.sloppy_slots_among(machines.keys() - down)
         slots = [slot for slot in slots if quorums.read.sloppy or not slot.stands_in_for]
-        read = ReadTally(quorums.read, slots, (), preference.machines)
-        write = Tally(quorums.write, slots, (), preference.machines)
+        read = ReadTally(quorums.read, slots, (), preference.machines, machines_max=0)
+        write = Tally(quorums.write, slots, (), preference.machines, machines_max=0)
         for kind, tally in ("reads", read), ("writes", write):
             for node, _ in slots:
                 tally.record_success(node)
