@@ -41,6 +41,12 @@ A failed write is *definite* only if no replica can have stored it. When in doub
 is always safe (Maelstrom has the same rule).
 """
 
+FREEZE_MARKER = "was frozen"
+"""Part of the `NotReady` message for a write that is rejected after a freeze.
+
+It must not change: released clients retry such a write only if the message contains this text.
+"""
+
 
 class DynamoError(Exception):
     """The base class of all errors that this package raises.

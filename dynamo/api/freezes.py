@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from dynamo.core.support.metrics import CounterMetric, Metric
-from dynamo.errors import NotReady
+from dynamo.errors import FREEZE_MARKER, NotReady
 from dynamo.node.freezes import FreezeFence
 from dynamo.process.ticks import FREEZE_S_MIN, time_to_next_tick_s
 from dynamo.system.sockets import is_readable
@@ -186,7 +186,7 @@ class FreezeGuard:
         """Count a write that will not be executed, and return its error."""
         self._rejected_count += 1
         return NotReady(
-            f"this node was frozen for {self._frozen_s:.0f} s while the request was waiting;"
+            f"this node {FREEZE_MARKER} for {self._frozen_s:.0f} s while the request was waiting;"
             " send the request again"
         )
 

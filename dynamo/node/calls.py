@@ -97,7 +97,9 @@ async def has_stored_state(
         DynamoError: the node did not answer.
     """
     try:
-        held = await call(send, node, ReplicaGet(key, "", True), timeout_s)
+        held = await call(
+            send, node, ReplicaGet(key, stands_in_for="", version_only=True), timeout_s
+        )
     except Corrupted:  # the record is damaged, and another copy can repair it
         return False
     if held.data == MISSING:

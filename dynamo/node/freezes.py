@@ -13,7 +13,7 @@ import math
 from collections.abc import Callable
 from typing import Final
 
-from dynamo.errors import NotReady
+from dynamo.errors import FREEZE_MARKER, NotReady
 
 _CLOCK_UPDATE_S: Final = 0.002
 """A delay that exceeds the resolution of the event loop's clock."""
@@ -55,5 +55,6 @@ class FreezeFence:
         """Raise `DroppedAfterFreeze` if a write that was sent at `sent_s` is stale."""
         if self.is_stale(sent_s):
             raise DroppedAfterFreeze(
-                "the coordinator was frozen while the write was waiting; send the request again"
+                f"the coordinator {FREEZE_MARKER} while the write was waiting;"
+                " send the request again"
             )

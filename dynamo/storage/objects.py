@@ -2,7 +2,8 @@
 
 A commit takes some milliseconds, and the next write of the same key must build on the state that is
 being committed. So the newest state of each key is kept in memory until it is durable. Clients and
-peers are shown durable states only (`object_reader.py`).
+peers are shown durable states (`object_reader.py`). The exception is a state that is waiting for a
+stalled disk: reads may include it, because stand-ins may already have acknowledged the write.
 
 For example, write A of a key is queued, and write B arrives before A is durable. B builds on A's
 state in memory, while a read still returns the state before A.

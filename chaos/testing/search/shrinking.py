@@ -22,7 +22,9 @@ def shrink(faults: Schedule, fails: Callable[[Schedule], bool], *, times: bool =
     for simpler in (_with_fewer_faults, _with_fewer_nodes):
         while (found := next(filter(holds, simpler(faults)), None)) is not None:
             faults = found
-    for index in range(len(faults) * times):
+    if not times:
+        return faults
+    for index in range(len(faults)):
         shorter = [
             _with(faults, index, replace(faults[index], lasts_s=lasts_s))
             for lasts_s in DURATIONS_S

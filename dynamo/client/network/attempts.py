@@ -15,7 +15,14 @@ from dynamo.client.network.health import EndpointHealth
 from dynamo.client.network.latencies import PARTITION_LATE_S_MIN, Flight
 from dynamo.client.network.pings import Pinger, patience_within
 from dynamo.client.requests import SMALL_BYTES_MAX, ClientRequest, EndpointAttempt
-from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutOfSpace, QuorumError
+from dynamo.errors import (
+    FREEZE_MARKER,
+    BadRequest,
+    DeadlineExceeded,
+    DynamoError,
+    OutOfSpace,
+    QuorumError,
+)
 
 _FREEZE_PAUSE_S = 0.05
 """How much longer a write pauses each time that the same endpoint rejects it after a freeze."""
@@ -263,7 +270,7 @@ def _is_from_node(error: DynamoError) -> bool:
 
 def _is_rejected_after_freeze(error: DynamoError) -> bool:
     # The error code is `not-ready`, as for a node that is joining or stopping.
-    return isinstance(error, Unavailable) and error.definite and "was frozen" in str(error)
+    return isinstance(error, Unavailable) and error.definite and FREEZE_MARKER in str(error)
 
 
 def _is_gateway_error(error: DynamoError) -> bool:

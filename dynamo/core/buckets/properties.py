@@ -170,27 +170,29 @@ class Properties:
             return {**self.everything, DW_REQUIRED: self.dw_is_set}
         return self.everything
 
-    def read_quorum(self, asked: RequestOptions = NO_OPTIONS) -> ReadQuorum:
+    def read_quorum(self, options: RequestOptions = NO_OPTIONS) -> ReadQuorum:
         """The quorum of a read.
 
         Raises:
             QuorumTooLarge: an option asks for more than N replicas.
         """
-        return self._read_quorum_cache.get(asked) or _cache(
-            self._read_quorum_cache, asked, self._compute_read_quorum(asked, self.r)
+        return self._read_quorum_cache.get(options) or _cache(
+            self._read_quorum_cache, options, self._compute_read_quorum(options, self.r)
         )
 
-    def write_quorum(self, asked: RequestOptions = NO_OPTIONS) -> WriteQuorum:
+    def write_quorum(self, options: RequestOptions = NO_OPTIONS) -> WriteQuorum:
         """The quorum of a write.
 
         Raises:
             QuorumTooLarge: an option asks for more than N replicas.
         """
-        return self._write_quorum_cache.get(asked) or _cache(
-            self._write_quorum_cache, asked, self._compute_write_quorum(asked, self.w)
+        return self._write_quorum_cache.get(options) or _cache(
+            self._write_quorum_cache, options, self._compute_write_quorum(options, self.w)
         )
 
-    def delete_quorums(self, asked: RequestOptions = NO_OPTIONS) -> tuple[ReadQuorum, WriteQuorum]:
+    def delete_quorums(
+        self, options: RequestOptions = NO_OPTIONS
+    ) -> tuple[ReadQuorum, WriteQuorum]:
         """The quorums of a delete, for reading the state and for writing the tombstone.
 
         Unless `rw` is set, a delete uses the ordinary R and W. With smaller quorums, a read with R
@@ -199,12 +201,12 @@ class Properties:
         Raises:
             QuorumTooLarge: an option asks for more than N replicas.
         """
-        both = self.rw if asked.rw is None else asked.rw
-        if both is None or asked.r is not None or asked.w is not None:
-            return self.read_quorum(asked), self.write_quorum(asked)
-        n = self._effective_n(asked)
+        both = self.rw if options.rw is None else options.rw
+        if both is None or options.r is not None or options.w is not None:
+            return self.read_quorum(options), self.write_quorum(options)
+        n = self._effective_n(options)
         _check_against_n(n, rw=quorum_to_replica_count(both, n))
-        return self._compute_read_quorum(asked, both), self._compute_write_quorum(asked, both)
+        return self._compute_read_quorum(options, both), self._compute_write_quorum(options, both)
 
     @cached_property
     def _read_quorum_cache(self) -> dict[RequestOptions, ReadQuorum]:
@@ -214,67 +216,67 @@ class Properties:
     def _write_quorum_cache(self) -> dict[RequestOptions, WriteQuorum]:
         return {}
 
-    def _effective_n(self, asked: RequestOptions) -> int:
-        return min(self.n_val, asked.n_val or self.n_val)
+    def _effective_n(self, options: RequestOptions) -> int:
+        return min(self.n_val, options.n_val or self.n_val)
 
-    def _compute_read_quorum(self, asked: RequestOptions, r: Count) -> ReadQuorum:
-        n = self._effective_n(asked)
+    def _compute_read_quorum(self, options: RequestOptions, r: Count) -> ReadQuorum:
+        n = self._effective_n(options)
         quorum = ReadQuorum(
             n=n,
-            r=max(quorum_to_replica_count(_count_or_default(asked.r, r), n), 1),
-            pr=quorum_to_replica_count(_count_or_default(asked.pr, self.pr), n),
+            r=max(quorum_to_replica_count(_count_or_default(options.r, r), n), 1),
+            pr=quorum_to_replica_count(_count_or_default(options.pr, self.pr), n),
             node_confirms=quorum_to_replica_count(
-                _count_or_default(asked.node_confirms, self.node_confirms), n
+                _count_or_default(options.node_confirms, self.node_confirms), n
             ),
-            basic_quorum=_flag_or_default(asked.basic_quorum, self.basic_quorum),
-            notfound_ok=_flag_or_default(asked.notfound_ok, self.notfound_ok),
-            sloppy=_flag_or_default(asked.sloppy_quorum, self.sloppy_quorum),
+            basic_quorum=_flag_or_default(options.basic_quorum, self.basic_quorum),
+            notfound_ok=_flag_or_default(options.notfound_ok, self.notfound_ok),
+            sloppy=_flag_or_default(options.sloppy_quorum, self.sloppy_quorum),
         )
         _check_against_n(n, r=quorum.r, pr=quorum.pr, node_confirms=quorum.node_confirms)
         if self.consistent:
-            self._check_consistent(asked)
+            self._check_consistent(options)
             return replace(quorum, r=max(quorum.r, majority(n)))
         return quorum
 
-    def _compute_write_quorum(self, asked: RequestOptions, w: Count) -> WriteQuorum:
-        n = self._effective_n(asked)
+    def _compute_write_quorum(self, options: RequestOptions, w: Count) -> WriteQuorum:
+        n = self._effective_n(options)
         quorum = WriteQuorum(
             n=n,
-            w=quorum_to_replica_count(_count_or_default(asked.w, w), n),
-            pw=quorum_to_replica_count(_count_or_default(asked.pw, self.pw), n),
-            dw=quorum_to_replica_count(_count_or_default(asked.dw, self.dw), n),
+            w=quorum_to_replica_count(_count_or_default(options.w, w), n),
+            pw=quorum_to_replica_count(_count_or_default(options.pw, self.pw), n),
+            dw=quorum_to_replica_count(_count_or_default(options.dw, self.dw), n),
             node_confirms=quorum_to_replica_count(
-                _count_or_default(asked.node_confirms, self.node_confirms), n
+                _count_or_default(options.node_confirms, self.node_confirms), n
             ),
-            sloppy=_flag_or_default(asked.sloppy_quorum, self.sloppy_quorum),
+            sloppy=_flag_or_default(options.sloppy_quorum, self.sloppy_quorum),
         )
         _check_against_n(
             n, w=quorum.w, pw=quorum.pw, dw=quorum.dw, node_confirms=quorum.node_confirms
         )
         if self.consistent:
-            self._check_consistent(asked)
+            self._check_consistent(options)
             return replace(quorum, w=max(quorum.w, majority(n)))
-        is_built_in = asked.dw is None and not self.dw_is_set
+        is_built_in = options.dw is None and not self.dw_is_set
         if is_built_in and quorum.dw > max(quorum.w, quorum.pw, quorum.node_confirms, 1):
             return replace(quorum, dw=0, preferred_acks=quorum.dw)
         return quorum
 
-    def _check_consistent(self, asked: RequestOptions) -> None:
+    def _check_consistent(self, options: RequestOptions) -> None:
         """Refuse the options that would weaken a consistent bucket.
 
         The bucket's own quorums are not refused, but raised to a majority. They can be lower only
         if two nodes have changed `n_val` and a quorum at the same time.
         """
         n = self.n_val
-        counts = {"r": asked.r, "w": asked.w, "rw": asked.rw}
+        counts = {"r": options.r, "w": options.w, "rw": options.rw}
         weak = [
             name
             for name, count in counts.items()
             if count is not None and quorum_to_replica_count(count, n) < majority(n)
         ]
-        if self._effective_n(asked) < n:
+        if self._effective_n(options) < n:
             weak.append("n_val")
-        if asked.sloppy_quorum:
+        if options.sloppy_quorum:
             weak.append("sloppy_quorum")
         if weak:
             raise BadRequest(
@@ -283,19 +285,21 @@ class Properties:
             )
 
 
-def _cache(cache: dict[RequestOptions, _Quorum], asked: RequestOptions, quorum: _Quorum) -> _Quorum:
+def _cache(
+    cache: dict[RequestOptions, _Quorum], options: RequestOptions, quorum: _Quorum
+) -> _Quorum:
     if len(cache) >= _CACHED_MAX:
         cache.clear()
-    cache[asked] = quorum
+    cache[options] = quorum
     return quorum
 
 
-def _count_or_default(asked: Count | None, otherwise: Count) -> Count:
-    return otherwise if asked is None else asked
+def _count_or_default(given: Count | None, otherwise: Count) -> Count:
+    return otherwise if given is None else given
 
 
-def _flag_or_default(asked: bool | None, otherwise: bool) -> bool:
-    return otherwise if asked is None else asked
+def _flag_or_default(given: bool | None, otherwise: bool) -> bool:
+    return otherwise if given is None else given
 
 
 def _check_against_n(n: int, **counts: int) -> None:

@@ -199,7 +199,10 @@ def majority_requirements(sets: Sets, w: int = 0, n: int = 1) -> list[QuorumRequ
     """Require a majority of the primaries in each replica set, or `w` of `n` if that is more."""
     return [
         QuorumRequirement(
-            "PW", max(majority(len(nodes)), scaled_quorum(w, len(nodes), n)), True, nodes
+            "PW",
+            max(majority(len(nodes)), scaled_quorum(w, len(nodes), n)),
+            of_primaries=True,
+            among=nodes,
         )
         for nodes in sets
     ]
@@ -219,14 +222,14 @@ def node_requirements(quorum: ReadQuorum | WriteQuorum) -> tuple[QuorumRequireme
     if isinstance(quorum, WriteQuorum):
         durable = QuorumRequirement("DW", max(quorum.dw, 1))
         requirements = [
-            QuorumRequirement("PW", quorum.pw, True),
+            QuorumRequirement("PW", quorum.pw, of_primaries=True),
             confirms,
             QuorumRequirement("W", quorum.w),
             durable,
             QuorumRequirement("DW", quorum.preferred_acks, is_optional=True),
         ]
     else:
-        primaries = QuorumRequirement("PR", quorum.pr, True)
+        primaries = QuorumRequirement("PR", quorum.pr, of_primaries=True)
         nodes = QuorumRequirement("R", max(quorum.r, 1))
         requirements = [primaries, nodes] if quorum.pr >= quorum.r else [nodes, primaries]
         requirements.append(confirms)

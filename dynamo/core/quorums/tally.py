@@ -238,9 +238,7 @@ class ReadTally(Tally):
         authoritative = self._verdict(self._authoritative_requirements)
         others = self._verdict(self._others)
         if authoritative is QuorumVerdict.PENDING and self._quorum.basic_quorum:
-            against = self._not_found() | self._within_replica_set(
-                self._authoritative_replicas, self._failed
-            )
+            against = self._not_found() | self._authoritative(self._failed)
             if len(against) > (len(self._authoritative_replicas or ()) or self._quorum.n) // 2:
                 authoritative = QuorumVerdict.LOST
         if others is QuorumVerdict.MET or (
@@ -262,20 +260,22 @@ class ReadTally(Tally):
         """Whether the read missed its quorum only because no node that replied has the key."""
         return not self.succeeded and self.may_answer_not_found
 
+    def _authoritative(self, nodes: Set[NodeId]) -> Set[NodeId]:
+        """The subset of `nodes` that are authoritative replicas, or stand in for one."""
+        return self._within_replica_set(self._authoritative_replicas, nodes)
+
     def _not_found(self) -> Set[NodeId]:
         """The replicas whose "not found" reply does not count, because `notfound_ok` is off."""
         if self._quorum.notfound_ok:
             return frozenset()
-        return self._within_replica_set(self._authoritative_replicas, self._missing)
+        return self._authoritative(self._missing)
 
     def _has_uncounted_not_found(self) -> bool:
         """Whether a "not found" was not counted (`notfound_ok` is off), and no replica failed.
 
         During a move, only the old replica set is considered.
         """
-        return bool(self._not_found()) and not self._within_replica_set(
-            self._authoritative_replicas, self._failed
-        )
+        return bool(self._not_found()) and not self._authoritative(self._failed)
 
     def _answered(self, requirement: QuorumRequirement) -> Set[NodeId]:
         if self._missing and (self._quorum.notfound_ok or requirement in self._others):
@@ -290,16 +290,9 @@ class ReadTally(Tally):
         return self.succeeded | primaries if primaries else frozenset()
 
     def _possible(self, requirement: QuorumRequirement) -> Set[NodeId]:
-        authoritative = self._authoritative_replicas
         nodes = super()._possible(requirement)
         # Wait for the last reply, to distinguish a missing key from one on too few nodes.
-        is_open = self._has_uncounted_not_found() and not self._within_replica_set(
-            authoritative, self.succeeded
-        )
-        if (
-            is_open
-            and self._within_replica_set(authoritative, self._waiting)
-            and not self._quorum.basic_quorum
-        ):
+        is_open = self._has_uncounted_not_found() and not self._authoritative(self.succeeded)
+        if is_open and self._authoritative(self._waiting) and not self._quorum.basic_quorum:
             return nodes | self._missing
         return nodes

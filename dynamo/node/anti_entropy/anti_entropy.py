@@ -295,7 +295,7 @@ class AntiEntropy(Part):
         return decode_clock_reply(self._objects.clock(key) or b"")
 
     async def _clock_at(self, peer: NodeId, key: bytes) -> DottedVersionVector:
-        request = ReplicaGet(key, "", True)
+        request = ReplicaGet(key, stands_in_for="", version_only=True)
         try:
             held = await call(self._send, peer, request, self._call_timeout_s)
         except Corrupted:  # the record is damaged there, so the peer lacks everything

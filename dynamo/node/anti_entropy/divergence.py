@@ -254,7 +254,7 @@ class DivergenceChecker:
         clocks: dict[NodeId, bytes] = {}
         for node in self._primaries(self._view.ring.partition_of(key), n):
             with contextlib.suppress(DynamoError):
-                request = ReplicaGet(key, "", True)
+                request = ReplicaGet(key, stands_in_for="", version_only=True)
                 held = await call(self._send, node, request, self._call_timeout_s)
                 decode_clock_reply(held.data)
                 clocks[node] = held.data

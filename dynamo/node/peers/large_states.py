@@ -244,7 +244,12 @@ class LargeStateRequestHandler(Part):
     def answer_part_request(self, request: ReplicaGetPart) -> CopyPartReply:
         """Return the part of a state that a peer has requested."""
         held = self._read_state(
-            ReplicaGet(request.key, request.stands_in_for, False, ballot=request.ballot)
+            ReplicaGet(
+                request.key,
+                stands_in_for=request.stands_in_for,
+                version_only=False,
+                ballot=request.ballot,
+            )
         )
         state = held.data
         offset = max(request.offset, 0)

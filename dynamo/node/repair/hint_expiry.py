@@ -252,7 +252,7 @@ class HintExpiry(Part):
 
     async def _held(self, node: NodeId, key: bytes, *, version_only: bool) -> bytes:
         """Read a node's own copy of a key, or only its clock; `MISSING` if absent or damaged."""
-        request = ReplicaGet(key, "", version_only)
+        request = ReplicaGet(key, stands_in_for="", version_only=version_only)
         try:
             return (await call(self._send, node, request, self._replica_timeout_s)).data
         except Corrupted:

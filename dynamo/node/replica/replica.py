@@ -52,14 +52,14 @@ LOG_EVERY = 1000
 class BallotChecker(Protocol):
     """Checks the conditions (Paxos ballots and stamps) that extensions attach to reads and writes.
 
-    Plain gets and puts have no condition.
+    Plain gets and puts have no ballot or stamp.
     """
 
-    def admits_read(self, key: bytes, condition: bytes, /) -> bool:
-        """Whether a read with the Paxos ballot `condition` may be served now."""
+    def admits_read(self, key: bytes, ballot: bytes, /) -> bool:
+        """Whether a read with this Paxos ballot may be served now."""
 
-    def check_write(self, key: bytes, condition: bytes, /) -> None:
-        """Raise unless this replica may acknowledge a write with the Paxos stamp `condition`."""
+    def check_write(self, key: bytes, stamp: bytes, /) -> None:
+        """Raise unless this replica may acknowledge a write with this Paxos stamp."""
 
 
 class Replica(Part):
@@ -158,14 +158,14 @@ class Replica(Part):
         _check_has_no_chunks(state)
         self._hints.merge(primary, key, state, self._wall_ms(), on_done)
 
-    def check_ballot(self, key: bytes, condition: bytes) -> None:
-        """Raise if this replica must reject a write with the Paxos stamp `condition`, if any."""
-        if condition:
-            self._conditions.check_write(key, condition)
+    def check_ballot(self, key: bytes, stamp: bytes) -> None:
+        """Raise if this replica must reject a write with this Paxos stamp, if any."""
+        if stamp:
+            self._conditions.check_write(key, stamp)
 
-    def admits_read(self, key: bytes, condition: bytes) -> bool:
+    def admits_read(self, key: bytes, ballot: bytes) -> bool:
         """Whether a read with this Paxos ballot may be served; True if it has none."""
-        return not condition or self._conditions.admits_read(key, condition)
+        return not ballot or self._conditions.admits_read(key, ballot)
 
     def check_space_for_hint(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
         """Check that there is space for a hint now.

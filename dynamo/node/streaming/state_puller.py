@@ -155,7 +155,9 @@ class StatePuller(Part):
 
         try:
             return (
-                await self.ask_and_merge(peer, ReplicaGet(key, "", False), states_in, pace)
+                await self.ask_and_merge(
+                    peer, ReplicaGet(key, stands_in_for="", version_only=False), states_in, pace
+                )
             ).data
         except Corrupted:
             return MISSING

@@ -98,7 +98,9 @@ class CollectionHints(Part):
             (view.reachable - (view.lagging - {view.me, node})).__contains__, primaries
         )
         replies = await call_all(
-            self._send, dict.fromkeys(sources, ReplicaGet(key, "", False)), self._timeout_s
+            self._send,
+            dict.fromkeys(sources, ReplicaGet(key, stands_in_for="", version_only=False)),
+            self._timeout_s,
         )
         if view.generations.is_flushed(key):
             return EMPTY, EMPTY

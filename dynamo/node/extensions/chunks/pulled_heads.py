@@ -111,6 +111,13 @@ class PulledCollectionMerger:
 
     async def _read(self, peer: NodeId, key: bytes) -> bytes:
         try:
-            return (await call(self._send, peer, ReplicaGet(key, "", False), self._timeout_s)).data
+            return (
+                await call(
+                    self._send,
+                    peer,
+                    ReplicaGet(key, stands_in_for="", version_only=False),
+                    self._timeout_s,
+                )
+            ).data
         except Corrupted:
             return MISSING

@@ -240,7 +240,9 @@ class ChunkUpkeep(Part):
             self._repaired_count += 1
         elif len(answers) == len(replies):
             own = await self._run_step(self._objects.clock, key)
-            clocks = await self._ask(dict.fromkeys(others, ReplicaGet(key, "", True)))
+            clocks = await self._ask(
+                dict.fromkeys(others, ReplicaGet(key, stands_in_for="", version_only=True))
+            )
             # A replica with the same clock has the same damage, and is no replacement.
             is_elsewhere = any(
                 isinstance(reply, CopyReply) and reply.data not in (b"", own)

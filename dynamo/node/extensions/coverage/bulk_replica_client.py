@@ -129,7 +129,9 @@ class BulkReplicaClient:
         return answers
 
     async def _read_large(self, node: NodeId, key: bytes, epoch: int) -> bytes:
-        [held] = await self.ask_all([(node, ReplicaGet(key, "", False, epoch))])
+        [held] = await self.ask_all(
+            [(node, ReplicaGet(key, stands_in_for="", version_only=False, epoch=epoch))]
+        )
         if isinstance(held, DynamoError) or not held.data:
             why = held if isinstance(held, DynamoError) else "its copy was just dropped"
             raise NotReady(f"failed to fetch key {key!r:.80} from {node}: {why}")

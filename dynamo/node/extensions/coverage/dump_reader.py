@@ -186,7 +186,14 @@ class DumpReader:
         view = self._view
         prefix = type_prefix(bucket_type)
         first = ListKeys(
-            partition, prefix, b"", scans.PAGE_KEYS, True, "", Conflicts.SIBLINGS, view.ring.epoch
+            partition=partition,
+            bucket=prefix,
+            after=b"",
+            limit=scans.PAGE_KEYS,
+            buckets_only=True,
+            stands_in_for="",
+            policy=Conflicts.SIBLINGS,
+            epoch=view.ring.epoch,
         )
         unheard = set(self._keepers().difference(view.reachable))
         pending = [(node, first) for node in sorted(view.reachable)]
@@ -315,14 +322,14 @@ class DumpReader:
         if prefix and len(prefix) > len(generation_prefix(prefix)):
             prefix = prefix[:-1][: CUT_BYTES - PARTITION_BYTES]
         request = ListKeys(
-            cursor.partition,
-            prefix,
-            cursor.after,
-            scans.PAGE_KEYS,
-            False,
-            "",
-            Conflicts.SIBLINGS,
-            view.ring.epoch,
+            partition=cursor.partition,
+            bucket=prefix,
+            after=cursor.after,
+            limit=scans.PAGE_KEYS,
+            buckets_only=False,
+            stands_in_for="",
+            policy=Conflicts.SIBLINGS,
+            epoch=view.ring.epoch,
         )
         nodes = sorted(view.reachable)
         replies = await self._replica_client.ask_all([(node, request) for node in nodes])

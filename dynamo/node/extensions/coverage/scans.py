@@ -132,14 +132,14 @@ class ListingContext:
         """
         node, stands_in_for = replica.slot
         request = ListKeys(
-            partition,
-            self.prefix,
-            replica.after,
-            PAGE_KEYS,
-            self.buckets_only,
-            stands_in_for or "",
-            self.conflicts,
-            epoch,
+            partition=partition,
+            bucket=self.prefix,
+            after=replica.after,
+            limit=PAGE_KEYS,
+            buckets_only=self.buckets_only,
+            stands_in_for=stands_in_for or "",
+            policy=self.conflicts,
+            epoch=epoch,
         )
         self.send(node, request, timeout_s, lambda _, reply: on_reply(reply))
 

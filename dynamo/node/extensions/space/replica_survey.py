@@ -150,7 +150,12 @@ class EvictionReplicaReader:
         merged = await fetcher.steps.run(self._stores.merged_copy_and_hints, key)
         for node, clock in answers.copies.items():
             if not merged.clock().covers(decode_clock_reply(clock.data)):
-                held = await call(self._send, node, ReplicaGet(key, "", False), self._timeout_s)
+                held = await call(
+                    self._send,
+                    node,
+                    ReplicaGet(key, stands_in_for="", version_only=False),
+                    self._timeout_s,
+                )
                 theirs = theirs.merge(decode_siblings(held.data))
                 merged = (await fetcher.steps.run(self._stores.merged_copy_and_hints, key)).merge(
                     theirs
@@ -174,7 +179,7 @@ class EvictionReplicaReader:
     async def _ask_primaries(
         self, nodes: list[NodeId], key: bytes, timeout_s: float
     ) -> dict[NodeId, CopyReply]:
-        request = ReplicaGet(key, "", True)
+        request = ReplicaGet(key, stands_in_for="", version_only=True)
         replies = await call_all(self._send, dict.fromkeys(nodes, request), timeout_s)
         for node, reply in replies.items():
             if isinstance(reply, PeerError):

@@ -60,7 +60,7 @@ class SettledKeyChecker:
             return False
         # Leave at least half of the time for the rewrite.
         round_s = min((until_s - self._clock_s()) / 6, ROUND_S_MAX)
-        read = ReplicaGet(key, "", True, ballot=ballot)
+        read = ReplicaGet(key, stands_in_for="", version_only=True, ballot=ballot)
         return (
             await self._hold_nothing_new(primaries, read, seen, round_s)
             and await self._hold_nothing_new(members, FindCopies(key, epoch), seen, round_s)

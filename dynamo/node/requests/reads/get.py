@@ -92,7 +92,6 @@ class Reader:
                 route = router.next_route()
                 # 2. Ask them all for their versions.
                 trace_recorder = None if request.trace is None else request.trace.begin_read(ctx.me)
-                condition = request.attempt.ballot
                 read = SlowPathRead(
                     ctx,
                     self._time,
@@ -101,7 +100,7 @@ class Reader:
                     route,
                     quorum=quorum,
                     trace_recorder=trace_recorder,
-                    condition=condition,
+                    ballot=request.attempt.ballot,
                     has_session=request.session is not None,
                     primary_wait=request.new_primary_wait(
                         ctx, stragglers, quorum, route.preference

@@ -389,7 +389,7 @@ class ReadBatches:
             read.route,
             quorum=request.read,
             trace_recorder=None,
-            condition=ballot,
+            ballot=ballot,
             has_session=request.session is not None,
             primary_wait=request.new_primary_wait(
                 self._ctx, self._senders.stragglers, request.read, read.route.preference

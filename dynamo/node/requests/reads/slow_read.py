@@ -87,7 +87,7 @@ class SlowPathRead:
         route: Route,
         quorum: ReadQuorum,
         trace_recorder: TraceRecorder | None = None,
-        condition: bytes = b"",
+        ballot: bytes = b"",
         *,
         has_session: bool = False,
         primary_wait: PrimaryWait | None = None,
@@ -102,7 +102,7 @@ class SlowPathRead:
             route: the nodes to ask.
             quorum: the answers that are needed.
             trace_recorder: the record for the receipt, if the client wants one.
-            condition: the Paxos ballot to send with the read; empty if there is none.
+            ballot: the Paxos ballot to send with the read; empty if there is none.
             has_session: the result goes into a session token, which may name only durable writes.
             primary_wait: applies the majority rule, if the request could lose data.
 
@@ -124,7 +124,7 @@ class SlowPathRead:
         self._key = key
         self.route = route
         self.primary_wait = primary_wait
-        self._condition = condition
+        self._ballot = ballot
         self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
         self.began_s = ctx.stopwatch_s()
         self._asked_s: dict[NodeId, float] = {}
@@ -133,7 +133,7 @@ class SlowPathRead:
         self._refilling_nodes: set[NodeId] = set()
         self._counts_refilling = quorum.counts_refilling
         self._shows_stalled = (
-            quorum.sloppy and not (condition or has_session) and senders.stragglers.is_hedging
+            quorum.sloppy and not (ballot or has_session) and senders.stragglers.is_hedging
         )
         self._fetching_from: dict[NodeId, float] = {}
         self._object_from: set[NodeId] = set()
@@ -196,9 +196,14 @@ class SlowPathRead:
 
     def _send(self, node: NodeId, on_reply: OnReply[Any], *, whole: bool) -> None:
         stands_in_for = self._stands_in_for[node] or ""
-        condition = b"" if stands_in_for else self._condition
+        ballot = b"" if stands_in_for else self._ballot
         request = ReplicaGet(
-            self._key, stands_in_for, not whole, self.route.epoch, condition, self._shows_stalled
+            self._key,
+            stands_in_for=stands_in_for,
+            version_only=not whole,
+            epoch=self.route.epoch,
+            ballot=ballot,
+            shows_stalled=self._shows_stalled,
         )
         if whole:
             checked = SizeCheckedCallback(on_reply)
