@@ -56,7 +56,8 @@ async def other_cluster(world, keys=()):
     await asyncio.sleep(1)
     for name in other.names:
         other.crash(name)
-    other.network, other.trace = world.network, world.trace
+    other.network = world.network
+    other.trace = world.trace
     return other
 
 
@@ -93,11 +94,12 @@ class Accidents:
 
     def wrongs(self):
         """Honest nodes that were shut out, a snapshot that was not, and false alarms."""
-        world, loser = self._world, self._loser
+        world = self._world
+        loser = self._loser
         found = [
-            startup_refusal(m)
-            for m in world.machines.values()
-            if m is not loser and startup_refusal(m)
+            startup_refusal(machine)
+            for machine in world.machines.values()
+            if machine is not loser and startup_refusal(machine)
         ]
         found += [
             f"{node.view.me} has rivals"
@@ -119,7 +121,8 @@ class Accidents:
 
     async def _replace_refused_disk(self):
         """Also that of a founder that was cut off without its disk, and founded a cluster anew."""
-        world, loser = self._world, self._loser
+        world = self._world
+        loser = self._loser
         is_stranger = any(
             loser.name in node.gate.nodes_of_other_clusters for node in world.running_nodes()
         )
@@ -160,14 +163,17 @@ class Accidents:
 
         Before that, the restore would be indistinguishable from a crash.
         """
-        loser, snapshot = self._loser, snapshot_of(self._loser)
+        loser = self._loser
+        snapshot = snapshot_of(loser)
         lineage = snapshot[1].read()
         if lineage is None:
             return False
 
         def is_known_as_old():
-            others = [self._world.machines[n] for n in self._world.names if n != loser.name]
-            marks = [(m.lineage.read() or lineage).seen.get(loser.name) for m in others]
+            others = [
+                self._world.machines[name] for name in self._world.names if name != loser.name
+            ]
+            marks = [(machine.lineage.read() or lineage).seen.get(loser.name) for machine in others]
             return 2 * sum(bool(mark) and lineage.is_behind(mark) for mark in marks) >= len(marks)
 
         await asyncio.sleep(lasts_s)

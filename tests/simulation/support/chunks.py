@@ -23,9 +23,12 @@ ALL = b"", None, 10**9
 
 def missing_and_left_over(engine):
     """The keys of the rows that heads need in vain, and of those that no head needs."""
-    rows, needed, missing = dict(engine.scan(Table.CHUNKS, *ALL)), set(), set()
+    rows = dict(engine.scan(Table.CHUNKS, *ALL))
+    needed = set()
+    missing = set()
     for place, record in engine.scan(Table.OBJECTS, *ALL):
-        prefix, waiting = chunk_row_prefix(place), None
+        prefix = chunk_row_prefix(place)
+        waiting = None
         with suppress(Corrupted):
             waiting = root_chunk_ids_in_encoded(unseal(place, PARTITION_BYTES, record)[1])
         if waiting is None:  # they stay until the lost head is replaced
@@ -61,7 +64,11 @@ async def lasting_wrong_chunks(*worlds):
                 pin.until_s = 0
     with suppress(TimeoutError):
         await until(lambda: not any(map(wrong_chunks, worlds)), within_s=PIN_S_MAX + 30, every_s=1)
-    return [Violation(rule="chunks", key="*", text=t) for one in worlds for t in wrong_chunks(one)]
+    return [
+        Violation(rule="chunks", key="*", text=text)
+        for world in worlds
+        for text in wrong_chunks(world)
+    ]
 
 
 @contextmanager

@@ -39,7 +39,8 @@ def holders(world: World, key: Key) -> set[NodeId]:
 
 def only_copy_is_damaged(world: World, key: Key, n: int) -> bool:
     """Whether a primary has a damaged record of a key, and nobody has anything to replace it."""
-    encoded, nodes = stored_key(world, key), primaries(next(world.running_nodes()), key, n)
+    encoded = stored_key(world, key)
+    nodes = primaries(next(world.running_nodes()), key, n)
     is_damaged = any(world.node(name).stores.objects.is_lost(encoded) for name in nodes)
     return is_damaged and not holders(world, key)
 
@@ -127,7 +128,8 @@ def hint_accounting_errors(world: World) -> list[str]:
     """Nodes that cannot account for every hint they ever kept."""
     found = []
     for node in world.running_nodes():
-        counts, kept = node.stores.hints.counts, node.stores.hints.hint_count
+        counts = node.stores.hints.counts
+        kept = node.stores.hints.hint_count
         if counts.stored != counts.delivered + counts.superseded + counts.expired + kept:
             found.append(f"{node.view.me} holds {kept} hints after {counts}")
     return found

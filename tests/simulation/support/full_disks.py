@@ -13,7 +13,7 @@ _MOVE_AWAITED_S = 5.0
 
 async def fill_in_move(world, rng, lasts_s):
     """Wait for a stage of a move, and fill disks for a while. Returns whether the stage came."""
-    stage = rng.choice([*STAGES])
+    stage = rng.choice(list(STAGES))
     epoch = max((node.ring.epoch for node in world.running_nodes()), default=0)
     try:
         await until(

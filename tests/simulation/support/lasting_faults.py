@@ -22,7 +22,8 @@ async def down(world):
 
 async def lagging(world):
     for name in _without_n3(world):
-        world.network.link(name, "n3").base_s = world.network.link("n3", name).base_s = 0.35
+        world.network.link(name, "n3").base_s = 0.35
+        world.network.link("n3", name).base_s = 0.35
     await _until_others_agree(world, lambda view: "n3" in view.lagging)
     return _without_n3(world)
 

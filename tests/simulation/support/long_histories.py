@@ -54,7 +54,8 @@ async def miss_much(world: World) -> tuple[list[NodeId], Context]:
         The primaries, all there again, and the context of the newest value.
     """
     await world.start_all()
-    first, second, behind = names = primaries(world.node("n1"), KEY)
+    names = primaries(world.node("n1"), KEY)
+    first, second, behind = names
     await put(world, behind, KEY, "old", ALL)
     world.crash(behind)
     await asyncio.sleep(NOTICED_S)

@@ -58,7 +58,7 @@ def context_in(view):
 
 
 def split(world, side, cut):
-    for one in side:
+    for node in side:
         for other in sorted(set(world.names) - set(side)):
-            world.network.cut(one, other, cut)
-            world.network.cut(other, one, cut)
+            world.network.cut(node, other, cut)
+            world.network.cut(other, node, cut)

@@ -19,6 +19,5 @@ def texts(socket):
 
 
 def counted(world, node, name):
-    return values_by_name(one for one in world.node(node).metrics if one.name == name)[
-        f"{name}_total"
-    ]
+    metrics = [metric for metric in world.node(node).metrics if metric.name == name]
+    return values_by_name(metrics)[f"{name}_total"]

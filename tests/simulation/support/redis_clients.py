@@ -114,8 +114,10 @@ class RedisConnection:
     """A connection to the Redis port of a node. It ends with the node's process."""
 
     def __init__(self, world, node):
-        self.node, self._world = node, world
-        self._api, self._session = world.machines[node].api, None
+        self.node = node
+        self._world = world
+        self._api = world.machines[node].api
+        self._session = None
 
     async def ask(self, *commands):
         """The replies to a pipeline: lines, or tuples of words."""
@@ -174,7 +176,8 @@ def _framed(command):
 
 def _reply(lines):
     line = next(lines)
-    kind, rest = line[0], line[1:]
+    kind = line[0]
+    rest = line[1:]
     if kind in "+-":
         return rest if kind == "+" else Error(rest)
     if kind == ":":
@@ -208,14 +211,18 @@ class _Key:
     """One key, and its commands. Each returns its lines and a `Change`, for the item `n`."""
 
     def __init__(self, name, style, commands, rng):
-        self.name, self.style, self.reference = name, style, Reference(commands.error_s)
+        self.name = name
+        self.style = style
+        self.reference = Reference(commands.error_s)
         self.read = f"{_READS.get(style, 'GET')} {name}"
         self.read = _RANKS[style].format(name) if style in _RANKS else self.read
         self.changes_max = rng.choice([2, 3, 6, CHANGES_MAX])
-        self._ttls_s, self._rng = commands.ttls_s, rng
+        self._ttls_s = commands.ttls_s
+        self._rng = rng
 
     def draw(self):
-        n, ttl_s = len(self.reference.changes), self._rng.choice(self._ttls_s)
+        n = len(self.reference.changes)
+        ttl_s = self._rng.choice(self._ttls_s)
         step = getattr(self, "_" + self._rng.choice(_STEPS[self.style].split()))
         lines, effects = step(n, ttl_s, round(1000 * ttl_s))
         lines = [line.format(key=self.name) for line in lines.split("; ")]
@@ -226,8 +233,8 @@ class _Key:
     def is_settled(self, by_s):
         """Whether each TTL that it may have is over by then."""
         return all(
-            one.ttl_s in (None, math.inf) or one.began_s + WAIT_S + one.ttl_s < by_s
-            for one in self.reference.changes
+            change.ttl_s in (None, math.inf) or change.began_s + WAIT_S + change.ttl_s < by_s
+            for change in self.reference.changes
         )
 
     def items(self, reply):
@@ -337,10 +344,14 @@ class RedisClients:
 
     def __init__(self, world, commands):
         self.counts = Counter()
-        self._world, self._commands = world, commands
+        self._world = world
+        self._commands = commands
         self._rng = world.rng("redis")
-        self._keys, self._current, self._sliding = [], {}, {}
-        self._violations, self._renamed = [], []
+        self._keys = []
+        self._current = {}
+        self._sliding = {}
+        self._violations = []
+        self._renamed = []
 
     @property
     def keys(self):
@@ -363,7 +374,7 @@ class RedisClients:
                 if self._rng.random() < self._commands.paused:
                     group.create_task(self._pause(key.name, partial(self._ask, key)))
 
-            steps = [burst] * CLIENTS * bool(drawn)
+            steps = [burst] * CLIENTS if drawn else []
             steps += [getattr(self, f"_{style}_once") for style in styles if style in ALONE]
             for step in steps:
                 group.create_task(self._repeat(step, until_s))
@@ -383,7 +394,8 @@ class RedisClients:
 
     async def _pause(self, name, step):
         """Pause a primary of a key. A further `step` is begun before it goes on, and one after."""
-        world, rng = self._world, self._rng
+        world = self._world
+        rng = self._rng
         await asyncio.sleep(rng.choice([0.0, 10 ** rng.uniform(-4, -1.3)]))
         if not (owners := self._primaries(Key(*DATABASES[0], name.encode()))):
             return
@@ -406,8 +418,10 @@ class RedisClients:
 
     async def _send(self, *lines, node=None):
         """The replies of any node; an unknown outcome for each line if it does not answer."""
-        world, node = self._world, node or self._rng.choice(self._world.names)
-        began_s, replies = world.loop.time(), await send(world, node, *lines)
+        world = self._world
+        node = node or self._rng.choice(self._world.names)
+        began_s = world.loop.time()
+        replies = await send(world, node, *lines)
         failure = next((reply for reply in replies if isinstance(reply, Error)), None)
         kind = "script" if lines[0].startswith("EVAL") else "command"
         world.service.note(kind, node, began_s, failure)
@@ -423,9 +437,12 @@ class RedisClients:
 
     async def _change(self, key, node=None, *, then_reads=False):
         lines, change = key.draw()
-        change.began_s = began_s = self._world.true_time_s()
-        replies = await self._send(*lines, *[key.read] * then_reads, node=node)
-        ended_s, reply = self._world.true_time_s(), replies[len(lines) - 1]
+        began_s = self._world.true_time_s()
+        change.began_s = began_s
+        reads = [key.read] if then_reads else []
+        replies = await self._send(*lines, *reads, node=node)
+        ended_s = self._world.true_time_s()
+        reply = replies[len(lines) - 1]
         self._note(change, reply, ended_s)
         if change.text.startswith(("GETSET", "GETEX", "GETDEL")) and not isinstance(reply, Error):
             key.reference.reads.append(
@@ -451,9 +468,11 @@ class RedisClients:
         elif is_conditional and not reply:
             change.outcome = Outcome.FAILED  # it has found nothing to do
         else:
-            change.outcome, change.ended_s = Outcome.ACKNOWLEDGED, ended_s
+            change.outcome = Outcome.ACKNOWLEDGED
+            change.ended_s = ended_s
             change.stamped_by_s = ended_s
-            self.counts["leases won"] += change.is_claim
+            if change.is_claim:
+                self.counts["leases won"] += 1
         self.counts[f"commands {change.outcome.value}"] += 1
 
     async def _read(self, key, node=None):
@@ -469,18 +488,17 @@ class RedisClients:
 
     async def _contest_once(self):
         """A new key is changed at its first primary, which is paused, and then at another."""
-        world, rng = self._world, self._rng
+        world = self._world
+        rng = self._rng
         style = rng.choice(
-            ["lease", "field", *(one for one in self._commands.styles if one in STYLES)]
+            ["lease", "field", *(name for name in self._commands.styles if name in STYLES)]
         )
         key = _Key(f"{style}{len(self._keys)}", style, self._commands, rng)
         self._keys.append(key)
         if len(owners := self._primaries(Key(*DATABASES[0], key.name.encode()))) < 2:
             return
-        machine, asking = (
-            world.machines[owners[0]],
-            asyncio.create_task(self._change(key, owners[0])),
-        )
+        machine = world.machines[owners[0]]
+        asking = asyncio.create_task(self._change(key, owners[0]))
         await asyncio.sleep(rng.choice([0.0001, 10 ** rng.uniform(-4, -1.3)]))
         if (process := machine.process) is not None and not machine.is_paused:
             world.pause(machine.name)
@@ -503,7 +521,8 @@ class RedisClients:
 
     async def _rename_once(self):
         """The new key is written before the old one is deleted."""
-        self._renamed.append(old := f"old{len(self._renamed)}")
+        old = f"old{len(self._renamed)}"
+        self._renamed.append(old)
         if await self._send(f"SET {old} v") == ["OK"]:
             [renamed] = await self._send(f"RENAME {old} {old}:new")
             found = [*await self._send(f"GET {old}"), *await self._send(f"GET {old}:new")]
@@ -512,12 +531,16 @@ class RedisClients:
 
     async def _scan_once(self):
         """A scan is a read of each key, whichever nodes go on with its cursor."""
-        began_s, keys, cursor, listed = self._world.true_time_s(), list(self._keys), None, []
+        began_s = self._world.true_time_s()
+        keys = list(self._keys)
+        cursor = None
+        listed = []
         while cursor != "0":
             [reply] = await self._send(f"SCAN {cursor or 0} COUNT 20")
             if isinstance(reply, Error):
                 return
-            cursor, listed = reply[0], listed + reply[1]
+            cursor = reply[0]
+            listed += reply[1]
         self.counts["scans"] += 1
         if len(set(listed)) < len(listed):
             self._broken("scan", "*", f"{sorted(listed)}")
@@ -527,13 +550,17 @@ class RedisClients:
 
     async def _sliding_once(self):
         """A counter with a sliding TTL, of each type in turn. Most updates use one primary."""
-        world, rng, commands = self._world, self._rng, self._commands
+        world = self._world
+        rng = self._rng
+        commands = self._commands
         is_strict = len(self._sliding) % 2 == 1
         key = Key(b"majority" if is_strict else b"sliding", b"b", b"k%d" % len(self._sliding))
-        changes = self._sliding[key] = []
-        ttl_s, home = 1.5 + commands.error_s, None
+        changes = []
+        self._sliding[key] = changes
+        ttl_s = 1.5 + commands.error_s
+        home = None
         for n in range(CHANGES_MAX):
-            owners = [one for one in self._primaries(key) if world.machines[one].is_serving]
+            owners = [node for node in self._primaries(key) if world.machines[node].is_serving]
             if not owners:
                 return
             home = home if home in owners else rng.choice(owners)
@@ -542,21 +569,25 @@ class RedisClients:
             change = Extension(
                 f"{key} + 4**{n} at {at}", frozenset({f"{n}"}), began_s=world.true_time_s()
             )
-            change.ttl_s, change.is_strict = math.inf if is_last else ttl_s, is_strict
+            change.ttl_s = math.inf if is_last else ttl_s
+            change.is_strict = is_strict
             changes.append(change)
             # A node that has heard no other clock goes by its own.
-            w = 1 + (commands.has_wrong_clock or is_strict)
+            w = 2 if commands.has_wrong_clock or is_strict else 1
             asked = RequestOptions(w=w, dw=1, pw=1, ttl_s=0 if is_last else ttl_s)
             update = Update((AddInteger(Kind.COUNTER, 4**n),))
-            machine, began_s = world.machines[at], world.loop.time()
-            change.process, change.has_own_copy = machine.process, _has_space(machine.disk)
+            machine = world.machines[at]
+            began_s = world.loop.time()
+            change.process = machine.process
+            change.has_own_copy = _has_space(machine.disk)
             try:
                 asking = world.ask(at, partial(_change, key, update, asked))
                 content = (await asyncio.wait_for(asking, 0.6)).content
                 change.shown = frozenset(digits(content.value if content else 0))
                 change.has_own_copy &= _has_space(machine.disk)
                 change.is_healthy = world.service.state(at, began_s, 0) == HEALTHY
-                change.outcome, change.ended_s = Outcome.ACKNOWLEDGED, world.true_time_s()
+                change.outcome = Outcome.ACKNOWLEDGED
+                change.ended_s = world.true_time_s()
             except DynamoError as error:
                 change.outcome = Outcome.FAILED if error.definite else Outcome.UNKNOWN
                 home = None
@@ -586,7 +617,8 @@ class RedisClients:
         return self._violations
 
     async def _judge_sliding(self, key, changes):
-        world, r = self._world, count_primaries(self._world, key)
+        world = self._world
+        r = count_primaries(self._world, key)
 
         def read(api):
             return api.datatypes.read(key, RequestOptions(r=r, pr=r), RequestScope(WAIT_S))
@@ -597,7 +629,10 @@ class RedisClients:
             return
         shown = digits(found.content.value if found.content else 0)
         possible = {
-            item for one in changes if one.outcome is not Outcome.FAILED for item in one.adds
+            item
+            for change in changes
+            if change.outcome is not Outcome.FAILED
+            for item in change.adds
         }
         kept = kept_alive(changes, self._commands.error_s)
         self.counts["sliding increments"] += len(kept)

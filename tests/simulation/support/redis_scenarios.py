@@ -39,10 +39,10 @@ async def run_command(world, node, command):
 
 
 def cut_off(world, side):
-    for one in side:
+    for node in side:
         for other in sorted(set(world.names) - set(side)):
-            world.network.cut(one, other, Cut.REFUSE)
-            world.network.cut(other, one, Cut.REFUSE)
+            world.network.cut(node, other, Cut.REFUSE)
+            world.network.cut(other, node, Cut.REFUSE)
 
 
 async def paused_in_its_read(world, first, command):

@@ -118,8 +118,11 @@ class Reference:
     """The history of a key with strict quorums. `error_s` bounds that of the cluster's time."""
 
     def __init__(self, error_s):
-        self.changes, self.reads, self.taken = [], [], []
-        self._error_s, self._shown_s = error_s, {}
+        self.changes = []
+        self.reads = []
+        self.taken = []
+        self._error_s = error_s
+        self._shown_s = {}
 
     def broken(self):
         """Each rule that is broken, with the evidence."""
@@ -165,16 +168,16 @@ class Reference:
         """The changes whose TTL may count for an item. A claim that lost has no say."""
         has_won = change.is_claim and change.is_acknowledged
         return [
-            one
-            for one in possible
-            if one.ttl_s is not None and (one is change or not (has_won and one.is_claim))
+            other
+            for other in possible
+            if other.ttl_s is not None and (other is change or not (has_won and other.is_claim))
         ]
 
     def _is_lost(self, change, read, possible):
         """Whether an item must be shown. If only one removal can have taken it, that has run."""
         if not self._must_show(change, read, possible):
             return False
-        removals = [one for one in possible if self._may_take(one, change)]
+        removals = [other for other in possible if self._may_take(other, change)]
         if len(removals) == 1:
             self._shown_s.setdefault(removals[0], read.ended_s)
         return not removals
@@ -209,10 +212,12 @@ class Reference:
             is_in_time = naming.ended_s < later.began_s and later.ended_s < self._earliest_s(naming)
             if is_in_time and (later.ttl_s is not None or later.removes is EVERYTHING):
                 is_for_good = later.ttl_s == math.inf and not any(
-                    one.removes and one.ttl_s is None and one.ended_s > later.began_s
-                    for one in possible
+                    other.removes and other.ttl_s is None and other.ended_s > later.began_s
+                    for other in possible
                 )
-                if is_for_good or not any(one.adds and one.overlaps(later) for one in possible):
+                if is_for_good or not any(
+                    other.adds and other.overlaps(later) for other in possible
+                ):
                     return True
         return False
 
@@ -229,34 +234,41 @@ class Reference:
             until_s = self._latest_s(naming)
             if change.ended_s >= self._earliest_s(naming) or until_s >= read.began_s:
                 continue
-            rivals = [one for one in namings if one.began_s <= until_s]
-            rivals += [one for one in possible if one.removes and one.began_s <= change.ended_s]
+            rivals = [other for other in namings if other.began_s <= until_s]
+            rivals += [
+                other for other in possible if other.removes and other.began_s <= change.ended_s
+            ]
             earliest_s = self._earliest_s(naming)
             rivals += [
-                one
-                for one in possible
-                if one.adds and one.stamped_by_s >= earliest_s and one.overlaps(naming)
+                other
+                for other in possible
+                if other.adds and other.stamped_by_s >= earliest_s and other.overlaps(naming)
             ]
             if naming.is_acknowledged and all(
-                one is naming or one.ended_s < naming.began_s for one in rivals
+                other is naming or other.ended_s < naming.began_s for other in rivals
             ):
                 return "immortal", naming
         return None
 
     def _leases(self):
-        won = [one for one in self.changes if one.is_claim and one.is_acknowledged]
-        won.sort(key=lambda one: one.ended_s)
+        won = [claim for claim in self.changes if claim.is_claim and claim.is_acknowledged]
+        won.sort(key=lambda claim: claim.ended_s)
         removals = [
-            one for one in self.changes if one.removes and one.outcome is not Outcome.FAILED
+            change
+            for change in self.changes
+            if change.removes and change.outcome is not Outcome.FAILED
         ]
         for first, last in itertools.combinations(range(len(won)), 2):
-            some = won[first : last + 1]
-            began_s, ended_s = min(one.began_s for one in some), some[-1].ended_s
-            if any(one.began_s <= ended_s and one.ended_s >= began_s for one in removals):
+            claims = won[first : last + 1]
+            began_s = min(claim.began_s for claim in claims)
+            ended_s = claims[-1].ended_s
+            if any(
+                removal.began_s <= ended_s and removal.ended_s >= began_s for removal in removals
+            ):
                 continue
-            ttls_s = sorted(math.inf if one.ttl_s is None else one.ttl_s for one in some)
+            ttls_s = sorted(math.inf if claim.ttl_s is None else claim.ttl_s for claim in claims)
             if sum(ttl_s - self._error_s for ttl_s in ttls_s[:-1]) > ended_s - began_s:
-                yield "holders", ", ".join(map(str, some))
+                yield "holders", ", ".join(map(str, claims))
                 return
 
 
@@ -269,6 +281,8 @@ def kept_alive(changes, error_s):
     kept = []
     for change in reversed([change for change in changes if change.is_acknowledged]):
         due_s = change.began_s + change.ttl_s - error_s
-        if due_s == math.inf or any(one.ended_s < due_s and one.extends(change) for one in kept):
+        if due_s == math.inf or any(
+            later.ended_s < due_s and later.extends(change) for later in kept
+        ):
             kept.append(change)
     return {item for change in kept for item in change.adds}

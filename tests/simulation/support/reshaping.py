@@ -90,14 +90,15 @@ class Reshaper:
 
     async def run(self, until_s):
         """One change after the other."""
-        rng, reshapes = self._rng, self._reshapes
+        rng = self._rng
+        reshapes = self._reshapes
         async with asyncio.TaskGroup() as group:
             while reshapes.kinds:
                 await asyncio.sleep(rng.expovariate(1.0) * reshapes.pause_s)
                 if self._world.loop.time() >= until_s:
                     return
                 if rng.random() < reshapes.aimed:
-                    group.create_task(self._aim(rng.choice([*STAGES])))
+                    group.create_task(self._aim(rng.choice(list(STAGES))))
                 kind = rng.choice(reshapes.kinds)
                 self.counts[f"change {kind}"] += await getattr(self, f"_{kind}")()
 
@@ -133,7 +134,8 @@ class Reshaper:
     # -- changes -----------------------------------------------------------------------------------
 
     async def _join(self):
-        world, join = self._world, self._rng.choice(["auto", "auto", "ask"])
+        world = self._world
+        join = self._rng.choice(["auto", "auto", "ask"])
         count_max = world.options.nodes + NEW_MACHINES_MAX - len(world.machines)
         names = [await self._new(join) for _ in range(min(self._rng.randint(1, 3), count_max))]
         if join == "auto" or not names:
@@ -161,8 +163,9 @@ class Reshaper:
         return any(await asyncio.gather(self._weight(), self._zone()))
 
     async def _resize(self):
-        world, rng = self._world, self._rng
-        bucket_type = rng.choice([*world.cluster.bucket_types])
+        world = self._world
+        rng = self._rng
+        bucket_type = rng.choice(list(world.cluster.bucket_types))
         bucket = Bucket(bucket_type.encode(), rng.choice([BUCKET, b""]))
         changes = {"n_val": rng.randint(1, min(5, len(world.names))), "r": "quorum", "w": "quorum"}
 
@@ -193,7 +196,9 @@ class Reshaper:
 
     def _is_unburied(self):
         running = self._world.running_nodes()
-        return bool(self._successor) and not any(n.view.is_removed(self._loser) for n in running)
+        return bool(self._successor) and not any(
+            node.view.is_removed(self._loser) for node in running
+        )
 
     async def _new(self, join):
         name = self._world.add_machine(join=join)

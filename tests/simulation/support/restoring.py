@@ -35,7 +35,8 @@ def take_backups(world, names):
     now_ms = EPOCH_MS + int(world.loop.time() * 1000)
     copies = {}
     for name in names:
-        machine, drawn = world.machines[name], world.rng(f"{name}/{now_ms}").randbytes(ID_BYTES)
+        machine = world.machines[name]
+        drawn = world.rng(f"{name}/{now_ms}").randbytes(ID_BYTES)
         lineage = MemoryLineageStore(detached_lineage(machine.lineage.read(), drawn))
         backup = BackupInterval(changed_at_ms=now_ms, made_at_ms=now_ms)
         copies[name] = Copy(machine.disk.copy(), lineage, backup)
@@ -55,7 +56,9 @@ async def take_dump(
 ):
     """The header and the pages. With `between`, failures are retried, as the command does."""
     begun = await world.ask(at, lambda api: api.dumps.begin_dump(selection))
-    header, pages, cursor = begun.header, [], DumpCursor()
+    header = begun.header
+    pages = []
+    cursor = DumpCursor()
     while cursor.partition < header.partitions:
         wanted = DumpPageRequest(
             origin=header.origin,

@@ -27,7 +27,8 @@ CLOCK_ERROR_MS_MAX = 1000
 ANY = math.inf
 """What a sloppy quorum of one can spare."""
 
-HEALTHY, DEGRADED = "a healthy cluster", "a cluster with a node in trouble"
+HEALTHY = "a healthy cluster"
+DEGRADED = "a cluster with a node in trouble"
 
 SHARE_MIN = 0.95
 UNLUCKY_MAX = 1
@@ -92,7 +93,7 @@ class Service:
         if needs_space and self._short_until_s > since_s - SETTLED_S:
             return None
         links = world.network.links_among(world.machines)
-        if any(one.changed_s > since_s - SETTLED_S for one in (*world.machines.values(), *links)):
+        if any(part.changed_s > since_s - SETTLED_S for part in (*world.machines.values(), *links)):
             return None
         troubled = self._troubled()
         cut = {(link.source, link.target) for link in links if link.cut}
@@ -102,7 +103,7 @@ class Service:
             for name in set(world.machines) - troubled - {node}:
                 ways = {way for way in permutations(world.names, 2) if name in way}
                 troubled |= {name} if ways <= cut else set()
-            if spare and not troubled and len({*map(frozenset, cut)}) == 1:
+            if spare and not troubled and len(set(map(frozenset, cut))) == 1:
                 return DEGRADED  # one cut link stops nothing
             # With any other cut, nodes disagree about who is down.
             if len(troubled) > spare or any(map(troubled.isdisjoint, cut)):
@@ -110,17 +111,18 @@ class Service:
         return DEGRADED if troubled or cut else HEALTHY
 
     def _troubled(self):
-        machines, now_s = self._world.machines.values(), self._world.loop.time()
-        skew_ms = statistics.median(one.skew_ms for one in machines)
+        machines = self._world.machines.values()
+        now_s = self._world.loop.time()
+        skew_ms = statistics.median(machine.skew_ms for machine in machines)
         return {
-            one.name
-            for one in machines
-            if not one.is_serving
-            or one.is_paused
-            or one.is_sick
-            or one.disk.full
-            or one.lost_s > now_s - REFILLED_S
-            or abs(one.skew_ms - skew_ms) > CLOCK_ERROR_MS_MAX
+            machine.name
+            for machine in machines
+            if not machine.is_serving
+            or machine.is_paused
+            or machine.is_sick
+            or machine.disk.full
+            or machine.lost_s > now_s - REFILLED_S
+            or abs(machine.skew_ms - skew_ms) > CLOCK_ERROR_MS_MAX
         }
 
     def broken_rules(self, *, has_spikes=True):

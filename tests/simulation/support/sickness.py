@@ -2,21 +2,27 @@
 
 import asyncio
 
-HANG, CRAWL, SLOW = SICKNESS = ("hang", "crawl", "slow")
+HANG = "hang"
+CRAWL = "crawl"
+SLOW = "slow"
+SICKNESS = (HANG, CRAWL, SLOW)
 
 
 async def fall_sick(world, kind, rng, lasts_s):
     """One machine is sick for a while. Returns whether it was well before."""
-    machine, now_s = world.machines[rng.choice(world.names)], world.loop.time
+    machine = world.machines[rng.choice(world.names)]
+    now_s = world.loop.time
     if machine.is_sick:
         return False
-    until_s, delay_s = now_s() + lasts_s, rng.choice([0.3, 0.7, 1.5])
+    until_s = now_s() + lasts_s
+    delay_s = rng.choice([0.3, 0.7, 1.5])
     links = world.network.links_among(world.machines) if kind == SLOW else []
     links = [link for link in links if machine.name in (link.source, link.target)]
     if kind != SLOW:
         delay_s = lasts_s if kind == HANG else 3 * delay_s
         if kind == HANG and machine.engine and machine.engine.is_cold and rng.random() < 0.5:
-            kind, usual_s = "its reads hang", machine.engine.read_s
+            kind = "its reads hang"
+            usual_s = machine.engine.read_s
             machine.engine.read_s = lambda: max(usual_s(), until_s - now_s())
         else:
             machine.stall_s = lambda: max(min(delay_s, until_s - now_s()), 0)

@@ -18,10 +18,10 @@ RESOLVED_S_MAX = 40.0
 
 def split(world, side, other, mode=Cut.REFUSE):
     """Cut all links between two sides."""
-    for one in side:
+    for node in side:
         for another in other:
-            world.network.cut(one, another, mode)
-            world.network.cut(another, one, mode)
+            world.network.cut(node, another, mode)
+            world.network.cut(another, node, mode)
 
 
 async def remove(world, at, names):
@@ -41,7 +41,8 @@ def on_any_disk(world, key):
 
 async def remove_on_both_sides(world, keys):
     """Returns what went wrong: one whole side must stop, the other serve, and no value be gone."""
-    rng, before = world.rng("sides"), {key: on_any_disk(world, key) for key in keys}
+    rng = world.rng("sides")
+    before = {key: on_any_disk(world, key) for key in keys}
     holders = sorted(next(world.running_nodes()).view.placement.voters)
     names = rng.sample(holders, len(holders))
     if len(names) < 2:

@@ -24,10 +24,15 @@ class RedisSocket(asyncio.Transport):
 
     def __init__(self, world, node):
         super().__init__({"peername": ("127.0.0.1", 1)})
-        self.node, self.messages, self.on_push = node, [], lambda _: None
+        self.node = node
+        self.messages = []
+        self.on_push = lambda _: None
         self._machine = world.machines[node]
-        self.process, self._api = self._machine.process, self._machine.api
-        self._connection, self._awaited, self._is_closed = None, deque(), False
+        self.process = self._machine.process
+        self._api = self._machine.api
+        self._connection = None
+        self._awaited = deque()
+        self._is_closed = False
 
     async def ask(self, *words):
         """The reply to a command that has one."""
@@ -93,7 +98,8 @@ class RedisSocket(asyncio.Transport):
 
 def _parsed(lines):
     line = lines.popleft()
-    kind, rest = line[0], line[1:]
+    kind = line[0]
+    rest = line[1:]
     if kind in "+-:":
         return {"+": str, "-": Error, ":": int}[kind](rest)
     if rest == "-1":

@@ -70,7 +70,8 @@ class Stalls:
 
 def _calls():
     frames = [
-        (Path(one.f_code.co_filename), one.f_code.co_name) for one, _ in traceback.walk_stack(None)
+        (Path(frame.f_code.co_filename), frame.f_code.co_name)
+        for frame, _ in traceback.walk_stack(None)
     ]
     return " > ".join(
         f"{path.stem}.{name}"

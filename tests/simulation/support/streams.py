@@ -22,7 +22,8 @@ class IncomingCall(Counter):
 
 
 def count_requests(monkeypatch):
-    counted, handle = IncomingCall(), InboundRequestGate.handle
+    counted = IncomingCall()
+    handle = InboundRequestGate.handle
 
     def count(inbound, request, *others):
         counted[type(request)] += 1
