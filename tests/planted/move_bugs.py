@@ -42,7 +42,10 @@ def a_replica_behind_answers_without_learning():
 
 def reads_ask_only_the_old_set():
     def wrong(right):
-        return lambda quorum, slots, sets, *others: right(quorum, slots, sets[:1], *others)
+        def new_tally(quorum, slots, sets, *others, **options):
+            return right(quorum, slots, sets[:1], *others, **options)
+
+        return new_tally
 
     return replaced(ring, "ReadTally", wrong)
 
