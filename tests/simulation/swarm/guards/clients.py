@@ -1,6 +1,7 @@
 """The clients of a world of guards, each with the promise that it judges.
 
-named       while a node on the larger side serves, `/ready` and Sentinel name one that serves
+named       while a node on the larger side serves, `/ready` and Sentinel name one that serves,
+            unless all round trips exceed a second and no node serves most keys in time
 sloppy      a sloppy write succeeds if W healthy nodes can be reached
 extended    a key that was always extended in time is never removed, however short space is
 recovers    in the end every node is ready, and takes a write with a TTL
@@ -71,8 +72,12 @@ class Balancers(GuardClients):
 
     async def prepare(self):
         self._misses = defaultdict(dict)
+        self._serving = defaultdict(dict)
+        self._slow_seconds = set()
 
     async def step(self, second):
+        if self.triggers.are_all_links_slow():
+            self._slow_seconds.add(second)
         names = [name for name in self.world.names if self.world.machines[name].is_serving]
         larger_side = {*filter(self.triggers.is_in_majority, names)}
         path, line = f"/buckets/b/keys/k{second % KEYS}?timeout=4000", f"INCR k{second % KEYS}"
@@ -106,14 +111,27 @@ class Balancers(GuardClients):
         self.counts["checks of load balancers"] += 1
         miss = f"at {second} s it named {sorted(named)}, and {sorted(serving)} served"
         self._misses[check][second] = "" if named & serving else miss
+        self._serving[check][second] = serving
+
+    def _is_guaranteed(self, check, seconds):
+        """Whether a working node had to be named in these seconds, each of which tried one key.
+
+        The guarantee needs a node that serves most keys. If all links are slow, there may be none:
+        a forwarded command times out, so each node serves only the keys that it coordinates.
+        """
+        if not self._slow_seconds.issuperset(seconds):
+            return True
+        served = Counter(node for second in seconds for node in self._serving[check][second])
+        return 2 * max(served.values()) > len(seconds)
 
     async def judge(self):
         for check, by_second in self._misses.items():
-            misses = []
-            for _, miss in sorted(by_second.items()):
-                misses = [*misses, miss] if miss else []
-                if len(misses) > self.MISSES_MAX:
-                    self.broken("named", check, f"{misses[0]}, and so on for {len(misses)} s")
+            missed = []
+            for second, miss in sorted(by_second.items()):
+                missed = [*missed[-self.MISSES_MAX :], second] if miss else []
+                if len(missed) > self.MISSES_MAX and self._is_guaranteed(check, missed):
+                    first_miss = by_second[missed[0]]
+                    self.broken("named", check, f"{first_miss}, and so on for {len(missed)} s")
                     break
         for name in self.world.names:
             answers = [await ask_http(name, "GET", f"/ready{query}") for query in QUERIES]

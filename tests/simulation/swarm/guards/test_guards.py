@@ -2,6 +2,7 @@
 
 import pytest
 
+from tests.planted import readiness_bugs
 from tests.simulation.swarm.guards.plans import TRIGGERS, VARIANTS, draw
 from tests.simulation.swarm.runner import GUARDS, kind_of, run
 
@@ -18,6 +19,7 @@ pytestmark = pytest.mark.simulation
         pytest.param(1110, "checks of load balancers", id="all certificates expire"),
         pytest.param(3806, "checks of load balancers", id="the only peer reaches nobody"),
         pytest.param(2790, "checks of load balancers", id="peers lose their quorums on slow links"),
+        pytest.param(1000022, "checks of load balancers", id="no node serves most keys in time"),
         pytest.param(1406, "extended sessions", id="a node that is cut off is short of space"),
         pytest.param(1086, "promised sloppy writes", id="two disks hang and two nodes are down"),
         pytest.param(1838, "promised sloppy writes", id="the disk of the only primary hangs"),
@@ -32,6 +34,20 @@ def test_protective_mechanisms_cause_no_outage_or_data_loss(seed, promise):
     result = run(seed)
     assert not result.violations, str(result)
     assert result.seen[promise]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("seed", "bug", "check"),
+    [
+        (2790, readiness_bugs.sentinel_keeps_addresses_of_slow_peers, "Sentinel"),
+        (1000022, readiness_bugs.no_node_reports_a_quorum, "/ready?quorum=http"),
+    ],
+)
+def test_detects_misdirected_clients_on_slow_links(seed, bug, check):
+    with bug():
+        result = run(seed)
+    assert ("named", check) in {(violation.rule, violation.key) for violation in result.violations}
 
 
 def test_seeds_cover_every_trigger_on_all_nodes():

@@ -4,7 +4,7 @@ import asyncio
 import math
 from contextlib import suppress
 from dataclasses import replace
-from itertools import cycle, product
+from itertools import combinations, cycle, product
 from types import SimpleNamespace
 
 from chaos.simulation.links import Cut
@@ -53,6 +53,16 @@ class Triggers:
     def is_in_majority(self, name):
         """Whether a node reaches most of the storing nodes."""
         return 2 * len(self.side_of(name).intersection(self.storing)) > len(self.storing)
+
+    def are_all_links_slow(self):
+        """Whether every round trip between two running nodes takes more than a second."""
+        link = self._world.network.link
+        running = [name for name, machine in self._world.machines.items() if machine.is_serving]
+        round_trips_s = [
+            link(node, peer).base_s + link(peer, node).base_s
+            for node, peer in combinations(running, 2)
+        ]
+        return min(round_trips_s, default=0) > 1
 
     def healthy_beside(self, name, since_s):
         """The healthy nodes in its reach since then; none if a change may be unnoticed."""
