@@ -9,18 +9,21 @@ import random
 import sys
 import time
 from collections import defaultdict
+from pathlib import Path
 
 import pytest
 from hypothesis import HealthCheck, settings
 from hypothesis.internal.conjecture import providers
 
-from tests.search import GARBAGE_OBJECTS_MIN, SEARCH
+from tests.search import GARBAGE_OBJECTS_MIN, SEARCH, SEEDS_PER_S
 from tests.support.extended import ThoroughDependencies
 from tests.support.extras import installation_hint, missing_test_packages
+from tests.support.journal import Journal, read_journal
 from tests.support.selection import (
     CORE_PATHS,
     QUICK_FOLDERS,
     TESTS,
+    cases_of_turn,
     is_core,
     is_in_folders,
     parse_shard,
@@ -35,6 +38,7 @@ pytest_plugins = [
 ]
 
 IS_DEFAULT_RUN = pytest.StashKey[bool]()
+PASSED_EARLIER = pytest.StashKey[list[str]]()
 
 USUAL_FRACTION_OF_SEEDS = 1 / 4
 """The fraction of `parametrize("seed", range(n))` that quick simulations run without `--thorough`.
@@ -48,6 +52,7 @@ THOROUGH_TIMEOUT_S = 1800
 # Time limits are disabled, because an example's duration depends mostly on the machine.
 _COMMON = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow], print_blob=True)
 settings.register_profile("usual", _COMMON, max_examples=50, derandomize=True)
+settings.register_profile("rotating", _COMMON, max_examples=100, derandomize=False)
 settings.register_profile("thorough", _COMMON, max_examples=500, derandomize=False)
 
 
@@ -57,6 +62,17 @@ def pytest_addoption(parser):
         "--thorough",
         action="store_true",
         help="run all tests, with fresh seeds and at their large sizes",
+    )
+    group.addoption(
+        "--rotate",
+        action="store_true",
+        help="with --thorough, run only today's share of the further cases and large sizes",
+    )
+    group.addoption(
+        "--journal",
+        type=Path,
+        metavar="FILE",
+        help="record the results in this file, and leave out the tests that have passed in it",
     )
     group.addoption(
         "--shard",
@@ -73,19 +89,43 @@ def pytest_configure(config):
     gc.set_threshold(GARBAGE_OBJECTS_MIN)
     options = config.option
     SEARCH.is_thorough = options.thorough
-    if options.seed is not None:
-        SEARCH.seed = options.seed
-    elif options.thorough:
-        SEARCH.seed = int(time.time()) * 1000
+    SEARCH.is_rotating = options.rotate
+    if options.rotate and not options.thorough:
+        raise pytest.UsageError("--rotate selects thorough tests; add --thorough")
+    if hasattr(config, "workerinput"):
+        SEARCH.seed, config.stash[PASSED_EARLIER] = config.workerinput["search"]
+    else:
+        _start_or_resume(config)
     if options.thorough and options.timeout is None:
         options.timeout = THOROUGH_TIMEOUT_S
-    settings.load_profile("thorough" if options.thorough else "usual")
+    profile = "thorough" if options.thorough else "usual"
+    settings.load_profile("rotating" if options.rotate else profile)
     if not options.thorough:
         _draw_no_constants_from_modules(config)
     if not (options.thorough or options.file_or_dir or options.markexpr or options.keyword):
         config.stash[IS_DEFAULT_RUN] = True
         config.args = [str(TESTS / path) for path in CORE_PATHS]
         options.markexpr = "quick and core"
+
+
+def _start_or_resume(config):
+    options = config.option
+    recorded, passed = read_journal(options.journal) if options.journal else (None, [])
+    config.stash[PASSED_EARLIER] = passed
+    if options.seed is not None:
+        SEARCH.seed = options.seed
+    elif recorded is not None:
+        SEARCH.seed = recorded.seed
+    elif options.thorough:
+        SEARCH.seed = int(time.time()) * SEEDS_PER_S
+    if options.journal:
+        config.pluginmanager.register(Journal(options.journal.resolve(), SEARCH))
+
+
+@pytest.hookimpl(optionalhook=True)
+def pytest_configure_node(node):
+    """Make every xdist worker select the same tests."""
+    node.workerinput["search"] = SEARCH.seed, node.config.stash[PASSED_EARLIER]
 
 
 def _draw_no_constants_from_modules(config):
@@ -113,9 +153,7 @@ def pytest_collection():
 
 @pytest.hookimpl(tryfirst=True)  # before `-m` looks at the markers
 def pytest_collection_modifyitems(config, items):
-    kept, left_out = [], []
     _mark_further_combinations(items)
-    shard = set(sorted(items, key=lambda item: item.nodeid)[config.option.shard])
     for item in items:
         markers = {marker.name for marker in item.iter_markers()}
         folder = item.path.relative_to(TESTS).parts[0]
@@ -131,12 +169,28 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker("chaos")
         if "linux" in markers and sys.platform != "linux":
             item.add_marker(pytest.mark.skip(reason="needs Linux"))
-        is_wanted = item in shard and (SEARCH.is_thorough or not is_thorough)
-        (kept if is_wanted else left_out).append(item)
-    config.hook.pytest_deselected(items=left_out)
-    items[:] = kept
+    wanted = set(sorted(items, key=lambda item: item.nodeid)[config.option.shard])
+    wanted -= _unwanted_thorough_cases(items)
+    passed = set(config.stash[PASSED_EARLIER])
+    wanted = {item for item in wanted if item.nodeid not in passed}
+    config.hook.pytest_deselected(items=[item for item in items if item not in wanted])
+    items[:] = [item for item in items if item in wanted]
     if "extended" in config.option.markexpr:  # the analysis takes several seconds
         _mark_extended(items)
+
+
+def _unwanted_thorough_cases(items):
+    by_function = defaultdict(list)
+    for item in items:
+        if item.get_closest_marker("thorough"):
+            by_function[item.nodeid.partition("[")[0]].append(item)
+    unwanted = set()
+    for function, cases in by_function.items():
+        if not SEARCH.is_thorough:
+            unwanted.update(cases)
+        elif SEARCH.is_rotating:
+            unwanted.update(set(cases).difference(cases_of_turn(function, cases, SEARCH.turn)))
+    return unwanted
 
 
 def _mark_extended(items):
@@ -173,7 +227,8 @@ def _is_further_seed(item):
 def pytest_runtest_makereport():
     report = yield
     if report.failed and SEARCH.is_thorough:
-        report.sections.append(("replay", f"pytest --thorough --seed {SEARCH.seed}"))
+        options = "--thorough --rotate" if SEARCH.is_rotating else "--thorough"
+        report.sections.append(("replay", f"pytest {options} --seed {SEARCH.seed}"))
     return report
 
 
@@ -185,6 +240,8 @@ def pytest_terminal_summary(terminalreporter, config):
     has_failed = terminalreporter.stats.keys() & {"failed", "error"}
     if has_failed and IS_DEFAULT_RUN not in config.stash and missing_test_packages():
         terminalreporter.write_line(installation_hint(), red=True)
+    if SEARCH.is_rotating:
+        terminalreporter.write_line("Left out: other days' cases and sizes. Omit --rotate for all.")
     if SEARCH.is_thorough:
         return
     if IS_DEFAULT_RUN in config.stash:

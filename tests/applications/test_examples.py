@@ -9,7 +9,7 @@ import textwrap
 import pytest
 
 from tests.applications.running import ROOT, pytest_in
-from tests.search import SEARCH, sized
+from tests.search import sized
 
 MANUAL = (ROOT / "docs/learn/your-tests.md").read_text()
 AMPLE = "--dynamo-budget=9000"
@@ -20,7 +20,7 @@ SEEDS = sized(1, thorough=5)
 
 def search_example(directory, *arguments, faults, plugins=()):
     """Search with the fault kinds that expose the example's bugs, or with all kinds if thorough."""
-    if not SEARCH.is_thorough:
+    if sized(True, thorough=False):
         plugins = [*plugins, "tests.applications.short_search"]
     options = ["-pno:cacheprovider", AMPLE]
     return pytest_in(directory, *arguments, *options, plugins=plugins, SEARCHED_FAULTS=faults)

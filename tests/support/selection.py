@@ -4,6 +4,9 @@ import re
 from argparse import ArgumentTypeError
 from functools import cache
 from pathlib import Path
+from zlib import crc32
+
+from tests.search import TURNS
 
 TESTS = Path(__file__).parents[1]
 
@@ -90,3 +93,9 @@ def sample_combinations(parameters_by_test):
         chosen.add(best)
         missing -= values[best]
     return chosen
+
+
+def cases_of_turn(function, cases, turn):
+    """The cases of a test function to run: at least one, and each within `TURNS` turns."""
+    step = min(TURNS, len(cases))
+    return cases[(turn + crc32(function.encode())) % step :: step]

@@ -1,8 +1,8 @@
 """The number of cases that the rebalancing tests try."""
 
-from tests.search import SEARCH, sized
+from tests.search import sized
 
-IS_THOROUGH = SEARCH.is_thorough
+IS_THOROUGH = sized(False, thorough=True)
 """Try every cluster size, and ten times as many seeds. This takes a few minutes."""
 
 
