@@ -195,6 +195,7 @@ end
 -- then, the server is only a suspect: it keeps its requests, but gets no new ones.
 
 local PROBE_BACKEND = "responsive"
+local SLOW_PROBE_BACKEND = "running"
 local POLL_MS = 100
 -- After a reload, HAProxy reports a probe as down on its first failure, so count the time too.
 local SILENT_POLLS_MAX = 15
@@ -224,6 +225,19 @@ local function is_up(server)
   return find(server:get_stats().status, "^UP") ~= nil
 end
 
+local function has_timed_out(probe)
+  return find(probe:get_stats().check_status or "", "TOUT", 1, true) ~= nil
+end
+
+-- A node that is busy with large values can miss every fast probe, but still answers a slower one.
+local function is_frozen(node)
+  if node.silent_polls <= SILENT_POLLS_MAX or is_up(node.probe) then
+    return false
+  end
+  local backend = core.backends[SLOW_PROBE_BACKEND]
+  return has_timed_out(backend and backend.servers[node.name] or node.server)
+end
+
 -- The nodes that have both a server and a probe. A configuration does not need any probes.
 local function list_probed_nodes()
   local nodes = {}
@@ -242,8 +256,7 @@ end
 local function poll_silent_nodes(nodes)
   local silent = {}
   for _, node in ipairs(nodes) do
-    local last_result = node.probe:get_stats().check_status or ""
-    if find(last_result, "TOUT", 1, true) and is_up(node.server) then
+    if has_timed_out(node.probe) and is_up(node.server) then
       node.silent_polls = node.silent_polls + 1
       silent[#silent + 1] = node
     else
@@ -277,7 +290,7 @@ local function update_suspects(nodes)
   local names = {}
   for _, node in ipairs(silent) do
     names[node.name] = true
-    if node.silent_polls > SILENT_POLLS_MAX and not is_up(node.probe) then
+    if is_frozen(node) then
       node.server:check_force_down()
     end
   end

@@ -92,7 +92,7 @@ def with_short_intervals(configure, home, port):
     text, command = configure(home, port)
     script = home / "route-by-key.lua"
     script.write_text(script.read_text().replace("core.sleep(REFRESH_S)", "core.msleep(100)"))
-    text = text.replace("inter 1200ms", "inter 1200ms fastinter 100ms")
+    text = text.replace("fastinter 700ms", "fastinter 100ms")
     return text.replace("nbthread 1", "nbthread 2"), command
 
 

@@ -78,6 +78,12 @@ def with_probe_timeout(text, fall=3):
     return text.replace("inter 400ms fall 3", f"inter 400ms fall {fall}\n    timeout check 400ms")
 
 
+def with_ping_timeouts(text):
+    """Also let the slower check time out that confirms that a node is frozen."""
+    section = "backend running\n"
+    return with_probe_timeout(text).replace(section, f"{section}    timeout check 1200ms\n")
+
+
 @asynccontextmanager
 async def freezable_cluster(home, edit):
     def with_two_threads(text):
@@ -108,7 +114,7 @@ async def test_stalled_node_gets_no_new_requests_and_keeps_its_current_ones(tmp_
 
 
 async def test_write_to_a_frozen_node_fails_and_is_not_resent(tmp_path):
-    async with freezable_cluster(tmp_path, with_probe_timeout) as cluster:
+    async with freezable_cluster(tmp_path, with_ping_timeouts) as cluster:
         write = await cluster.freeze_during_write()
         assert await asyncio.wait_for(write, WAIT_S) is None
         cluster.thaw()
@@ -116,8 +122,16 @@ async def test_write_to_a_frozen_node_fails_and_is_not_resent(tmp_path):
         assert [cluster.received[node, f"{KEY_PATH}-waiting"] for node in NODES] == [1, 0, 0]
 
 
-async def test_no_request_is_aborted_if_most_nodes_are_slow(tmp_path):
+async def test_busy_node_that_fails_only_the_fast_probes_keeps_its_requests(tmp_path):
     async with freezable_cluster(tmp_path, with_probe_timeout) as cluster:
+        write = await cluster.freeze_during_write()
+        await cluster.wait_for_requests("n1", "/ping", 6)
+        cluster.thaw()
+        assert await write == "n1"
+
+
+async def test_no_request_is_aborted_if_most_nodes_are_slow(tmp_path):
+    async with freezable_cluster(tmp_path, with_ping_timeouts) as cluster:
         cluster.running["n2"].clear()
         write = await cluster.freeze_during_write()
         await cluster.wait_for_requests("n1", "/ping", 6)
@@ -163,4 +177,26 @@ async def test_one_second_stall_does_not_fail_the_first_check(tmp_path, capfd, p
         async with proxy_process(proxy, tmp_path, urls, with_shipped_timeouts):
             for _ in range(2):
                 await asyncio.wait_for(checks.get(), WAIT_S)
+    assert "http/n1 is DOWN" not in capfd.readouterr().err
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("proxy", ["haproxy-tcp", "haproxy-by-key"])
+async def test_four_second_stall_of_all_nodes_marks_none_as_down(tmp_path, capfd, proxy):
+    checks_s = []
+
+    async def respond(request):
+        if request.path == "/ready":
+            checks_s.append(time.monotonic())
+            if len(checks_s) > 2:
+                await asyncio.sleep(checks_s[2] + 4 - time.monotonic())
+        return web.json_response({})
+
+    async def is_stall_over():
+        return len(checks_s) > 5
+
+    async with RawTestServer(respond) as stub:
+        urls = [f"http://127.0.0.1:{stub.port}"]
+        async with proxy_process(proxy, tmp_path, urls, with_shipped_timeouts):
+            await eventually(is_stall_over, within_s=WAIT_S, what="the stall ends")
     assert "http/n1 is DOWN" not in capfd.readouterr().err
