@@ -23,6 +23,7 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TypeVar
 
+from chaos.simulation.admission_beats import AdmissionBeats
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.network import Network
@@ -295,6 +296,7 @@ class World:
             )
             self._apply_repair_switches(machine)
             machine.api = Api(machine.node)
+            machine.api.gate.scheduler.on_queued = AdmissionBeats(machine.api.gate).schedule
             machine.node.view.on_placement.append(lambda: self._note_placement(machine))
             await machine.node.start()
             for started in self.on_start:

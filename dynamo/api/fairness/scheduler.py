@@ -60,6 +60,7 @@ class FairScheduler:
         workloads: those that have had a request recently.
         is_queueing: whether requests may be delayed. A stopping node clears it.
         on_seats_freed: called when `take_startable` may have something to return.
+        on_queued: called when a request starts to wait, and therefore depends on `on_beat`.
     """
 
     def __init__(self, admission: AdmissionControl, *, is_fair: bool = True) -> None:
@@ -67,6 +68,7 @@ class FairScheduler:
         self.workloads: dict[WorkloadName, Workload] = {}
         self.is_queueing = is_fair
         self.on_seats_freed: Callable[[], None] = lambda: None
+        self.on_queued: Callable[[], None] = lambda: None
         self.admission = admission
         self._is_fair = is_fair
         self._queued_workloads: dict[Workload, None] = {}
@@ -215,6 +217,7 @@ class FairScheduler:
         """Make a request wait, at most until its `due_s`. `start` is returned when it may run."""
         ticket.workload.waiting[ticket] = start
         self._queued_workloads[ticket.workload] = None
+        self.on_queued()
 
     def take_startable(self) -> Iterator[Callable[[], None]]:
         """Seat the waiting requests that fit, in order within each workload."""

@@ -228,6 +228,7 @@ TABLE = [
 @pytest.fixture(autouse=True)
 def long_deadlines(monkeypatch):
     for name in (
+        "api.freezes.FREEZE_S_MIN",  # the command shares its process with the node
         "resp.session.TIMEOUT_S",
         "resp.plans.TIMEOUT_S",
         "node.extensions.coverage.dump_restorer.PAGE_S",

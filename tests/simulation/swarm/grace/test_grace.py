@@ -26,6 +26,15 @@ def test_sequential_clients_get_correct_results_during_brief_stalls(name):
 
 
 @pytest.mark.slow
+def test_large_write_does_not_wait_indefinitely_for_the_seats_of_an_earlier_one():
+    plan = GracePlan(
+        nodes=7, machines=6, n=5, r=3, w=3, stalls=("random_links",), value_bytes=2**20 + 1
+    )
+    result = run_plan(1798946006028, plan)
+    assert not result.violations, str(result)
+
+
+@pytest.mark.slow
 def test_brief_stalls_lose_data_without_a_grace_period():
     result = run_plan(1, GracePlan(stalls=("partition",) * 6, has_grace=False))
     rules = {violation.rule.partition(" in ")[0] for violation in result.violations}

@@ -71,6 +71,7 @@ class _Trial:
         with self._writes.watching(), self._releases.watching():
             await world.start_all()
             machine = world.machines[NODE]
+            machine.api.gate.scheduler.on_queued = lambda: None  # the real timer gives the beats
             machine.process.context.run(machine.api.start)
             gate = machine.api.gate
             gate.record_delay = self._counted("delayed", gate.record_delay)
