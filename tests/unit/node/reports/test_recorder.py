@@ -3,6 +3,7 @@ from dynamo.core.support.metrics import Gauge
 from dynamo.node.reports.machine import process_metrics
 from dynamo.node.reports.recorder import MetricsRecorder
 from dynamo.node.stats import Stats
+from dynamo.storage.disk.restarts import RestartHistory
 from tests.support.http_client import serving_client
 from tests.support.redis_client import front_end
 
@@ -16,9 +17,9 @@ def test_cpu_cores_reports_cpu_time_per_second():
     assert recorder.cpu_cores(60) == 0.25
 
 
-async def test_metrics_used_by_reports_exist():
+async def test_metrics_used_by_reports_exist(tmp_path):
     async with front_end() as redis, serving_client(node := redis.node) as client:
-        node.statistics.add(process_metrics())
+        node.statistics.add([*process_metrics(), *RestartHistory(tmp_path, int).metrics()])
         names = set()
         node.reports.recorder.read_metric = lambda name: names.add(name) or 0
         await client.get("/admin/health")
