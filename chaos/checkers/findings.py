@@ -380,11 +380,16 @@ class Anomalies(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class SummaryTable(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
-    """One trial's formatted results, and a sentence with the measured lengths of its `periods`."""
+    """One trial's formatted results, and a sentence with the measured lengths of its `periods`.
+
+    Reports show `displayed_rows`. Programs read `rows`, whose labels and number stay the same when
+    an experiment relabels a mode or gains one.
+    """
 
     trial: str
     periods: str
     rows: tuple[tuple[str, ...], ...]
+    displayed_rows: tuple[tuple[str, ...], ...]
 
 
 class RunSummary(msgspec.Struct, frozen=True, kw_only=True):

@@ -57,7 +57,9 @@ class Experiment(ABC):
             lists them even if they held.
         is_brief: the conclusion and table explain themselves, so the terminal shows only those
             if the run passed.
-        mode_labels: labels for the rows of the results table, by the name of the mode.
+        mode_labels: labels for the displayed rows of the results table, by the name of the mode.
+        added_modes: the names of modes that were added after the experiment's first release. They
+            appear only in the displayed rows (`SummaryTable`).
     """
 
     id: ClassVar[str]
@@ -74,6 +76,7 @@ class Experiment(ABC):
     has_headline_rules: ClassVar[bool] = False
     is_brief: ClassVar[bool] = False
     mode_labels: ClassVar[Mapping[str, str]] = {}
+    added_modes: ClassVar[frozenset[str]] = frozenset()
 
     def __init_subclass__(cls) -> None:
         if not hasattr(cls, "title"):

@@ -29,7 +29,7 @@ def render_impact(summary: RunSummary, *, is_brief: bool = False) -> Iterator[Re
         else:
             yield Text(table.periods, style="dim")
     footer += summary.notes
-    rows = (row for table in summary.tables for row in table.rows)
+    rows = (row for table in summary.tables for row in table.displayed_rows)
     if any(is_nonzero_count(cell) for row in rows for cell in row):
         footer.append(f"{_MARK} marks nonzero counts.")
     separator = " " if is_brief else "\n"
@@ -38,7 +38,8 @@ def render_impact(summary: RunSummary, *, is_brief: bool = False) -> Iterator[Re
 
 def _render_table(results: SummaryTable) -> Table:
     """Put both periods of a measure under one heading, so that the table fits in 80 columns."""
-    modes, sides, failed, failed_after, stale, stale_after, lost = zip(*results.rows, strict=True)
+    columns = zip(*results.displayed_rows, strict=True)
+    modes, sides, failed, failed_after, stale, stale_after, lost = columns
     table = Table(box=None, pad_edge=False, padding=(0, 2, 0, 0), header_style="dim")
     table.add_column("mode", overflow="fold")
     table.add_column("side", no_wrap=True)

@@ -131,7 +131,7 @@ def _result_tables(judgement: RunJudgement) -> list[TextTable]:
     """The tables that the terminal ends with. A CAP map replaces those of its many trials."""
     summary = judgement.summary
     return make_cap_tables(judgement.findings.cap_whole_fault) or [
-        TextTable(f"Trial {table.trial}", table.periods, summary.columns, table.rows)
+        TextTable(f"Trial {table.trial}", table.periods, summary.columns, table.displayed_rows)
         for table in summary.tables
     ]
 

@@ -3,7 +3,7 @@
 Every figure is a count such as 5/8, because a percentage would hide how small its sample is.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Final
 
 from msgspec.structs import replace
@@ -48,6 +48,7 @@ def summarize_run(
     findings: Findings,
     *,
     mode_labels: Mapping[str, str] = {},
+    added_modes: Collection[str] = (),
     is_brief: bool = False,
 ) -> RunSummary:
     """Summarize the findings. Without a conclusion from the experiment, name the worst rows.
@@ -57,14 +58,14 @@ def summarize_run(
     headlines = tuple(found for found in findings.observations if not found.is_detail)
     conclusion = describe_findings(replace(findings, observations=headlines))
     tables = tuple(
-        _tabulate(trial, rows, mode_labels)
+        _tabulate(trial, rows, mode_labels, added_modes)
         for trial in trials
         if (rows := [row for row in findings.impact if row.trial == trial.name])
     )
     notes = [*_describe_sides(trials), *_describe_rejected_writes(trials)]
     if not is_brief:
         notes += _explain_losses(trials, findings.impact)
-        if any(NOTHING in row for table in tables for row in table.rows):
+        if any(NOTHING in row for table in tables for row in table.displayed_rows):
             notes.append("A dash means that there was nothing to check.")
     return RunSummary(
         conclusion=make_printable(conclusion or " ".join(_describe_worst(findings.impact))),
@@ -75,23 +76,32 @@ def summarize_run(
 
 
 def _tabulate(
-    trial: Trial, rows: Sequence[ClientImpact], mode_labels: Mapping[str, str]
+    trial: Trial,
+    rows: Sequence[ClientImpact],
+    mode_labels: Mapping[str, str],
+    added_modes: Collection[str],
 ) -> SummaryTable:
     consistent = _mode_names([trial], Conflicts.CONSISTENT)
-    labels = {mode: f"consistent ({mode})" for mode in consistent} | dict(mode_labels)
-    cells = tuple(
-        (
-            make_printable(labels.get(row.mode, row.mode)),
-            make_printable(row.side),
-            format_count(row.during.failed),
-            format_count(row.after.failed) if row.after else NOTHING,
-            format_count(row.during.stale),
-            format_count(row.after.stale) if row.after else NOTHING,
-            format_count(row.lost),
-        )
-        for row in rows
+    labels = {mode: f"consistent ({mode})" for mode in consistent}
+    displayed_labels = labels | dict(mode_labels)
+    return SummaryTable(
+        trial=make_printable(trial.name),
+        periods=_describe_periods(trial, rows),
+        rows=tuple(_format_row(row, labels) for row in rows if row.mode not in added_modes),
+        displayed_rows=tuple(_format_row(row, displayed_labels) for row in rows),
     )
-    return SummaryTable(make_printable(trial.name), _describe_periods(trial, rows), cells)
+
+
+def _format_row(row: ClientImpact, labels: Mapping[str, str]) -> tuple[str, ...]:
+    return (
+        make_printable(labels.get(row.mode, row.mode)),
+        make_printable(row.side),
+        format_count(row.during.failed),
+        format_count(row.after.failed) if row.after else NOTHING,
+        format_count(row.during.stale),
+        format_count(row.after.stale) if row.after else NOTHING,
+        format_count(row.lost),
+    )
 
 
 def _describe_periods(trial: Trial, rows: Sequence[ClientImpact]) -> str:

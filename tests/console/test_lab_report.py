@@ -49,7 +49,7 @@ async def test_conclusion_and_table_are_visible_without_scrolling(report):
 async def test_terminal_page_and_json_show_the_same_summary(report, run_directory):
     summary = json.loads((run_directory / "summary.json").read_bytes())["summary"]
     [table] = summary["tables"]
-    rows = " ".join(cell for row in table["rows"] for cell in row)
+    rows = " ".join(cell for row in table["displayed_rows"] for cell in row)
     terminal = (run_directory / "terminal.txt").read_text().replace("*", "")
     for shown in (terminal, await report.locator("header").inner_text()):
         for expected in (summary["conclusion"], rows, table["periods"], *summary["notes"]):

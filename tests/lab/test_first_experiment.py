@@ -45,11 +45,11 @@ def test_result_fits_one_screen_and_agrees_with_json(tmp_path):
     assert len(lines) + NOTICE_LINES <= SCREEN_LINES
     screen = " ".join(" ".join(lines).replace("│", "").replace("*", "").split())
     [table] = judgement.summary.tables
-    assert len(table.rows) == 8
-    assert not any("2/2" in row[0] for row in table.rows)
+    assert len(table.displayed_rows) == 8
+    assert not any("2/2" in row[0] for row in table.displayed_rows)
     assert {row.mode for row in judgement.findings.impact if row.lost.affected} == {SLOPPY_LWW.name}
     assert "siblings lost none" in screen
-    assert all(" ".join(row) in screen for row in table.rows)
+    assert all(" ".join(row) in screen for row in table.displayed_rows)
     assert judgement.summary.conclusion in screen
     assert "requests failed on the minority side." in screen
     # Programs may select rows by position, so those of release 0.10.0 come first.
@@ -65,6 +65,16 @@ def test_result_fits_one_screen_and_agrees_with_json(tmp_path):
             if (entry.mode, entry.side) == (row.mode, row.side)
         )
         assert served == row.during.failed.checked - row.during.failed.affected
+
+
+def test_json_table_keeps_the_rows_of_release_0_10_0(tmp_path):
+    [table] = json.loads(simulate(tmp_path, status=0).read_text())["summary"]["tables"]
+    assert [row[:2] for row in table["rows"]] == [
+        [mode, side]
+        for mode in ("sloppy 2/2", "strict 2/2", "consistent (linearizable)")
+        for side in ("majority", "minority")
+    ]
+    assert [row[1:] for row in table["rows"]] == [row[1:] for row in table["displayed_rows"][:6]]
 
 
 def test_load_has_no_loss_stale_read_or_rejection_without_the_partition(tmp_path, monkeypatch):

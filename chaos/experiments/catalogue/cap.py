@@ -183,11 +183,12 @@ class CapTradeOff(Experiment):
     expect = (_conclude, check_predicted_availability)
     is_brief = True
     mode_labels = _MODE_LABELS
+    added_modes = frozenset({SLOPPY_LWW.name})
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         cut = preferred_cut(cuts)
         split = Fault.of("split", *SIDES.values(), how=cut)
-        # This is also the order of the rows in `summary.json`, so add new modes at the end.
+        # This is also the order of the findings in `summary.json`, so add new modes at the end.
         modes = (SLOPPY, STRICT, CONSISTENT, SLOPPY_LWW)
         loads = load_per_mode(modes, _DividedUpdates, _RATE_HZ, keys=_CANDIDATE_KEYS)
         plan = TrialPlan(

@@ -89,6 +89,7 @@ def judge_run(experiment: Experiment, recording: Recording) -> RunJudgement:
             recording.trials,
             replace(findings, impact=impact),
             mode_labels=experiment.mode_labels,
+            added_modes=experiment.added_modes,
             is_brief=experiment.is_brief,
         ),
         is_brief=experiment.is_brief,
