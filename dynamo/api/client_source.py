@@ -71,7 +71,7 @@ class ClientSource:
     def reserve_in(self, buffers: ClientBuffers) -> Reservation:
         """The current request's reservation, which is created on first use."""
         if self.reservation is None:
-            self.reservation = Reservation(buffers, self.link)
+            self.reservation = Reservation(buffers, self.link, self.descriptor)
         return self.reservation
 
     def track_memory_wait(self) -> AbstractContextManager[None]:

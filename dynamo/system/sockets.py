@@ -4,7 +4,12 @@ import select
 import socket
 import struct
 import sys
+from contextlib import suppress
 from typing import Final
+
+if sys.platform == "linux":
+    import fcntl
+    import termios
 
 LINGER_RESET: Final = struct.pack("HH" if sys.platform == "win32" else "ii", 1, 0)
 """The value of `SO_LINGER` with which closing a socket discards unsent data and sends a reset."""
@@ -21,6 +26,15 @@ def enable_keepalive(port: socket.socket, *, idle_s: int, interval_s: int, probe
     ):
         if hasattr(socket, name):
             port.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def count_unacknowledged_bytes(descriptor: int) -> int:
+    """The output that the kernel still holds for a connection, or 0 if that is unknown."""
+    if sys.platform == "linux":
+        with suppress(OSError):  # the socket may have been closed just now
+            count = fcntl.ioctl(descriptor, termios.TIOCOUTQ, bytes(struct.calcsize("i")))
+            return int.from_bytes(count, sys.byteorder)
+    return 0
 
 
 def has_hung_up(descriptor: int) -> bool:

@@ -24,6 +24,7 @@ from msgspec import Struct
 
 from dynamo.api.memory.work_queue import add_to_count
 from dynamo.errors import Overloaded
+from dynamo.system.sockets import count_unacknowledged_bytes
 
 READ_PROGRESS_BYTES_MIN: Final = 2**20
 """Reading this much of a response renews the time that a client has for the rest."""
@@ -224,7 +225,10 @@ class Reservation:
         lacks_input_memory: its upload is paused by the node's limit, rather than by its share.
     """
 
-    def __init__(self, buffers: ClientBuffers, link: ClientLink | None = None) -> None:
+    def __init__(
+        self, buffers: ClientBuffers, link: ClientLink | None = None, descriptor: int = -1
+    ) -> None:
+        """`descriptor` is that of the link's socket, or negative if there is none."""
         self.link = link
         self.group: Hashable = None
         self.input_bytes = 0
@@ -233,6 +237,7 @@ class Reservation:
         self.lacks_input_memory = False
         self.stalled_ticks = 0
         self._buffers = buffers
+        self._descriptor = descriptor
         self._is_arriving = False
         self._arriving_ticks = 0.0
         self._unsent_bytes = 0
@@ -247,6 +252,9 @@ class Reservation:
     def record_tick(self, *, is_node_busy: bool) -> None:
         """Note whether the client is slow, or has made no progress since the last tick."""
         unsent_bytes = 0 if self.link is None else self.link.unsent_bytes
+        if unsent_bytes and self._descriptor >= 0:
+            # The kernel takes more output only after a slow client has read a megabyte or more.
+            unsent_bytes += count_unacknowledged_bytes(self._descriptor)
         is_executing = self.link is not None and self.link.is_executing
         awaits_input = self._is_arriving and not is_executing
         if (awaits_input or unsent_bytes) and unsent_bytes == self._unsent_bytes:
