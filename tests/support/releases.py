@@ -23,26 +23,22 @@ BAD_LOG = re.compile(
 class Release(NamedTuple):
     commit: str
     version: str
-
-    @property
-    def level_max(self):
-        """Release 0.N.0 supports feature levels up to N."""
-        return int(self.version.split(".")[1])
+    level_max: int
 
 
 RELEASES = {
     release.version: release
     for release in (
-        Release("19f4cde", "0.1.0"),
-        Release("12f5cc1", "0.2.0"),
-        Release("e2f7086", "0.3.0"),
-        Release("92cb812", "0.4.0"),
-        Release("acf2c71", "0.5.0"),
-        Release("d603bca", "0.6.0"),
-        Release("93a1d79", "0.7.0"),
-        Release("6185c1c", "0.8.0"),
-        Release("7d60e12", "0.9.0"),
-        Release("25a1e5e", "0.10.0"),
+        Release("19f4cde", "0.1.0", level_max=1),
+        Release("12f5cc1", "0.2.0", level_max=2),
+        Release("e2f7086", "0.3.0", level_max=3),
+        Release("92cb812", "0.4.0", level_max=4),
+        Release("acf2c71", "0.5.0", level_max=5),
+        Release("d603bca", "0.6.0", level_max=6),
+        Release("93a1d79", "0.7.0", level_max=7),
+        Release("6185c1c", "0.8.0", level_max=8),
+        Release("7d60e12", "0.9.0", level_max=9),
+        Release("25a1e5e", "0.10.0", level_max=10),
     )
 }
 
