@@ -82,7 +82,7 @@ def pytest_addoption(parser):
         help="run only the Kth of N disjoint parts of the tests",
     )
     group.addoption("--seed", type=int, help="replay this seed of the swarm or of a fuzzer")
-    group.addoption("--nodes", type=int, default=100, help="for tests/cluster/test_many_nodes.py")
+    group.addoption("--nodes", type=int, help="the size of the cluster in test_many_nodes.py")
 
 
 def pytest_configure(config):

@@ -19,6 +19,7 @@ from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.figures import tell
 from tests.cluster.witnesses import CLIENTS, Witnesses
+from tests.search import sized
 from tests.support.processes import eventually, free_base_port
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(1800)]
@@ -85,7 +86,8 @@ async def lose(cluster, client, victims):
 
 @pytest.mark.exclusive
 async def test_large_cluster_replaces_five_nodes_under_load(tmp_path, pytestconfig):
-    nodes, began_s = pytestconfig.option.nodes, time.monotonic()
+    nodes = pytestconfig.option.nodes or sized(30, thorough=100)
+    began_s = time.monotonic()
     assert nodes >= 2 * REPLACED, "--nodes is too small"
     is_crowded = nodes > NODES_PER_CORE_MAX * os.cpu_count()
     slowdown, keys = (CROWDED_SLOWDOWN, 500) if is_crowded else (1, 2000)

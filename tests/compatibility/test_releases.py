@@ -8,7 +8,7 @@ import pytest
 from tests.compatibility.versions import ROOT
 from tests.support.releases import RELEASES
 
-pytestmark = [pytest.mark.thorough, pytest.mark.exclusive, pytest.mark.timeout(1200)]
+pytestmark = [pytest.mark.thorough, pytest.mark.timeout(3000)]
 
 
 @pytest.fixture
@@ -26,7 +26,9 @@ def test_every_difference_from_a_release_corrects_a_wrong_result(compare):
 
 
 def test_comparison_reports_the_known_breaks_of_0_8_0(compare):
-    comparison = compare("--suite", "programs", "--candidate", RELEASES["0.8.0"].commit)
+    comparison = compare(
+        "--suite=programs", "--release=0.7.0", f"--candidate={RELEASES['0.8.0'].commit}"
+    )
     assert comparison.returncode == 1
     for step in (
         "serializers: put email",
@@ -38,7 +40,7 @@ def test_comparison_reports_the_known_breaks_of_0_8_0(compare):
 
 
 def test_comparison_reports_the_known_breaks_of_0_9_0(compare):
-    comparison = compare("--candidate", RELEASES["0.9.0"].commit)
+    comparison = compare("--release=0.8.0", f"--candidate={RELEASES['0.9.0'].commit}")
     steps = [
         "commands: dump with a node down",
         "commands: restore",
