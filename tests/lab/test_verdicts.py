@@ -33,7 +33,11 @@ PASS, FAIL, INVALID = 0, 1, 3
 
 ALWAYS = ("never_flushes",)
 
-pytestmark = [pytest.mark.chaos, pytest.mark.timeout(RUN_S_MAX + 30, func_only=True)]
+pytestmark = [
+    pytest.mark.chaos,
+    pytest.mark.exclusive,  # on a busy machine, a run is INVALID even if it finds a planted bug
+    pytest.mark.timeout(RUN_S_MAX + 30, func_only=True),
+]
 
 
 def run(
@@ -102,12 +106,10 @@ def test_bypassed_link_makes_run_invalid(toxiproxy_bin: Path, tmp_path: Path) ->
     assert broken.get("fault injection passed its self-test") == "invalid", broken
 
 
-@pytest.mark.exclusive
 def test_correct_store_passes_half_split_experiment(toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, "half-split", "--cut", "drop") == (PASS, {})
 
 
-@pytest.mark.exclusive
 def test_correct_store_passes_first_experiment(toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, "cap") == (PASS, {})
 
@@ -115,7 +117,6 @@ def test_correct_store_passes_first_experiment(toxiproxy_bin, tmp_path):
 @pytest.mark.parametrize(
     "experiment", ["replaced-node", pytest.param("growth-in-split", marks=pytest.mark.thorough)]
 )
-@pytest.mark.exclusive
 def test_correct_store_passes_rebalancing_experiments(experiment, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, experiment, "--cut", "refuse") == (PASS, {})
 
@@ -136,6 +137,5 @@ def test_correct_store_passes_rebalancing_experiments(experiment, toxiproxy_bin,
         "sla",
     ],
 )
-@pytest.mark.exclusive
 def test_correct_store_passes_rare_bug_experiments(experiment, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, experiment, "--cut", "drop") == (PASS, {})
