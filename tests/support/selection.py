@@ -49,11 +49,14 @@ LEFT_TO_CI = (
     "simulation/repair/test_switches.py::test_missed_write_and_delete_are_repaired_only_once_a_mechanism_is_enabled",
     "simulation/requests/test_frozen_coordinator.py::test_dropped_put_succeeds_if_its_sender_still_waits",
     "unit/node/anti_entropy/test_anti_entropy.py::test_invalid_replies_end_exchange_without_changes",
+    "unit/node/repair/test_scrubber.py::test_scan_rate_adapts_to_round_duration",
+    "unit/node/repair/test_scrubber.py::test_trees_and_index_match_objects_after_random_history",
     "unit/node/reports/test_traffic_rankings.py",
     "unit/node/stores/test_disk_space.py",
     "unit/node/test_tombstone_waits.py::test_model_detects_shortened_grace_period",
     "unit/storage/disk/test_lmdb_check.py",
     "unit/storage/disk/test_lmdb_pages.py",
+    "unit/storage/hints/test_hint_ledger.py",
     "unit/storage/hints/test_hint_repair.py",
 )
 """Files and functions in `CORE_PATHS` that run only in the full quick tier.

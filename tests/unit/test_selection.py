@@ -31,7 +31,11 @@ def test_entries_left_to_ci_exist_in_the_folders_of_the_quick_step():
         file, _, function = entry.partition("::")
         assert is_in_folders(TESTS / file, *CORE_PATHS)
         assert is_in_folders(TESTS / file, "simulation", "unit")
-        assert (f"def {function}(" if function else "def test_") in (TESTS / file).read_text()
+        source = (TESTS / file).read_text()
+        if function:
+            assert f"def {function}(" in source
+        else:
+            assert "def test_" in source or ".TestCase" in source
 
 
 HELPERS = """
