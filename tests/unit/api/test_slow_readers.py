@@ -1,5 +1,6 @@
 """A client that reads slowly from a real socket is not mistaken for one that has stalled."""
 
+import asyncio
 import random
 import select
 import socket
@@ -10,7 +11,8 @@ from types import SimpleNamespace
 
 import pytest
 
-from dynamo.api.memory.buffers import ClientBuffers, Reservation
+from dynamo.api.client_source import ClientSource
+from dynamo.api.memory.buffers import ClientBuffers
 
 pytestmark = [pytest.mark.linux, pytest.mark.slow]
 
@@ -43,8 +45,10 @@ def read_exactly(client, size_bytes):
 @pytest.mark.parametrize("seed", range(2))
 def test_reader_counts_as_stalled_only_while_it_reads_nothing(full_connection, seed):
     node, client = full_connection
-    link = SimpleNamespace(unsent_bytes=40 * 2**20, is_executing=False)
-    reservation = Reservation(ClientBuffers(2**30, Counter()), link, node.fileno())
+    source = ClientSource(traffic=None, logins=None, protocol="http", host="127.0.0.1")
+    source.attach(asyncio.Transport({"socket": node}), has_more_input=bool)
+    source.link = SimpleNamespace(unsent_bytes=40 * 2**20, is_executing=False)
+    reservation = source.reserve_in(ClientBuffers(2**30, Counter()))
     reservation.record_tick(is_node_busy=False)
     stalled_ticks = 0
     for is_reading in random.Random(seed).sample([True, True, False, False, False], k=5):
@@ -57,4 +61,4 @@ def test_reader_counts_as_stalled_only_while_it_reads_nothing(full_connection, s
         reservation.record_tick(is_node_busy=False)
         assert reservation.stalled_ticks == stalled_ticks
     _, writable, _ = select.select([], [node], [], 0)
-    assert not writable, "the transport would have seen this progress by itself"
+    assert not writable, "the socket must stay full, so that only its send queue shows progress"
