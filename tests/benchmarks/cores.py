@@ -11,6 +11,9 @@ Each node has the same CPU quota, which represents one core. HAProxy has none, a
 machine, and its CPU time is reported relative to that of the nodes.
 
 Requires HAProxy, root on Linux, and an otherwise idle machine.
+
+In the manual's runs with one node down, 32 requests that were sent directly to a primary failed.
+No others did.
 """
 
 import argparse
