@@ -35,12 +35,17 @@ def _add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
     source[0] += _contents("Manual", ["Index <docs/README>"])
     for section in (ROOT / "docs/README.md").read_text().split("\n## ")[1:]:
         heading = section.partition("\n")[0]
-        linked = dict.fromkeys(re.findall(rf"\]\(({heading.lower()}/[\w-]+)\.md", section))
+        # A link to a section of a page is a cross-reference, not an entry.
+        linked = dict.fromkeys(re.findall(r"\]\((\w+/[\w-]+)\.md\)", section))
         source[0] += _contents(heading, [f"docs/{name}" for name in linked])
-    design = sorted(f"docs/design/{path.stem}" for path in ROOT.glob("docs/design/*.md"))
     project_pages = ["CHANGELOG", "SECURITY", "CONTRIBUTING", "tests/simulation/README"]
     source[0] += _contents("Project", [*project_pages, "ARCHITECTURE"])
-    source[0] += _contents("Design", design)
+
+
+def _hide_design_notes(_app: Sphinx, page: str, source: list[str]) -> None:
+    """The design notes are for contributors: links reach them, but navigation and search do not."""
+    if page.startswith("docs/design/"):
+        source[0] = "---\norphan: true\nno-search: true\n---\n" + source[0]
 
 
 def _add_start_page(app: Sphinx, _error: Exception | None) -> None:
@@ -52,4 +57,5 @@ def _add_start_page(app: Sphinx, _error: Exception | None) -> None:
 def setup(app: Sphinx) -> None:
     """Called by Sphinx."""
     app.connect("source-read", _add_navigation)
+    app.connect("source-read", _hide_design_notes)
     app.connect("build-finished", _add_start_page)
