@@ -21,11 +21,10 @@ from tests.support.extras import installation_hint, missing_test_packages
 from tests.support.journal import Journal, read_journal
 from tests.support.selection import (
     CORE_PATHS,
-    QUICK_FOLDERS,
     TESTS,
     cases_of_turn,
     is_core,
-    is_in_folders,
+    is_in_quick_folder,
     parse_shard,
     sample_combinations,
 )
@@ -158,10 +157,9 @@ def pytest_collection_modifyitems(config, items):
         markers = {marker.name for marker in item.iter_markers()}
         folder = item.path.relative_to(TESTS).parts[0]
         is_thorough = "thorough" in markers or (folder == "simulation" and _is_further_seed(item))
-        is_slow = "slow" in markers or is_in_folders(item.path, "unit/chaos")
         if is_thorough:
             item.add_marker("thorough")
-        elif folder in QUICK_FOLDERS and not is_slow:
+        elif is_in_quick_folder(item.path) and "slow" not in markers:
             item.add_marker("quick")
         if is_core(item.path, item.originalname):
             item.add_marker("core")

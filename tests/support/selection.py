@@ -11,7 +11,15 @@ from tests.search import TURNS
 TESTS = Path(__file__).parents[1]
 
 QUICK_FOLDERS = ("chaos", "paper", "simulation", "unit")
-"""Their tests are quick unless marked `slow` or `thorough`. The lab's unit tests are all slow."""
+"""Their tests are quick unless marked `slow` or `thorough`."""
+
+QUICK_LAB_FOLDERS = (
+    "unit/chaos/checkers",
+    "unit/chaos/experiments",
+    "unit/chaos/report",
+    "unit/chaos/workloads",
+)
+"""The rest of `unit/chaos` is slow, because much of it needs processes or real time."""
 
 CORE_PATHS = (
     "chaos",
@@ -20,6 +28,7 @@ CORE_PATHS = (
     "simulation/rebalancing",
     "simulation/repair",
     "simulation/requests/test_frozen_coordinator.py",
+    "unit/api/fairness/test_queued_requests.py::test_abandoned_write_never_starts",
     "unit/api/fairness/test_scheduler.py",
     "unit/client/network/test_failover.py",
     "unit/client/test_client.py",
@@ -65,10 +74,17 @@ They are costly, and either repeat one scenario many times or test operations be
 """
 
 
+def is_in_quick_folder(path):
+    if is_in_folders(path, "unit/chaos"):
+        return is_in_folders(path, *QUICK_LAB_FOLDERS)
+    return is_in_folders(path, *QUICK_FOLDERS)
+
+
 def is_core(path, function):
     file = path.relative_to(TESTS).as_posix()
     is_left_to_ci = file in LEFT_TO_CI or f"{file}::{function}" in LEFT_TO_CI
-    return is_in_folders(path, *CORE_PATHS) and not is_left_to_ci
+    is_listed = is_in_folders(path, *CORE_PATHS) or f"{file}::{function}" in CORE_PATHS
+    return is_listed and not is_left_to_ci
 
 
 @cache

@@ -38,6 +38,12 @@ def test_entries_left_to_ci_exist_in_the_folders_of_the_quick_step():
             assert "def test_" in source or ".TestCase" in source
 
 
+def test_core_paths_can_name_a_single_function():
+    path = TESTS / "unit/api/fairness/test_queued_requests.py"
+    assert is_core(path, "test_abandoned_write_never_starts")
+    assert not is_core(path, "test_half_closed_connection_is_served_without_waiting")
+
+
 HELPERS = """
 from tests.search import sized
 KEYS = sized(1, thorough=2)
