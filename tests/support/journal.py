@@ -59,6 +59,11 @@ class Journal:
         with self._path.open("a") as file:
             file.write(f"\n{json.dumps(result)}")
 
+    def pytest_sessionfinish(self, session, exitstatus):
+        """A resumed run succeeds if all of its tests had already passed."""
+        if self.passed and exitstatus == pytest.ExitCode.NO_TESTS_COLLECTED:
+            session.exitstatus = pytest.ExitCode.OK
+
     def pytest_terminal_summary(self, terminalreporter):
         if self.passed:
             terminalreporter.write_line(

@@ -60,3 +60,4 @@ def test_parallel_run_resumes_from_the_journal(tmp_path):
 
     assert "6 passed" in run("-k", "every_turn")
     assert "1 passed" in run("-k", "every_turn or large_sizes", "-n", "2")
+    assert "had already passed (7)" in run("-k", "every_turn or large_sizes", "-n", "2")
