@@ -1,1 +1,1 @@
-"""Listening sockets: binding ports, accepting connections, and the limit of open files."""
+"""Sockets: binding ports, accepting connections, writing to them, and the limit of open files."""

@@ -16,6 +16,7 @@ from dynamo.api.freezes import DELIVERY_S
 from dynamo.api.logins import origin_of
 from dynamo.api.memory.buffers import READ_PROGRESS_BYTES_MIN
 from dynamo.core.ids import Address
+from dynamo.net.writer import PIECE_BYTES, PacedWriter
 from dynamo.resp.commands import subscriptions
 from dynamo.resp.commands.command import (
     TIMEOUT_S,
@@ -44,8 +45,6 @@ Closing a socket that has unread input resets it, and the client could lose that
 
 SHUTDOWN_GRACE_S = 1.0
 """How long a stopping node lets a client finish a pipeline, a transaction or its handshake."""
-
-_PIECE_BYTES: Final = 64 * 1024  # TLS keeps a buffer as large as its largest write
 
 _TOO_MANY: Final = b"-ERR max number of clients reached\r\n"
 _NO_ROOM: Final = b"-TRYAGAIN the command had no effect: too much input waits at this node\r\n"
@@ -78,6 +77,7 @@ class RedisConnection(asyncio.Protocol):
 
     client: RedisClient
     _transport: asyncio.Transport
+    _writer: PacedWriter
     _input: InputMemory
 
     def __init__(self, api: Api, clients: ConnectionRegistry, totals: ConnectionTotals) -> None:
@@ -87,19 +87,20 @@ class RedisConnection(asyncio.Protocol):
         self._totals = totals
         self._loop = asyncio.get_running_loop()
         self._session: RedisSession | None = None  # None once no more input is taken
+        self.sent_bytes = 0
         self._task: asyncio.Task[None] | None = None
         self._wakeup: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._counted_bytes = 0  # buffered input that is charged to the node-wide limit
-        self._unwritten_bytes = 0  # replies that have not been passed to the transport
         self._is_idle = False  # the task waits for the next command, and for nothing else
         self._has_key_request = self._is_wake_due = self._is_broken = False
-        self._is_blocked = self._is_paused = self._has_ended = self._is_over_limit = False
+        self._is_paused = self._has_ended = self._is_over_limit = False
 
     # -- callbacks of the transport and the server -----------------------------------------------
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
+        self._writer = PacedWriter(self._transport, self._on_unblocked)
         if not self._clients.add(self):
             self._totals.rejected += 1
             self._api.count_server_error()
@@ -125,6 +126,7 @@ class RedisConnection(asyncio.Protocol):
         self._session.attach(self._transport)
         reservation = client.memory.reservation
         reservation.link = self
+        reservation.descriptor = self._session.source.descriptor
         self._input = InputMemory(client, self._session.source)
         source = self._session.source
         source.link = self
@@ -157,7 +159,8 @@ class RedisConnection(asyncio.Protocol):
         self._has_key_request = False
         assert session is not None, "otherwise the key request is cancelled"
         try:
-            is_next = not (self.client.mailbox or self._transport.get_write_buffer_size())
+            is_behind = self._writer.is_blocked or self._transport.get_write_buffer_size()
+            is_next = not (self.client.mailbox or is_behind)
             reply = session.end_single_operation(may_send=is_next)
         except Exception:
             log.exception("Redis command failed")
@@ -184,16 +187,18 @@ class RedisConnection(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._has_ended = True
-        self._is_blocked = False
+        self._writer.discard()
         self._set_timer(None)
         self._clients.remove(self)
         self._wake()
 
     def pause_writing(self) -> None:
-        self._is_blocked = True
+        self._writer.pause()
 
     def resume_writing(self) -> None:
-        self._is_blocked = False
+        self._writer.resume()
+
+    def _on_unblocked(self) -> None:
         if mailbox := self.client.mailbox:
             mailbox.flush()
         self._wake()
@@ -201,7 +206,7 @@ class RedisConnection(asyncio.Protocol):
     def advance(self) -> None:
         """Begin the shutdown: close between two commands, or else after `SHUTDOWN_GRACE_S`."""
         if self._session is None:
-            self._transport.close()
+            self._writer.close()
         self.client.is_node_stopping = True
         self._loop.call_later(SHUTDOWN_GRACE_S, self.close_gracefully)
         self._wake()
@@ -224,15 +229,13 @@ class RedisConnection(asyncio.Protocol):
 
     @property
     def is_blocked(self) -> bool:
-        """Whether the transport's write buffer is full."""
-        return self._is_blocked
+        """Whether earlier output is still waiting for the client."""
+        return self._writer.is_blocked
 
     @property
     def unsent_bytes(self) -> int:
         """The size of the replies that the client has not accepted yet."""
-        if self._transport.is_closing():
-            return 0
-        return self._unwritten_bytes + self._transport.get_write_buffer_size()
+        return self._writer.unsent_bytes
 
     @property
     def is_executing(self) -> bool:
@@ -321,20 +324,18 @@ class RedisConnection(asyncio.Protocol):
             self._set_timer(None)
         if mailbox := self.client.mailbox:
             mailbox.hold_messages()
-            while self._is_blocked:  # wait until earlier pub/sub messages are written
+            while self._writer.is_blocked:  # wait until earlier pub/sub messages are written
                 await self._wait(session)
         if self in self._freezes.stale:
             await self._recover_from_freeze(session)
-        for start in range(0, len(replies), _PIECE_BYTES):
-            if start and start % READ_PROGRESS_BYTES_MIN == 0:
-                self._set_timer(None)
-            self._send(replies[start : start + _PIECE_BYTES])
-            if self._is_blocked and session.awaits_login:
+        if replies:
+            self._send(replies)
+            if self._writer.is_blocked and session.awaits_login:
                 self.abort()
-            while self._is_blocked:
-                self._unwritten_bytes = max(len(replies) - start - _PIECE_BYTES, 0)
+            if self._timer is not None and len(replies) > READ_PROGRESS_BYTES_MIN:
+                self._set_timer(None)  # the time for reading a large reply starts now
+            while self._writer.is_blocked:
                 await self._wait(session)
-        self._unwritten_bytes = 0
         if mailbox:
             mailbox.release_messages()
         if session.has_input:
@@ -348,9 +349,9 @@ class RedisConnection(asyncio.Protocol):
         The wait has a deadline if the client holds buffer memory or has not logged in.
         """
         self._apply_backpressure(session)
-        if self._is_over_limit and not self._is_blocked:
+        if self._is_over_limit and not self._writer.is_blocked:
             return
-        if not (self._is_blocked or self._counted_bytes or session.awaits_login):
+        if not (self._writer.is_blocked or self._counted_bytes or session.awaits_login):
             self._set_timer(None)
         elif self._timer is None:
             self._set_timer(STALL_S_MAX)
@@ -389,8 +390,13 @@ class RedisConnection(asyncio.Protocol):
 
     def _send(self, data: bytes | bytearray) -> None:
         if data and not self._transport.is_closing():
-            self._totals.sent_bytes += len(data)
-            self._transport.write(data)
+            size_bytes = len(data)
+            self.sent_bytes += size_bytes
+            self._totals.sent_bytes += size_bytes
+            if size_bytes > PIECE_BYTES or self._writer.is_blocked:
+                self._writer.send((data,))
+            else:
+                self._transport.write(data)
 
     write = _send
 
@@ -401,8 +407,7 @@ class RedisConnection(asyncio.Protocol):
         self._send(reply)
 
     def _backlog(self, session: RedisSession) -> ConnectionBacklog:
-        transport = self._transport
-        output_bytes = 0 if transport.is_closing() else transport.get_write_buffer_size()
+        output_bytes = self._writer.unsent_bytes
         output_bytes += self.client.mailbox.size_bytes if self.client.mailbox else 0
         return ConnectionBacklog(session.buffered_bytes, output_bytes, session.queued_command_count)
 
@@ -415,7 +420,7 @@ class RedisConnection(asyncio.Protocol):
             if self._input.waited_s > TIMEOUT_S and not session.has_unanswered_commands:
                 # A client that has given up may since have written a newer value elsewhere.
                 self._is_over_limit |= _has_peer_closed(self._transport)
-        waits = self._is_blocked or self.client.waiter is not None
+        waits = self._writer.is_blocked or self.client.waiter is not None
         takes_more = waits and held_bytes < self._api.config.object_bytes_max
         pauses = self._is_over_limit or (is_large and session.has_input and not takes_more)
         self._read(not pauses and self._input.waiting is None)
@@ -438,12 +443,19 @@ class RedisConnection(asyncio.Protocol):
             (self._transport.resume_reading if is_wanted else self._transport.pause_reading)()
 
     def _set_timer(self, delay_s: float | None) -> None:
-        """Abort the connection after `delay_s`; None cancels the timer."""
+        """Abort the connection after `delay_s`, unless it keeps reading. None cancels the timer."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
         if delay_s is not None:
-            self._timer = self._loop.call_later(delay_s, self._transport.abort)
+            self._timer = self._loop.call_later(delay_s, self._on_timer, self._writer.unsent_bytes)
+
+    def _on_timer(self, earlier_unsent_bytes: int) -> None:
+        read_bytes = earlier_unsent_bytes - self._writer.unsent_bytes
+        if read_bytes >= READ_PROGRESS_BYTES_MIN and not self._transport.is_closing():
+            self._set_timer(STALL_S_MAX)
+        else:
+            self._transport.abort()
 
     def _close(self, *, lingers: bool) -> None:
         transport = self._transport
@@ -451,7 +463,7 @@ class RedisConnection(asyncio.Protocol):
             return
         if self._has_ended or not (lingers and transport.can_write_eof()):
             self._set_timer(STALL_S_MAX)
-            transport.close()
+            self._writer.close()
         else:
             self._set_timer(STALL_S_MAX if transport.get_write_buffer_size() else LINGER_S)
             self._read(True)

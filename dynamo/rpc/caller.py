@@ -241,14 +241,13 @@ class OutgoingConnection(PeerConnection):
 
     @property
     def _written_id(self) -> int:
-        """The id of the last call passed to the transport. Later calls are still in the outbox."""
+        """The id of the last call passed to the writer. Later calls are still in the outbox."""
         return self._last_id - len(self._outbox)
 
     def _is_full(self, request: Request[Any]) -> bool:
         """Recount the bytes not yet sent to the peer, and return whether they reach the limit."""
         if self._transport is not None:
-            waiting_bytes = self._transport.get_write_buffer_size()
-            self._unsent_bytes = waiting_bytes + sum(map(len, self._outbox))
+            self._unsent_bytes = self._writer.unsent_bytes + sum(map(len, self._outbox))
         if any(
             type(field) is bytes and len(field) > _LARGE_FRAME_BYTES for field in astuple(request)
         ):

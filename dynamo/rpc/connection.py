@@ -20,8 +20,9 @@ import math
 from collections.abc import Iterable
 from typing import cast
 
-from dynamo.core.encoding.spliced import SPLICED_BYTES_MIN, SplicedBytes
+from dynamo.core.encoding.spliced import SplicedBytes
 from dynamo.errors import ProtocolError
+from dynamo.net.writer import PIECE_BYTES, PacedWriter
 from dynamo.rpc.frames import Body, Frame, FrameDecoder
 from dynamo.rpc.handshake import HELLO_BYTES_MAX
 from dynamo.tls.names import verified_peer_uri
@@ -124,6 +125,8 @@ class PeerConnection(asyncio.Protocol):
         proven: the name in the peer's certificate; None without TLS.
     """
 
+    _writer: PacedWriter  # exists once `_transport` is set
+
     def __init__(
         self, loop: asyncio.AbstractEventLoop, owner: PeerConnections, frame_bytes_max: int
     ) -> None:
@@ -135,7 +138,7 @@ class PeerConnection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._ended = False
         self._outbox: list[Frame] = []
-        # What the transport still held after the last flush, plus the outbox.
+        # What the writer and the transport still held after the last flush, plus the outbox.
         self._unsent_bytes = 0
         self.lost: asyncio.Future[None] = loop.create_future()
         # Large frames delay the calls behind them: when a part of one last arrived, and by when
@@ -158,11 +161,15 @@ class PeerConnection(asyncio.Protocol):
         """Clean up after the connection ended."""
         raise NotImplementedError
 
+    def handle_unblocked(self) -> None:
+        """React to the peer having caught up with what was written."""
+
     # -- called by asyncio --
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         # uvloop's transports are no subclasses of asyncio's.
         self._transport = cast("asyncio.Transport", transport)
+        self._writer = PacedWriter(self._transport, self.handle_unblocked)
         peername = transport.get_extra_info("peername")
         if isinstance(peername, tuple) and len(peername) >= 2:
             self.address = f"{peername[0]}:{peername[1]}"
@@ -193,8 +200,16 @@ class PeerConnection(asyncio.Protocol):
         self.abort()
         return False
 
+    def pause_writing(self) -> None:
+        self._writer.pause()
+
+    def resume_writing(self) -> None:
+        self._writer.resume()
+
     def connection_lost(self, exc: Exception | None) -> None:
         self._ended = True
+        if self._transport is not None:
+            self._writer.discard()
         self._owner.on_ended(self)
         if not self.lost.done():
             self.lost.set_result(None)
@@ -210,34 +225,31 @@ class PeerConnection(asyncio.Protocol):
         self._unsent_bytes += len(frame)
 
     def flush(self) -> None:
-        """Pass the queued frames to the transport."""
+        """Pass the queued frames to the writer."""
         outbox = self._outbox
         transport = self._transport
         if not outbox or transport is None or self._ended or transport.is_closing():
             return
         self._outbox = []
         data: Frame
-        if self._unsent_bytes < SPLICED_BYTES_MIN:
+        if self._unsent_bytes <= PIECE_BYTES and not self._writer.is_blocked:
             data = b"".join(outbox)  # type: ignore[arg-type]  # a spliced frame would be larger
             transport.write(data)
         else:
             data = SplicedBytes(outbox)
-            for piece in data.pieces:
-                if not transport.is_closing():  # writing the previous piece may have failed
-                    transport.write(piece)
+            self._writer.send(data.pieces)
         self._owner.bytes_out += (size_bytes := len(data))
         if size_bytes >= _BULK_WRITE_BYTES_MIN:
             sent_s = self._loop.time() + size_bytes / BYTES_PER_S_MIN
             self._bulk_sent_s = max(self._bulk_sent_s, sent_s)
-        self._unsent_bytes = transport.get_write_buffer_size()
+        self._unsent_bytes = self._writer.backlog_bytes + transport.get_write_buffer_size()
 
     def close(self) -> None:
         """Close the connection once the queued frames are sent. Further input is ignored."""
         self.flush()
         self._ended = True
-        # Closed twice, a TLS transport of Python 3.11.2 cannot be aborted any more.
-        if self._transport is not None and not self._transport.is_closing():
-            self._transport.close()
+        if self._transport is not None:
+            self._writer.close()
 
     def abort(self) -> None:
         """End the connection at once, without sending the queued frames."""

@@ -183,7 +183,6 @@ class _PeerConnection(PeerConnection):
         if self._server.connection_count > limits.connections_max:
             self.abort()
         if self._transport is not None and not self._ended:
-            self._transport.set_write_buffer_limits(high=limits.reply_buffer_bytes_max)
             self._handshake_timer = self._loop.call_later(limits.handshake_timeout_s, self.abort)
 
     def handle_hello(self, body: Body) -> None:
@@ -343,19 +342,15 @@ class _PeerConnection(PeerConnection):
         super().flush()
         if self._transport is None or self._ended:
             return
-        # At least one reply may always be written; `pause_writing` tells when the transport is
-        # full.
-        self._buffer_free_bytes = max(
-            self._server.limits.reply_buffer_bytes_max - self._unsent_bytes, 1
-        )
-        if self._is_paused:
+        free_bytes = self._server.limits.reply_buffer_bytes_max - self._unsent_bytes
+        # Unless the writer is blocked, one reply may be written, since nothing would end a pause.
+        self._buffer_free_bytes = max(free_bytes, 1)
+        if free_bytes < 0 and self._writer.is_blocked:
+            self._is_writing_paused = True
+        if self._is_paused or self._is_writing_paused:
             self._update_reading()
 
-    def pause_writing(self) -> None:
-        self._is_writing_paused = True
-        self._update_reading()
-
-    def resume_writing(self) -> None:
+    def handle_unblocked(self) -> None:
         self._is_writing_paused = False
         self._update_reading()
 

@@ -45,6 +45,10 @@ class ClientLink(Protocol):
         """The part of the current response that the client has not accepted yet."""
 
     @property
+    def sent_bytes(self) -> int:
+        """The size of all responses on this connection so far, including `unsent_bytes`."""
+
+    @property
     def is_executing(self) -> bool:
         """Whether the node is busy with earlier input, so that the client is not the one to act."""
 
@@ -237,7 +241,7 @@ class Reservation:
         self.lacks_input_memory = False
         self.stalled_ticks = 0
         self._buffers = buffers
-        self._descriptor = descriptor
+        self.descriptor = descriptor
         self._is_arriving = False
         self._arriving_ticks = 0.0
         self._unsent_bytes = 0
@@ -252,9 +256,9 @@ class Reservation:
     def record_tick(self, *, is_node_busy: bool) -> None:
         """Note whether the client is slow, or has made no progress since the last tick."""
         unsent_bytes = 0 if self.link is None else self.link.unsent_bytes
-        if unsent_bytes and self._descriptor >= 0:
+        if unsent_bytes and self.descriptor >= 0:
             # The kernel takes more output only after a slow client has read a megabyte or more.
-            unsent_bytes += count_unacknowledged_bytes(self._descriptor)
+            unsent_bytes += count_unacknowledged_bytes(self.descriptor)
         is_executing = self.link is not None and self.link.is_executing
         awaits_input = self._is_arriving and not is_executing
         if (awaits_input or unsent_bytes) and unsent_bytes == self._unsent_bytes:

@@ -32,7 +32,7 @@ from dynamo.http.server.body import ArrivingBody
 from dynamo.http.server.clients import ClientConnections
 from dynamo.http.server.heads import UnknownMethod, UnreadableRequest
 from dynamo.http.server.reader import RequestReader
-from dynamo.http.server.sender import TLS_PIECE_BYTES, ReplySender
+from dynamo.http.server.sender import ReplySender
 from dynamo.http.server.shedding import OverloadReplies
 from dynamo.system.sockets import is_reset
 
@@ -112,7 +112,7 @@ class HttpConnection(asyncio.Protocol):
         self._source = self._dispatcher.new_client_source("http", self._origin.host)
         self._source.check_write = self._check_delayed_write
         self._source.attach(self._transport, self._reader.has_unprocessed_input)
-        self._sender = ReplySender(self._transport, self._source.record_failure)
+        self._sender = ReplySender(self._transport, self._source.record_failure, self.advance)
         self._source.link = self._sender
         self._timer = self._loop.call_at(self._deadline_s, self._on_timer)
         self._freezes.add(self, transport)
@@ -148,15 +148,15 @@ class HttpConnection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         self._is_idle = False
-        self._sender.pause()
+        self._sender.writer.pause()
 
     def resume_writing(self) -> None:
-        self._sender.resume()
-        self._loop.call_soon(self.advance)
+        self._sender.writer.resume()
 
     def connection_lost(self, exc: Exception | None) -> None:
         self._is_ending = True
         self._timer.cancel()
+        self._sender.discard()
         self._reader.close()
         self._cancel_request()
         self._source.disconnect()
@@ -219,7 +219,7 @@ class HttpConnection(asyncio.Protocol):
         if reader.requests or self._is_busy:  # otherwise there is nothing to execute
             self._freezes.check()
         self._is_idle = False
-        while not self._is_busy and not self._is_ending and self._sender.resumed is None:
+        while not self._is_busy and not self._is_ending and not self._sender.writer.is_blocked:
             if self._unwanted_body is not None and not self._skip_body(self._unwanted_body):
                 break
             if self._clients.is_stopped:
@@ -325,7 +325,7 @@ class HttpConnection(asyncio.Protocol):
         ended = self._pending_reply.pop()
         assert request is not None, "otherwise the key request is cancelled"
         assert type(ended) is PendingReply
-        is_behind = self._transport.get_write_buffer_size()
+        is_behind = self._sender.writer.is_blocked or self._transport.get_write_buffer_size()
         reply = ended if is_behind else self._dispatcher.render_finished_request(request, ended)
         if not isinstance(reply, HttpReply):
             self._pending_reply.append(reply)
@@ -360,13 +360,10 @@ class HttpConnection(asyncio.Protocol):
                 self._finish_ticket()  # a slow reader must not hold seats
                 if not isinstance(reply, HttpReply):
                     await self._send_stream(request, reply)
-                elif self._origin.is_encrypted and len(reply.body) > TLS_PIECE_BYTES:
-                    lines = self._open_answer(request, reply.close)
-                    await sender.send_in_pieces(request.method, reply, lines)
                 else:
                     sender.send(request.method, reply, self._open_answer(request, reply.close))
                 del reply  # frees the reply's memory before waiting for the client
-                if sender.resumed is not None:
+                if sender.writer.is_blocked:
                     await sender.drain()
             except Exception:
                 log.exception("could not send HTTP response", extra={"method": request.method})
@@ -521,7 +518,7 @@ class HttpConnection(asyncio.Protocol):
     def _close(self) -> None:
         self._is_ending = True
         self._close_in(IDLE_S_MAX)  # abort later if the client never reads the buffered output
-        self._transport.close()
+        self._sender.writer.close()
 
 
 def _is_write(request: HttpRequest) -> bool:

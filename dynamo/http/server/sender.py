@@ -9,16 +9,12 @@ from typing import Final
 from dynamo.api.memory.buffers import READ_PROGRESS_BYTES_MIN
 from dynamo.core.support.error_codes import ERROR_HEADER, ErrorCode
 from dynamo.http.reply import STATUS_LINES, HttpReply, StreamedReply
+from dynamo.net.writer import PIECE_BYTES, PacedWriter
 
 log = logging.getLogger(__name__)
 
 SEND_S_MAX = 60.0
 """How long a client may take to read an answer, or the next `READ_PROGRESS_BYTES_MIN` of it."""
-
-_COPIED_BYTES_MAX: Final = 64 * 1024  # up to this size, copying is cheaper than a second write
-
-TLS_PIECE_BYTES: Final = 64 * 1024
-"""The size of each write over TLS, whose transport keeps a buffer as large as its largest write."""
 
 _BODILESS: Final = frozenset({204, 304})
 
@@ -27,48 +23,56 @@ class ReplySender:
     """Writes to one transport. Data sent after the transport has closed is dropped.
 
     Attributes:
-        resumed: None while the client keeps up; else an event that is set once it has caught up.
+        sent_bytes: the size of all response bodies so far, including their unsent part.
+        writer: the connection's writer, which is blocked until the client has caught up.
     """
 
-    __slots__ = ("_on_failure", "_transport", "_unwritten_bytes", "resumed")
+    __slots__ = ("_caught_up", "_on_caught_up", "_on_failure", "_transport", "sent_bytes", "writer")
 
     is_executing = False  # as a `ClientLink`: no request runs while its body is arriving
 
-    def __init__(self, transport: asyncio.Transport, on_failure: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        transport: asyncio.Transport,
+        on_failure: Callable[[str], None],
+        on_caught_up: Callable[[], None],
+    ) -> None:
         """`on_failure` is called with the code of each error response, except for missing keys."""
         self._on_failure = on_failure
+        self._on_caught_up: Callable[[], None] | None = on_caught_up
         self._transport = transport
-        self.resumed: asyncio.Event | None = None
-        self._unwritten_bytes = 0
+        self._caught_up: asyncio.Event | None = None
+        self.sent_bytes = 0
+        self.writer = PacedWriter(transport, self._on_unblocked)
 
     @property
     def unsent_bytes(self) -> int:
         """The part of the current response that the client has not accepted yet."""
-        if self._transport.is_closing():
-            return 0
-        return self._unwritten_bytes + self._transport.get_write_buffer_size()
+        return self.writer.unsent_bytes
 
     def abort(self) -> None:
         """Close the connection without sending the rest."""
         self._transport.abort()
 
-    def pause(self) -> None:
-        """Note that the transport's write buffer is full, so that `drain` waits."""
-        self.resumed = asyncio.Event()
+    def discard(self) -> None:
+        """Drop the unsent data of a connection that has ended."""
+        self.writer.discard()
+        self._on_caught_up = None  # breaks a reference cycle
 
-    def resume(self) -> None:
-        """Note that the transport's write buffer has room again, and wake `drain`."""
-        if self.resumed is not None:
-            self.resumed.set()
-            self.resumed = None
+    def _on_unblocked(self) -> None:
+        if self._caught_up is not None:
+            self._caught_up.set()
+        if self._on_caught_up is not None:
+            asyncio.get_running_loop().call_soon(self._on_caught_up)
 
-    async def drain(self, timeout_s: float | None = None) -> None:
+    async def drain(self) -> None:
         """Wait until the client has caught up. Disconnect it if it makes too little progress."""
-        while (resumed := self.resumed) is not None:
+        while self.writer.is_blocked:
             unsent_bytes = self.unsent_bytes
+            self._caught_up = asyncio.Event()
             try:
-                async with asyncio.timeout(SEND_S_MAX if timeout_s is None else timeout_s):
-                    await resumed.wait()
+                async with asyncio.timeout(SEND_S_MAX):
+                    await self._caught_up.wait()
             except TimeoutError:
                 if unsent_bytes - self.unsent_bytes < READ_PROGRESS_BYTES_MIN:
                     self._disconnect_slow_reader()
@@ -88,24 +92,12 @@ class ReplySender:
         if reply.status >= 400 and reply.code is not ErrorCode.NOT_FOUND:
             self._on_failure(reply.error_code)
         head, body = encode_reply(method, reply, lines)
-        if len(body) > _COPIED_BYTES_MAX:
-            self._write(head)
-            self._write(body)
+        body_bytes = len(body)
+        self.sent_bytes += body_bytes
+        if body_bytes > PIECE_BYTES or self.writer.is_blocked:
+            self.writer.send((head, body))
         elif not self._transport.is_closing():
-            self._transport.write(head + body)
-
-    async def send_in_pieces(self, method: str, reply: HttpReply, lines: str) -> None:
-        """Like `send` and `drain`, for a large answer over TLS."""
-        head, body = encode_reply(method, reply, lines)
-        self._transport.set_write_buffer_limits(high=TLS_PIECE_BYTES)
-        self._write(head)
-        for start in range(0, len(body), TLS_PIECE_BYTES):
-            if start % READ_PROGRESS_BYTES_MIN == 0:
-                deadline_s = asyncio.get_running_loop().time() + SEND_S_MAX
-            self._write(body[start : start + TLS_PIECE_BYTES])
-            self._unwritten_bytes = max(len(body) - start - TLS_PIECE_BYTES, 0)
-            await self.drain(deadline_s - asyncio.get_running_loop().time())
-            await asyncio.sleep(0)  # yield, so that the TLS transport can notice a failed socket
+            self._transport.write(head + body)  # copying is cheaper than a second write
 
     async def send_stream(
         self, method: str, stream: StreamedReply, lines: str, *, chunked: bool
@@ -130,8 +122,8 @@ class ReplySender:
                 self._write(b"0\r\n\r\n")
 
     def _write(self, data: bytes) -> None:
-        if not self._transport.is_closing():
-            self._transport.write(data)
+        self.sent_bytes += len(data)
+        self.writer.send((data,))
 
 
 def encode_reply(method: str, reply: HttpReply, lines: str) -> tuple[bytes, bytes]:

@@ -188,18 +188,30 @@ async def test_abandoned_transaction_does_not_block_stop(monkeypatch):
         assert await at.client.read() == CLOSED
 
 
-async def test_reading_part_of_a_large_reply_renews_the_timeout(monkeypatch):
-    timers = set()
+@pytest.mark.parametrize("read_bytes", [MIB - 1, MIB])
+async def test_reading_part_of_a_large_reply_renews_the_timeout(monkeypatch, read_bytes):
+    on_timer = connection.RedisConnection._on_timer
+    held = []
 
-    def write_slowly(self, data):
-        timers.add(self._timer)
-        self.write(data)
+    def hold(self, data):
+        held.append(data)
+        self._writer.backlog_bytes = len(data)
         self.pause_writing()
-        asyncio.get_running_loop().call_soon(self.resume_writing)
+
+    def read_before_the_timer(self, earlier_unsent_bytes):
+        self._writer.backlog_bytes = max(self._writer.backlog_bytes - read_bytes, 0)
+        if self._writer.backlog_bytes:
+            on_timer(self, earlier_unsent_bytes)
+        else:
+            monkeypatch.undo()
+            self._timer = None
+            self.resume_writing()
+            self.write(held.pop())
 
     value = bytes(7 * MIB // 2)
     async with front_end() as at:
         await at.client.ask("SET", "k", value)
-        monkeypatch.setattr(connection.RedisConnection, "_send", write_slowly)
-        assert await at.client.ask("GET", "k") == value
-    assert len(timers - {None}) == 4
+        monkeypatch.setattr(connection, "STALL_S_MAX", 0.001)
+        monkeypatch.setattr(connection.RedisConnection, "_send", hold)
+        monkeypatch.setattr(connection.RedisConnection, "_on_timer", read_before_the_timer)
+        assert await at.client.ask("GET", "k") == (value if read_bytes == MIB else CLOSED)

@@ -459,9 +459,18 @@ async def test_reading_pauses_while_writing_is_paused() -> None:
     async with World(handle) as world:
         line = world.connect()
         line.protocol.pause_writing()
+        line.feed(request(1))
+        await tick()
+        assert line.reading, "the unread replies are still within the limit"
+        line.unread_bytes = ServerLimits().reply_buffer_bytes_max + 1
+        line.feed(request(2))
+        await tick()
         assert not line.reading
-        line.feed(request(1) + request(2))
+        handled.clear()
+        line.feed(request(3) + request(4))
+        await tick()
         assert handled == []
+        line.unread_bytes = 0
         line.protocol.resume_writing()
         await tick()
         await tick()

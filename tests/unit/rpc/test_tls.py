@@ -1,6 +1,7 @@
 """Peers must present their own certificate, signed by the cluster's CA."""
 
 import asyncio
+import random
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 
@@ -9,9 +10,10 @@ import pytest
 from dynamo.core.cluster.peer_admission import MembershipStatement
 from dynamo.core.ids import Address
 from dynamo.errors import PeerError
+from dynamo.net.writer import PIECE_BYTES, PacedWriter
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.base import Done
-from dynamo.rpc.messages.replicas import ReplicaPut
+from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet, ReplicaPut
 from dynamo.rpc.server import RpcServer
 from dynamo.rpc.wire import TcpWire
 from tests.support.processes import free_base_port
@@ -32,12 +34,12 @@ PUT = ReplicaPut(b"k", b"a value that nobody may see", "")
 
 
 @asynccontextmanager
-async def listening(certificates, *, requires_tls=True):
+async def listening(certificates, *, requires_tls=True, handle=answer_done):
     me, address = (
         replace(identity(N2), gate=GATE, requires_tls=requires_tls),
         Address("127.0.0.1", free_base_port(1)),
     )
-    server = RpcServer(TcpWire(certificates), me, PeerProcessRegistry(SILENCE_S), answer_done)
+    server = RpcServer(TcpWire(certificates), me, PeerProcessRegistry(SILENCE_S), handle)
     await server.start(address)
     try:
         yield server, address
@@ -131,3 +133,32 @@ async def test_unauthenticated_listener_receives_nothing(tmp_path, who):
             await put(address, mine)
         assert server.requests_in == server.refused == 0
         assert not server.instances.nodes()
+
+
+async def test_large_frames_pass_through_a_small_tls_buffer(tmp_path, monkeypatch):
+    buffered_bytes = []
+    pause = PacedWriter.pause
+
+    def record_pause(writer):
+        buffered_bytes.append(writer.unsent_bytes - writer.backlog_bytes)
+        pause(writer)
+
+    def return_value(_node, request, _deadline_s, respond):
+        if isinstance(request, ReplicaGet):
+            respond(CopyReply(values[int(request.key)]))
+        else:
+            assert request.state == values[0]
+            respond(Done())
+
+    monkeypatch.setattr(PacedWriter, "pause", record_pause)
+    values = [random.Random(0).randbytes(size) for size in (20 * 2**20, 10, 2**17)]
+    wire = TcpWire(loaded(issued(tmp_path, N1)), dials_tls=True)
+    async with (
+        listening(loaded(issued(tmp_path, N2)), handle=return_value) as (_, address),
+        peering({N2: address}, replace(identity(N1), gate=GATE), wire=wire) as peers,
+    ):
+        await peers.call(N2, ReplicaPut(b"k", values[0], ""), 60.0)
+        gets = [ReplicaGet(b"%d" % index, "", False) for index in range(len(values))]
+        calls = [peers.call(N2, get, 60.0) for get in gets]
+        assert await asyncio.gather(*calls) == [CopyReply(value) for value in values]
+    assert 0 < max(buffered_bytes) < 3 * PIECE_BYTES

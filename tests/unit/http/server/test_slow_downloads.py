@@ -14,25 +14,25 @@ REPLY = HttpReply(200, body=bytes(10 * MIB))
 
 
 class SlowTransport(asyncio.Transport):
-    def __init__(self):
-        super().__init__()
-        self.sender = ReplySender(self, print)
+    def __init__(self, is_encrypted):
+        super().__init__({"ssl_object": object()} if is_encrypted else {})
+        self.sender = ReplySender(self, print, lambda: None)
         self.buffered_bytes = 0
         self.is_aborted = False
 
     def write(self, data):
         self.buffered_bytes += len(data)
-        if self.buffered_bytes > 2**16 and self.sender.resumed is None:
-            self.sender.pause()
+        if self.buffered_bytes > 2**16:
+            self.sender.writer.pause()
 
     def deliver(self, size_bytes):
         self.buffered_bytes = max(self.buffered_bytes - size_bytes, 0)
         if self.buffered_bytes <= 2**15:
-            self.sender.resume()
+            self.sender.writer.resume()
 
     def abort(self):
         self.is_aborted = True
-        self.sender.resume()
+        self.sender.discard()
 
     def is_closing(self):
         return self.is_aborted
@@ -44,24 +44,20 @@ class SlowTransport(asyncio.Transport):
         assert high == 2**16
 
 
-async def send_at_once(sender):
+async def send(sender):
     sender.send("GET", REPLY, "")
     await sender.drain()
 
 
-async def send_in_pieces(sender):
-    await sender.send_in_pieces("GET", REPLY, "")
-
-
-@pytest.mark.parametrize("send", [send_at_once, send_in_pieces])
+@pytest.mark.parametrize("is_encrypted", [False, True])
 @pytest.mark.parametrize("slows_down", [False, True])
 @pytest.mark.parametrize("seed", range(5))
-def test_download_is_cut_off_only_if_it_makes_too_little_progress(send, slows_down, seed):
+def test_download_is_cut_off_only_if_it_makes_too_little_progress(is_encrypted, slows_down, seed):
     dice = random.Random(seed)
     steady_s = dice.randrange(200) if slows_down else 1000
 
     async def download(_loop):
-        transport = SlowTransport()
+        transport = SlowTransport(is_encrypted)
         sending = asyncio.create_task(send(transport.sender))
         elapsed_s = 0
         while not sending.done():
