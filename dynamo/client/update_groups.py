@@ -25,10 +25,12 @@ from dataclasses import dataclass, replace
 from typing import Final, Protocol, TypeVar
 
 from dynamo.client.errors import ConditionFailed, Lost
+from dynamo.client.headers import normalize_value
 from dynamo.client.network.blocking import BlockingConnections, run_blocking
 from dynamo.client.network.connections import Connections
 from dynamo.client.values import Found
 from dynamo.core.values import Value
+from dynamo.errors import BadRequest
 
 _MEMBERS_MAX: Final = 16
 """Limits the number of updates that one failed write affects."""
@@ -225,13 +227,10 @@ def new_wakeup() -> Future[_R]:
 
 
 def as_if_read(value: Value) -> Value:
-    """An unwritten value as a read would return it: recently modified, with lowercase names."""
-    return replace(
-        value,
-        meta=tuple((name.lower(), text) for name, text in value.meta),
-        indexes=tuple((name.lower(), term) for name, term in value.indexes),
-        modified_at_ms=int(time.time() * 1000),
-    )
+    """An unwritten value as a read would return it: recently modified, with normalized headers."""
+    with suppress(BadRequest):  # the write of such a value reports the error
+        value = normalize_value(value)
+    return replace(value, modified_at_ms=int(time.time() * 1000))
 
 
 def contains_only(found: Found[Value], written: Value) -> bool:

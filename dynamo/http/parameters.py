@@ -12,6 +12,7 @@ import msgspec
 
 from dynamo.core.buckets.properties import NO_OPTIONS, Count, RequestOptions
 from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
+from dynamo.core.encoding.header_values import WHOLE_NUMBER as WHOLE_NUMBER
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.expiry.ttl import ALLOWED, lifetime_errors
 from dynamo.errors import BadRequest, DeadlineExceeded
@@ -20,7 +21,6 @@ from dynamo.http.paths import decode_path_part
 TIMEOUT_S_MAX = 3600.0
 """The longest timeout of a request for an object; longer ones are shortened."""
 
-WHOLE_NUMBER = re.compile(r"[+-]?[0-9]{1,1000}")
 
 _NUMBER = re.compile(r"[0-9]{1,30}(\.[0-9]{0,30})?([eE][+-]?[0-9]{1,2})?|\.[0-9]{1,30}")
 

@@ -10,10 +10,12 @@ from collections.abc import Iterable, Mapping
 import msgspec
 
 from dynamo.core.encoding.codec import decode_context
+from dynamo.core.encoding.header_values import FIELDS_CHARS_MAX as FIELDS_CHARS_MAX
+from dynamo.core.encoding.header_values import indexes_of as indexes_of
+from dynamo.core.encoding.header_values import media_type_and_charset
 from dynamo.core.values import Link, Value, make_value
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import BadRequest, CodecError
-from dynamo.http.parameters import WHOLE_NUMBER
 from dynamo.http.paths import PathNames, PathStyle, decode_path_part
 
 Headers = Mapping[str, str]
@@ -28,17 +30,10 @@ SESSION = "X-Dynamo-Session"
 IF_NOT_MODIFIED = "X-Riak-If-Not-Modified"
 
 _MEDIA_TYPE = re.compile(r"[^/;]+/[^/;]+(?:;|\Z)")
-_TERMS = re.compile(r",\s")
 _LINK = re.compile(
     r"\s*<(?:/buckets/([^/>]+)/keys/([^/>]+)|/riak/([^/>]+)/([^/>]+))>\s*;\s*riaktag=\"([^\"]+)\"\s*"
 )
 _LINK_UP = re.compile(r"\s*<(?:/buckets|/riak)/([^/>]+)>\s*;\s*rel=\"up\"\s*")
-
-FIELDS_CHARS_MAX = 2**20
-"""The most characters of a value's index field names, each counted once for each of its terms."""
-
-# The most invalid index terms that an error lists, since each line repeats the field name.
-_WRONG_TERMS_MAX = 16
 
 _RIAK_PREFIX = "x-riak-"
 _META = "x-riak-meta-"
@@ -115,7 +110,7 @@ def parse_value_headers(headers: Headers, content_type: str) -> ValueHeaders:
         elif name == "content-encoding":
             content_encoding = value
     return ValueHeaders(
-        _media_type_and_charset(content_type) if ";" in content_type else content_type,
+        media_type_and_charset(content_type) if ";" in content_type else content_type,
         content_encoding,
         tuple(meta.items()),
         ",".join(links),
@@ -123,50 +118,8 @@ def parse_value_headers(headers: Headers, content_type: str) -> ValueHeaders:
     )
 
 
-def _media_type_and_charset(content_type: str) -> str:
-    """A media type and its charset, byte for byte; Riak drops all other parameters."""
-    media_type, *parameters = content_type.split(";")
-    for parameter in parameters:
-        name, _, charset = parameter.partition("=")
-        if name.strip().lower() == "charset" and charset.strip():
-            return f"{media_type.strip()}; charset={charset.strip()}"
-    return media_type.strip()
-
-
 def _add(lines: dict[str, str], name: str, value: str) -> None:
     lines[name] = f"{lines[name]}, {value}" if name in lines else value
-
-
-def indexes_of(lines: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
-    """Parse index headers into (field, term) pairs; a field's terms are sorted and distinct.
-
-    Raises:
-        BadRequest: a field ends in neither `_bin` nor `_int`, or a term of an `_int` field is no
-            integer; the text has a line for each such field, and for the first such terms. Or the
-            field names, counted once for each term, exceed `FIELDS_CHARS_MAX`.
-    """
-    entries: list[tuple[str, str]] = []
-    wrong: list[str] = []
-    for field, line in lines.items():
-        terms = _TERMS.split(line)
-        if field.endswith("_bin"):
-            entries += [(field, term) for term in sorted(set(terms))]
-        elif field.endswith("_int"):
-            bad = [term for term in terms if not WHOLE_NUMBER.fullmatch(term)]
-            shown = bad[: max(_WRONG_TERMS_MAX - len(wrong), 1)]
-            wrong += [f"Could not parse field '{field}', value '{term}'." for term in shown]
-            if not bad:
-                entries += [(field, str(number)) for number in sorted(set(map(int, terms)))]
-        else:
-            wrong.append(f"Unknown field type for field: '{field}'.")
-    if wrong:
-        raise BadRequest("\n".join(wrong))
-    if sum([len(field) for field, _ in entries]) > FIELDS_CHARS_MAX:
-        raise BadRequest(
-            f"index names must not exceed {FIELDS_CHARS_MAX} characters in total (each name is"
-            " counted once per term); use shorter names"
-        )
-    return tuple(entries)
 
 
 def links_of(lines: Iterable[str], target: PathNames) -> tuple[Link, ...]:

@@ -8,7 +8,7 @@ import asyncio
 import json
 import random
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 
 import pytest
@@ -17,8 +17,8 @@ from chaos.simulation.application import application
 from chaos.simulation.front_ends import serve_clients, url
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
-from dynamo import JSON, Client, Lost, SyncClient
-from dynamo.client.headers import VCLOCK
+from dynamo import JSON, Client, Lost, SyncClient, Value
+from dynamo.client.headers import VCLOCK, normalize_value
 from dynamo.client.network.transport import Transport
 from tests.search import SEARCH, sized
 from tests.simulation.support.scenario import in_world
@@ -33,6 +33,19 @@ STALL_S = 0.99
 READ_S = 0.02
 RACE_WINDOW_S = 0.4
 """The maximum age of a shared read, plus the latency of a request."""
+
+NORMALIZED_HEADERS = (
+    {"content_type": "application/json;charset=utf-8"},
+    {"content_type": " application/json ; version=2; Charset= utf-8 "},
+    {"content_type": "application/json; version=2"},
+    {"content_encoding": " identity"},
+    {"meta": (("Owner", " ann\t"), ("note", ""))},
+    {"meta": (("OWNER", "ann,bob"), ("Team", "a,  b "))},
+    {"indexes": (("size_int", "+007"), ("size_int", "7"), ("size_int", "-0"))},
+    {"indexes": (("Tag_bin", "b, a"), ("tag_bin", " c,\td"), ("tag_bin", ""))},
+    {"links": ((b"a b", b"k+/", b"t,"), (b"a b", b"k+/", b"t,"))},
+)
+"""Attributes of a value that a read returns in a different form, or that HTTP has to escape."""
 
 
 @dataclass
@@ -108,7 +121,11 @@ class Workload:
             block_on(asyncio.sleep(update.stall_s))
         if update.action == "raise":
             raise LookupError
-        return update.apply(update.seen) if update.is_change else None
+        if not update.is_change:
+            return None
+        headers = NORMALIZED_HEADERS[update.number % len(NORMALIZED_HEADERS)]
+        body = json.dumps(update.apply(update.seen)).encode()
+        return Value(body=body, **{"content_type": "application/json", **headers})
 
     async def update(self, bucket, *, is_blocking):
         action = self.random.choice(["add", "add", "add", "remove", "skip", "raise"])
@@ -254,6 +271,20 @@ def test_updates_match_the_model(offset, callers):
     if history.enabled.isdisjoint(RACES):
         check_unsent_changes_are_not_overtaken(history)
         check_updates_are_sequential(history)
+
+
+def test_client_predicts_how_a_node_normalizes_headers():
+    async def scenario(world):
+        serve_clients(world)
+        await world.start_all()
+        with application(world):
+            async with Client(url("n1")) as client:
+                for number, headers in enumerate(NORMALIZED_HEADERS):
+                    written = Value(body=b"1" * (number % 3), **headers)
+                    found = await client.bucket("b").put_returning(str(number), written)
+                    assert replace(found.value, modified_at_ms=0) == normalize_value(written)
+
+    in_world(1, WorldOptions(nodes=3, partitions=8), scenario)
 
 
 def run_increments(count, before_request):

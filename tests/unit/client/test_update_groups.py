@@ -265,15 +265,31 @@ def test_updates_from_threads_take_effect_in_order(store, monkeypatch, can_start
     assert store.writes[-1] == 3
 
 
-@pytest.mark.parametrize(("stored", "expected"), [(b"1", "bmV3"), (b"7", "after-0")])
-async def test_late_update_replaces_only_its_own_groups_value(store, monkeypatch, stored, expected):
+@pytest.mark.parametrize(
+    ("written", "stored", "stored_headers", "expected"),
+    [
+        ({}, b"1", {}, "bmV3"),
+        ({}, b"7", {}, "after-0"),
+        ({}, b"1", {"x-riak-meta-owner": "bob"}, "after-0"),
+        ({}, b"1", {"content-type": "text/plain"}, "after-0"),
+        ({"content_type": "a/b;charset=x"}, b"1", {"content-type": "a/b; charset=x"}, "bmV3"),
+        ({"meta": (("Owner", " ann"),)}, b"1", {"x-riak-meta-owner": "ann"}, "bmV3"),
+        ({"indexes": (("n_int", "+07"),)}, b"1", {"x-riak-index-n_int": "7"}, "bmV3"),
+    ],
+)
+async def test_late_update_replaces_only_its_own_groups_value(
+    store, monkeypatch, written, stored, stored_headers, expected
+):
+    def write_first_value(_count):
+        return Value(body=b"1", **{"content_type": "application/json", **written})
+
     async def stall(_timeout_s):
         tasks[1].cancel()  # seals the group
         await asyncio.wait([tasks[1]])
 
     async def write(_self, request, _timeout_s):
         contexts.append(request.headers[VCLOCK])
-        headers = {VCLOCK: "bmV3", "content-type": "application/json"}
+        headers = {VCLOCK: "bmV3", "content-type": "application/json", **stored_headers}
         return HttpAnswer(status=200 if len(contexts) == 1 else 204, headers=headers, body=stored)
 
     contexts = []
@@ -281,7 +297,7 @@ async def test_late_update_replaces_only_its_own_groups_value(store, monkeypatch
     slow = counters(client)
     monkeypatch.setattr(slow, "_check_resolver", stall)
     monkeypatch.setattr(BucketRequestSender, "_exchange_traced", write)
-    tasks = start([skip, increment], counters(client)) + start([increment], slow)
+    tasks = start([skip, write_first_value], counters(client)) + start([increment], slow)
     assert (await finish(tasks))[-1] == 2
     assert contexts == ["after-0", expected]
 
