@@ -1,22 +1,26 @@
 """Checks that nodes with limited memory survive many concurrent requests for large values.
 
     python -m tests.benchmarks.large_values [--nodes 5] [--clients 100] [--value-mb 20]
-        [--cgroup DIRECTORY]
+        [--tls] [--cgroup DIRECTORY]
 
 Each client owns one key, and all clients send their requests at once. They write their keys, read
 them after every node has restarted, and overwrite them while one node is down. Once that node has
 received its hints, they read again, mix all three methods, and delete the keys. A client retries
 after a 503, so every write is eventually acknowledged, and every read is compared with it.
 
-Prints the statuses and the largest heap of each phase. Exits with 1 if a node dies or a read is
-wrong. With `--cgroup`, each node is limited to 1 GiB, including its page cache. The directory is
-the writable memory control group (version 1) in which this command runs. The defaults need about
-20 GB of disk space.
+Prints the statuses and the largest heap of each phase, and finally the heaps of the idle nodes.
+Exits with 1 if a node dies or a read is wrong. `--tls` enables TLS and logins, as `dynamo prepare`
+does. With `--cgroup`, each node is limited to 1 GiB, including its page cache. The directory is the
+writable memory control group (version 1) in which this command runs. The defaults need about 20 GB
+of disk space.
 """
 
 import argparse
 import asyncio
+import base64
 import random
+import ssl
+import statistics
 import tempfile
 import time
 import zlib
@@ -34,6 +38,7 @@ from tests.support.processes import eventually, free_base_port
 MEMORY_BYTES_MAX = 2**30
 CHUNK_BYTES = 2**18
 PHASE_S_MAX = 1200
+IDLE_S = 15
 METHODS = ("PUT", "GET", "DELETE")
 
 
@@ -157,14 +162,30 @@ async def measure(cluster, owners, cgroup):
     await send_together("read", nodes, owners, "GET")
     await send_together("delete", nodes, owners, "DELETE")
     await send_together("read deleted keys", nodes, owners, "GET")
+    await asyncio.sleep(IDLE_S)
+    heaps_mb = [round(memory_mb(node.pid)["Anon"]) for node in nodes]
+    tell(f"idle: mean heap {statistics.mean(heaps_mb):.0f} MB, {heaps_mb}")
+
+
+def open_session(cluster):
+    if not cluster.is_secure:
+        return aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0, force_close=True))
+    context = ssl.create_default_context(cafile=cluster.credentials["ca_file"])
+    login = base64.b64encode(cluster.credentials["login_file"].read_bytes().strip()).decode()
+    return aiohttp.ClientSession(
+        connector=aiohttp.TCPConnector(limit=0, force_close=True, ssl=context),
+        headers={"Authorization": f"Basic {login}"},
+    )
 
 
 async def run(directory, options):
     filler = random.Random(0).randbytes(options.value_mb * 10**6)
     base_port = free_base_port(options.nodes)
     async with (
-        LocalCluster(directory, nodes=options.nodes, base_port=base_port) as cluster,
-        aiohttp.ClientSession(connector=aiohttp.TCPConnector(limit=0, force_close=True)) as http,
+        LocalCluster(
+            directory, nodes=options.nodes, base_port=base_port, secure=options.tls
+        ) as cluster,
+        open_session(cluster) as http,
     ):
         owners = [KeyOwner(http, number, filler) for number in range(options.clients)]
         await measure(cluster, owners, options.cgroup)
@@ -175,6 +196,7 @@ def main():
     parser.add_argument("--nodes", type=int, default=5)
     parser.add_argument("--clients", type=int, default=100)
     parser.add_argument("--value-mb", type=int, default=20)
+    parser.add_argument("--tls", action="store_true", help="enable TLS and logins")
     parser.add_argument("--cgroup", type=Path, help="limit the memory of nodes below this group")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory() as directory:
