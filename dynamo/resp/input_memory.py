@@ -47,7 +47,7 @@ class InputMemory:
         final_bytes = max(size_bytes, self._command_bytes_max)
         if size_bytes <= reservation.input_bytes:
             reservation.shrink_input(size_bytes)
-        elif not reservation.try_input(REDIS_GROUP, size_bytes, final_bytes):
+        elif not reservation.try_input(REDIS_GROUP, size_bytes, final_bytes, is_size_known=False):
             self.waiting = asyncio.create_task(self._wait(final_bytes, on_wait_ended))
 
     async def _wait(self, final_bytes: int, on_ended: Callable[[bool], None]) -> None:
@@ -59,7 +59,7 @@ class InputMemory:
         try:
             with self._source.track_input_wait(self._client.database, is_first=is_first):
                 await self._reservation.wait_for_input(
-                    REDIS_GROUP, self._size_bytes, final_bytes, WAIT_S_MAX
+                    REDIS_GROUP, self._size_bytes, final_bytes, WAIT_S_MAX, is_size_known=False
                 )
         except Overloaded:
             is_granted = False

@@ -8,8 +8,11 @@ Reading bodies faster than they can be stored would only fill the memory. Once a
 usually a bucket, holds its *share*, its uploads are read one at a time, and not at all while enough
 of them are queued for work. A slow client loses its turn, and continues outside the share.
 
-A client that has stopped sending or reading is disconnected, but only if others cannot
-continue without its memory, even after all active requests have finished.
+An upload of unknown size must leave room for the largest size allowed. For that purpose it may
+*borrow* the memory of stalled clients, so that they are disconnected only for bytes that really
+arrive. If they resume while it is still growing, it may have to be rejected.
+
+`disconnects.py` decides which stalled clients must give up their memory for waiting requests.
 Time is counted in ticks while requests wait, so a pause of this node is not blamed on its clients.
 """
 
@@ -20,8 +23,15 @@ from functools import partial
 from math import inf
 from typing import Final, Protocol
 
-from msgspec import Struct
+from msgspec import Struct, field
 
+from dynamo.api.memory.disconnects import (
+    TICK_S,
+    BlockedUpload,
+    Holder,
+    choose_disconnects,
+    choose_rejection,
+)
 from dynamo.api.memory.work_queue import add_to_count
 from dynamo.errors import Overloaded
 from dynamo.system.sockets import count_unacknowledged_bytes
@@ -29,9 +39,6 @@ from dynamo.system.sockets import count_unacknowledged_bytes
 READ_PROGRESS_BYTES_MIN: Final = 2**20
 """Reading this much of a response renews the time that a client has for the rest."""
 
-TICK_S: Final = 0.1
-STALLED_TICKS: Final = 30
-STALLED_READER_TICKS: Final = 50
 _SLOW_TICKS: Final = 3
 _BUSY_LAG_S: Final = 0.01
 _SHARES: Final = 6
@@ -61,8 +68,10 @@ class _Waiter(Struct, eq=False):
     group: Hashable
     is_output: bool
     others_bytes_max: int  # it fits once the other reservations hold no more than this
+    active_bytes_max: int  # and those that are not stalled hold no more than this
     try_reserve: Callable[[], bool]
-    granted: asyncio.Event
+    ended: asyncio.Event = field(default_factory=asyncio.Event)
+    is_rejected: bool = False
 
 
 class ClientBuffers:
@@ -70,6 +79,7 @@ class ClientBuffers:
 
     Attributes:
         bytes_max: the limit for the input, and separately for the output.
+        stalled_input_bytes: the part of the input that stalled clients hold.
         holders: the reservations that are not empty.
         paced_uploads: by group, the uploads that are arriving and not slow, oldest first.
         paced_bytes: by group, the input that counts against its share.
@@ -79,6 +89,7 @@ class ClientBuffers:
     def __init__(self, bytes_max: int, queued_upload_bytes: Counter[Hashable]) -> None:
         self.bytes_max = bytes_max
         self.input_bytes = 0
+        self.stalled_input_bytes = 0
         self.output_bytes = 0
         self.disconnected_count = 0
         self.holders: dict[Reservation, None] = {}
@@ -126,7 +137,9 @@ class ClientBuffers:
         self.wake_waiters()
         try:
             async with asyncio.timeout(timeout_s):
-                await waiter.granted.wait()
+                await waiter.ended.wait()
+            if waiter.is_rejected:
+                raise self.overload_error(is_output=waiter.is_output)
         except TimeoutError:
             raise self.overload_error(is_output=waiter.is_output) from None
         finally:
@@ -159,7 +172,7 @@ class ClientBuffers:
                 continue
             if waiter.try_reserve():
                 del self._waiters[waiter]
-                waiter.granted.set()
+                waiter.ended.set()
             elif waiter.is_output:
                 is_output_full = True
 
@@ -174,52 +187,33 @@ class ClientBuffers:
         self._schedule_tick()
         is_node_busy = asyncio.get_running_loop().time() - due_s > _BUSY_LAG_S
         waiting = {waiter.reservation for waiter in self._waiters}
-        holders = [holder for holder in self.holders if holder not in waiting]
-        for holder in holders:
-            holder.record_tick(is_node_busy=is_node_busy)
-        stalled_input = {
-            holder: holder.input_bytes
-            for holder in holders
-            if holder.stalled_ticks >= STALLED_TICKS
+        holders = {
+            holder: holder.record_tick(is_node_busy=is_node_busy)
+            for holder in self.holders
+            if holder not in waiting
         }
-        self._disconnect_largest(stalled_input, self._stalled_input_bytes_max())
-        stalled_output = {
-            holder: holder.output_bytes
-            for holder in holders
-            if holder.stalled_ticks >= STALLED_READER_TICKS
-        }
+        uploads = self._blocked_uploads()
         limits = [waiter.others_bytes_max for waiter in self._waiters if waiter.is_output]
-        self._disconnect_largest(stalled_output, min(limits, default=inf))
+        for holder in choose_disconnects(holders, uploads.values(), min(limits, default=inf)):
+            self.disconnected_count += 1
+            holder.disconnect()
+        if (rejected := choose_rejection(uploads)) is not None:
+            del self._waiters[rejected]
+            rejected.is_rejected = True
+            rejected.ended.set()
         self.wake_waiters()
 
-    def _stalled_input_bytes_max(self) -> float:
-        """How much input stalled clients may keep without blocking the waiting uploads.
-
-        Each of these uploads must fit eventually, and one must fit beside all the others.
-        """
-        blocked = [
-            waiter
+    def _blocked_uploads(self) -> dict[_Waiter, BlockedUpload]:
+        return {
+            waiter: BlockedUpload(
+                input_bytes=waiter.reservation.input_bytes,
+                others_bytes_max=waiter.others_bytes_max,
+                active_bytes_max=waiter.active_bytes_max,
+                has_borrowed=waiter.reservation.has_borrowed,
+            )
             for waiter in self._waiters
             if not waiter.is_output and waiter.reservation.lacks_input_memory
-        ]
-        if not blocked:
-            return inf
-        blocked_bytes = sum(waiter.reservation.input_bytes for waiter in blocked)
-        total_bytes_max = max(
-            waiter.others_bytes_max + waiter.reservation.input_bytes for waiter in blocked
-        )
-        return min(
-            total_bytes_max - blocked_bytes, *(waiter.others_bytes_max for waiter in blocked)
-        )
-
-    def _disconnect_largest(self, stalled: dict["Reservation", int], kept_bytes_max: float) -> None:
-        kept_bytes = sum(stalled.values())
-        for holder, size_bytes in Counter(stalled).most_common():
-            if kept_bytes > kept_bytes_max and size_bytes and holder.link is not None:
-                kept_bytes -= size_bytes
-                holder.stalled_ticks = 0
-                self.disconnected_count += 1
-                holder.link.abort()
+        }
 
 
 class Reservation:
@@ -227,6 +221,7 @@ class Reservation:
 
     Attributes:
         lacks_input_memory: its upload is paused by the node's limit, rather than by its share.
+        has_borrowed: its upload has advanced only because other clients were stalled.
     """
 
     def __init__(
@@ -239,7 +234,9 @@ class Reservation:
         self.output_bytes = 0
         self.is_slow = False
         self.lacks_input_memory = False
+        self.has_borrowed = False
         self.stalled_ticks = 0
+        self._stalled_input_bytes = 0
         self._buffers = buffers
         self.descriptor = descriptor
         self._is_arriving = False
@@ -253,8 +250,14 @@ class Reservation:
         self.shrink_input(0)
         self.resize_output(0)
 
-    def record_tick(self, *, is_node_busy: bool) -> None:
-        """Note whether the client is slow, or has made no progress since the last tick."""
+    def disconnect(self) -> None:
+        """Close the connection of a stalled client, which then releases its memory."""
+        self.stalled_ticks = 0
+        if self.link is not None:
+            self.link.abort()
+
+    def record_tick(self, *, is_node_busy: bool) -> Holder:
+        """Note whether the client is slow or has made no progress, and return its state."""
         unsent_bytes = 0 if self.link is None else self.link.unsent_bytes
         if unsent_bytes and self.descriptor >= 0:
             # The kernel takes more output only after a slow client has read a megabyte or more.
@@ -271,9 +274,25 @@ class Reservation:
             self._arriving_ticks += 0.25 if is_node_busy else 1
             if self._arriving_ticks >= _SLOW_TICKS:
                 self._leave_share()
+        state = Holder(
+            input_bytes=self.input_bytes,
+            output_bytes=self.output_bytes,
+            stalled_ticks=self.stalled_ticks,
+            unsent_bytes=unsent_bytes,
+            delivered_bytes=0 if self.link is None else self.link.sent_bytes - unsent_bytes,
+            is_connected=self.link is not None,
+        )
+        self._set_stalled_input(self.input_bytes if state.is_stalled else 0)
+        return state
+
+    def _set_stalled_input(self, size_bytes: int) -> None:
+        self._buffers.stalled_input_bytes += size_bytes - self._stalled_input_bytes
+        self._stalled_input_bytes = size_bytes
 
     def _record_change(self) -> None:
         self.stalled_ticks = 0
+        if self._stalled_input_bytes:
+            self._set_stalled_input(0)
         if self.input_bytes or self.output_bytes:
             self._buffers.holders[self] = None
         else:
@@ -281,34 +300,59 @@ class Reservation:
 
     # -- input -----------------------------------------------------------------------------------
 
-    def try_input(self, group: Hashable, size_bytes: int, final_bytes: int) -> bool:
-        """Grow the input to `size_bytes`, of at most `final_bytes`. False if it has to wait."""
+    def try_input(
+        self, group: Hashable, size_bytes: int, final_bytes: int, *, is_size_known: bool = True
+    ) -> bool:
+        """Grow the input to `size_bytes`, of at most `final_bytes`. False if it has to wait.
+
+        `is_size_known` says whether the input is certain to reach `final_bytes`.
+        """
         buffers = self._buffers
+        self._set_stalled_input(0)
         if not self._is_arriving:
             self._is_arriving = True
             if not self.input_bytes:
                 self.group = group
             if not self.is_slow:
                 buffers.paced_uploads.setdefault(self.group, {})[self] = None
-        others_bytes_max = buffers.other_input_bytes_max(final_bytes)
-        self.lacks_input_memory = buffers.input_bytes - self.input_bytes > others_bytes_max
+        others_bytes = buffers.input_bytes - self.input_bytes
+        others_bytes_max, active_bytes_max = self._limits(size_bytes, final_bytes, is_size_known)
+        self.lacks_input_memory = (
+            others_bytes > others_bytes_max
+            or others_bytes - buffers.stalled_input_bytes > active_bytes_max
+        )
         if self.lacks_input_memory:
             self._leave_share()  # an upload that can finish must get the turn
             return False
         if not buffers.has_turn(self):
             return False
+        if others_bytes > active_bytes_max:
+            self.has_borrowed = True
         self._set_input(size_bytes)
         return True
 
     async def wait_for_input(
-        self, group: Hashable, size_bytes: int, final_bytes: int, timeout_s: float
+        self,
+        group: Hashable,
+        size_bytes: int,
+        final_bytes: int,
+        timeout_s: float,
+        *,
+        is_size_known: bool = True,
     ) -> None:
         """Wait until `try_input` succeeds, or raise `Overloaded`."""
-        try_reserve = partial(self.try_input, group, size_bytes, final_bytes)
-        others_bytes_max = self._buffers.other_input_bytes_max(final_bytes)
-        await self._buffers.wait(
-            _Waiter(self, group, False, others_bytes_max, try_reserve, asyncio.Event()), timeout_s
+        try_reserve = partial(
+            self.try_input, group, size_bytes, final_bytes, is_size_known=is_size_known
         )
+        limits = self._limits(size_bytes, final_bytes, is_size_known)
+        await self._buffers.wait(_Waiter(self, group, False, *limits, try_reserve), timeout_s)
+
+    def _limits(self, size_bytes: int, final_bytes: int, is_size_known: bool) -> tuple[int, int]:
+        """How much input all others may hold when this one advances, and how much the active."""
+        active_bytes_max = self._buffers.other_input_bytes_max(final_bytes)
+        if is_size_known:
+            return active_bytes_max, active_bytes_max
+        return self._buffers.other_input_bytes_max(size_bytes), active_bytes_max
 
     def cancel_input_wait(self) -> None:
         """Make sure that a `wait_for_input` whose task is being cancelled reserves nothing."""
@@ -318,6 +362,8 @@ class Reservation:
         """Note that no more input is expected. The bytes stay reserved."""
         self._is_arriving = False
         self.lacks_input_memory = False
+        self.has_borrowed = False
+        self._set_stalled_input(0)
         self._give_up_turn()
 
     def shrink_input(self, size_bytes: int) -> None:
@@ -380,10 +426,8 @@ class Reservation:
         if not self.try_output_in_turn(group, size_bytes):
             try_reserve = partial(self.try_output, size_bytes)
             others_bytes_max = self._buffers.bytes_max - size_bytes
-            await self._buffers.wait(
-                _Waiter(self, group, True, others_bytes_max, try_reserve, asyncio.Event()),
-                timeout_s,
-            )
+            waiter = _Waiter(self, group, True, others_bytes_max, others_bytes_max, try_reserve)
+            await self._buffers.wait(waiter, timeout_s)
 
     def resize_output(self, size_bytes: int) -> None:
         """Set the size of the output, regardless of the limit."""

@@ -102,6 +102,7 @@ class BodyReader:
         clock_s = asyncio.get_running_loop().time
         latest_s = clock_s() + min(within_s, 2 * BODY_S_MAX)
         final_bytes = request.content_length or self._body_bytes_max
+        is_size_known = bool(request.content_length)
         body = BytesIO()  # a list would take over 100 bytes for each piece, however short
         size = 0
         reservation = None
@@ -115,7 +116,7 @@ class BodyReader:
                 return self._too_large(size)
             if size > LARGE_BYTES:
                 reservation = reservation or current_reservation(self._buffers)
-                if not reservation.try_input(group, size, final_bytes):
+                if not reservation.try_input(group, size, final_bytes, is_size_known=is_size_known):
                     paused_s = clock_s()
                     if client is not None:
                         watch = DisconnectWatch(client, clock_s)
@@ -123,7 +124,11 @@ class BodyReader:
                     timeout.reschedule(None)  # this delay is not the client's fault
                     with track_current_memory_wait():
                         await reservation.wait_for_input(
-                            group, size, final_bytes, latest_s - clock_s()
+                            group,
+                            size,
+                            final_bytes,
+                            latest_s - clock_s(),
+                            is_size_known=is_size_known,
                         )
                     timeout.reschedule(min(clock_s() + client_left_s, latest_s))
                     resumed_s = clock_s()

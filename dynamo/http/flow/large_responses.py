@@ -14,7 +14,7 @@ from dynamo.http.reply import HttpReply, StreamedReply
 from dynamo.http.request import HttpRequest
 
 WAIT_S_MAX = 7.0
-"""How long a discarded response may wait for memory: longer than a stalled reader can keep it."""
+"""How long a discarded response may wait for memory: enough to disconnect a silent reader."""
 
 AnyReply = HttpReply | StreamedReply
 

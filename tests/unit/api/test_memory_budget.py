@@ -8,6 +8,7 @@ import pytest
 from chaos.simulation.loop import simulate
 from dynamo.api.memory.budget import MemoryBudget
 from dynamo.api.memory.buffers import Reservation
+from dynamo.api.memory.disconnects import READ_BYTES_PER_S_MIN
 from dynamo.errors import Overloaded
 
 MB = 10**6
@@ -35,6 +36,7 @@ class Client:
         self.work_s = work_s
         self.stalls_at_mb = stalls_at_mb
         self.unsent_bytes = 0
+        self.sent_bytes = 0
         self.is_executing = False
         self.reservation = Reservation(budget.buffers, self)
 
@@ -61,18 +63,22 @@ class Client:
         finally:
             queue.release(lease)
 
-    async def upload(self):
+    async def upload(self, *, is_size_known=True):
         for done_mb in range(1, self.size_mb + 1):
-            sizes = self.group, done_mb * MB, self.size_mb * MB
-            if not self.reservation.try_input(*sizes):
-                await self.reservation.wait_for_input(*sizes, 600)
+            sizes = self.group, done_mb * MB, self.size_mb * MB if is_size_known else 50 * MB
+            if not self.reservation.try_input(*sizes, is_size_known=is_size_known):
+                await self.reservation.wait_for_input(*sizes, 600, is_size_known=is_size_known)
             await self.pause(done_mb)
         self.reservation.end_input()
         await self.work(is_upload=True)
 
+    async def upload_chunked(self):
+        await self.upload(is_size_known=False)
+
     async def download(self):
         await self.reservation.wait_for_output(self.group, self.size_mb * MB, 600)
         await self.work(is_upload=False)
+        self.sent_bytes = self.size_mb * MB
         for done_mb in range(1, self.size_mb + 1):
             self.unsent_bytes = (self.size_mb - done_mb) * MB + 1
             await self.pause(done_mb)
@@ -93,7 +99,7 @@ def test_live_clients_finish_within_limits_and_all_bytes_are_released(seed):
                 pause_s=rng.choice([0, 0.001, 0.2]),
                 work_s=rng.choice([0, 0.1, 0.1, 5]),
             )
-            task = client.start(rng.choice([Client.upload, Client.download]))
+            task = client.start(rng.choice([Client.upload, Client.upload_chunked, Client.download]))
             fate = rng.choice(["live", "live", "stalls", "leaves"])
             (live if fate == "live" else doomed).append(task)
             if fate == "stalls":
@@ -108,6 +114,7 @@ def test_live_clients_finish_within_limits_and_all_bytes_are_released(seed):
         assert not [end for end in ends if isinstance(end, Exception)]
         await asyncio.sleep(0)
         assert (budget.reserved_bytes, budget.waiting_count) == (0, 0)
+        assert budget.buffers.stalled_input_bytes == 0
 
     run(scenario)
 
@@ -127,7 +134,12 @@ def test_queue_of_uploads_does_not_starve_another_bucket(size_mb, took_s_max):
 
 @pytest.mark.parametrize(
     ("steps", "count", "stalls_at_mb", "took_s_max"),
-    [(Client.upload, 100, 1, 2), (Client.upload, 4, 49, 4), (Client.download, 4, 1, 6)],
+    [
+        (Client.upload, 100, 1, 2),
+        (Client.upload, 4, 49, 4),
+        (Client.upload_chunked, 4, 49, 4),
+        (Client.download, 4, 1, 21),
+    ],
 )
 def test_stalled_clients_do_not_block_their_bucket(steps, count, stalls_at_mb, took_s_max):
     async def scenario(budget):
@@ -158,6 +170,67 @@ def test_readers_that_hold_all_memory_may_pause_for_almost_five_seconds():
         readers = [Client(budget, "b", 50, pause_s=4.8) for _ in range(5)]
         await asyncio.gather(*(reader.start(Client.download) for reader in readers))
         assert budget.buffers.disconnected_count == 0
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("step_mb", [1, 2])
+def test_reader_at_the_minimum_rate_may_show_its_progress_in_large_steps(step_mb):
+    async def read_through_proxy(client):
+        await client.reservation.wait_for_output("b", 50 * MB, 2000)
+        client.sent_bytes = 50 * MB
+        for unsent_mb in range(50 - step_mb, 40, -step_mb):
+            client.unsent_bytes = unsent_mb * MB
+            await asyncio.sleep(step_mb * MB / READ_BYTES_PER_S_MIN)
+
+    async def scenario(budget):
+        await asyncio.gather(*(Client(budget, "b", 50).start(read_through_proxy) for _ in range(5)))
+        assert budget.buffers.disconnected_count == 0
+
+    run(scenario)
+
+
+def pause_uploads(budget, count, held_mb, final_mb, is_size_known):
+    """Clients that have sent a part of their bodies. Disconnecting one fails the test."""
+    clients = [Client(budget, number, final_mb) for number in range(count)]
+    for client in clients:
+        sizes = client.group, held_mb * MB, final_mb * MB
+        assert client.reservation.try_input(*sizes, is_size_known=is_size_known)
+    return clients
+
+
+@pytest.mark.parametrize(
+    ("count", "held_mb", "final_mb", "is_size_known"),
+    [(4, 40, 45, True), (4, 40, 50, False), (16, 10, 50, False), (151, 1, 50, True)],
+)
+@pytest.mark.parametrize("size_mb", [1, 39])
+def test_upload_of_unknown_size_disconnects_nobody_while_it_fits(
+    count, held_mb, final_mb, is_size_known, size_mb
+):
+    async def scenario(budget):
+        pause_uploads(budget, count, held_mb, final_mb, is_size_known)
+        async with asyncio.timeout(4):
+            await Client(budget, "b", size_mb).start(Client.upload_chunked)
+        assert budget.buffers.disconnected_count == 0
+
+    run(scenario)
+
+
+def test_borrower_is_rejected_if_it_deadlocks_with_clients_that_resume():
+    async def finish(client):
+        await client.reservation.wait_for_input(client.group, 45 * MB, 45 * MB, 600)
+
+    async def scenario(budget):
+        paused = pause_uploads(budget, 4, 40, 45, is_size_known=True)
+        borrower = Client(budget, "b", 50, pause_s=0.1)
+        borrowing = borrower.start(Client.upload_chunked)
+        await asyncio.sleep(6.9)
+        assert 35 * MB < borrower.reservation.input_bytes <= 40 * MB
+        async with asyncio.timeout(1):
+            await asyncio.gather(*(client.start(finish) for client in paused))
+        with pytest.raises(Overloaded) as rejection:
+            await borrowing
+        assert rejection.value.definite
 
     run(scenario)
 

@@ -47,7 +47,9 @@ def test_reader_counts_as_stalled_only_while_it_reads_nothing(full_connection, s
     node, client = full_connection
     source = ClientSource(traffic=None, logins=None, protocol="http", host="127.0.0.1")
     source.attach(asyncio.Transport({"socket": node}), has_more_input=bool)
-    source.link = SimpleNamespace(unsent_bytes=40 * 2**20, is_executing=False)
+    source.link = SimpleNamespace(
+        unsent_bytes=40 * 2**20, sent_bytes=50 * 2**20, is_executing=False
+    )
     reservation = source.reserve_in(ClientBuffers(2**30, Counter()))
     reservation.record_tick(is_node_busy=False)
     stalled_ticks = 0

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from dynamo.api.memory import buffers
+from dynamo.api.memory import buffers, disconnects
 from dynamo.http.server import clients
 from dynamo.resp import connection, input_memory
 from dynamo.resp.session import WORDS_MAX
@@ -78,14 +78,17 @@ async def test_concurrent_large_commands_wait_for_memory():
         await until(lambda: at.api.memory.reserved_bytes == 0)
 
 
-async def test_stalled_command_is_dropped_if_its_memory_is_needed(monkeypatch):
-    monkeypatch.setattr(buffers, "STALLED_TICKS", 2)
+@pytest.mark.parametrize(("size_bytes", "disconnected_count"), [(400_000, 0), (900_000, 1)])
+async def test_stalled_command_is_dropped_only_if_its_memory_is_needed(
+    monkeypatch, size_bytes, disconnected_count
+):
+    monkeypatch.setattr(disconnects, "STALLED_TICKS", 2)
     async with front_end(**SMALL) as at, at.another() as stalled:
         assert buffers.Reservation(at.api.memory.buffers).try_input("b", 3 * MIB, 3 * MIB)
-        stalled.writer.write(encode_command("SET", "k", VALUE)[:-9])
+        stalled.writer.write(encode_command("SET", "k", bytes(size_bytes))[:-9])
         await until(lambda: at.api.memory.reserved_bytes > 3 * MIB)
-        assert await at.client.ask("SET", "k", VALUE) == "OK"
-        assert at.api.memory.buffers.disconnected_count == 1
+        assert await at.client.ask("SET", "k", bytes(size_bytes)) == "OK"
+        assert at.api.memory.buffers.disconnected_count == disconnected_count
 
 
 async def test_connections_share_input_memory_limit(monkeypatch):

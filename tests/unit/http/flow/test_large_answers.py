@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, contextmanager
 
 import pytest
 
-from dynamo.api.memory import buffers
+from dynamo.api.memory import buffers, disconnects
 from dynamo.core.support.metrics import values_by_name
 from dynamo.http.flow import large_responses
 from dynamo.http.server import connection
@@ -23,7 +23,7 @@ BODY = bytes(2**24)
 def _deadlines(monkeypatch):
     """A read stays in line until it has room or its client leaves."""
     monkeypatch.setattr(large_responses, "WAIT_S_MAX", 600.0)
-    monkeypatch.setattr(buffers, "STALLED_READER_TICKS", 6000)
+    monkeypatch.setattr(disconnects, "STALLED_READER_TICKS", 6000)
     monkeypatch.setattr(connection, "HALF_CLOSED_S_MAX", 0.0)
 
 
@@ -57,7 +57,8 @@ def in_line(server):
 
 
 async def test_unread_response_is_dropped_if_its_memory_is_needed(monkeypatch):
-    monkeypatch.setattr(buffers, "STALLED_READER_TICKS", 2)
+    monkeypatch.setattr(disconnects, "STALLED_READER_TICKS", 2)
+    monkeypatch.setattr(disconnects, "READ_BYTES_PER_S_MIN", 10**9)
     async with holding(room_for=1) as (server, client):
         with deaf(server):
             await until(lambda: reserved(server) == len(BODY))
