@@ -43,6 +43,7 @@ from dynamo.core.objects.views import ObjectView, object_view_of
 from dynamo.core.quorums.replication import NORMAL_REPLICATION, Replication
 from dynamo.core.retries.attempts import Attempt, RecordedAttempt
 from dynamo.core.retries.cancellations import earlier_attempts, may_have_taken_effect
+from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import Value, value_bytes
 from dynamo.core.versioning.conditions import ALWAYS, Condition, find_mismatch, require_match
@@ -63,7 +64,6 @@ from dynamo.node.requests.key_request import AnyWriteRequest
 from dynamo.node.requests.scope import RequestScope as RequestScope
 from dynamo.node.requests.tracing import Trace as Trace
 from dynamo.node.requests.writes.delete import DeleteResult as DeleteResult
-from dynamo.storage.large_objects import LARGE_BYTES_MIN
 
 _T = TypeVar("_T")
 
@@ -229,7 +229,7 @@ class ObjectService:
             view = object_view_of(
                 request.state, request.conflicts, lambda: last_ms, key_hash=key_hash
             )
-        if request.size_bytes >= LARGE_BYTES_MIN or request.key in self._sizes.seen:
+        if request.size_bytes >= SLOW_PATH_BYTES_MIN or request.key in self._sizes.seen:
             self._sizes.record(request.key, request.encoded, request.size_bytes)
         if view.exists:
             self._counters.read_hits += 1
@@ -260,7 +260,7 @@ class ObjectService:
             if request.query_results is None
             else request.query_results.found
         )
-        if request.size_bytes >= LARGE_BYTES_MIN or request.key in self._sizes.seen:
+        if request.size_bytes >= SLOW_PATH_BYTES_MIN or request.key in self._sizes.seen:
             self._sizes.record(request.key, request.encoded, request.size_bytes)
         if content is not None:
             self._counters.read_hits += 1

@@ -10,7 +10,7 @@ from msgspec.structs import replace
 from dynamo.api.client_source import ClientSource, current_client
 from dynamo.api.datatypes import DatatypeService
 from dynamo.api.fairness.gate import AdmissionGate
-from dynamo.api.fairness.workloads import LARGE, LARGE_BYTES, MULTI_KEY, SEAT_BYTES, SMALL, Ticket
+from dynamo.api.fairness.workloads import LARGE, MULTI_KEY, SEAT_BYTES, SMALL, Ticket
 from dynamo.api.keys import KeyRequest, MultiKeyRunner, Work
 from dynamo.api.memory.answers import AnswerMemoryReservation
 from dynamo.api.objects import ObjectService
@@ -35,6 +35,7 @@ from dynamo.core.datatypes.operations import (
     is_list_push,
 )
 from dynamo.core.ids import Key
+from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
 from dynamo.errors import DynamoError, OutcomeUnknown, RequestError
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.requests.phases import ENDED
@@ -165,7 +166,7 @@ class OperationRunner:
         if not is_write:
             size_bytes += len(steps) * self._objects.expected_size_bytes(key)
         kind = SMALL if len(steps) == 1 else MULTI_KEY
-        if size_bytes >= len(steps) * LARGE_BYTES:
+        if size_bytes >= len(steps) * SEPARATE_WORKLOAD_BYTES_MIN:
             kind = LARGE
         user = "" if client is None or client.credentials is None else client.verified_user()
         name = (kind, key.bucket_type, key.bucket, user)

@@ -18,7 +18,6 @@ from dynamo.core.reports.fields import KeyName
 from dynamo.core.reports.sampling import SAMPLE_EVERY
 from dynamo.core.reports.traffic import Traffic
 from dynamo.core.reports.traffic_rankings import (
-    LARGE_VALUE_BYTES_MIN,
     MANY_SIBLINGS_MIN,
     BusyBucket,
     EstimatedLoad,
@@ -28,6 +27,7 @@ from dynamo.core.reports.traffic_rankings import (
 )
 from dynamo.core.reports.traffic_workloads import ThrottledWorkload
 from dynamo.core.reports.wording import format_duration
+from dynamo.core.sizes import REPORTED_VALUE_BYTES_MIN
 from dynamo.terminal.options import with_node_options
 
 _COLUMNS: Final = 80
@@ -125,7 +125,7 @@ def _unsampled_sections(traffic: Traffic) -> Iterator[str]:
         (_key(value), f"{value.size_bytes / 1024:,.0f}", age(value.at_ms), _client(value.client))
         for value in traffic.large_values[:_ROWS_MAX]
     ]
-    no_values = f"none of {LARGE_VALUE_BYTES_MIN // 1024} KiB or more"
+    no_values = f"none of {REPORTED_VALUE_BYTES_MIN // 1024} KiB or more"
     yield from _table(("Largest values", "KiB", "seen", "written by"), values, no_values)
     keys = [(_key(key), str(key.siblings), age(key.at_ms)) for key in traffic.siblings[:_ROWS_MAX]]
     no_keys = f"no requested key had {MANY_SIBLINGS_MIN} or more"

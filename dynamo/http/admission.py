@@ -10,7 +10,6 @@ from dynamo.api.client_source import ClientSource
 from dynamo.api.fairness.workloads import (
     BUCKET_WIDE,
     LARGE,
-    LARGE_BYTES,
     MULTI_KEY,
     OPERATOR,
     SEAT_BYTES,
@@ -19,6 +18,7 @@ from dynamo.api.fairness.workloads import (
     describe_workload,
 )
 from dynamo.core.ids import Key
+from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import BadRequest
@@ -113,13 +113,13 @@ class HttpAdmission:
                 if route.takes_body and not request.content.is_eof():
                     # A slow client must not hold seats, so they are taken after the upload.
                     request.on_body = partial(self._wait_after_upload, client)
-                    size_bytes = size_bytes or LARGE_BYTES
+                    size_bytes = size_bytes or SEPARATE_WORKLOAD_BYTES_MIN
                 else:
                     if not route.takes_body:
                         key = Key(target.bucket_type, target.bucket, target.key)
                         size_bytes = self._objects.expected_size_bytes(key)
                     seats = 1 + size_bytes // SEAT_BYTES
-                if size_bytes >= LARGE_BYTES:
+                if size_bytes >= SEPARATE_WORKLOAD_BYTES_MIN:
                     kind = LARGE
             elif kind is MULTI_KEY:
                 request.on_body = partial(self._limit_key_delays, client)

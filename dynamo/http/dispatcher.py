@@ -10,8 +10,8 @@ from collections.abc import Awaitable, Sequence
 from functools import partial
 
 from dynamo.api.api import Api
-from dynamo.api.memory.budget import LARGE_BYTES
 from dynamo.api.readiness import FrontEnd
+from dynamo.core.sizes import DIRECT_RESPONSE_BYTES_MAX, UNCHARGED_BYTES_MAX
 from dynamo.core.support.deadline_headers import CLOCK_HEADER
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
@@ -46,9 +46,6 @@ from dynamo.http.resources.retries import is_rejection_definite
 from dynamo.http.router import Router
 
 log = logging.getLogger(__name__)
-
-AT_ONCE_BYTES_MAX = 16 * 1024
-"""An answer up to this size fits an empty write buffer, so it is sent without waiting."""
 
 
 class Dispatcher:
@@ -135,13 +132,13 @@ class Dispatcher:
         Returns a small reply directly; otherwise an awaitable that must be passed to `await_reply`.
         """
         key_request = ended.key_request
-        if key_request.size_bytes > AT_ONCE_BYTES_MAX or key_request.return_state:
+        if key_request.size_bytes > DIRECT_RESPONSE_BYTES_MAX or key_request.return_state:
             return ended
         try:
             reply = ended.render(key_request.result())
         except Exception as error:
             reply = self._failure_reply(request, error)
-        if len(reply.body) > AT_ONCE_BYTES_MAX:
+        if len(reply.body) > DIRECT_RESPONSE_BYTES_MAX:
             return as_awaitable(reply)
         if reply.status >= 400:
             reply = self._finish_error(request, reply)
@@ -184,7 +181,7 @@ class Dispatcher:
             del handled  # the finished request may still reference a large value
             if (
                 type(reply) is HttpReply
-                and len(reply.body) > LARGE_BYTES
+                and len(reply.body) > UNCHARGED_BYTES_MAX
                 and request.method != "HEAD"
             ):
                 preparing = self._large_responses.prepare(request, reply, takes_gzip)

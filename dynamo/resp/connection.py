@@ -16,6 +16,7 @@ from dynamo.api.freezes import DELIVERY_S
 from dynamo.api.logins import origin_of
 from dynamo.api.memory.buffers import READ_PROGRESS_BYTES_MIN
 from dynamo.core.ids import Address
+from dynamo.core.sizes import UNCHARGED_BYTES_MAX
 from dynamo.net.writer import PIECE_BYTES, PacedWriter
 from dynamo.resp.commands import subscriptions
 from dynamo.resp.commands.command import (
@@ -31,8 +32,6 @@ from dynamo.system.sockets import has_hung_up
 
 log = logging.getLogger(__name__)
 
-FREE_BYTES: Final = 64 * 1024
-"""The input that any connection may buffer. The excess counts towards the node-wide limit."""
 
 STALL_S_MAX = 60.0
 """How long a client may take to log in, to send a large command or MULTI, or to read replies."""
@@ -414,9 +413,9 @@ class RedisConnection(asyncio.Protocol):
     def _apply_backpressure(self, session: RedisSession) -> None:
         """Account for the buffered input, and pause or resume reading."""
         held_bytes = session.buffered_bytes
-        is_large = held_bytes > FREE_BYTES
+        is_large = held_bytes > UNCHARGED_BYTES_MAX
         if is_large or self._counted_bytes:
-            self._count(max(held_bytes - FREE_BYTES, 0))
+            self._count(max(held_bytes - UNCHARGED_BYTES_MAX, 0))
             if self._input.waited_s > TIMEOUT_S and not session.has_unanswered_commands:
                 # A client that has given up may since have written a newer value elsewhere.
                 self._is_over_limit |= _has_peer_closed(self._transport)

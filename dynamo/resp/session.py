@@ -15,7 +15,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from dynamo.api.databases import DATABASES
-from dynamo.api.fairness.workloads import LARGE_BYTES
 from dynamo.api.keys import KeyRequest
 from dynamo.core.commands.command import CommandPlan, Words, constant_reply_plan
 from dynamo.core.commands.replies import (
@@ -27,6 +26,7 @@ from dynamo.core.commands.replies import (
     unsupported_error,
 )
 from dynamo.core.datatypes.operations import Outcome
+from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
 from dynamo.core.users.permissions import ANY, OF_CLUSTER, Permission, Scope
 from dynamo.errors import DynamoError, Overloaded, TooManyRequests
 from dynamo.resp import output, plans
@@ -219,7 +219,7 @@ class RedisSession:
         await client.work_counter.pause()
         if not replies and self._is_stale():
             self._reject_stale_writes()
-        if not replies and self._batch_bytes > LARGE_BYTES:
+        if not replies and self._batch_bytes > SEPARATE_WORKLOAD_BYTES_MIN:
             client.on_wait()  # resumes reading, so that a disconnect is noticed in the queue
         encoded = await output.encode_replies(
             client,

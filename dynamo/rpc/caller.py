@@ -15,6 +15,7 @@ from msgspec import Struct
 from msgspec.structs import astuple
 
 from dynamo.core.ids import NodeId
+from dynamo.core.sizes import SPARE_ROOM_FRAME_BYTES_MAX
 from dynamo.errors import (
     BadRequest,
     DynamoError,
@@ -42,8 +43,6 @@ a `PeerError` if it was lost or never sent, `Overloaded` at a limit of the conne
 
 SWEEP_PAUSE_S = 0.02
 """Calls time out at most this long after their deadlines."""
-
-_LARGE_FRAME_BYTES = 2**17
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -223,7 +222,10 @@ class OutgoingConnection(PeerConnection):
         before_bytes = self._unsent_bytes
         self.write(frame)
         bytes_max = self._unsent_bytes_max
-        if self._unsent_bytes - before_bytes > _LARGE_FRAME_BYTES and before_bytes < bytes_max:
+        if (
+            self._unsent_bytes - before_bytes > SPARE_ROOM_FRAME_BYTES_MAX
+            and before_bytes < bytes_max
+        ):
             self._small_unsent_bytes_max = max(self._unsent_bytes, bytes_max) + bytes_max // 4
         if deadline_s < self._sweep_at_s:
             self._sweep_by(deadline_s)
@@ -249,7 +251,8 @@ class OutgoingConnection(PeerConnection):
         if self._transport is not None:
             self._unsent_bytes = self._writer.unsent_bytes + sum(map(len, self._outbox))
         if any(
-            type(field) is bytes and len(field) > _LARGE_FRAME_BYTES for field in astuple(request)
+            type(field) is bytes and len(field) > SPARE_ROOM_FRAME_BYTES_MAX
+            for field in astuple(request)
         ):
             return self._unsent_bytes >= self._unsent_bytes_max
         return self._unsent_bytes >= self._small_unsent_bytes_max

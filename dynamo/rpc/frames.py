@@ -14,7 +14,8 @@ from typing import Annotated, Any
 
 import msgspec
 
-from dynamo.core.encoding.spliced import SPLICED_BYTES_MIN, SplicedBytes, encode_spliced
+from dynamo.core.encoding.spliced import SplicedBytes, encode_spliced
+from dynamo.core.sizes import SPLICED_BYTES_MIN
 from dynamo.errors import BadRequest, ProtocolError
 from dynamo.rpc.messages.base import LIST_LEN_MAX, REPLIES, REQUESTS, Message, Reply, Request
 

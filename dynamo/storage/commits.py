@@ -11,6 +11,7 @@ from functools import cached_property
 
 import msgspec
 
+from dynamo.core.sizes import SPARE_ROOM_ROW_BYTES_MAX
 from dynamo.errors import Overloaded, StorageError
 from dynamo.storage.engine import (
     KEY_BYTES_MAX,
@@ -26,9 +27,6 @@ _OPERATION_BYTES = 256
 """The memory of an operation besides its key and value: tuples, objects, a callback."""
 
 SLOW_COMMIT_S = 0.01
-
-LARGE_ROW_BYTES = 2**17
-"""Commits with a larger row are ignored when deciding whether a small one fits in the queue."""
 
 
 def fits_in_queue(queued_bytes: int, size: int, bytes_max: int) -> bool:
@@ -80,7 +78,7 @@ class CommitQueue:
 
     Attributes:
         queued_bytes: the size of all queued commits, including those being flushed.
-        large_queued_bytes: the size of those that have a row above `LARGE_ROW_BYTES`.
+        large_queued_bytes: the size of those that have a row above `SPARE_ROOM_ROW_BYTES_MAX`.
         slow_group_count: the number of group commits that took longer than `SLOW_COMMIT_S`.
     """
 
@@ -129,7 +127,7 @@ class CommitQueue:
             assert 0 < key_bytes <= KEY_BYTES_MAX, "a key is empty or too long"
             value_bytes = len(operation.value or b"")
             size += _OPERATION_BYTES + key_bytes + value_bytes
-            if value_bytes > LARGE_ROW_BYTES:
+            if value_bytes > SPARE_ROOM_ROW_BYTES_MAX:
                 is_large = True
         ignored_bytes = 0 if is_large else self.large_queued_bytes
         if not fits_in_queue(self.queued_bytes - ignored_bytes, size, self._bytes_max):

@@ -24,6 +24,7 @@ from dynamo.core.encoding.codec import clock_of
 from dynamo.core.encoding.codec.lengths import U32_BYTES
 from dynamo.core.merkle import digest_of
 from dynamo.core.objects.summaries import summarize
+from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
 from dynamo.errors import CodecError, Corrupted, Overloaded, StorageError
 from dynamo.storage.derived_tables import ObjectChange, OnQueued
 from dynamo.storage.engine import KEY_BYTES_MAX, DeleteRow, Engine, OnCommit, Operation, PutRow
@@ -38,9 +39,6 @@ from dynamo.storage.records import (
 )
 from dynamo.storage.tables import Table
 from dynamo.storage.tree_index import TreeIndex
-
-LARGE_BYTES_MIN: Final = 2**18
-"""States of this size or more are read in a thread. Smaller ones cost less on the event loop."""
 
 KEYS_MAX: Final = 100_000
 """The most keys of large objects kept in memory. With more, other keys are looked up on disk."""
@@ -176,7 +174,7 @@ class LargeObjectSummaries:
 
         No change of the object may be waiting for the disk.
         """
-        if len(state) < LARGE_BYTES_MIN and key not in self:
+        if len(state) < SLOW_PATH_BYTES_MIN and key not in self:
             return
         operation = _operation_for(key, state)
         with suppress(Overloaded, StorageError):
@@ -194,7 +192,7 @@ class LargeObjectSummaries:
         operations = {
             change.key: _operation_for(change.key, change.after)
             for change in changes
-            if len(change.after) >= LARGE_BYTES_MIN or change.key in known
+            if len(change.after) >= SLOW_PATH_BYTES_MIN or change.key in known
         }
         if not operations:
             return None
@@ -248,7 +246,7 @@ def _truncated(key: bytes) -> bytes:
 
 def _operation_for(key: bytes, state: bytes) -> Operation:
     storage_key = summary_row_key(key)
-    if len(state) < LARGE_BYTES_MIN:
+    if len(state) < SLOW_PATH_BYTES_MIN:
         return DeleteRow(_TABLE, storage_key)
     summary = summarize(state) or state[: U32_BYTES + len(clock_of(state))]
     payload = len(state).to_bytes(_SIZE_BYTES) + _SUMMARY_MARK + summary

@@ -7,13 +7,13 @@ import lmdb
 import pytest
 
 from dynamo import Client
-from dynamo.storage.large_objects import LARGE_BYTES_MIN
+from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
 from tests.support.processes import free_base_port
 from tests.support.releases import BAD_LOG, NEW, RELEASES, Node, build_release, wait_until_connected
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 
-LARGE = random.Random(1).randbytes(2 * LARGE_BYTES_MIN)
+LARGE = random.Random(1).randbytes(2 * SLOW_PATH_BYTES_MIN)
 COLOURS = ("red", "green", "blue")
 
 

@@ -17,8 +17,6 @@ from dynamo.core.ids import Bucket
 SEAT_BYTES: Final = 16 * 1024
 """A request occupies one seat, and one more for each time that its value has this size."""
 
-LARGE_BYTES: Final = 4 * SEAT_BYTES
-"""Requests for values of at least this size form a separate workload."""
 
 WINDOW_MIN: Final = 64
 """Each workload may always occupy this many seats, or run one request of any size."""

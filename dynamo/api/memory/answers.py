@@ -1,7 +1,7 @@
 """The memory that one connection holds for answers which are made of many reads."""
 
-from dynamo.api.memory.budget import LARGE_BYTES
 from dynamo.api.memory.buffers import ClientBuffers, Reservation
+from dynamo.core.sizes import UNCHARGED_BYTES_MAX
 from dynamo.errors import BadRequest
 
 
@@ -12,7 +12,7 @@ class AnswerMemoryReservation:
     while holding some could deadlock.
 
     Attributes:
-        size_bytes: the bytes held. Up to `LARGE_BYTES` need no reservation.
+        size_bytes: the bytes held. Up to `UNCHARGED_BYTES_MAX` need no reservation.
     """
 
     def __init__(self, buffers: ClientBuffers) -> None:
@@ -42,7 +42,7 @@ class AnswerMemoryReservation:
             Overloaded: the answers of other connections use too much memory.
         """
         total_bytes = self.size_bytes + size_bytes
-        if total_bytes > LARGE_BYTES:
+        if total_bytes > UNCHARGED_BYTES_MAX:
             if total_bytes > self._bytes_max:
                 raise BadRequest(
                     f"the responses would exceed {self._bytes_max} bytes; request less data at a"

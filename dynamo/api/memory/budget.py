@@ -20,9 +20,6 @@ from dynamo.api.memory.work_queue import WorkQueue
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.settings.schema import NodeConfig
 
-LARGE_BYTES: Final = 64 * 1024
-"""Request bodies and responses up to this size are not charged."""
-
 _LARGEST_OBJECTS_MIN: Final = 4
 _WORK_BYTES_MIN: Final = 20 * 2**20
 _USUAL_REPLICAS: Final = 3

@@ -24,10 +24,10 @@ from dynamo.api.memory.sizes import ValueSizes
 from dynamo.api.memory.work_queue import Lease
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.ids import Key
+from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest, WriteRequest
 from dynamo.node.requests.phases import QUEUED, ROUTED, WritingPhase
 from dynamo.node.requests.reads.slow_read import MemoryNeeded
-from dynamo.storage.large_objects import LARGE_BYTES_MIN
 
 _T = TypeVar("_T")
 
@@ -77,7 +77,7 @@ class MemoryGate:
             request.reserve_for_value = self._try_reserve
         try:
             while True:
-                if size_bytes >= LARGE_BYTES_MIN and not self._try_reserve(request, size_bytes):
+                if size_bytes >= SLOW_PATH_BYTES_MIN and not self._try_reserve(request, size_bytes):
                     await self._wait(request, size_bytes)
                 try:
                     return await execute(request)

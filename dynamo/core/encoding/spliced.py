@@ -11,8 +11,7 @@ from typing import Final
 
 import msgspec
 
-SPLICED_BYTES_MIN: Final = 2**18
-"""Smaller strings are copied, which is cheaper than writing them separately."""
+from dynamo.core.sizes import SPLICED_BYTES_MIN
 
 _FIXED_ARRAY: Final = 0x90
 _ARRAY_16: Final = 0xDC

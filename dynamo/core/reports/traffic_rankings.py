@@ -15,7 +15,6 @@ from dynamo.core.reports.traffic_dominance import dominated_an_interval, dominat
 _T = TypeVar("_T")
 
 ROWS_MAX: Final = 10
-LARGE_VALUE_BYTES_MIN: Final = 16 * 2**10
 
 MANY_SIBLINGS_MIN: Final = 5
 """Fewer siblings are a normal result of concurrent writes."""

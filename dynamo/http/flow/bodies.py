@@ -7,7 +7,8 @@ from math import inf
 
 from dynamo.api.client_source import current_client, current_reservation, track_current_memory_wait
 from dynamo.api.fairness.waits import DisconnectWatch
-from dynamo.api.memory.budget import LARGE_BYTES, MemoryBudget
+from dynamo.api.memory.budget import MemoryBudget
+from dynamo.core.sizes import UNCHARGED_BYTES_MAX
 from dynamo.errors import Overloaded
 from dynamo.http.reply import HttpReply, text_reply
 from dynamo.http.request import HttpRequest
@@ -71,7 +72,7 @@ class BodyReader:
         if body is None:
             body = await self._wait_for_body(request, within_s, group)
         if request.on_body is not None and isinstance(body, bytes):
-            if len(body) > LARGE_BYTES:
+            if len(body) > UNCHARGED_BYTES_MAX:
                 with self._work.count_queued_upload(group, len(body)):
                     await request.on_body(request, len(body), until_s)
             else:
@@ -114,7 +115,7 @@ class BodyReader:
             size += len(piece)
             if size > self._body_bytes_max:
                 return self._too_large(size)
-            if size > LARGE_BYTES:
+            if size > UNCHARGED_BYTES_MAX:
                 reservation = reservation or current_reservation(self._buffers)
                 if not reservation.try_input(group, size, final_bytes, is_size_known=is_size_known):
                     paused_s = clock_s()

@@ -16,12 +16,12 @@ from dynamo.api.api import Api
 from dynamo.api.client_source import current_reservation
 from dynamo.api.conditions import UNSERIALIZED_CONDITION
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
-from dynamo.api.memory.budget import LARGE_BYTES
 from dynamo.api.objects import PutResult, RequestScope, Trace
 from dynamo.core.bulk.bulk import BYTES_MAX, PutItem, bulk_sibling_of, from_json, to_json
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.ids import Key
 from dynamo.core.objects.views import ObjectView
+from dynamo.core.sizes import UNCHARGED_BYTES_MAX
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import value_bytes
@@ -160,7 +160,7 @@ class VersionHandlers:
 
     def _try_reserve_memory(self, size_bytes: int) -> bool:
         """Reserve a response now, since the dispatcher would fail the write if it did not fit."""
-        if size_bytes <= LARGE_BYTES:
+        if size_bytes <= UNCHARGED_BYTES_MAX:
             return True
         return current_reservation(self._api.memory.buffers).try_output(size_bytes)
 

@@ -9,8 +9,9 @@ import re
 from typing import Final
 
 from dynamo.api.client_source import ClientSource
-from dynamo.api.fairness.workloads import LARGE_BYTES, SMALL, WorkloadName
+from dynamo.api.fairness.workloads import SMALL, WorkloadName
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
+from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
 from dynamo.http.credentials import credentials_in
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.json_errors import format_error_for_path, has_json_errors
@@ -87,7 +88,10 @@ class OverloadReplies:
 
     def _workload_of(self, data: bytes, client: ClientSource) -> WorkloadName | None:
         """Classify each request separately, because a proxy's connection has several workloads."""
-        if len(data) >= LARGE_BYTES or (path := _KEY_PATH.match(data, 0, HEAD_BYTES_MAX)) is None:
+        if (
+            len(data) >= SEPARATE_WORKLOAD_BYTES_MIN
+            or (path := _KEY_PATH.match(data, 0, HEAD_BYTES_MAX)) is None
+        ):
             return None
         user = ""
         if self._dispatcher.has_logins and (login := _AUTHORIZATION.match(data, 0, HEAD_BYTES_MAX)):

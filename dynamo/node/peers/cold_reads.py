@@ -13,9 +13,10 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from dynamo.core.encoding.codec import latest_stored_expiry_ms
+from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 from dynamo.errors import DeadlineExceeded, DynamoError
 from dynamo.node.part import Handler, IncomingCall
-from dynamo.node.peers.large_states import BYTES_PER_S_MIN, LARGE_BYTES
+from dynamo.node.peers.large_states import BYTES_PER_S_MIN
 from dynamo.node.peers.split_puts import SplitPuts, split_by_stored_size
 from dynamo.rpc.messages.base import Precondition, Reply, Request
 from dynamo.rpc.messages.chunks import StoreChunks
@@ -104,7 +105,7 @@ def _fetch_and_handle(
             incoming = replace(
                 incoming, deadline_s=incoming.deadline_s + size_bytes / BYTES_PER_S_MIN
             )
-        elif size_bytes > LARGE_BYTES and not request.version_only:
+        elif size_bytes > USUAL_TIMEOUT_BYTES_MAX and not request.version_only:
             incoming.respond(LargeCopyReply(size_bytes))
             return
 

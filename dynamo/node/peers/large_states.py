@@ -27,6 +27,7 @@ from msgspec.structs import astuple
 
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
+from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 from dynamo.errors import BadRequest, DynamoError, Overloaded, PeerLost
 from dynamo.node.calls import DONE, Send
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
@@ -43,8 +44,6 @@ from dynamo.rpc.messages.replicas import (
     ReplicaPutPart,
 )
 from dynamo.rpc.server import Respond
-
-LARGE_BYTES = 2**20
 
 INCOMING_BYTES_MAX = 256 * 2**20
 """Memory for states that are still arriving in parts. A single state may exceed it."""
@@ -77,7 +76,7 @@ class LargeStateTransfer:
         """
         self._send = send
         self._part_bytes_max = part_bytes_max
-        self._plain_bytes_max = min(part_bytes_max, LARGE_BYTES)
+        self._plain_bytes_max = min(part_bytes_max, USUAL_TIMEOUT_BYTES_MAX)
         self._timeout_s_max = timeout_s_max
         self._numbers: Iterator[int] = count(1)
 
@@ -217,7 +216,7 @@ class LargeStateRequestHandler(Part):
         self._read_state = held
         self._store = store
         self._part_bytes_max = part_bytes_max
-        self._plain_bytes_max = min(part_bytes_max, LARGE_BYTES)
+        self._plain_bytes_max = min(part_bytes_max, USUAL_TIMEOUT_BYTES_MAX)
         self._incoming_states = _PartialStates()
 
     def handlers(self) -> Handlers:

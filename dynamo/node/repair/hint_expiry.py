@@ -25,6 +25,7 @@ from typing import Final
 
 from dynamo.core.encoding.codec import clock_of, decode_clock
 from dynamo.core.ids import NodeId
+from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
 from dynamo.errors import Corrupted, DynamoError, Overloaded
 from dynamo.node.calls import Send, call, send_state
 from dynamo.node.context import NodeContext
@@ -33,7 +34,6 @@ from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from dynamo.storage.hints.hint_format import HintRow
-from dynamo.storage.large_objects import LARGE_BYTES_MIN
 
 log = logging.getLogger(__name__)
 
@@ -215,7 +215,7 @@ class HintExpiry(Part):
         if state is None:
             return
         clock = clock_of(state)
-        is_small = len(state) < LARGE_BYTES_MIN and (target, key) not in self._hints.large.rows
+        is_small = len(state) < SLOW_PATH_BYTES_MIN and (target, key) not in self._hints.large.rows
         del state  # it may be large, and usually only the clock is needed
         for node in others:
             # Trust equal vector clocks only for a small value. For a large one, a node reports the

@@ -4,10 +4,10 @@ from collections.abc import Callable, Sized
 from contextlib import suppress
 from functools import partial
 
+from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 from dynamo.errors import BadRequest, DynamoError, HintsFull
 from dynamo.node.calls import DONE
 from dynamo.node.part import Handlers, Part, immediate_handler
-from dynamo.node.peers.large_states import LARGE_BYTES
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.rpc.failures import to_failed
@@ -52,7 +52,7 @@ class BatchRequestHandler(Part):
         self._outcome = replica.record_commit_and_get_reply
         self._objects = objects
         self._counters = counters
-        self._reply_bytes_max = min(state_bytes_max, LARGE_BYTES)
+        self._reply_bytes_max = min(state_bytes_max, USUAL_TIMEOUT_BYTES_MAX)
 
     def handlers(self) -> Handlers:
         return {

@@ -16,6 +16,7 @@ from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.objects.conflicts import Liveness, liveness_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.quorums.timing import serve_uncommitted_after_s
+from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 from dynamo.errors import (
     BadRequest,
     BallotTooLow,
@@ -29,7 +30,6 @@ from dynamo.node.calls import DONE, decode_clock_reply
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.part import Handlers, Part, immediate_handler
-from dynamo.node.peers.large_states import LARGE_BYTES
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.coverage import KeysPage, ListKeys
@@ -83,7 +83,7 @@ class Replica(Part):
         self._may_lack = stores.may_have_lost
         self._takes_writes = True
         self._stalled_s = serve_uncommitted_after_s(ctx.config.hedge_delay_s)
-        self._stalled_bytes_max = min(LARGE_BYTES, ctx.config.siblings_bytes_max)
+        self._stalled_bytes_max = min(USUAL_TIMEOUT_BYTES_MAX, ctx.config.siblings_bytes_max)
 
     def handlers(self) -> Handlers:
         return {

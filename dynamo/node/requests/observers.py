@@ -11,11 +11,8 @@ from dynamo.core.encoding.codec.values import siblings_bytes
 from dynamo.core.ids import Key
 from dynamo.core.receipts import Receipt
 from dynamo.core.reports.sampling import SAMPLE_EVERY
-from dynamo.core.reports.traffic_rankings import (
-    LARGE_VALUE_BYTES_MIN,
-    MANY_SIBLINGS_MIN,
-    ClientName,
-)
+from dynamo.core.reports.traffic_rankings import MANY_SIBLINGS_MIN, ClientName
+from dynamo.core.sizes import REPORTED_VALUE_BYTES_MIN
 from dynamo.core.support.error_codes import CLIENT_ERRORS
 from dynamo.errors import DynamoError
 from dynamo.node.pacing import Pacer
@@ -137,7 +134,7 @@ class RequestObservers:
                 continue
             if isinstance(request, WriteRequest):
                 stats.puts_at_work -= 1
-                if request.change_bytes >= LARGE_VALUE_BYTES_MIN:
+                if request.change_bytes >= REPORTED_VALUE_BYTES_MIN:
                     self._report_large_value(request.key, request.change_bytes, request.source)
                 # Exclude traced writes: their latency includes waiting for every replica to reply.
                 if request.is_timed and request.trace is None:
@@ -152,7 +149,7 @@ class RequestObservers:
             counts, sizes_bytes = stats.record_read_sizes(map(_STATE, found))
             for request, siblings, size_bytes in zip(found, counts, sizes_bytes, strict=True):
                 request.size_bytes = size_bytes
-                if size_bytes >= LARGE_VALUE_BYTES_MIN:
+                if size_bytes >= REPORTED_VALUE_BYTES_MIN:
                     self._report_large_value(request.key, size_bytes, None)
                 if siblings >= MANY_SIBLINGS_MIN:
                     for listener in self.on_many_siblings:

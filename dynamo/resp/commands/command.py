@@ -41,7 +41,7 @@ class ConnectionTotals:
         log_rates: keeps a mistake that clients repeat from filling the log.
         rejected: connections that were closed at once, as there were too many.
         input_bytes: the input that is currently buffered, without each connection's first
-            `FREE_BYTES`.
+            `UNCHARGED_BYTES_MAX`.
     """
 
     started_s: float = 0.0

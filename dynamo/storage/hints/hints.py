@@ -21,8 +21,9 @@ from typing import Final, Literal, NamedTuple
 
 from dynamo.core.encoding.codec import clock_of, decode_siblings, has_one_sibling
 from dynamo.core.ids import NodeId, decode_key
+from dynamo.core.sizes import SLOW_PATH_BYTES_MIN, SPARE_ROOM_ROW_BYTES_MAX
 from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError, if_unused
-from dynamo.storage.commits import LARGE_ROW_BYTES, fits_in_queue
+from dynamo.storage.commits import fits_in_queue
 from dynamo.storage.engine import Engine, Operation, PutRow
 from dynamo.storage.hints.hint_format import (
     LEDGER_STORAGE_KEY,
@@ -39,7 +40,6 @@ from dynamo.storage.hints.hint_reader import HintReader
 from dynamo.storage.hints.hint_repair import HintRepairPlanner
 from dynamo.storage.hints.hint_totals import HintChange, HintTotals
 from dynamo.storage.hints.large_hints import Name
-from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.tables import Table
 
 BATCH_BYTES_MAX: Final = 4 * 2**20
@@ -231,7 +231,7 @@ class HintStore(HintReader):
         self.quota.reserve(target, key, reserved_bytes)
         self._on_change(key, 1)
         self._waiting_bytes += merge.size_bytes
-        if size_bytes > LARGE_ROW_BYTES:
+        if size_bytes > SPARE_ROOM_ROW_BYTES_MAX:
             self._large_merges.add(merge.name)
         self._merges.setdefault(merge.name, []).append(merge)
         self._begin_soon()
@@ -242,9 +242,9 @@ class HintStore(HintReader):
             merge.size_bytes
             for name in self._large_merges
             for merge in self._merges.get(name, ())
-            if merge.size_bytes > LARGE_ROW_BYTES
+            if merge.size_bytes > SPARE_ROOM_ROW_BYTES_MAX
         )
-        return hint_bytes + _MERGE_BYTES <= LARGE_ROW_BYTES and fits_in_queue(
+        return hint_bytes + _MERGE_BYTES <= SPARE_ROOM_ROW_BYTES_MAX and fits_in_queue(
             queued_bytes - large_bytes, hint_bytes, self._queued_bytes_max
         )
 
@@ -457,7 +457,7 @@ class HintStore(HintReader):
         if row != before:
             batch.changes.append(HintChange(before, row))
             batch.operations += replace_hint_operations(storage_key, before, row, state)
-            if row is not None and row.size_bytes >= LARGE_BYTES_MIN:
+            if row is not None and row.size_bytes >= SLOW_PATH_BYTES_MIN:
                 batch.large_states.append((row, state))
         return taken
 

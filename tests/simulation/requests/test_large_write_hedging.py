@@ -8,7 +8,7 @@ from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.node.peers.large_states import LARGE_BYTES
+from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 from tests.simulation.support.asking import get, put, seen_in
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.scenario import in_world
@@ -32,7 +32,7 @@ def test_large_write_is_readable_when_two_disks_stall_briefly():
         owners = await start(world)
         for name in owners[:2]:
             world.machines[name].stall_s = lambda: 0.8
-        await put(world, owners[0], KEY, "new", WRITE, bytes_min=LARGE_BYTES)
+        await put(world, owners[0], KEY, "new", WRITE, bytes_min=USUAL_TIMEOUT_BYTES_MAX)
         for name in world.names:
             assert "new" in seen_in(await get(world, name, KEY, READ)).values
 
@@ -45,7 +45,7 @@ def test_large_write_bypasses_paused_primaries():
         for name in others:
             world.pause(name)
         async with asyncio.timeout(0.5):
-            await put(world, first, KEY, "new", WRITE, bytes_min=LARGE_BYTES)
+            await put(world, first, KEY, "new", WRITE, bytes_min=USUAL_TIMEOUT_BYTES_MAX)
 
     in_world(1, OPTIONS, scenario)
 
@@ -56,6 +56,6 @@ def test_large_write_bypasses_hung_disks_after_the_replica_timeout():
         for name in owners:
             world.machines[name].stall_s = lambda: 100
         async with asyncio.timeout(OPTIONS.settings.replica_timeout_s + 0.5):
-            await put(world, owners[0], KEY, "new", WRITE, bytes_min=LARGE_BYTES)
+            await put(world, owners[0], KEY, "new", WRITE, bytes_min=USUAL_TIMEOUT_BYTES_MAX)
 
     in_world(1, OPTIONS, scenario)

@@ -116,7 +116,7 @@ async def test_concurrent_large_reads_are_limited(monkeypatch):
             growing.discard(selector)
         return is_done
 
-    monkeypatch.setattr(member_reads, "LARGE_BYTES", 500)
+    monkeypatch.setattr(member_reads, "UNQUEUED_MEMBERS_BYTES_MAX", 500)
     monkeypatch.setattr(selecting.MemberSelector, "advance", watched)
     async with front_end() as at:
         await at.client.ask("SADD", "k", *NAMES)

@@ -11,13 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from dynamo.core.encoding.codec import clock_of
+from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
 from dynamo.node.repair.summary_builder import SummaryBuilder
 from dynamo.storage import large_objects, object_reader, pages
 from dynamo.storage.disk import lmdb_read_ahead
 from dynamo.storage.disk.lmdb_read_ahead import file_range_of_value
 from dynamo.storage.disk.lmdb_store import LmdbStore
 from dynamo.storage.engine import PutRow
-from dynamo.storage.large_objects import LARGE_BYTES_MIN
 from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.records import seal, storage_key_of, unseal_large_record
@@ -26,7 +26,7 @@ from dynamo.storage.trees import MerkleTrees
 from tests.unit.storage.samples import A, B, CommitWaiter, Opened, key, objects_read_on_loop, state
 
 KEY = key(b"k")
-LARGE = state(A, bytes(LARGE_BYTES_MIN))
+LARGE = state(A, bytes(SLOW_PATH_BYTES_MIN))
 
 
 class WithTrees(Opened):

@@ -29,6 +29,7 @@ from dynamo.core.datatypes.read_costs import COSTLY_BYTES_MIN, member_decoding_s
 from dynamo.core.datatypes.versions import make_unpacker, pack, pack_content, unpack_content
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import check_encoded_key
+from dynamo.core.sizes import UNQUEUED_MEMBERS_BYTES_MAX
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, NotReady, Overloaded
 from dynamo.node.calls import Send, call
@@ -47,9 +48,8 @@ from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.rpc.messages.members import MembersSelected, SelectMembers
 from dynamo.storage.steps import PageMiss
 
-LARGE_BYTES: Final = 2**20
 LARGE_AT_ONCE_MAX: Final = 2
-"""At most this many answers exceed `LARGE_BYTES` at a time, which bounds their memory."""
+"""At most this many answers exceed `UNQUEUED_MEMBERS_BYTES_MAX` at a time."""
 
 _MEMBER_BYTES: Final = 256  # memory per decoded member, besides its name and text
 _HELD_BYTES_MAX: Final = 2 * SELECTED_BYTES_MAX
@@ -237,7 +237,7 @@ class CollectionMemberReader(Part):
             work = work or _QueryRun(
                 self._workspaces.workspace_for_read(key), key_request.state, queries, lambda: now_ms
             )
-            if not is_large and (is_large := work.size_bytes > LARGE_BYTES):
+            if not is_large and (is_large := work.size_bytes > UNQUEUED_MEMBERS_BYTES_MAX):
                 try:
                     async with asyncio.timeout_at(
                         min(key_request.deadline_s, ctx.loop.time() + PIN_S_MIN)

@@ -30,6 +30,7 @@ from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.core.quorums.replica_failures import Action, Failure, QuorumState, choose_action
 from dynamo.core.quorums.tally import QuorumVerdict, Tally
 from dynamo.core.receipts import QuorumTrace
+from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 from dynamo.errors import (
     BadRequest,
     DeadlineExceeded,
@@ -43,7 +44,6 @@ from dynamo.errors import (
 )
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
-from dynamo.node.peers.large_states import LARGE_BYTES
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.primary_wait import PrimaryWait
 from dynamo.node.requests.tracing import Replies, TraceRecorder, trace_of_replies
@@ -337,7 +337,7 @@ class SlowPathWrite:
             needs_primaries=self._needs_primaries,
             retries=self._no_space_retries if is_evicting else self._overloads.get(node, 0),
             has_time=self._has_time,
-            is_large=len(self._state) > LARGE_BYTES,
+            is_large=len(self._state) > USUAL_TIMEOUT_BYTES_MAX,
         )
 
     @property
@@ -358,7 +358,11 @@ class SlowPathWrite:
             self._resend(node, error)
         elif failure is Failure.OVERLOADED:
             self._overloads[node] = self._overloads.get(node, 0) + 1
-            pause_s = _LARGE_QUEUE_PAUSE_S if len(self._state) > LARGE_BYTES else _QUEUE_PAUSE_S
+            pause_s = (
+                _LARGE_QUEUE_PAUSE_S
+                if len(self._state) > USUAL_TIMEOUT_BYTES_MAX
+                else _QUEUE_PAUSE_S
+            )
             self._ctx.loop.call_later(pause_s, self._resend, node, error)
         else:
             self._ctx.loop.call_later(_CATCH_UP_POLL_S, self._resend_if_caught_up, node, error)
@@ -499,7 +503,7 @@ class SlowPathWrite:
 
     @property
     def _is_small(self) -> bool:
-        return len(self._state) <= min(LARGE_BYTES, self._ctx.config.siblings_bytes_max)
+        return len(self._state) <= min(USUAL_TIMEOUT_BYTES_MAX, self._ctx.config.siblings_bytes_max)
 
     def _may_bypass_disks(self) -> bool:
         """Primaries cannot serve a large write until it is durable, so it waits longer for them."""

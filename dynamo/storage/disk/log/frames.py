@@ -22,7 +22,8 @@ from typing import Final, NamedTuple
 import mmh3
 import msgspec
 
-from dynamo.core.encoding.spliced import SPLICED_BYTES_MIN, SplicedBytes, encode_spliced
+from dynamo.core.encoding.spliced import SplicedBytes, encode_spliced
+from dynamo.core.sizes import SPLICED_BYTES_MIN
 from dynamo.errors import Corrupted
 from dynamo.storage.engine import Batch, Operation
 from dynamo.storage.hashing import hash_pieces

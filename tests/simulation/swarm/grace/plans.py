@@ -3,7 +3,7 @@
 import random
 from dataclasses import dataclass
 
-from dynamo.node.peers.large_states import LARGE_BYTES
+from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 
 STALLS = ("pause", "partition", "isolate", "inbound", "outbound", "random_links")
 
@@ -44,5 +44,5 @@ def draw(seed):
         r=r,
         w=w,
         stalls=tuple(rng.choices(rng.sample(STALLS, 3), k=5)),
-        value_bytes=rng.choice((2_000, 20_000, 300_000, LARGE_BYTES + 1)),
+        value_bytes=rng.choice((2_000, 20_000, 300_000, USUAL_TIMEOUT_BYTES_MAX + 1)),
     )

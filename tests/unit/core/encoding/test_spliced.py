@@ -5,7 +5,8 @@ import random
 import msgspec
 import pytest
 
-from dynamo.core.encoding.spliced import SPLICED_BYTES_MIN, encode_spliced
+from dynamo.core.encoding.spliced import encode_spliced
+from dynamo.core.sizes import SPLICED_BYTES_MIN
 
 
 class Row(msgspec.Struct, tag="R", array_like=True):

@@ -8,10 +8,10 @@ from uuid import UUID
 
 import pytest
 
-from dynamo.api.memory.budget import LARGE_BYTES
 from dynamo.api.memory.buffers import Reservation
 from dynamo.core.bulk.bulk import BYTES_MAX
 from dynamo.core.datatypes.members import selector
+from dynamo.core.sizes import UNCHARGED_BYTES_MAX
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import OutcomeUnknown
 from dynamo.http.failures import reply_for_error
@@ -284,7 +284,7 @@ async def test_context_is_withheld_if_values_are_too_large_for_json(client):
 
 async def test_write_succeeds_without_context_if_response_exceeds_memory(client, monkeypatch):
     monkeypatch.setattr(Reservation, "try_output", lambda *_: False)
-    assert_stored_without_context(await put(client, value="x" * LARGE_BYTES))
+    assert_stored_without_context(await put(client, value="x" * UNCHARGED_BYTES_MAX))
 
 
 async def test_conditional_write_succeeds_if_its_state_is_too_large_to_return():

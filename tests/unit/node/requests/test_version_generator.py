@@ -10,15 +10,11 @@ import pytest
 from dynamo.core.encoding.codec import decode_siblings, decode_value, encode_value
 from dynamo.core.ids import ACTOR_BYTES, Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.sizes import LOGGED_OBJECT_BYTES_MIN
 from dynamo.core.values import TOUCH_TYPE, Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, HintsFull, NotReady, StorageError
-from dynamo.node.requests.writes.version_generator import (
-    OBJECT_BYTES_LARGE,
-    SIBLINGS_MANY,
-    PutChange,
-    VersionGenerator,
-)
+from dynamo.node.requests.writes.version_generator import SIBLINGS_MANY, PutChange, VersionGenerator
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import CommitFault, MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
@@ -106,11 +102,11 @@ async def test_high_sibling_count_is_logged_once(caplog: pytest.LogCaptureFixtur
 
 async def test_each_write_of_a_large_object_is_logged(caplog: pytest.LogCaptureFixture) -> None:
     node = _Node()
-    await node.write(bytes(OBJECT_BYTES_LARGE - 1000))
+    await node.write(bytes(LOGGED_OBJECT_BYTES_MIN - 1000))
     assert not caplog.records
     await node.write(bytes(1000))
     assert [vars(record)["siblings"] for record in caplog.records] == [2]
-    assert vars(caplog.records[0])["bytes"] >= OBJECT_BYTES_LARGE
+    assert vars(caplog.records[0])["bytes"] >= LOGGED_OBJECT_BYTES_MIN
 
 
 async def test_write_exceeding_total_sibling_size_is_rejected() -> None:

@@ -7,7 +7,7 @@ import msgspec
 import pytest
 
 from dynamo.core.encoding import spliced
-from dynamo.core.encoding.spliced import SPLICED_BYTES_MIN
+from dynamo.core.sizes import SPLICED_BYTES_MIN
 from dynamo.storage.disk.lmdb_store import CheckpointPosition
 from dynamo.storage.disk.log.frames import BLOCK_BYTES, encode_body, encode_frame
 from dynamo.storage.disk.log.log_files import LogWriter, create_log, read_log
