@@ -12,8 +12,7 @@ machine, and its CPU time is reported relative to that of the nodes.
 
 Requires HAProxy, root on Linux, and an otherwise idle machine.
 
-In the manual's runs with one node down, 32 requests that were sent directly to a primary failed.
-No others did.
+In the manual's runs, the only failed requests were sent directly to a primary with one node down.
 """
 
 import argparse
