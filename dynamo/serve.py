@@ -39,6 +39,7 @@ from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.reports.machine import process_metrics
 from dynamo.node.reports.pauses import pause_metrics
 from dynamo.process import limits
+from dynamo.process.idle_memory import releasing_idle_memory
 from dynamo.process.logs import log_to_stderr
 from dynamo.process.signals import STOP_SIGNALS, install_signal_handlers
 from dynamo.process.standard_streams import (
@@ -243,7 +244,10 @@ async def _run(
     if stop_on_eof:
         call_at_end_of_input(orphaned)
     try:
-        async with _serving(settings, directory, certificates, repairs) as node:
+        async with (
+            _serving(settings, directory, certificates, repairs) as node,
+            releasing_idle_memory(),
+        ):
             config = settings.node
             scheme = "https" if certificates else "http"
             print_line(

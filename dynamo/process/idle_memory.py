@@ -1,0 +1,52 @@
+"""Returns the free part of the heap to the system once the process is idle.
+
+glibc shrinks its heap only from the top. One small allocation there, such as the buffer of a TLS
+connection, keeps hundreds of megabytes that large values once used. A busy process keeps that
+memory, because it would only have to ask for it again.
+"""
+
+import asyncio
+import ctypes
+import sys
+import time
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
+from typing import Final
+
+from dynamo.process.ticks import time_to_next_tick_s
+
+PERIOD_S: Final = 5.0
+
+_IDLE_CPU_S_MAX: Final = 0.1 * PERIOD_S
+"""A process that uses less CPU time than this in one period is idle."""
+
+_WORK_CPU_S_MIN: Final = 1.0
+"""The CPU time that a process must have used since it last released memory."""
+
+
+@asynccontextmanager
+async def releasing_idle_memory() -> AsyncIterator[None]:
+    """Run `release_when_idle` during the block. Other C libraries than glibc are left alone."""
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None) if sys.platform == "linux" else None
+    if trim is None:
+        yield
+        return
+    task = asyncio.create_task(
+        release_when_idle(lambda: trim(ctypes.c_size_t(0)), time.process_time), name="idle memory"
+    )
+    try:
+        yield
+    finally:
+        task.cancel()
+
+
+async def release_when_idle(release: Callable[[], object], cpu_s: Callable[[], float]) -> None:
+    """Call `release` after each idle period that follows some work. Runs until it is cancelled."""
+    released_s = cpu_s()
+    while True:
+        before_s = cpu_s()
+        await asyncio.sleep(time_to_next_tick_s(PERIOD_S))
+        after_s = cpu_s()
+        if after_s - before_s < _IDLE_CPU_S_MAX and after_s - released_s >= _WORK_CPU_S_MIN:
+            release()
+            released_s = after_s
