@@ -13,6 +13,8 @@ change place, so that any two versions can tell each other why they cannot talk.
 goes into the map `extras`, which release 0.1.0 neither sends nor reads. It has the fields of
 `ReleaseInfo`, and the encoded `MembershipStatement` by which the `HandshakeGate` judges the other
 end. A refusal has it only if the gate refused. A reason names both nodes, because both log it.
+A refusal for a taken node id has `is_same_cluster`, because releases up to 0.11.0 also sent that
+refusal to nodes of other clusters.
 
 A *start* is the id of a data directory plus a random number for one process start. Starts
 distinguish two processes with one node id (`instances.py`), and a detached clone from its original
@@ -31,7 +33,7 @@ import msgpack
 import msgspec
 
 from dynamo.core.cluster.levels import ReleaseInfo
-from dynamo.core.cluster.lineage import Lineage, LineagePoint, is_start_of_original
+from dynamo.core.cluster.lineage import ID_BYTES, Lineage, LineagePoint, is_start_of_original
 from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.peer_admission import MembershipStatement
 from dynamo.core.ids import NodeId, is_node_id
@@ -68,6 +70,14 @@ class HandshakeGate(Protocol):
 
     def membership_statement(self, peer: NodeId) -> MembershipStatement | None:
         """The membership statement that this node sends to a peer."""
+
+    def why_unverified(
+        self, peer: NodeId, theirs: MembershipStatement | None, address: str, *, is_answer: bool
+    ) -> str:
+        """Why a peer that announces `address` may be in another cluster; "" if there is no doubt.
+
+        If there is, neither end may act on the other's statement, so `why_refused` is not called.
+        """
 
     def why_refused(
         self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool
@@ -243,7 +253,15 @@ def judge_hello(me: ClusterHandshakeParty, body: Body, proven: str | None = None
             node, f"{refusal}: [cluster] name must be the same on all nodes", is_new
         )
     if fingerprint != me.cluster_fingerprint:
-        return HelloVerdict(node, _settings_refusal(me, fingerprint, dialler), incompatible=True)
+        # The settings of an unrelated node are no reason for the dialler to give up.
+        my_cluster = _cluster_identity(me.gate.membership_statement(node))
+        their_cluster = _cluster_identity(theirs)
+        refusal = _settings_refusal(me, fingerprint, dialler)
+        if their_cluster in (None, my_cluster):
+            return HelloVerdict(node, refusal, incompatible=True)
+        if my_cluster is None:
+            return HelloVerdict(node, refusal)
+        # The nodes are strangers, which the gate reports below.
     if wanted != me.node_id:
         advice = "correct the node ID or address in [node] seeds or peer_addresses"
         return HelloVerdict(
@@ -252,6 +270,8 @@ def judge_hello(me: ClusterHandshakeParty, body: Body, proven: str | None = None
             f" {advice}",
             is_probe=wanted == ANY_SEED,
         )
+    if node == me.node_id and _is_unrelated_namesake(me, start, theirs):
+        return HelloVerdict(None, f"the {node} at {me.address} belongs to a different cluster")
     if is_start_of_original(my_start, me.lineage.originals) or is_start_of_original(
         me.last_start_of(node), originals
     ):
@@ -284,9 +304,35 @@ def listener_named_in(refusal: str) -> NodeId | None:
     return NodeId(name) if found and is_node_id(name := found[1] or found[2]) else None
 
 
+def _cluster_identity(statement: MembershipStatement | None) -> int | None:
+    return None if statement is None else statement.born_ms
+
+
+def _is_unrelated_namesake(
+    me: ClusterHandshakeParty, start: bytes, theirs: MembershipStatement | None
+) -> bool:
+    """Whether a dialler with this node's id shares neither its cluster nor its data directory."""
+    if theirs is None:  # release 0.1.0 does not identify its cluster
+        return False
+    my_cluster = _cluster_identity(me.gate.membership_statement(me.node_id))
+    if my_cluster is None or theirs.born_ms is None:
+        return start[:ID_BYTES] != me.lineage.directory
+    return my_cluster != theirs.born_ms
+
+
+def _is_duplicate_proven(me: ClusterHandshakeParty, its_start: bytes, extras: list[object]) -> bool:
+    """Whether a listener that has this node's id is in this cluster, or on a copy of this disk."""
+    match extras:
+        case [{"is_same_cluster": True}, *_]:
+            return True
+    return its_start[:ID_BYTES] in (b"", me.lineage.directory)
+
+
 def _admit(
     me: ClusterHandshakeParty, node: NodeId, process: PeerProcess, proven: str | None
 ) -> HelloVerdict:
+    if doubt := me.gate.why_unverified(node, process.statement, process.address, is_answer=False):
+        return HelloVerdict(node, doubt)
     mine = me.gate.membership_statement(node)
     if refusal := me.gate.why_refused(node, process.statement, is_answer=False):
         return HelloVerdict(node, refusal, statement=mine)
@@ -401,7 +447,10 @@ def encode_refusal(
     statement: MembershipStatement | None = None,
 ) -> bytes:
     """The listener's frame that refuses a dialler."""
-    why = (refusal, incompatible, name_taken_at, last_start, _statement_field(statement))
+    extras = _statement_field(statement)
+    if name_taken_at:
+        extras["is_same_cluster"] = True
+    why = (refusal, incompatible, name_taken_at, last_start, extras)
     return encode_frame(msgpack.packb((PROTOCOL_VERSION, False, *why)))
 
 
@@ -426,10 +475,16 @@ def check_answer(
     my_start = more[2] if len(more) > 2 and isinstance(more[2], bytes) else b""
     outdated = me.lineage.is_behind(LineagePoint(my_start))
     theirs = None if of_another_version else _statement_in(more[3:])
+    if welcomed and text == wanted and len(more) > 1 and isinstance(more[1], str):
+        address = _printable(more[1])
+        if doubt := me.gate.why_unverified(wanted, theirs, address, is_answer=True):
+            raise HandshakeRefused(doubt)
     is_judged = text == wanted if welcomed else theirs is not None
     refusal = me.gate.why_refused(wanted, theirs, is_answer=True) if is_judged else ""
     if not welcomed:
         taken_at = more[1] if len(more) > 1 else ""
+        if wanted == me.node_id and not _is_duplicate_proven(me, my_start, more[3:]):
+            taken_at = ""
         raise HandshakeRefused(
             text[:500] if text.isprintable() else _quote(text),
             incompatible=of_another_version or more[:1] == [True],

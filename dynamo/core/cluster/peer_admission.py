@@ -12,8 +12,9 @@ other. The second case cannot occur between the current disks of one cluster, be
 the two placements derives from the earlier one and lists both disks. The disk ids distinguish
 clusters that have the same founding time, or none (`token_ring.py`).
 
-A node without any data has no identity yet. It may join any cluster whose feature level is at least
-its own (`levels.py`).
+A node without any data has no identity yet. It may join the cluster of its seeds
+(`node/membership/seed_check.py`), if that cluster's feature level is at least its own
+(`levels.py`).
 
 A replaced disk
 ===============

@@ -238,6 +238,7 @@ class NodeAssembly(LowerLayers, ABC):
             self._own,
             seeds=frozenset(links.seeds),
             callers=links.instances.nodes,
+            may_have_moved=self.gate.may_have_moved,
             found=self.rebalancing.try_found_cluster,
         )
 

@@ -25,6 +25,7 @@ from dynamo.node.membership.own_record import OwnMemberRecord
 from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.membership.removal import NodeRemover
 from dynamo.node.membership.rollback_check import RollbackCheck
+from dynamo.node.membership.seed_check import SeedCheck
 from dynamo.node.membership.upgrade import LevelUpgrader, own_release_info
 from dynamo.node.membership.users import UserPublisher
 from dynamo.node.part import HandlerTable
@@ -142,8 +143,16 @@ class LowerLayers:
         lock = self._level_lock
         tracker = self._lineage_tracker
         votes = self._votes
+        seed_check = SeedCheck(ctx, wire, lambda: self.links.peers)
         self.gate = MembershipGate(
-            ctx, view, stores.refill, stores.engine, lock, tracker, disk=lambda: votes.disk_id
+            ctx,
+            view,
+            stores.refill,
+            stores.engine,
+            lock,
+            tracker,
+            seed_check,
+            disk=lambda: votes.disk_id,
         )
         program = partial(own_release_info, lock, level_max)
         self.rollback_check = RollbackCheck(view, stores.refill, self.gate)

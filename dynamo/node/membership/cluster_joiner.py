@@ -71,14 +71,17 @@ class ClusterJoiner:
         *,
         seeds: frozenset[NodeId],
         callers: Callable[[], Set[NodeId]],
+        may_have_moved: Callable[[NodeId], bool],
         found: Callable[[], Awaitable[None]],
     ) -> None:
         """Prepare to join.
 
         `callers` returns the nodes that have a connection to or from this one, and `found` tries to
-        create the first placement of a cluster.
+        create the first placement of a cluster. If `may_have_moved` is true for a peer, an
+        unrelated node may be responding in its place.
         """
         self._callers = callers
+        self._may_have_moved = may_have_moved
         self._view = view
         self._own = own
         self._gossip = gossip
@@ -140,8 +143,13 @@ class ClusterJoiner:
             StartupError: all of them reject it.
         """
         self._check_name()
-        if not self._peers.connected_peers and (refusals := self._peers.incompatible_peers()):
-            raise StartupError("; ".join(refusals.values()))
+        refusals = [
+            refusal
+            for node, refusal in self._peers.incompatible_peers().items()
+            if not self._may_have_moved(node)
+        ]
+        if refusals and not self._peers.connected_peers:
+            raise StartupError("; ".join(refusals))
 
     async def _pause(self, pause_s: float = CHECK_S) -> None:
         """Wait a moment before the next check.

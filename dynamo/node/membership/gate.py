@@ -6,6 +6,10 @@ removed. For this decision it trusts only handshakes that it initiated, because 
 from a member's known address, and from a node that has found its own disk to be current. An
 incoming handshake could come from anywhere, such as a clone of the cluster with a separate history.
 
+An empty node has no cluster identity, so addresses decide instead (`why_unverified`). It accepts
+only the cluster of its seeds (`seed_check.py`). A cluster that has moved does not accept an empty
+node at one of its former addresses.
+
 A node that must stop because of its disk or a network partition (it is *shut out*) records this in
 its data directory. It then does not serve after a restart either, even if no peer is there to
 inform it. The exception is a mutual removal that a release up to 0.7.0 inferred from truncated
@@ -21,6 +25,7 @@ from typing import Final
 
 from dynamo.core.cluster.facts import LEVEL, MEMBER, PLACEMENT, Fact
 from dynamo.core.cluster.lineage import LineagePoint
+from dynamo.core.cluster.membership import member_fact_name
 from dynamo.core.cluster.peer_admission import (
     NAMES_MAX,
     MembershipStatement,
@@ -41,6 +46,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.lineage_tracker import LineageTracker
 from dynamo.node.membership.refill import RefillTracker
+from dynamo.node.membership.seed_check import SeedCheck
 from dynamo.node.part import Part
 from dynamo.storage.engine import Engine
 from dynamo.storage.level_lock import FeatureLevelLock
@@ -90,6 +96,7 @@ class MembershipGate(Part):
         engine: Engine,
         level_lock: FeatureLevelLock,
         tracker: LineageTracker,
+        seed_check: SeedCheck,
         *,
         disk: Callable[[], bytes],
     ) -> None:
@@ -104,6 +111,10 @@ class MembershipGate(Part):
         self._refill = refill
         self._clock_s = ctx.clock_s
         self._disk = disk
+        self._seed_check = seed_check
+        self._seeds = ctx.config.named_seeds
+        self._address = ctx.config.advertised_rpc
+        self._has_moved = False
         # The founding time (`born_ms`) of the cluster whose placement has listed this disk, if any.
         self._listed_in: int | None = None
         self._strangers_s: dict[NodeId, float] = {}
@@ -216,6 +227,8 @@ class MembershipGate(Part):
         return self._listed_in == placement.born_ms and not is_chosen
 
     def _on_fact(self, fact: Fact) -> None:
+        if fact.name == member_fact_name(self._view.me) and (record := self._view.my_record):
+            self._has_moved = self._has_moved or record.rpc != self._address
         if fact.name[:1] == PLACEMENT:
             self._check_seat(decode_placement(fact))
             self._changed()
@@ -261,6 +274,51 @@ class MembershipGate(Part):
         if self._view.is_removed(peer):
             return True
         return theirs.born_ms is not None and self._born_ms() not in (None, theirs.born_ms)
+
+    def may_have_moved(self, peer: NodeId) -> bool:
+        """Whether a peer has probably left the address in its member record to another cluster.
+
+        That is the case if this node has moved, and the seeds list new addresses for both nodes.
+        """
+        record = self._view.membership.get(peer)
+        if record is None or not self._has_moved:
+            return False
+        are_seeds_current = self._seeds.get(self._view.me) == self._address
+        return are_seeds_current and self._seeds.get(peer, record.rpc) != record.rpc
+
+    def why_unverified(
+        self, peer: NodeId, theirs: MembershipStatement | None, address: str, *, is_answer: bool
+    ) -> str:
+        """Why a peer that announces `address` may be in another cluster, if one node is empty."""
+        if theirs is None:
+            return ""
+        me = self._view.me
+        record = self._view.membership.get(peer)
+        is_at_known_address = record is not None and str(record.rpc) == address
+        if theirs.born_ms is None:
+            if is_answer and is_at_known_address and self.may_have_moved(peer):
+                return (
+                    f"the {peer} at {address} is empty and may belong to another cluster, because"
+                    f" [node] seeds on {me} lists {peer} at {self._seeds[peer]}"
+                )
+            return ""
+        if is_answer or is_at_known_address or self._can_judge_cluster(theirs.born_ms):
+            return ""
+        if self._seed_check.admits(peer, address, theirs.born_ms):
+            return ""
+        return (
+            f"{me} is empty, and has not found any of its seeds in the cluster of {peer}; if it"
+            f" should join that cluster, add {peer}@{address} to [node] seeds on {me}"
+        )
+
+    def _can_judge_cluster(self, born_ms: int) -> bool:
+        """Whether this node has a cluster identity, or has already found its way to this one."""
+        placement = self._placement()
+        return (
+            (placement is not None and placement.born_ms == born_ms)
+            or self._born_ms() is not None
+            or any(answer.born_ms == born_ms for answer in self.answers.values())
+        )
 
     def why_refused(
         self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool
@@ -325,7 +383,7 @@ class MembershipGate(Part):
 
     def _refuse_stranger(self, peer: NodeId, *, is_believed: bool) -> str:
         refusal = f"{self._view.me} and {peer} belong to two separately created clusters"
-        if is_believed and not self._view.is_removed(peer):
+        if is_believed and not self._view.is_removed(peer) and not self.may_have_moved(peer):
             self._strangers_s = {
                 node: self._strangers_s[node] for node in self.nodes_of_other_clusters
             }

@@ -5,13 +5,14 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.world import WorldOptions, until
+from chaos.simulation.network import HostWire
+from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
 from dynamo.node.assembly import rebalancing
 from tests.planted.replacing import replaced
-from tests.simulation.support.accidents import other_cluster
+from tests.simulation.support.accidents import other_cluster, restore, snapshot_of
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
@@ -127,5 +128,120 @@ def test_new_node_stops_with_error_on_wrong_cluster_name():
         await until(lambda: machine.gave_up, within_s=5)
         assert "[cluster] name" in machine.gave_up
         assert world.machines["n1"].is_serving
+
+    in_world(1, SMALL, scenario)
+
+
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        {"n1": "elsewhere"},
+        {"n1": "elsewhere", "n3": "n3"},
+        {"n3": "n3", "n4": "elsewhere"},  # the new node founds its cluster alone
+        {"n2": "n1"},
+        {"": "elsewhere"},
+        {"": "n3", "n1": "elsewhere"},
+    ],
+    ids=str,
+)
+def test_new_node_at_member_address_does_not_join_the_members(seeds):
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "live", W3)
+        await world.stop("n3")
+        own_disk = snapshot_of(world.machines["n3"])
+        facts = world.node("n1").view.facts.hash
+        last_answer = world.node("n1").gate.answers.get("n3")
+        world.wipe("n3")
+        world.machines["n3"].seeds = seeds
+        await world.start("n3")
+        await asyncio.sleep(10)
+        assert not world.node("n3").view.peers()
+        assert not world.machines["n3"].gave_up
+        assert world.node("n1").view.facts.hash == facts
+        assert world.node("n1").gate.answers.get("n3") is last_answer
+        world.crash("n3")
+        restore(world.machines["n3"], own_disk)
+        world.machines["n3"].seeds = None
+        await world.start("n3")
+        await until(lambda: world.machines["n3"].is_serving, within_s=5)
+
+    in_world(1, SMALL, scenario)
+
+
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        {"n1": "n1"},
+        {"n1": "n1", "n3": "n3"},
+        {"n1": "alias-of-n1"},
+        {"n0": "elsewhere", "n1": "n1"},
+        {"n3": "n3"},
+        {"": "n1"},
+        {"": "alias-of-n1"},
+        {"": "n3"},
+    ],
+    ids=str,
+)
+def test_wiped_member_rejoins_while_its_seeds_are_down(monkeypatch, seeds):
+    async def resolve(_wire, host):
+        return [host.removeprefix("alias-of-")]
+
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "live", W3)
+        world.crash("n1")
+        world.crash("n3")
+        world.wipe("n3")
+        world.machines["n3"].seeds = seeds
+        await world.start("n3")
+        await until(lambda: world.machines["n3"].is_serving, within_s=6)
+        assert seen_in(await get(world, "n3", KEY, ReadQuorum(n=3, r=1))).values == {"live"}
+
+    monkeypatch.setattr(HostWire, "resolve", resolve)
+    in_world(1, SMALL, scenario)
+
+
+@pytest.mark.parametrize("setting", [{}, {"stragglers_s_max": 20.0}], ids=str)
+@pytest.mark.parametrize("successor", ["cluster", "empty founder", "waiting nodes"])
+def test_moved_cluster_ignores_the_nodes_at_its_former_addresses(successor, setting):
+    async def start_successor(world):
+        other = World(world.loop, 2, replace(SMALL, cluster=replace(SMALL.cluster, **setting)))
+        if successor == "cluster":
+            await other.start_all()
+            for name in other.names:
+                other.crash(name)
+        other.network = world.network
+        names = {"cluster": other.names, "empty founder": ["n1"], "waiting nodes": ["n2", "n3"]}
+        for name in names[successor]:
+            if successor == "empty founder":
+                other.machines[name].seeds = {name: name}
+            await other.start(name)
+        await asyncio.sleep(3)
+        return [other.machines[name] for name in names[successor]]
+
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "moved", W3)
+        hosts = {}
+        for name in [*world.names]:
+            await world.stop(name)
+            hosts[name] = world.add_duplicate_node(name, copied=True)
+            world.retire(name)
+        successors = await start_successor(world)
+        for host in reversed(hosts.values()):
+            world.machines[host].seeds = hosts
+            await world.start(host)
+            await asyncio.sleep(4)
+        for host in hosts.values():
+            assert world.machines[host].is_serving, world.machines[host].gave_up
+            assert not world.node(host).gate.nodes_of_other_clusters
+        assert seen_in(await get(world, hosts["n1"], KEY, ReadQuorum(n=3, r=3))).values == {"moved"}
+        for machine in successors:
+            assert not machine.gave_up
+            assert all(
+                record.rpc.host == record.node_id
+                for record in machine.node.view.membership.all_members()
+            )
 
     in_world(1, SMALL, scenario)

@@ -62,6 +62,9 @@ class OpenGate:
     def membership_statement(self, peer):
         return self._says
 
+    def why_unverified(self, peer, theirs, address, *, is_answer):
+        return ""
+
     def why_refused(self, peer, theirs, *, is_answer):
         return ""
 

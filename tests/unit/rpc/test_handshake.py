@@ -31,7 +31,7 @@ from dynamo.rpc.handshake import (
 )
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
 from dynamo.tls.names import node_uri
-from tests.unit.rpc.harness import N1, N2, N3, identity
+from tests.unit.rpc.harness import N1, N2, N3, OpenGate, identity
 
 ME = identity(N2)
 FIRST_N1 = PeerProcess(b"the diskfirst___", "n1:9098")
@@ -278,3 +278,56 @@ def test_certificate_refusal_identifies_the_listener() -> None:
     refusal = identity(N1).certificate_refusal("wanted", node_uri("c" * 64, "n" * 64))
     assert listener_named_in(refusal) == "n" * 64
     assert listener_named_in("connection refused") is None
+
+
+def member_of(born_ms, node=N1, **options):
+    gate = OpenGate(MembershipStatement(born_ms=born_ms))
+    return replace(identity(node, **options), gate=gate)
+
+
+@pytest.mark.parametrize(
+    ("listeners_cluster", "diallers_cluster", "directory", "is_duplicate"),
+    [
+        (1, 1, b"the disk", True),
+        (1, 1, b"new disk", True),
+        (None, None, b"the disk", True),
+        (1, 2, b"the disk", False),
+        (1, 2, b"new disk", False),
+        (None, 1, b"new disk", False),
+        (1, None, b"new disk", False),
+        (None, None, b"new disk", False),
+    ],
+)
+def test_same_node_id_is_a_duplicate_only_within_one_cluster(
+    listeners_cluster, diallers_cluster, directory, is_duplicate
+):
+    dialler = member_of(diallers_cluster)
+    verdict = judge_hello(
+        member_of(listeners_cluster, directory=directory), encode_hello(dialler, N1)[4:]
+    )
+    assert (bool(verdict.name_taken_at), verdict.incompatible) == (is_duplicate, False)
+    answer = encode_refusal(
+        verdict.refusal, name_taken_at=verdict.name_taken_at, last_start=directory + b"first___"
+    )
+    with pytest.raises(HandshakeRefused) as refused:
+        check_answer(dialler, answer[4:], N1)
+    assert bool(refused.value.name_taken_at) == is_duplicate
+
+
+@pytest.mark.parametrize(("directory", "taken_at"), [(b"the disk", "n1:1"), (b"new disk", "")])
+def test_namesake_of_an_earlier_release_is_a_duplicate_only_on_the_same_disk(directory, taken_at):
+    answer = [PROTOCOL_VERSION, False, "running", False, "n1:1", directory + b"first___", {}]
+    with pytest.raises(HandshakeRefused) as refused:
+        check_answer(member_of(1), msgpack.packb(answer), N1)
+    assert refused.value.name_taken_at == taken_at
+
+
+@pytest.mark.parametrize(
+    ("listeners_cluster", "diallers_cluster", "is_final"),
+    [(1, 1, True), (1, None, True), (None, None, True), (1, 2, False), (None, 1, False)],
+)
+def test_settings_of_an_unrelated_node_do_not_stop_the_dialler(
+    listeners_cluster, diallers_cluster, is_final
+):
+    hello = encode_hello(member_of(diallers_cluster, fingerprint="partitions=8"), N2)
+    assert judge_hello(member_of(listeners_cluster, N2), hello[4:]).incompatible == is_final

@@ -1,0 +1,172 @@
+"""Decides whether a node that dials an empty node belongs to the cluster of that node's seeds.
+
+An empty node has no cluster identity, and members keep dialling the address of a stopped peer. The
+empty node may be that peer with a lost disk, or a node of another cluster that reuses the address.
+Only its seeds tell these cases apart, and they may all be down.
+
+The empty node therefore rejects an unknown caller, dials it back, and reads its member records
+without adopting them. If the caller's cluster has a member at the address of one of the seeds, its
+next attempt is accepted. Every release answers these requests.
+"""
+
+import asyncio
+import logging
+import math
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from dynamo.core.cluster.facts import MEMBER, PIECE_FACTS_MAX, Fact, decode_fact
+from dynamo.core.cluster.membership import decode_member, member_fact_name
+from dynamo.core.cluster.peer_admission import MembershipStatement
+from dynamo.core.cluster.placement import NAME, decode_placement
+from dynamo.core.ids import Address, NodeId
+from dynamo.errors import DynamoError
+from dynamo.node.context import NodeContext
+from dynamo.rpc.handshake import ClusterHandshakeParty
+from dynamo.rpc.instances import PeerProcessRegistry
+from dynamo.rpc.messages.membership import GossipExchange
+from dynamo.rpc.peers import Peers
+from dynamo.rpc.wire import Wire
+from dynamo.settings.toml_files import parse_address
+
+log = logging.getLogger(__name__)
+
+CHECKS_AT_ONCE: Final = 4
+
+CHECK_S_MAX: Final = 10.0
+
+PAUSE_S: Final = 2.0
+"""How long after a failed check the same caller is not checked again."""
+
+
+@dataclass(frozen=True, slots=True)
+class _OneClusterGate:
+    """Accepts only the cluster that is being checked, and changes nothing in this node."""
+
+    born_ms: int
+
+    def membership_statement(self, peer: NodeId) -> MembershipStatement:
+        return MembershipStatement()
+
+    def why_unverified(
+        self, peer: NodeId, theirs: MembershipStatement | None, address: str, *, is_answer: bool
+    ) -> str:
+        return ""
+
+    def why_refused(
+        self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool
+    ) -> str:
+        if theirs is None or theirs.born_ms != self.born_ms:
+            return f"the {peer} that responded is not the one that called"
+        return ""
+
+
+class SeedCheck:
+    """Finds out which callers belong to the cluster of this node's seeds."""
+
+    def __init__(self, ctx: NodeContext, wire: Wire, peers: Callable[[], Peers]) -> None:
+        """`peers` returns the node's own connections, whose identity and limits a check uses."""
+        self._ctx = ctx
+        self._wire = wire
+        self._peers = peers
+        self._other_seeds = [seed for seed in ctx.config.seeds if seed.node_id != ctx.me]
+        self._confirmed_born_ms: int | None = None
+        self._checking: set[tuple[NodeId, str]] = set()
+
+    def admits(self, caller: NodeId, address: str, born_ms: int) -> bool:
+        """Whether a caller's cluster is known to be that of the seeds. If not, starts a check.
+
+        A node without other seeds admits every caller, because nothing else can identify its
+        cluster after it has lost its disk.
+        """
+        if not self._other_seeds or born_ms == self._confirmed_born_ms:
+            return True
+        if any(
+            seed.node_id in ("", caller) and str(seed.address) == address
+            for seed in self._other_seeds
+        ):
+            return True
+        if (caller, address) not in self._checking and len(self._checking) < CHECKS_AT_ONCE:
+            self._checking.add((caller, address))
+            self._ctx.tasks.spawn(self._check(caller, address, born_ms), "seed check")
+        return False
+
+    async def _check(self, caller: NodeId, address: str, born_ms: int) -> None:
+        try:
+            try:
+                async with asyncio.timeout(CHECK_S_MAX):
+                    members = await self._fetch_members(caller, parse_address(address), born_ms)
+                    if await self._include_a_seed(members):
+                        self._confirmed_born_ms = born_ms
+                        return
+            except (DynamoError, TimeoutError, ValueError) as error:
+                log.debug("seed check failed", extra={"peer": caller, "reason": str(error)})
+            await asyncio.sleep(PAUSE_S)
+        finally:
+            self._checking.discard((caller, address))
+
+    async def _fetch_members(
+        self, caller: NodeId, address: Address, born_ms: int
+    ) -> dict[NodeId, Address]:
+        """The addresses that the caller knows for the members that could be seeds.
+
+        The connection is separate from the node's own, so the caller does not become a peer.
+        """
+        own = self._peers()
+        assert isinstance(own.identity, ClusterHandshakeParty)
+        peers = Peers(
+            self._wire,
+            replace(own.identity, gate=_OneClusterGate(born_ms)),
+            PeerProcessRegistry(silence_s=math.inf),
+            resolve=lambda _node: None,
+            rng=self._ctx.rng,
+            on_outcome=lambda _node, _is_ok: None,
+            limits=own.limits,
+        )
+        try:
+            address = self._ctx.config.peer_addresses.get(caller, address)
+            peers.add_connection(await peers.connect_to(caller, address))
+            candidates = {seed.node_id for seed in self._other_seeds if seed.node_id}
+            if any(not seed.node_id for seed in self._other_seeds):
+                for fact in await _fetch_facts(peers, caller, [NAME]):
+                    candidates.update(decode_placement(fact).members)
+            facts = await _fetch_facts(peers, caller, map(member_fact_name, sorted(candidates)))
+        finally:
+            await peers.close()
+        records = [decode_member(fact) for fact in facts if fact.name[:1] == MEMBER]
+        return {record.node_id: record.rpc for record in records}
+
+    async def _include_a_seed(self, members: dict[NodeId, Address]) -> bool:
+        """Whether a member is at the address of a seed. Different names can refer to one host."""
+        addresses = sorted({*members.values(), *(seed.address for seed in self._other_seeds)})
+        resolved = await asyncio.gather(*map(self._resolve, addresses))
+        aliases = dict(zip(addresses, resolved, strict=True))
+        matches = [
+            (seed, node)
+            for seed in self._other_seeds
+            for node, address in members.items()
+            if seed.node_id in ("", node) and not aliases[seed.address].isdisjoint(aliases[address])
+        ]
+        # Every caller lists this node's own address, so that counts only if it is the only seed.
+        if any(node != self._ctx.me for _, node in matches):
+            return True
+        return {seed for seed, _ in matches} == set(self._other_seeds)
+
+    async def _resolve(self, address: Address) -> set[Address]:
+        try:
+            hosts = await self._wire.resolve(address.host)
+        except OSError:
+            hosts = []
+        return {address, *(Address(host, address.port) for host in hosts)}
+
+
+async def _fetch_facts(peers: Peers, node: NodeId, names: Iterable[bytes]) -> list[Fact]:
+    """Request facts from a node without sending it any. The node omits those that it lacks."""
+    wanted = list(names)
+    facts: list[Fact] = []
+    for first in range(0, len(wanted), PIECE_FACTS_MAX):
+        request = GossipExchange([], wanted[first : first + PIECE_FACTS_MAX])
+        reply = await peers.call(node, request, CHECK_S_MAX)
+        facts.extend(map(decode_fact, reply.facts))
+    return facts
