@@ -44,10 +44,9 @@ from dynamo.core.dumps.protections import (
 from dynamo.core.dumps.safe_changes import safe_property_names
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 
-_MUST_MATCH: Final = frozenset(
-    {"allow_mult", "last_write_wins", "write_once", "datatype", "consistent"}
-)
 _IMMUTABLE: Final = ("write_once", "datatype", "consistent")
+_SIBLING_POLICY: Final = ("allow_mult", "last_write_wins")
+_MUST_MATCH: Final = frozenset({*_SIBLING_POLICY, *_IMMUTABLE})
 _UNLESS_SET: Final = {
     "consistent": False,
     "dw": DEFAULTS["dw"],
@@ -250,8 +249,7 @@ class _Planner:
             wanted = self._without_lower_n_val(name, wanted)
         withheld = self._decide(name, wanted, protections)
         tolerated: Given = {}
-        reads_match = keeps_siblings(self._expected(name)) == keeps_siblings(self._planned(name))
-        if reads_match and self._target(name).was_reset:
+        if self._is_harmless_reset(name):
             tolerated = _without(withheld, _IMMUTABLE)
         # Differences that a bucket only inherits are reported once, for its type.
         is_incomplete = withheld or own.keys() - wanted.keys()
@@ -270,6 +268,9 @@ class _Planner:
         current = self._planned(name)
         exemptions = protections.keys() & self._expected(name).keys()
         needed = needed_by_reads(wanted, current).union(protections)
+        if self._is_harmless_reset(name):
+            # One of these alone would change the reads, if the other one cannot be set.
+            needed -= {*_SIBLING_POLICY, "dvv_enabled"}
         # Unless it is an exemption, a protection would override the policy for the live keys.
         safe = self._safe_names(name, _without(wanted, protections)) if target.has_keys else set()
         withheld = {}
@@ -324,6 +325,11 @@ class _Planner:
             has_keys=name in self.occupied,
             was_reset=self.keep_resets and was_reset(name, self.registry),
         )
+
+    def _is_harmless_reset(self, name: Bucket) -> bool:
+        """Whether a bucket was reset, but keeps siblings exactly if the dumped one did."""
+        reads_match = keeps_siblings(self._expected(name)) == keeps_siblings(self._planned(name))
+        return reads_match and self._target(name).was_reset
 
     def _original(self, name: Bucket) -> Given:
         """The effective properties before the restore."""
@@ -401,13 +407,18 @@ class _Planner:
         for setting in sorted({*dumped, *here}.difference(CLUSTER_SPECIFIC)):
             theirs = to_json_text(dumped.get(setting)).decode()
             ours = to_json_text(here.get(setting)).decode()
-            if theirs != ours:
-                is_conflict = setting in _MUST_MATCH and not self.keep_properties
-                messages = self.plan.conflicts if is_conflict else self.plan.notes
-                messages.append(
-                    f"{describe_bucket(name)} has {setting} {ours:.80} here, and"
-                    f" {theirs:.80} in the dump"
+            if theirs == ours:
+                continue
+            difference = f"has {setting} {ours:.80} here, and {theirs:.80} in the dump"
+            if setting not in _MUST_MATCH or self.keep_properties:
+                self.plan.notes.append(f"{describe_bucket(name)} {difference}")
+            elif setting in _SIBLING_POLICY and self._is_harmless_reset(name):
+                self.plan.notes.append(
+                    f"warning: {describe_bucket(name)} was reset, and {difference}; reads still"
+                    " return the same values"
                 )
+            else:
+                self.plan.conflicts.append(f"{describe_bucket(name)} {difference}")
 
 
 def _capped_counts(given: Given, n_val: object, nodes: int) -> dict[str, int]:

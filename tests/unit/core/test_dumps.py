@@ -501,3 +501,29 @@ def test_restore_is_refused_if_too_many_buckets_need_an_exemption(defaults, is_r
 def test_last_write_wins_conflicts_if_the_target_has_set_dvv_enabled():
     plan = planned(registry_of(b={"last_write_wins": True}), registry_of(b={"dvv_enabled": True}))
     assert (plan.missing, len(plan.conflicts)) == ({}, 1)
+
+
+@pytest.mark.parametrize("occupied", [set(), {BUCKET}])
+@pytest.mark.parametrize(
+    ("dumped", "set_since"),
+    [
+        ({"last_write_wins": True}, {"dvv_enabled": True}),
+        ({"last_write_wins": True}, {"last_write_wins": False}),
+        ({"last_write_wins": True, "allow_mult": True}, {"dvv_enabled": True}),
+        ({"r": 1}, {"last_write_wins": True}),
+    ],
+)
+def test_reset_bucket_with_the_same_reads_is_restored_with_a_warning(dumped, set_since, occupied):
+    source = registry_of(b=dumped)
+    target = source.with_fact(source.reset_fact(BUCKET, "n1"))
+    target = target.with_fact(target.change_fact(BUCKET, set_since, "n1"))
+    plan = planned(source, target, occupied=occupied)
+    assert (plan.missing, plan.conflicts) == ({}, [])
+    assert any("was reset" in note and "last_write_wins" in note for note in plan.notes)
+
+
+def test_reset_bucket_that_would_hide_siblings_prevents_the_restore():
+    source = registry_of(b={"allow_mult": True})
+    target = source.with_fact(source.reset_fact(BUCKET, "n1"))
+    target = target.with_fact(target.change_fact(BUCKET, {"last_write_wins": True}, "n1"))
+    assert planned(source, target).conflicts

@@ -13,6 +13,7 @@ from dynamo.core.buckets.quorum_checks import excessive_quorums
 from dynamo.core.dumps.bucket_entries import bucket_entries_of
 from dynamo.core.dumps.buckets import plan_restore
 from dynamo.core.dumps.contents import KeySelection
+from dynamo.core.dumps.protections import keeps_siblings, was_reset
 from dynamo.core.ids import Bucket
 from dynamo.errors import BadRequest
 from tests.search import SEARCH, sized
@@ -229,3 +230,14 @@ def test_new_cluster_gives_dumped_buckets_their_original_properties(offset):
             unless_set = {"consistent": False}
             assert unless_set | after.everything == unless_set | dumped.everything
             assert (after.rw, after.dw_is_set) == (dumped.rw, dumped.dw_is_set)
+
+
+@each_seed
+def test_reset_bucket_is_restored_only_if_it_keeps_siblings_as_in_the_dump(offset):
+    for case in random_cases(offset):
+        registry, restored = restore(case)
+        for name in restored:
+            if was_reset(name, case.target):
+                dumped = case.source.properties_of(name).everything
+                after = registry.properties_of(name).everything
+                assert keeps_siblings(after) == keeps_siblings(dumped)
