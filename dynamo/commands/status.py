@@ -73,6 +73,7 @@ class _StatusReports(NamedTuple):
 
     `traffic_notes` is None if the Traffic report was not available to the user. `reachability`
     is None unless other addresses were asked; `failed_addresses` then gives each failure's reason.
+    `members` and `health` then combine all views.
     """
 
     members: MemberList
@@ -137,15 +138,11 @@ def status(urls: list[str], check: bool, wait_s: float | None, as_json: bool) ->
     """
     first = asyncio.run(_wait_until_healthy(urls, wait_s or 0.0))
     seen = asyncio.run(_with_other_views(first, urls))
-    judged = seen
-    if _is_one_node_specified(urls):
-        judged = first._replace(
-            reachability=seen.reachability, failed_addresses=seen.failed_addresses
-        )
+    judged = first if _is_one_node_specified(urls) else seen
     if as_json:
-        _print_json(judged)
+        _print_json(first, seen, judged.health)
     else:
-        _print(seen)
+        _print(first, seen)
     if check or wait_s is not None:
         raise SystemExit(judged.exit)
 
@@ -279,20 +276,28 @@ async def _ask_hidden_writes(client: Client, health: Health) -> HiddenWrites:
         )
 
 
-def _print_json(seen: _StatusReports) -> None:
-    health = seen.health
-    vitals = seen.vitals
+def _print_json(first: _StatusReports, seen: _StatusReports, judged: Health | None) -> None:
+    """Print the first node's view, with the verdict of `judged`, and all views in `reachability`.
+
+    Scripts use `members` and `verdict.away` to find out whether the nodes reach each other, so
+    these fields never show what only this command can reach.
+    """
+    health = first.health
+    vitals = first.vitals
+    verdict = None
+    if health is not None and judged is not None:
+        verdict = msgspec.structs.replace(judged.verdict, away=health.verdict.away)
     nodes = (
         {} if health is None else {node_health.node: node_health for node_health in health.nodes}
     )
     members = []
-    for member in seen.members.present_members:
+    for member in first.members.present_members:
         others = [node_vitals for node, node_vitals in vitals.items() if node != member.node]
         more = {
             "up_say": sum(member.node not in node_vitals.unreached for node_vitals in others),
             "asked": len(others),
             "runs_twice_at": _duplicate_address(member, seen),
-            "hint_room": seen.hint_usages.get(member.node),
+            "hint_room": first.hint_usages.get(member.node),
             "health": nodes.get(member.node),
         }
         members.append(msgspec.structs.asdict(member) | more)
@@ -300,7 +305,7 @@ def _print_json(seen: _StatusReports) -> None:
         "cluster": seen.members.cluster,
         "level": seen.members.level,
         "can_upgrade": health is not None and health.can_upgrade,
-        "verdict": health and health.verdict,
+        "verdict": verdict,
         "hidden_writes": seen.hidden_writes,
         "traffic_notes": seen.traffic_notes,
         "members": members,
@@ -316,6 +321,7 @@ def _print_json(seen: _StatusReports) -> None:
                     "seen_from": side.health.node,
                     "tone": side.health.verdict.tone,
                     "clients": describe_service(side),
+                    "health": [node for node in side.health.nodes if node.node in side.nodes],
                 }
                 for side in reachability.sides
             ],
@@ -337,7 +343,7 @@ def _duplicate_address(member: Member, seen: _StatusReports) -> list[str]:
     return sorted({member.rpc, *duplicates}) if duplicates else []
 
 
-def _print(seen: _StatusReports) -> None:
+def _print(first: _StatusReports, seen: _StatusReports) -> None:
     members = seen.members
     health = seen.health
     console = plain_console()
@@ -346,8 +352,9 @@ def _print(seen: _StatusReports) -> None:
     counts = pluralize(len(members.present_members), "node")
     if has_machines:
         counts += f" on {pluralize(len(machines), 'machine')}"
-    # Scripts written for earlier releases match this wording, as in "5 answer".
-    counts += f", {pluralize(len(seen.vitals) or 1, 'answers', 'answer')}"
+    # Scripts written for earlier releases match this wording, as in "5 answer". It counts the
+    # nodes that answer the first node, so it stays below the total during a network partition.
+    counts += f", {pluralize(len(first.vitals) or 1, 'answers', 'answer')}"
     level = members.level or 1  # a release that reports no level supports only level 1
     console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {seen.seen_from}")
     nodes = (

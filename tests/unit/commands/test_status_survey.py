@@ -78,7 +78,25 @@ async def test_each_side_is_asked_for_its_health_once_with_credentials(nodes, mo
     assert asked_for(nodes, "/admin/health") == ["n1", "n2"]
     assert all("authorization" in headers for headers in nodes["n2"].headers)
     assert [side["tone"] for side in shown["reachability"]["sides"]] == ["bad", "warn"]
-    assert (shown["verdict"]["tone"], "down" in done.stdout.split('"')) == ("bad", False)
+    assert (shown["verdict"]["tone"], shown["reachability"]["silent"]) == ("bad", [])
+
+
+@pytest.mark.parametrize(
+    ("broken", "first"),
+    [(N1_ISOLATED, 0), (N1_ISOLATED, 2), (links_between("n1 n2 | n4 n5"), 0)],
+)
+async def test_other_views_do_not_change_what_the_first_node_reaches(nodes, broken, first):
+    urls = serve(nodes, broken)
+    alone = json.loads((await run("status --json", urls[first])).stdout)
+    shown = json.loads((await run("status --json", *urls[first:], *urls[:first])).stdout)
+    assert shown["members"] == alone["members"]
+    assert shown["verdict"]["away"] == alone["verdict"]["away"]
+    sides = shown["reachability"]["sides"]
+    assert {node["node"] for side in sides for node in side["health"]} == set(nodes)
+    answering = sum(member["opinion"] == "up" for member in shown["members"])
+    assert answering < 5
+    output = (await run("status", *urls[first:], *urls[:first])).stdout
+    assert f"5 nodes, {answering} answer" in output
 
 
 async def test_advertised_addresses_are_never_asked(nodes):
