@@ -5,14 +5,15 @@ with other implementations.
 """
 
 import asyncio
-import faulthandler
 import gc
+import inspect
 import logging
 import os
 import random
 import secrets
 import signal
 import time
+import traceback
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
@@ -201,14 +202,21 @@ def _warn_of_exposure(config: NodeConfig, store: Path) -> None:
 
 
 def _report_unreadable(store: Path, drain_log: Callable[[], None]) -> None:
-    faulthandler.dump_traceback()
     mark_unreadable(store)
     log.critical(
         "store page cannot be read: the disk has failed, or a Btrfs file system is full; the whole"
         " store will be checked at the next startup",
-        extra={"file": store / DATA_FILE},
+        extra={"file": store / DATA_FILE, "stack": _describe_stack()},
     )
     drain_log()
+
+
+def _describe_stack() -> str:
+    """The current thread's stack. It omits source lines, which may be on the failing disk."""
+    return "; ".join(
+        f"{frame.f_code.co_filename}:{line} in {frame.f_code.co_name}"
+        for frame, line in traceback.walk_stack(inspect.currentframe())
+    )
 
 
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:

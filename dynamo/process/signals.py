@@ -7,6 +7,8 @@ import signal
 import sys
 from collections.abc import Awaitable
 
+from dynamo.process.standard_streams import open_crash_output
+
 log = logging.getLogger(__name__)
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT, signal.SIGQUIT)
@@ -27,7 +29,7 @@ def install_signal_handlers() -> None:
             extra={"signal": signal.Signals(number).name},
         )
 
-    faulthandler.enable()
+    faulthandler.enable(open_crash_output())
     for number in STOP_SIGNALS:  # process 1 of a container gets no signal without a handler
         signal.signal(number, lambda *_: sys.exit(0))
     for number in IGNORED_SIGNALS:

@@ -23,6 +23,7 @@ DRAIN_S_MAX = 2.0
 """How long an exiting process waits for the reader of a stream."""
 
 _INPUT = 0
+_ERROR = 2
 _INPUT_BYTES = 2**16
 
 
@@ -106,12 +107,25 @@ def install_background_writers() -> Callable[[], None]:
         A function that drains standard error, for an exit that skips `atexit`.
     """
     output = BackgroundWriter(1)
-    error = BackgroundWriter(2)
+    error = BackgroundWriter(_ERROR)
     for name, writer in (("stdout", output), ("stderr", error)):
         text = io.TextIOWrapper(writer, "utf-8", "backslashreplace", write_through=True)
         setattr(sys, name, text)
         atexit.register(writer.drain)
     return error.drain
+
+
+def open_crash_output() -> int:
+    """A descriptor for the stack traces of a fatal signal, which no other thread can write.
+
+    A stalled reader must not keep the process alive, so a pipe or terminal is opened a second time
+    without blocking. Only Linux can do that, and not for a socket; standard error itself is
+    returned then.
+    """
+    with suppress(OSError):
+        if stat.S_ISFIFO(os.fstat(_ERROR).st_mode) or os.isatty(_ERROR):
+            return os.open(f"/proc/self/fd/{_ERROR}", os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY)
+    return _ERROR
 
 
 def print_line(line: str) -> None:

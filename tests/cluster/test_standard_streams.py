@@ -12,6 +12,8 @@ from tests.support.processes import Command, dynamo, eventually, free_base_port
 
 pytestmark = pytest.mark.cluster
 
+WITHOUT_CORE_FILE = ("sh", "-c", 'ulimit -c 0; exec "$@"', "sh")
+
 
 def redirected(streams: str) -> tuple[str, ...]:
     """What runs a command with its streams as a shell understands it."""
@@ -75,6 +77,39 @@ async def test_node_serves_and_stops_with_blocked_output_pipe(settings, tmp_path
         ):
             await eventually(lambda: serves(client, node), within_s=30, what="the node serves")
             assert await node.ends(signal.SIGTERM) == 0
+
+
+@pytest.mark.parametrize(
+    ("number", "status"),
+    [(signal.SIGBUS, 1), pytest.param(signal.SIGABRT, -signal.SIGABRT, marks=pytest.mark.linux)],
+)
+async def test_fatal_signal_ends_a_node_with_blocked_output_pipe(
+    settings, tmp_path, number, status
+):
+    path, url = settings
+    os.mkfifo(tmp_path / "pipe")
+    through = (*WITHOUT_CORE_FILE, *redirected(f">{tmp_path}/pipe 2>&1"))
+    with open(os.open(tmp_path / "pipe", os.O_RDWR | os.O_NONBLOCK), "wb", buffering=0) as pipe:  # noqa: ASYNC230
+        while pipe.write(b"x" * 512):
+            pass
+        async with (
+            dynamo("serve", "--config", path, through=through) as node,
+            Client([url], timeout_s=1) as client,
+        ):
+            await eventually(lambda: serves(client, node), within_s=30, what="the node serves")
+            assert await node.ends(number) == status
+    is_marked = b"unreadable" in (tmp_path / "data/engine/in-use").read_bytes()
+    assert is_marked == (number == signal.SIGBUS)
+
+
+@pytest.mark.parametrize(
+    ("number", "expected"), [(signal.SIGBUS, " stack="), (signal.SIGABRT, "Current thread")]
+)
+async def test_fatal_signal_is_reported_with_a_stack(settings, number, expected):
+    async with dynamo("serve", "--config", settings[0], through=WITHOUT_CORE_FILE) as node:
+        await node.says("serves HTTP")
+        await node.ends(number)
+        assert "serve.py" in (await node.errors()).partition(expected)[2]
 
 
 async def test_single_node_warns_about_settings_and_handles_signals(settings):
