@@ -196,6 +196,8 @@ end
 
 local PROBE_BACKEND = "responsive"
 local SLOW_PROBE_BACKEND = "running"
+-- Every thread polls every node at this interval, even when the proxy is idle. HAProxy starts one
+-- thread per core, so on a large machine set `nbthread` (for example, to 4) in its global section.
 local POLL_MS = 100
 -- After a reload, HAProxy reports a probe as down on its first failure, so count the time too.
 local SILENT_POLLS_MAX = 15

@@ -8,14 +8,24 @@ Returning each large block to the system instead would triple the kernel's time 
 import ctypes
 import os
 import sys
-from typing import Final
+from collections.abc import Mapping
+from typing import Final, NamedTuple
 
-_OPTIONS: Final = {
-    # The environment variable that takes precedence: the `mallopt` parameter and its value.
-    "MALLOC_ARENA_MAX": (-8, 1),
-    "MALLOC_MMAP_THRESHOLD_": (-3, 32 * 2**20),
-    "MALLOC_TRIM_THRESHOLD_": (-1, 64 * 2**20),
-}
+
+class AllocatorOption(NamedTuple):
+    """A `mallopt` parameter and its value, with the two names by which a user can override it."""
+
+    parameter: int
+    value: int
+    variable: str
+    tunable: str
+
+
+_OPTIONS: Final = (
+    AllocatorOption(-8, 1, "MALLOC_ARENA_MAX", "glibc.malloc.arena_max"),
+    AllocatorOption(-3, 32 * 2**20, "MALLOC_MMAP_THRESHOLD_", "glibc.malloc.mmap_threshold"),
+    AllocatorOption(-1, 64 * 2**20, "MALLOC_TRIM_THRESHOLD_", "glibc.malloc.trim_threshold"),
+)
 
 
 def share_heap_between_threads() -> None:
@@ -23,6 +33,16 @@ def share_heap_between_threads() -> None:
     mallopt = getattr(ctypes.CDLL(None), "mallopt", None) if sys.platform == "linux" else None
     if mallopt is None:
         return
-    for variable, (parameter, value) in _OPTIONS.items():
-        if variable not in os.environ:
-            mallopt(parameter, value)
+    for option in options_to_apply(os.environ):
+        mallopt(option.parameter, option.value)
+
+
+def options_to_apply(environment: Mapping[str, str]) -> list[AllocatorOption]:
+    """The options that neither their own variable nor `GLIBC_TUNABLES` has set."""
+    entries = environment.get("GLIBC_TUNABLES", "").split(":")
+    tunables = {entry.partition("=")[0] for entry in entries}
+    return [
+        option
+        for option in _OPTIONS
+        if option.variable not in environment and option.tunable not in tunables
+    ]
