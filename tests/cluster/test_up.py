@@ -49,6 +49,30 @@ async def test_commands_suggested_by_up_work(tmp_path: Path) -> None:
                 assert answer.headers["Content-Type"] == "text/plain"
 
 
+@pytest.mark.thorough
+async def test_two_clusters_swap_ports_and_run_side_by_side(tmp_path: Path) -> None:
+    first_port = free_base_port(6)
+    sizes = {"shop": 3, "blog": 2}
+
+    def up(name, port):
+        options = ("--nodes", sizes[name], "--base-port", port, "--data-dir", tmp_path / name)
+        return dynamo("up", *options)
+
+    for is_swapped, offsets in enumerate([(0, 3), (3, 0)]):
+        ports = {name: first_port + offset for name, offset in zip(sizes, offsets, strict=True)}
+        async with up("shop", ports["shop"]) as shop, up("blog", ports["blog"]) as blog:
+            for name, command in (("shop", shop), ("blog", blog)):
+                await command.says(READY)
+                async with Client([f"http://127.0.0.1:{ports[name]}"]) as client:
+                    if not is_swapped:
+                        await client.bucket("b").put("k", name.encode(), pw="all")
+                    found = await client.bucket("b").get("k", pr="all")
+                    assert found.value.body == name.encode()
+            for command in (shop, blog):
+                assert await command.ends(signal.SIGTERM) == 0
+                assert await command.errors() == ""
+
+
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
 async def test_up_stops_all_nodes_on_signal(tmp_path: Path, number: signal.Signals) -> None:
     base_port = free_base_port(2)
