@@ -11,6 +11,7 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
 from dynamo.node.assembly import rebalancing
+from dynamo.rpc import handshake
 from tests.planted.replacing import replaced
 from tests.simulation.support.accidents import other_cluster, restore, snapshot_of
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
@@ -202,11 +203,24 @@ def test_wiped_member_rejoins_while_its_seeds_are_down(monkeypatch, seeds):
     in_world(1, SMALL, scenario)
 
 
-@pytest.mark.parametrize("setting", [{}, {"stragglers_s_max": 20.0}], ids=str)
-@pytest.mark.parametrize("successor", ["cluster", "empty founder", "waiting nodes"])
-def test_moved_cluster_ignores_the_nodes_at_its_former_addresses(successor, setting):
+@pytest.mark.parametrize(
+    ("successor", "settings"),
+    [
+        ("cluster", "same"),
+        ("cluster", "different"),
+        ("cluster", "different, in an earlier release"),
+        ("empty founder", "same"),
+        ("waiting nodes", "same"),
+        ("waiting nodes", "different"),
+    ],
+)
+def test_moved_cluster_ignores_the_nodes_at_its_former_addresses(monkeypatch, successor, settings):
+    cluster = SMALL.cluster if settings == "same" else replace(SMALL.cluster, stragglers_s_max=20.0)
+    if settings.endswith("earlier release"):  # it compares the settings before the identities
+        monkeypatch.setattr(handshake, "_cluster_identity", lambda _statement: None)
+
     async def start_successor(world):
-        other = World(world.loop, 2, replace(SMALL, cluster=replace(SMALL.cluster, **setting)))
+        other = World(world.loop, 2, replace(SMALL, cluster=cluster))
         if successor == "cluster":
             await other.start_all()
             for name in other.names:
