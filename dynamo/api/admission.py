@@ -2,10 +2,13 @@
 
 By Little's law a request waits for as long as the node takes to complete those before it: requests
 in flight, divided by requests completed in a second. One that would wait longer than `queue_s_max`
-is refused at once. Three situations look like overload and are not:
+is refused at once. Four situations look like overload and are not:
 
 * Requests wait for something else: a replica that died, a long listing, a slow disk. The node can
   take more, so requests are refused only while the event loop runs late.
+* Requests wait for a silent peer on a node that is busy anyway. They are *stalled* rather than
+  queued, so the limits grow by their number. They all continue when the peer's grace period ends,
+  so that allowance then shrinks gradually, while the node works them off.
 * A burst. It is over soon, and a refused client would only send its request again. So up to
   `BURST_MIN` requests are admitted until an overload has lasted `BURST_QUEUES` times `queue_s_max`.
   Admitting more during a steep overload would make all answers late for seconds.
@@ -43,6 +46,7 @@ STOOD_STILL_S: Final = 1.0
 _LATE_S_MAX: Final = 4 * LATE_S  # caps each sample, so one slow loop iteration is not an overload
 _LAG_WINDOW_S: Final = 0.4
 _RATE_WINDOW_S: Final = 1.0
+_STALLED_WINDOW_S: Final = 2.0
 
 
 class AdmissionControl:
@@ -76,6 +80,7 @@ class AdmissionControl:
         self.finished_count = 0  # requests finished since the last `update_limit`
         self._done_per_s = 0.0  # moving average of the throughput
         self._capacity_per_s = 0.0
+        self._allowance = 0.0  # for requests that are stalled, or have been recently
 
     @property
     def is_at_adaptive_limit(self) -> bool:
@@ -105,8 +110,13 @@ class AdmissionControl:
         self.in_flight -= requests
         self.finished_count += requests
 
-    def update_limit(self, elapsed_s: float) -> None:
-        """Recompute the limit. `elapsed_s` is the time since the last call, ideally `BEAT_S`."""
+    def update_limit(self, elapsed_s: float, stalled: int = 0) -> None:
+        """Recompute the limit.
+
+        Args:
+            elapsed_s: the time since the last call, ideally `BEAT_S`.
+            stalled: how many requests are waiting for a straggler.
+        """
         done = self.finished_count
         self.finished_count = 0
         peak = self.peak_in_flight
@@ -116,7 +126,11 @@ class AdmissionControl:
         late_s = min(max(elapsed_s - BEAT_S, 0.0), _LATE_S_MAX)
         self._late_s += (late_s - self._late_s) * _smoothing_weight(elapsed_s, _LAG_WINDOW_S)
         is_late = self._late_s > LATE_S
-        is_overloaded = is_late and peak >= self._queue_length_max
+        if stalled or self._allowance:
+            self._allowance *= 1 - _smoothing_weight(elapsed_s, _STALLED_WINDOW_S)
+            self._allowance = min(max(self._allowance, stalled), peak)
+        allowance = int(self._allowance)
+        is_overloaded = is_late and peak - allowance >= self._queue_length_max
         change = done / elapsed_s - self._done_per_s
         self._done_per_s += change * _smoothing_weight(elapsed_s, _RATE_WINDOW_S)
         if is_overloaded or self._done_per_s > self._capacity_per_s:
@@ -130,11 +144,12 @@ class AdmissionControl:
         else:
             self._overloaded_s = max(self._overloaded_s - elapsed_s, 0.0)
         if self._overloaded_s > self._burst_s_max:
-            self.limit = self._queue_length_max
+            queue_length_max = self._queue_length_max
         elif is_late:
-            self.limit = min(self.in_flight_max, max(BURST_MIN, self._queue_length_max))
+            queue_length_max = max(BURST_MIN, self._queue_length_max)
         else:
-            self.limit = self.in_flight_max
+            queue_length_max = self.in_flight_max
+        self.limit = min(self.in_flight_max, queue_length_max + allowance)
 
 
 def _smoothing_weight(elapsed_s: float, memory_s: float) -> float:

@@ -33,7 +33,7 @@ class Prober:
 
     Attributes:
         log: the probes in flight, and the latest replies.
-        on_answer: called after each successful probe.
+        on_answer: called with the node after each successful probe.
     """
 
     def __init__(
@@ -45,7 +45,7 @@ class Prober:
         timeout_s: float,
     ) -> None:
         self.log = ProbeLog()
-        self.on_answer: Callable[[], None] = lambda: None
+        self.on_answer: Callable[[NodeId], None] = lambda _node: None
         self._ctx = ctx
         self._send = send
         self._peers = peers
@@ -87,7 +87,7 @@ class Prober:
         waiters = self._waiters[node]
         if is_answered := not isinstance(reply, DynamoError):
             self.log.record_reply(node, self._ctx.stopwatch_s())
-            self.on_answer()
+            self.on_answer(node)
         else:
             self.log.record_failure(node, self._ctx.stopwatch_s())
         for on_probed, since_s in list(waiters.items()):

@@ -2,8 +2,9 @@
 
 After half of the hedge delay, the nodes that a request is waiting for are probed. If a probe is
 still unanswered after the full delay, other nodes are probed for comparison
-(`core/quorums/stragglers.py`). All requests share the probes, so only the first ones to meet a
-straggler wait for the full delay. Nothing is sent while no request is waiting.
+(`core/quorums/stragglers.py`). All requests share the probes and the verdicts, so only the first
+ones to meet a straggler wait for the full delay. Each verdict is a question, on which waiting
+requests sleep (`request_watcher.py`). Nothing is sent while no request is waiting.
 
 If hedging is disabled, the same rules apply with `replica_timeout_s` as the delay. That still
 matters for the local disk, whose operations never time out.
@@ -11,8 +12,12 @@ matters for the local disk, whose operations never time out.
 
 import math
 from collections.abc import Callable, Iterable, Mapping, Set
+from functools import partial
 from itertools import chain, islice
+from operator import attrgetter
 from typing import Final, NamedTuple
+
+from msgspec import Struct
 
 from dynamo.core.cluster.ring import PreferenceList
 from dynamo.core.ids import NodeId
@@ -21,6 +26,7 @@ from dynamo.core.quorums.timing import (
     ALERT_CHECK_FRACTION,
     CHECKS_PER_DELAY,
     HEAD_START,
+    LAST_PRIMARY_SILENCE,
     LATE_WITNESS_INTERVALS,
     LOCAL_PAUSE_FRACTION,
     PROBE_FRACTION,
@@ -34,7 +40,8 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.peers.prober import Prober, Probers
-from dynamo.node.peers.request_watcher import Check, RequestWatcher
+from dynamo.node.peers.request_watcher import Check, Question, RequestWatcher
+from dynamo.node.peers.silent_peers import SilentPeers
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.replicas import Probe
 from dynamo.rpc.peers import Peers
@@ -47,6 +54,16 @@ WITNESS_PROBES_MAX: Final = 24
 
 _BUSY_ROUND_TRIPS: Final = 4
 _SILENT_ROUND_TRIPS: Final = 3
+
+_NOBODY: Final = frozenset[NodeId]()
+_ASKED_S: Final = attrgetter("asked_s")
+
+
+class _Waiter(Struct, frozen=True, gc=False):
+    """A request that has awaited a node since `asked_s`, with its key's preference list."""
+
+    asked_s: float
+    preference: PreferenceList | None
 
 
 class StragglerVerdict(NamedTuple):
@@ -62,7 +79,9 @@ class StragglerDetector:
     Attributes:
         probers: send the probes, which other callers can share.
         serve_uncommitted_after_s: how long a replica waits for its disk before it serves a write.
-        unwatch: stops a check that was passed to `watch`.
+        silent_peers: the stragglers that have used up their grace period.
+        watcher: runs the checks that were passed to `watch`.
+        unwatch: stops such a check.
     """
 
     def __init__(
@@ -76,12 +95,17 @@ class StragglerDetector:
         self.serve_uncommitted_after_s = serve_uncommitted_after_s(ctx.config.hedge_delay_s)
         self.probers = Probers(ctx, view, send, peers)
         self._reads, self._writes = self.probers.reads, self.probers.writes
-        self._reads.on_answer = self._writes.on_answer = self._on_probe_answered
-        self._watcher = RequestWatcher(ctx, self._interval_s, self._on_timer)
-        self.unwatch = self._watcher.remove
+        for prober in (self._reads, self._writes):
+            prober.on_answer = partial(self._on_probe_answered, prober)
+        self.silent_peers = SilentPeers(view, self._reads)
+        self.watcher = RequestWatcher(ctx, self._interval_s, self._on_timer)
+        self.unwatch = self.watcher.remove
         self._resumed_s = self._alert_until_s = self._budget_until_s = -math.inf
         self._compares_until_s = -math.inf
         self._probes_left = 0
+        self._witnesses: dict[tuple[Prober, NodeId], Set[NodeId]] = {}  # against each suspect
+        self._turn = 0  # rotates through the waiters, whose preference lists supply witnesses
+        self._checked_view: object = None
 
     @property
     def is_hedging(self) -> bool:
@@ -117,17 +141,18 @@ class StragglerDetector:
 
     def is_past_grace(self, node: NodeId) -> bool:
         """Whether a node has been unresponsive for the grace period. May send a probe."""
-        now_s = self._ctx.stopwatch_s()
-        self._probe(self._reads, node, now_s)
-        if (overdue := self._overdue(self._reads, node, now_s)) is None:
-            return False
-        since_s = overdue.probed_s
-        # Heartbeats date a stall that began before any request noticed it. The probe confirms that
-        # their replies are not merely waiting to be read after a pause of this node.
-        if now_s - since_s >= HEAD_START * self.delay_s:
-            heartbeat_s = now_s - self._heartbeats.unanswered_s(node)
-            since_s = min(since_s, max(heartbeat_s, overdue.excused_s))
-        return now_s - since_s >= self.grace_s
+        return self.watcher.ask(Question(self._is_past_grace, node))
+
+    def responsive_at_s(self, node: NodeId) -> float:
+        """When the last probe that a node has answered was sent."""
+        return self.watcher.ask(Question(self._responsive_at_s, node))
+
+    def count_stalled_requests(self) -> int:
+        """The number of requests, or batches of requests, that are waiting for a straggler."""
+        if not (self._reads.log.overdue or self._writes.log.overdue):
+            return 0
+        overdue = chain(self._reads.log.overdue.items(), self._writes.log.overdue.items())
+        return self.watcher.count_sleepers({node for node, late in overdue if late.is_confirmed})
 
     def is_own_disk_stalled(self) -> bool:
         """Whether a write has found this node to be a straggler, and its disk is still stuck."""
@@ -139,9 +164,9 @@ class StragglerDetector:
         return min(self._heartbeats.recent_round_trips_s(node))
 
     def watch(self, check: Check, since_s: float) -> None:
-        """Call `check` repeatedly, once a request sent at `since_s` may have met a straggler."""
+        """Start `check` once a request that was sent at `since_s` may have met a straggler."""
         share = ALERT_CHECK_FRACTION if since_s < self._alert_until_s else PROBE_FRACTION
-        self._watcher.add(check, since_s + share * self.delay_s)
+        self.watcher.add(check, since_s + share * self.delay_s)
 
     def find(
         self,
@@ -159,33 +184,15 @@ class StragglerDetector:
             preference: the key's preference list, whose first nodes are probed for comparison.
             is_write: if true, a node counts as responsive only if its disk is responsive too.
         """
-        now_s = self._ctx.stopwatch_s()
-        delay_s = self.delay_s
-        prober = self._writes if is_write else self._reads
         stragglers = set[NodeId]()
         responsive = set[NodeId]()
-        has_suspect = False
         for node, asked_s in sorted(awaited.items()):
-            if now_s - asked_s >= PROBE_FRACTION * delay_s - TIMER_SLACK_S:
-                self._probe(prober, node, now_s)
-            if (shared := self._overdue(prober, node, now_s)) is None:
-                continue
-            overdue = shared.for_request(asked_s)
-            usual_s = USUAL_ROUND_TRIPS * self._heartbeats.usual_round_trip_s(node)
-            if now_s < max(overdue.comparable_from_s(delay_s), overdue.probed_s + usual_s):
-                continue
-            has_suspect = True
-            witnesses = prober.log.witnesses_against(overdue, now_s, delay_s)
-            if node not in witnesses and self._suffice(witnesses, needed, now_s - overdue.since_s):
-                # Later requests need not wait again.
-                shared.since_s = overdue.since_s
-                shared.is_confirmed = True
+            question = Question(self._find_witnesses, node, (needed, is_write))
+            if witnesses := self.watcher.ask(question, _Waiter(asked_s, preference)):
                 stragglers.add(node)
                 responsive |= witnesses
-        if has_suspect:
-            self._probe_witnesses(prober, needed, preference, now_s)
-        if stragglers:
-            self._alert_until_s = now_s + self._ctx.config.replica_timeout_s
+        if stragglers and self._has_more_nodes_than_witnesses(needed):
+            self._probe_witnesses(self._writes if is_write else self._reads, needed, preference)
         return StragglerVerdict(stragglers, responsive - stragglers)
 
     def are_silent(self, stragglers: Iterable[NodeId], delays: float) -> bool:
@@ -193,7 +200,8 @@ class StragglerDetector:
 
         A straggler that is not silent is merely slow, and will probably reply.
         """
-        verdicts = [self._is_silent(node, delays) for node in sorted(stragglers)]  # pings them all
+        questions = [Question(self._is_silent, node, (delays,)) for node in sorted(stragglers)]
+        verdicts = list(map(self.watcher.ask, questions))  # pings them all
         return all(verdicts)
 
     async def call_responsive(
@@ -214,8 +222,10 @@ class StragglerDetector:
                 replies[node] = reply
                 if is_enough(node, reply) or not awaited:
                     done.set_result(None)
+                self.watcher.notify(done)
 
         def check() -> bool:
+            self.watcher.wake_on(done)
             # Two witnesses, because this node alone does not show that the network is working.
             if not done.done() and self.find(awaited, 2).stragglers == awaited.keys():
                 done.set_result(None)
@@ -225,8 +235,94 @@ class StragglerDetector:
             self._send(node, request, timeout_s, on_reply)
         if awaited:
             self.watch(check, sent_s)
-            await done
+            try:
+                await done
+            finally:
+                self.unwatch(check)
         return replies
+
+    # -- the questions that waiting requests share -------------------------------------------------
+
+    def _find_witnesses(
+        self, waiters: list[_Waiter], node: NodeId, needed: int, is_write: bool
+    ) -> Set[NodeId]:
+        """The nodes that show `node` to be a straggler; empty if it is not one. Sends due probes.
+
+        The verdict for the oldest waiter holds for all: later requests need not wait again.
+        """
+        now_s = self._ctx.stopwatch_s()
+        delay_s = self.delay_s
+        prober = self._writes if is_write else self._reads
+        asked_s = min(map(_ASKED_S, waiters))
+        if now_s < (probe_s := asked_s + PROBE_FRACTION * delay_s) - TIMER_SLACK_S:
+            self.watcher.review_at(probe_s)
+        else:
+            self._probe(prober, node, now_s)
+        self._witnesses.pop((prober, node), None)
+        if (shared := self._overdue(prober, node, now_s)) is None:
+            return _NOBODY
+        overdue = shared.for_request(asked_s)
+        usual_s = USUAL_ROUND_TRIPS * self._heartbeats.usual_round_trip_s(node)
+        if now_s < (
+            suspect_s := max(overdue.comparable_from_s(delay_s), overdue.probed_s + usual_s)
+        ):
+            self.watcher.review_at(suspect_s + TIMER_SLACK_S)
+            return _NOBODY
+        witnesses = prober.log.witnesses_against(overdue, now_s, delay_s)
+        self._witnesses[prober, node] = witnesses
+        self._turn += 1
+        self._probe_witnesses(prober, needed, waiters[self._turn % len(waiters)].preference)
+        if node in witnesses or not self._suffice(witnesses, needed, now_s - overdue.since_s):
+            return _NOBODY
+        shared.since_s = overdue.since_s
+        shared.is_confirmed = True
+        self._alert_until_s = now_s + self._ctx.config.replica_timeout_s
+        if node not in self.silent_peers.nodes and self._has_been_silent_for_grace(node):
+            self.silent_peers.add(node)
+        return witnesses
+
+    def _is_past_grace(self, _details: object, node: NodeId) -> bool:
+        now_s = self._ctx.stopwatch_s()
+        self._probe(self._reads, node, now_s)
+        if (overdue := self._overdue(self._reads, node, now_s)) is None:
+            return False
+        since_s = overdue.probed_s
+        # Heartbeats date a stall that began before any request noticed it. The probe confirms that
+        # their replies are not merely waiting to be read after a pause of this node.
+        if now_s - since_s >= HEAD_START * self.delay_s:
+            heartbeat_s = now_s - self._heartbeats.unanswered_s(node)
+            since_s = min(since_s, max(heartbeat_s, overdue.excused_s))
+        return now_s - since_s >= self.grace_s
+
+    def _responsive_at_s(self, _details: object, node: NodeId) -> float:
+        return self._reads.log.responsive_at_s(node)
+
+    def _is_silent(self, _details: object, node: NodeId, delays: float) -> bool:
+        ctx = self._ctx
+        now_s = self._ctx.stopwatch_s()
+        delay_s = self.delay_s
+        if node == ctx.me or (overdue := self._overdue(self._reads, node, now_s)) is None:
+            return False
+        silent_s = min(now_s - overdue.since_s, self._peers.activity_of(node).since_reply_s)
+        # A probe may be waiting for the node's disk, but a heartbeat is answered immediately.
+        pings = self.probers.pings
+        if silent_s >= self._interval_s():
+            pings.probe(node)
+        usual_s = _SILENT_ROUND_TRIPS * self._heartbeats.recent_round_trips_s(node)[-1]
+        pinged_s = pings.log.sent_s[node] if node in pings.log.overdue else now_s
+        is_ping_overdue = now_s - pinged_s >= HEAD_START * delay_s
+        return is_ping_overdue and silent_s >= max(delays * delay_s, usual_s)
+
+    # -- evidence ----------------------------------------------------------------------------------
+
+    def _has_been_silent_for_grace(self, node: NodeId) -> bool:
+        """Whether every wait that a sloppy request could owe this peer is over."""
+        grace_s = self.grace_s
+        if node == self._ctx.me or self._peers.activity_of(node).since_reply_s < grace_s:
+            return False
+        if not (self.is_hedging and self._is_past_grace(None, node)):
+            return False
+        return self._is_silent(None, node, LAST_PRIMARY_SILENCE)
 
     def _suffice(self, witnesses: Set[NodeId], needed: int, overdue_s: float) -> bool:
         """Whether there are enough witnesses.
@@ -256,6 +352,10 @@ class StragglerDetector:
         for prober in (self._reads, self._writes):
             if prober.log.overdue:
                 prober.log.forget_failures(now_s - delay_s)
+        view = self._view
+        if self._checked_view != (view.reachable, view.ring, view.level):
+            self._checked_view = set(view.reachable), view.ring, view.level
+            self.watcher.wake_all()
 
     def _overdue(self, prober: Prober, node: NodeId, now_s: float) -> Overdue | None:
         """The node's oldest relevant probe. A node that cannot serve reads cannot store writes."""
@@ -265,52 +365,44 @@ class StragglerDetector:
             overdue.excuse_until(max(self._resumed_s, receiving_s))
         return overdue
 
+    def _has_more_nodes_than_witnesses(self, needed: int) -> bool:
+        """If so, each request needs probes of its own stand-ins, and not just the shared ones."""
+        return len(self._view.ring.nodes) > needed + SPARE_WITNESSES
+
     def _probe_witnesses(
-        self, prober: Prober, needed: int, preference: PreferenceList | None, now_s: float
+        self, prober: Prober, needed: int, preference: PreferenceList | None
     ) -> None:
+        now_s = self._ctx.stopwatch_s()
         view = self._view
         interval_s = self._interval_s()
         if now_s >= self._budget_until_s - TIMER_SLACK_S:
             self._budget_until_s = now_s + interval_s
             self._probes_left = WITNESS_PROBES_MAX
             self._compares_until_s = self._budget_until_s + self.delay_s
-
         late_before_s = now_s - LATE_WITNESS_INTERVALS * interval_s
-
-        def is_promising(node: NodeId) -> bool:
-            overdue = prober.log.overdue.get(node)
-            is_late = overdue is not None and overdue.probed_s < late_before_s
-            return node in view.reachable and not is_late
-
+        late = {
+            node for node, overdue in prober.log.overdue.items() if overdue.probed_s < late_before_s
+        }
+        promising = view.reachable - late
+        unless_after_s = now_s - REPROBE_INTERVALS * interval_s
         nodes: Iterable[NodeId]
         if preference is None:
             nodes = view.ring.units.interleave(view.ring.nodes)
         else:
             nodes = chain(preference.primaries, preference.stand_ins)
-        for node in islice(filter(is_promising, nodes), needed + SPARE_WITNESSES):
-            if self._probes_left and self._probe(prober, node, now_s):
+        for node in islice(filter(promising.__contains__, nodes), needed + SPARE_WITNESSES):
+            is_due = prober.log.sent_s.get(node, -math.inf) <= unless_after_s
+            if is_due and self._probes_left and prober.probe(node):
                 self._probes_left -= 1
 
     def _probe(self, prober: Prober, node: NodeId, now_s: float) -> bool:
         """Probe a node, at most once per check interval. Returns whether a probe was sent."""
         return prober.probe(node, unless_after_s=now_s - REPROBE_INTERVALS * self._interval_s())
 
-    def _on_probe_answered(self) -> None:
-        if self._ctx.stopwatch_s() < self._compares_until_s:  # a request may need witnesses
-            self._watcher.rerun_soon()
-
-    def _is_silent(self, node: NodeId, delays: float) -> bool:
-        ctx = self._ctx
-        now_s = self._ctx.stopwatch_s()
-        delay_s = self.delay_s
-        if node == ctx.me or (overdue := self._overdue(self._reads, node, now_s)) is None:
-            return False
-        silent_s = min(now_s - overdue.since_s, self._peers.activity_of(node).since_reply_s)
-        # A probe may be waiting for the node's disk, but a heartbeat is answered immediately.
-        pings = self.probers.pings
-        if silent_s >= self._interval_s():
-            pings.probe(node)
-        usual_s = _SILENT_ROUND_TRIPS * self._heartbeats.recent_round_trips_s(node)[-1]
-        pinged_s = pings.log.sent_s[node] if node in pings.log.overdue else now_s
-        is_ping_overdue = now_s - pinged_s >= HEAD_START * delay_s
-        return is_ping_overdue and silent_s >= max(delays * delay_s, usual_s)
+    def _on_probe_answered(self, prober: Prober, node: NodeId) -> None:
+        """Review the verdicts immediately if this reply may add a witness to one of them."""
+        if self._ctx.stopwatch_s() >= self._compares_until_s:
+            self._witnesses.clear()
+        for (used_prober, _), witnesses in self._witnesses.items():
+            if used_prober is prober and node not in witnesses:
+                self.watcher.review_soon()

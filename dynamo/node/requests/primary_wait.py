@@ -44,7 +44,10 @@ class PrimaryWait:
         """Like `awaited`, but also probe those primaries, and drop any whose grace has ended."""
         awaited = self.awaited(included, pending)
         self._past_grace.update(filter(self._detector.is_past_grace, sorted(awaited)))
-        return awaited - self._past_grace
+        awaited -= self._past_grace
+        if awaited:
+            self._detector.watcher.wake_at(self.until_s)
+        return awaited
 
     def track_delivery(self, pending: Iterable[NodeId]) -> None:
         """Include the nodes that serve a small write although their disks have not stored it.
@@ -54,12 +57,17 @@ class PrimaryWait:
         write once it has been waiting for the disk for `serve_uncommitted_after_s`.
         """
         now_s = self._ctx.stopwatch_s()
-        probes = self._detector.probers.reads.log
+        detector = self._detector
         if self._probed_from_s is None:
             self._probed_from_s = now_s
-        stalled_s = self._detector.serve_uncommitted_after_s
         self._serving = set()
-        for node in pending:
-            is_delivered = probes.responsive_at_s(node) >= self._probed_from_s
-            if is_delivered and now_s - self._delivered_s.setdefault(node, now_s) > stalled_s:
+        for node in sorted(pending):
+            if node not in self._delivered_s:
+                if detector.responsive_at_s(node) < self._probed_from_s:
+                    continue
+                self._delivered_s[node] = now_s
+            serves_from_s = self._delivered_s[node] + detector.serve_uncommitted_after_s
+            if now_s > serves_from_s:
                 self._serving.add(node)
+            else:
+                detector.watcher.wake_at(serves_from_s + 2 * TIMER_SLACK_S)

@@ -181,6 +181,7 @@ class Trace:
 
     def _find_stragglers(self) -> bool:
         awaited = {node: times_s[0] for node, times_s in self._asked_s.items()}
+        self._detector.watcher.wake_on(self)
         self.stragglers |= self._detector.find(awaited, 1, is_write=True).stragglers
         self._changed.set()
         return True
@@ -217,12 +218,14 @@ class Trace:
     def record_request(self, node: NodeId) -> None:
         """Record a request to a node. The receipt waits for its reply."""
         self._asked_s.setdefault(node, []).append(self._clock_s())
+        self._detector.watcher.notify(self)
 
     def record_answer(self, node: NodeId) -> None:
         """Record that the oldest outstanding request to a node has received a reply or failed."""
         del self._asked_s[node][0]
         if not self._asked_s[node]:
             del self._asked_s[node]
+        self._detector.watcher.notify(self)
         self._changed.set()
 
 

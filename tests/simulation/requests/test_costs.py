@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 import dynamo
-from chaos.simulation.links import LatencyProfile
+from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.quorums.quorum import WriteQuorum
@@ -25,6 +25,7 @@ from tests.simulation.support import lasting_faults
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.redis_clients import Error
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sides import split
 from tests.simulation.support.sockets import HttpSocket, RedisSocket
 
 pytestmark = [pytest.mark.simulation]
@@ -55,13 +56,15 @@ STATES = {
     "5down": (5, lasting_faults.down),
     "5lagging": (5, lasting_faults.lagging),
     "5partitioned": (5, lasting_faults.partitioned),
+    "5onset": (5, lasting_faults.future_majority),  # the partition begins with the measurement
     "5moving": (4, lasting_faults.moving),
 }
 DEGRADED = {
     f"{state}_{name}": (32, SPREAD[name])
     for state in STATES
     for name in ("http_get", "http_put", "incr")
-    if (state, name) != ("5partitioned", "incr")  # it needs a majority of the key's primaries
+    # INCR needs a majority of the key's primaries.
+    if name != "incr" or state not in ("5partitioned", "5onset")
 }
 # The number of clients, the pipeline of turn n, and the commands that come first.
 WORKLOADS = {
@@ -130,6 +133,8 @@ async def _measure(world, name, calls):
     await run(turn)  # begins the terms, and fills the caches
     for machine in _running(world):
         machine.engine.cache.evict_all()
+    if "onset" in name:
+        split(world, world.names[:2], world.names[2:], Cut.STALL)
     before = _totals(world)
     sys.setprofile(count)
     try:

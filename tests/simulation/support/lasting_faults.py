@@ -34,6 +34,11 @@ async def partitioned(world):
     return world.names
 
 
+async def future_majority(world):
+    """The cluster is healthy, and the caller is about to split it as `partitioned` does."""
+    return world.names[2:]
+
+
 async def moving(world):
     """A new node has copied its first partitions, but the move never ends."""
     name = world.add_machine()

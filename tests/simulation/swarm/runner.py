@@ -43,6 +43,7 @@ from dataclasses import dataclass, field, replace
 
 from tests.search import GARBAGE_OBJECTS_MIN
 from tests.simulation.support.chunks import chunks_of_seed
+from tests.simulation.support.wakeups import WakeupAuditor
 from tests.simulation.swarm.actors import trial as of_actors
 from tests.simulation.swarm.actors.dots import DotChecker
 from tests.simulation.swarm.cluster import trial as of_cluster
@@ -118,12 +119,13 @@ def run(
             chunks_of_seed(seed),
             trees_of_seed(seed) as trees_judge,
             DotChecker().watching() as dots,
+            WakeupAuditor().watching() as wakeups,
         ):
             result = trees_judge.add_to(_run(seed, regions=regions, only=only, keep_all=keep_all))
     except Exception as error:
         error.add_note(f"replay: {replay}")
         raise
-    return replace(dots.add_to(result), replay=replay)
+    return replace(wakeups.add_to(dots.add_to(result)), replay=replay)
 
 
 def kind_of(seed: int, *, regions: bool = False) -> str | None:

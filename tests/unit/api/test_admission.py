@@ -24,6 +24,7 @@ class Node:
 
     Attributes:
         now_s: since it began.
+        stalled_share: this share of the new requests waits for a silent peer.
         is_starved: others keep its machine busy, so its loop is late whatever it has to do.
     """
 
@@ -36,6 +37,9 @@ class Node:
         self.per_s = per_s
         self._at_once = at_once  # as one flush of the disk completes many writes
         self._queue = deque()
+        self._stalled = []
+        self.stalled_share = 0.0
+        self._stalled_debt = 0.0
         self._owed = 0.0
         self._beaten_s = 0.0
 
@@ -45,7 +49,17 @@ class Node:
                 self.refused_s.append(self.now_s)
             else:
                 self.admission.count_started()
-                self._queue.append(self.now_s)
+                self._stalled_debt += self.stalled_share
+                if self._stalled_debt >= 1:
+                    self._stalled_debt -= 1
+                    self._stalled.append(self.now_s)
+                else:
+                    self._queue.append(self.now_s)
+
+    def end_grace_period(self):
+        self._queue += self._stalled
+        self._stalled.clear()
+        self.stalled_share = 0.0
 
     def run(self, for_s, per_s=0.0):
         """Let requests come at a steady rate."""
@@ -59,7 +73,7 @@ class Node:
             self.now_s += STEP_S
             beat_s = BEAT_S + (LATE_S if self._queue or self.is_starved else 0.0)
             if self.now_s - self._beaten_s >= beat_s:
-                self.admission.update_limit(self.now_s - self._beaten_s)
+                self.admission.update_limit(self.now_s - self._beaten_s, len(self._stalled))
                 self._beaten_s = self.now_s
 
     def _work(self):
@@ -99,6 +113,39 @@ def test_gradual_burst_is_fully_admitted():
     node.run(0.5, per_s=2400)
     node.run(5)
     assert not node.refused_s
+
+
+# -- a silent peer -------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("stalled_share", [0.3, 1.0])
+@pytest.mark.parametrize("load", [0.4, 0.5, 0.6])
+def test_requests_that_await_a_silent_peer_cause_no_rejections(load, stalled_share):
+    node = Node(per_s=1000, is_starved=True)
+    node.run(10, per_s=load * 1000)
+    node.stalled_share = stalled_share
+    node.run(1.3, per_s=load * 1000)
+    node.end_grace_period()
+    node.run(5, per_s=load * 1000)
+    assert not node.refused_s
+
+
+def test_overload_is_rejected_promptly_although_a_peer_is_silent():
+    node = Node(per_s=1000)
+    node.run(10, per_s=500)
+    node.stalled_share = 0.3
+    node.run(1, per_s=3000)
+    assert node.refused_s
+    node.end_grace_period()
+    node.run(10, per_s=3000)
+    assert longest_wait_s(node.answered, since_s=17) < 0.6
+
+
+def test_stalled_requests_count_towards_the_fixed_limit():
+    node = Node(per_s=1000, is_starved=True)
+    node.stalled_share = 1.0
+    node.run(3, per_s=3000)
+    assert node.admission.in_flight == node.admission.in_flight_max
 
 
 # -- too much ------------------------------------------------------------------------------------

@@ -63,12 +63,23 @@ def quorum_error(what, got, needed):
     assert (caught.value.what, caught.value.got, caught.value.needed) == (what, got, needed)
 
 
+class IdleWatcher:
+    """A request watcher that never wakes a request, because the test runs each check itself."""
+
+    def ignore(self, _subject):
+        pass
+
+    notify = wake_at = wake_on = ignore
+
+
 class FixedStragglers:
     """A straggler detector that sends no probes, and always gives the same verdict."""
 
     is_hedging = False
     delay_s = 2.0
     grace_s = 0.0
+    silent_peers = SimpleNamespace(nodes=frozenset())
+    watcher = IdleWatcher()
 
     def __init__(self, send=None, stragglers=(), responsive=()):
         self._send, self._stragglers, self._responsive = send, {*stragglers}, {*responsive}

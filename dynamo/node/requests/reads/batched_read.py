@@ -28,6 +28,7 @@ class BatchedRead(Struct, eq=False):
         clock: the clock of the first answer.
         leaves_at_s: when it stops waiting for an overdue primary, and asks the stand-ins too.
         is_open: the batch may still complete this read.
+        is_late: a check is waiting for one of its replicas, and must hear of any progress.
         is_unanimous: all answers so far have the same clock.
         fallback_read: the slow-path read of all replicas, which gets all later answers.
     """
@@ -45,6 +46,7 @@ class BatchedRead(Struct, eq=False):
     hedges: int = 0
     leaves_at_s: float = math.inf
     is_open: bool = True
+    is_late: bool = False
     is_unanimous: bool = True
     fallback_read: SlowPathRead | None = None
 

@@ -42,10 +42,15 @@ class ReadRouter:
         route = self._view.route(self._request.encoded, quorum.n, sloppy=quorum.sloppy)
         if detour is not None and detour.epoch == route.epoch:
             return detour
-        return self._view.sloppy_route_without(route, self._excluded) if self._excluded else route
+        if self._excluded:
+            return self._view.sloppy_route_without(route, self._excluded)
+        if self._detector.silent_peers.nodes:
+            return self._request.route_around(self._detector.silent_peers, route, quorum)
+        return route
 
     def reroute_if_stalled(self, read: SlowPathRead) -> bool:
         """End an attempt with `Rerouted` if possible. Returns whether it is still waiting."""
+        self._detector.watcher.wake_on(read)
         read.poll_primaries()
         if read.done.done():
             return False

@@ -21,7 +21,7 @@ from msgspec import Struct
 from dynamo.core.cluster.route_rules import COMPLETE, QuorumRules
 from dynamo.core.encoding.codec import clock_of, decode_clock, decode_siblings
 from dynamo.core.ids import NodeId
-from dynamo.core.quorums.timing import PROBE_FRACTION
+from dynamo.core.quorums.timing import PROBE_FRACTION, TIMER_SLACK_S
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -73,6 +73,8 @@ class ReadBatches:
         self._time = time
         self._replica = replica
         self._senders = senders
+        self._watcher = senders.stragglers.watcher
+        self._silent_peers = senders.stragglers.silent_peers
         self._on_reads_done = on_reads_done
         self._to_slow_path = fall_back
         self._rules = QuorumRules()
@@ -92,7 +94,10 @@ class ReadBatches:
             quorum = request.read
             write = request.write
             route = request.attempt.route  # set only if this read is the first half of a write
-            if route is None or quorum.n != write.n or quorum.sloppy != write.sloppy:
+            if self._silent_peers.nodes:
+                route = self._view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
+                route = request.route_around(self._silent_peers, route, quorum)
+            elif route is None or quorum.n != write.n or quorum.sloppy != write.sloppy:
                 route = self._view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
             rule = self._rules.rule_for(route, quorum)
             choice = self._latencies.choose_replicas(route, rule)
@@ -191,6 +196,8 @@ class ReadBatches:
             node = question.node
             read = question.read
             is_object = question.wants_object
+            if read.is_late:
+                self._watcher.notify(read)
             shown = None if at in answer.skipped else data
             if read.fallback_read is not None:
                 if shown is None:
@@ -323,12 +330,14 @@ class ReadBatches:
         needed = min(batched_read.request.read_witnesses for batched_read in reads)
         stragglers, _ = self._senders.stragglers.find(awaited, needed, preference)
         now_s = self._ctx.stopwatch_s()
-        for read in [
-            batched_read
-            for batched_read in reads
-            if stragglers or batched_read.leaves_at_s <= now_s
-        ]:
-            self.hand_over_to_slow_path(read, FallbackReason.LATE, needs_object=read.state is None)
+        for read in reads:
+            read.is_late = True
+            self._watcher.wake_on(read)
+            if stragglers or read.leaves_at_s <= now_s:
+                needs_object = read.state is None
+                self.hand_over_to_slow_path(read, FallbackReason.LATE, needs_object=needs_object)
+            else:
+                self._watcher.wake_at(read.leaves_at_s + TIMER_SLACK_S)
         return not stragglers
 
     def hedge_with_spare_primary(
@@ -339,6 +348,8 @@ class ReadBatches:
         If they cannot take its place, the slow path asks all nodes as soon as that could help.
         """
         ctx = self._ctx
+        if read.is_late:
+            self._watcher.notify(read)
         if read.choice.spares and not read.hedges:
             ctx.counters.reads_hedged += 1
         if spares := read.spares_to_replace(late):
@@ -406,4 +417,6 @@ class ReadBatches:
     def _fall_back(self, read: BatchedRead, why: FallbackReason) -> None:
         """Move a read to the slow path, which starts over unless `read.fallback_read` is set."""
         read.is_open = False
+        if read.is_late:
+            self._watcher.notify(read)
         self._to_slow_path(read.request, why)

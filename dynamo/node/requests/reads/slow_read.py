@@ -121,6 +121,7 @@ class SlowPathRead:
         self._ctx = ctx
         self._time = time
         self._senders = senders
+        self._watcher = senders.stragglers.watcher
         self._key = key
         self.route = route
         self.primary_wait = primary_wait
@@ -222,6 +223,7 @@ class SlowPathRead:
     def on_reply(self, node: NodeId, reply: Reply | DynamoError) -> None:
         """Handle the answer of a node; called once for each."""
         self._count(node, reply, self._ctx.stopwatch_s())
+        self._watcher.notify(self)
         self._advance()
 
     def _count(self, node: NodeId, reply: Reply | DynamoError, came_s: float) -> None:
@@ -370,6 +372,8 @@ class SlowPathRead:
     def _fetch(self, nodes: list[NodeId]) -> None:
         # Record them all before sending, as this node may answer immediately.
         self._fetching_from |= dict.fromkeys(nodes, self._ctx.stopwatch_s())
+        if nodes:
+            self._watcher.notify(self)
         for node in nodes:
             self._ctx.counters.objects_fetched += 1
             if self._trace_recorder is not None:
@@ -378,6 +382,7 @@ class SlowPathRead:
 
     def _on_fetched(self, node: NodeId, reply: Reply | DynamoError) -> None:
         del self._fetching_from[node]
+        self._watcher.notify(self)
         clock = self._record(node, reply, whole=True)
         if clock == MISSING and not self.done.done():
             self.done.set_exception(CopyRemoved())

@@ -95,8 +95,8 @@ class _Selection:
         is_preferred = node == self._nodes[0] or not self._request.needs_first_primary
         if is_preferred and node in self._selector.view.reachable:
             self._finish(node)
-        else:
-            self._check()
+        elif self._check():
+            self._selector.detector.watcher.notify(self)
 
     def _waiting_since_s(self, node: NodeId) -> float:
         sooner_s = self._selector.early_bypass_s
@@ -105,14 +105,17 @@ class _Selection:
     def _check(self) -> bool:
         selector = self._selector
         detector = self._selector.detector
+        detector.watcher.wake_on(self)
         awaited = {node: self._waiting_since_s(node) for node in self._awaited}
         needed = self._request.write.required_acks
         now_s = selector.ctx.stopwatch_s()
         stragglers, _ = detector.find(awaited, needed, self._route.preference)
         reachable = [node for node in self._nodes if node in selector.view.reachable]
         left = [node for node in reachable if node not in stragglers]
-        is_late = now_s - self._began_s >= PROBE_FRACTION * detector.delay_s - TIMER_SLACK_S
-        if is_late or self._nodes[0] not in left:
+        late_s = self._began_s + PROBE_FRACTION * detector.delay_s
+        if now_s < late_s - TIMER_SLACK_S and self._nodes[0] in left:
+            detector.watcher.wake_at(late_s)
+        else:
             while self._unprobed:
                 selector.prober.subscribe(self._unprobed.pop(0), self._began_s, self._on_probed)
         if left and left[0] not in awaited:

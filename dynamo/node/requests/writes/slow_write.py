@@ -29,6 +29,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.core.quorums.replica_failures import Action, Failure, QuorumState, choose_action
 from dynamo.core.quorums.tally import QuorumVerdict, Tally
+from dynamo.core.quorums.timing import ALERT_CHECK_FRACTION, TIMER_SLACK_S
 from dynamo.core.receipts import QuorumTrace
 from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 from dynamo.errors import (
@@ -44,6 +45,7 @@ from dynamo.errors import (
 )
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
+from dynamo.node.peers.request_watcher import RequestWatcher
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.primary_wait import PrimaryWait
 from dynamo.node.requests.tracing import Replies, TraceRecorder, trace_of_replies
@@ -134,6 +136,7 @@ class SlowPathWrite:
         self._has_placement_changed = False
         self._no_space_retries = 0
         self._on_settled: Callable[[], None] | None = None
+        self._watcher: RequestWatcher | None = None  # set once `hedge` has run
         self._overloads: dict[NodeId, int] = {}
         self._relays: dict[NodeId, list[NodeId]] = {}
         self.route = route
@@ -285,6 +288,8 @@ class SlowPathWrite:
     def _record_reply(self, node: NodeId, reply: Done | DynamoError) -> bool:
         """Record a node's final reply. Returns False if this write has been restarted."""
         self._replied.add(node)
+        if self._watcher is not None:
+            self._watcher.notify(self)
         if self._trace_recorder is not None:
             self._trace_recorder.record_write_answer(node, reply)
         if not self._has_placement_changed:
@@ -426,6 +431,10 @@ class SlowPathWrite:
         may_relay = detector.is_hedging and self._is_relayable
         if self.done.done() or not self._has_time or (self._needs_primaries and not may_relay):
             return False
+        self._watcher = detector.watcher
+        detector.watcher.wake_on(self)
+        time_left_s = self._replaces_until_s - self._ctx.loop.time()
+        detector.watcher.wake_at(self._ctx.stopwatch_s() + time_left_s + 2 * TIMER_SLACK_S)
         required = self._poll_primaries()
         has_relays_left = any(len(self._relays.get(node, ())) < _RELAYS_MAX for node in required)
         is_met = self._tally.verdict is QuorumVerdict.MET
@@ -437,6 +446,8 @@ class SlowPathWrite:
         probes_disks = not self._needs_primaries and (
             not detector.is_hedging or self._may_bypass_disks()
         )
+        if not (probes_disks or self._needs_primaries):
+            detector.watcher.wake_at(self._bypasses_disks_from_s + 2 * TIMER_SLACK_S)
         stragglers, responsive = detector.find(
             awaited, self._next_goal_acks, self._preference, is_write=probes_disks
         )
@@ -447,6 +458,9 @@ class SlowPathWrite:
             )
             if is_sent:
                 self._ctx.counters.writes_hedged += 1
+                # The stand-in may be a straggler too. Usually its reply wakes this write first.
+                first_check_s = ALERT_CHECK_FRACTION * detector.delay_s
+                detector.watcher.wake_at(self._ctx.stopwatch_s() + first_check_s)
             # A relay makes any failure indefinite, so a sloppy write first meets its quorum.
             if action is Action.RELAY or (is_met and node in required):
                 is_sent |= self._relay(node, responsive)
@@ -507,8 +521,11 @@ class SlowPathWrite:
 
     def _may_bypass_disks(self) -> bool:
         """Primaries cannot serve a large write until it is durable, so it waits longer for them."""
-        is_late = self._ctx.stopwatch_s() - self.began_s >= self._ctx.config.replica_timeout_s
-        return self._is_small or is_late
+        return self._is_small or self._ctx.stopwatch_s() >= self._bypasses_disks_from_s
+
+    @property
+    def _bypasses_disks_from_s(self) -> float:
+        return self.began_s + self._ctx.config.replica_timeout_s
 
     def _ask_stand_in(
         self, primary: NodeId, failed: NodeId, among: Set[NodeId] | None = None
@@ -568,6 +585,8 @@ class SlowPathWrite:
     def waive_preferred_acks(self) -> None:
         """Stop waiting for more disks than the quorum requires."""
         self._tally.drop_optional_requirements()
+        if self._watcher is not None:
+            self._watcher.notify(self)
         self._conclude()
 
     def expire(self) -> None:

@@ -6,14 +6,15 @@ from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.core.quorums.stragglers import ProbeLog
 from dynamo.core.quorums.timing import serve_uncommitted_after_s
 from dynamo.node.requests.primary_wait import PrimaryWait
-from tests.unit.node.replicas import N1, N2, N3, Replicas, route
+from tests.unit.node.replicas import N1, N2, N3, IdleWatcher, Replicas, route
 
 
 async def test_primary_counts_only_while_it_is_known_to_serve_the_write():
     clock, log = SimpleNamespace(now_s=0.0), ProbeLog()
     ctx = Replicas().context(N1, stopwatch_s=lambda: clock.now_s, hedge_delay_s=0.1)
     detector = SimpleNamespace(
-        probers=SimpleNamespace(reads=SimpleNamespace(log=log)),
+        responsive_at_s=log.responsive_at_s,
+        watcher=IdleWatcher(),
         serve_uncommitted_after_s=serve_uncommitted_after_s(0.1),
     )
     wait = PrimaryWait(ctx, detector, WriteQuorum(n=3, w=2), route(()).preference, until_s=1)
