@@ -17,8 +17,11 @@ from dynamo.process.ticks import time_to_next_tick_s
 
 PERIOD_S: Final = 5.0
 
-_IDLE_CPU_S_MAX: Final = 0.1 * PERIOD_S
-"""A process that uses less CPU time than this in one period is idle."""
+_IDLE_CPU_S_MAX: Final = 0.04 * PERIOD_S
+"""A process that uses less CPU time than this in one period is idle.
+
+It is low, because a busy node on an overloaded machine gets little CPU time too.
+"""
 
 _WORK_CPU_S_MIN: Final = 1.0
 """The CPU time that a process must have used since it last released memory."""
