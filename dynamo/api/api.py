@@ -125,7 +125,7 @@ class Api:
         self.keys = keys = MultiKeyRunner(self.gate, node.stopwatch_s, grace_s, self.work_budget)
         self.memory = MemoryBudget.for_settings(config)
         node.statistics.add(self.memory.metrics())
-        self.objects = ObjectService(node, self.buckets, self.memory, self.freezes)
+        self.objects = ObjectService(node, self.buckets, self.memory)
         self.retries = RetryService(node, self.buckets)
         self.bulk = BulkRequests(self.objects, self.buckets, keys)
         self.datatypes = DatatypeService(node, self.buckets, self.objects)

@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 from dynamo.api.fairness.workloads import LARGE, Ticket
 from dynamo.api.logins import LoginChecker, LoginCredentials
@@ -12,6 +12,9 @@ from dynamo.core.ids import Bucket
 from dynamo.core.reports.traffic_rankings import ClientName, ClientProtocol
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.sources import TASK_SOURCE
+
+if TYPE_CHECKING:
+    from dynamo.api.fairness.waits import RequestWait
 
 
 class ClientSource:
@@ -23,10 +26,12 @@ class ClientSource:
         transport: None if the client has no connection that could close.
         descriptor: of the transport's socket; negative if there is none.
         has_more_input: whether the client has sent anything after its current request.
-        input_ended_s: when the client closed its side of the connection, by the event loop's clock.
-        uploaded_s: the latest time at which the client may still have been sending a request body.
-        check_write: set by the front end, and called before a write that has had to wait. It raises
-            an error if the client has left, its deadline has passed, or the node was frozen.
+        has_read_end_of_input: the event loop has reported that the client closed its side.
+        wait: the delay of the input that is not answered yet; None if nothing has had to wait.
+        check_write: the front end's part of `RequestWait.late_write_error`. It raises an error if
+            the node was frozen, or if the request's deadline has passed.
+        has_command_started: given a key request of the current Redis pipeline, whether another
+            write of its command has started. None if each command has a single key.
         link: the connection, until it is closed.
         reservation: the memory that the current request has reserved.
     """
@@ -40,13 +45,14 @@ class ClientSource:
         "check_write",
         "credentials",
         "descriptor",
+        "has_command_started",
         "has_more_input",
-        "input_ended_s",
+        "has_read_end_of_input",
         "link",
         "reservation",
         "ticket",
         "transport",
-        "uploaded_s",
+        "wait",
     )
 
     def __init__(
@@ -62,8 +68,9 @@ class ClientSource:
         self.transport: asyncio.Transport | None = None
         self.descriptor = -1
         self.has_more_input: Callable[[], bool] = bool
-        self.uploaded_s = 0.0
-        self.input_ended_s: float | None = None
+        self.has_read_end_of_input = False
+        self.wait: RequestWait | None = None
+        self.has_command_started: Callable[[object], bool] | None = None
         self.check_write: Callable[[], None] | None = None
         self.link: ClientLink | None = None
         self.reservation: Reservation | None = None
@@ -90,6 +97,8 @@ class ClientSource:
     def disconnect(self) -> None:
         """Release the memory of a closed connection, and break the reference cycles with it."""
         self.check_write = None
+        self.has_more_input = bool
+        self.wait = None
         self.link = None
         self.end_request()
 
@@ -136,14 +145,8 @@ def current_client() -> ClientSource | None:
     return cast("ClientSource | None", TASK_SOURCE.get())
 
 
-def current_reservation(buffers: ClientBuffers) -> Reservation:
-    """The reservation of the request that the current task serves."""
+def require_current_client() -> ClientSource:
+    """The connection that the current task serves."""
     client = current_client()
     assert client is not None, "requests are served in the task of their connection"
-    return client.reserve_in(buffers)
-
-
-def track_current_memory_wait() -> AbstractContextManager[None]:
-    """`ClientSource.track_memory_wait` for the request that the current task serves."""
-    client = current_client()
-    return nullcontext() if client is None else client.track_memory_wait()
+    return client

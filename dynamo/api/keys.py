@@ -14,10 +14,11 @@ from collections import deque
 from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-from dynamo.api.client_source import current_client
+from dynamo.api.client_source import ClientSource, current_client
 from dynamo.api.fairness.gate import AdmissionGate
 from dynamo.api.fairness.key_windows import KeyWindow
 from dynamo.api.fairness.scheduler import SEAT_S
+from dynamo.api.fairness.waits import NOTICEABLE_DELAY_S, RequestWait, record_wait_behind_request
 from dynamo.api.fairness.workloads import Ticket
 from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
 from dynamo.core.quorums.grace import latest_grace_start_s
@@ -65,6 +66,7 @@ class MultiKeyRunner:
         work_budget: WorkBudget,
     ) -> None:
         self._gate = gate
+        self._clock_s = asyncio.get_running_loop().time
         self._stopwatch_s = stopwatch_s
         self._grace_s = grace_s
         self._work_budget = work_budget
@@ -86,6 +88,8 @@ class MultiKeyRunner:
         at_once: int = AT_ONCE_MAX,
         ticket: Ticket | None = None,
         join: Join | None = None,
+        is_pipeline: bool = False,
+        commands: Sequence[int] | None = None,
     ) -> list[_T | DynamoError]:
         """Run one request for each item of `keys`. Returns the result or the error of each.
 
@@ -102,6 +106,8 @@ class MultiKeyRunner:
             at_once: how many keys may be in flight.
             ticket: the admitted request. The default is the current request of the task's client.
             join: groups consecutive updates of a key into one write.
+            is_pipeline: the client sent these as separate commands, so one can delay the next.
+            commands: identifies the command of each index, if any command has several keys.
 
         Raises:
             Overloaded: nothing was begun.
@@ -111,21 +117,30 @@ class MultiKeyRunner:
         if ticket is None and client is not None and (ticket := client.ticket) is not None:
             # It was admitted before its body arrived, when it still counted as a single request.
             self._gate.require_room(ticket.workload.name, counted=1)
+        if ticket is None or client is None or ticket is not client.ticket:
+            client = None  # these keys are only a step of a request that has already started
         window = None
-        if ticket and client and ticket is client.ticket and len(keys) > 1:
+        if ticket and client and len(keys) > 1:
             window = KeyWindow(self._gate, ticket, client, len(keys), timeout_s)
         grace_start_s = self.grace_start_s(len(keys), timeout_s)
         share = self._work_budget.new_share(timeout_s)
-        run = _MultiKeyRun(keys, work, is_read, order, join, timeout_s, grace_start_s, share)
+        run = _MultiKeyRun(
+            keys, work, is_read, order, join, timeout_s, grace_start_s, share, client, commands
+        )
+        if client is not None and commands is not None:
+            client.has_command_started = run.has_command_started
+        began_s = self._clock_s()
         left = len(keys)
         ended = 0
         try:
             while left:
                 allowed = wanted = min(left, at_once)
                 stall_s = None
+                took_s = self._clock_s() - began_s
+                if is_pipeline and client is not None and took_s > NOTICEABLE_DELAY_S:
+                    record_wait_behind_request(client, took_s)
                 if window is not None:
-                    allowed = await window.keys_at_once(wanted)
-                    run.write_error = window.write_error
+                    allowed = window.keys_at_once(wanted, run.wake)
                     if allowed < wanted:
                         stall_s = min(SEAT_S, window.left_s)
                 if ticket is not None and len(keys) > 1:
@@ -139,6 +154,8 @@ class MultiKeyRunner:
                 scheduler.set_weight(ticket, 1, finished_keys=ticket.weight - 1)
             if window is not None:
                 window.close()
+            if client is not None:
+                client.has_command_started = None
             run.cancel()
         return run.results
 
@@ -159,6 +176,8 @@ class _MultiKeyRun(Generic[_T]):
         timeout_s: float,
         grace_start_s: float,
         work_counter: WorkShare,
+        client: ClientSource | None,
+        commands: Sequence[int] | None,
     ) -> None:
         self._loop = asyncio.get_running_loop()
         self._work = work
@@ -179,7 +198,10 @@ class _MultiKeyRun(Generic[_T]):
         self._ready_lanes = deque(sorted(lanes.values(), key=lambda lane: lane[-1]))
         self._running: dict[KeyRequest[_T] | asyncio.Task[_T], list[int]] = {}
         self._stalled: set[KeyRequest[_T] | asyncio.Task[_T]] = set()  # running, without a seat
-        self.write_error: DynamoError | None = None
+        self._client = client
+        self._commands = commands
+        self._written_commands: set[int] = set()  # one of their writes may have had an effect
+        self._unchecked_wait: RequestWait | None = None  # until it allows this step's writes
         self._ended_requests: deque[KeyRequest[_T] | asyncio.Task[_T]] = deque()
         self._wakeup: asyncio.Future[None] = self._loop.create_future()
         self.results: list[_T | DynamoError] = [DeadlineExceeded(definite=True)] * len(keys)
@@ -193,6 +215,7 @@ class _MultiKeyRun(Generic[_T]):
         at_once = min(at_once, seats + len(self._stalled))
         count = 0
         work_counter = self._work_counter
+        self._unchecked_wait = None if self._client is None else self._client.wait
         while self._ready_lanes and len(self._running) < at_once and not work_counter.is_pause_due:
             work_counter.steps += _KEY_REQUEST_STEPS
             try:
@@ -233,8 +256,8 @@ class _MultiKeyRun(Generic[_T]):
         left_s = self._deadline_s - self._loop.time()
         if left_s <= (0 if self._is_read(at) else self._no_new_writes_s):
             raise DeadlineExceeded(definite=True)
-        if self.write_error is not None and not self._is_read(at):
-            raise self.write_error
+        if self._unchecked_wait is not None and not self._is_read(at):
+            self._require_write_is_wanted(self._unchecked_wait, at)
         work = self._work(at, left_s)
         if isinstance(work, KeyRequest):
             work.is_timed = at % AT_ONCE_MAX == 0
@@ -251,6 +274,50 @@ class _MultiKeyRun(Generic[_T]):
             task.add_done_callback(self._on_done)
             self._running[task] = lane
 
+    def _require_write_is_wanted(self, wait: RequestWait, at: int) -> None:
+        has_client_left = False
+
+        def has_command_started() -> bool:
+            nonlocal has_client_left
+            has_client_left = True
+            return self._has_command_started_at(at)
+
+        if error := wait.late_write_error(has_command_started):
+            raise error
+        if has_client_left:
+            self._join = None  # a group would include the updates of later commands
+        else:
+            self._unchecked_wait = None
+
+    def has_command_started(self, request: object) -> bool:
+        """Whether another write of a running request's command has started."""
+        for running, lane in self._running.items():
+            if running is request:
+                return self._has_command_started_at(lane[-1])
+        return False
+
+    def _has_command_started_at(self, at: int) -> bool:
+        commands = self._commands
+        if commands is None or self._client is None:
+            return False
+        if commands[at] in self._written_commands:
+            return True
+        wait = self._client.wait
+        for request, lane in self._running.items():
+            if self._is_read(lane[-1]) or (wait is not None and wait.is_waiting(request)):
+                continue
+            if isinstance(request, KeyRequest) and _had_no_effect(request.error):
+                continue
+            count = len(request.members) if type(request) is UpdateRequest else 0
+            if any(commands[index] == commands[at] for index in lane[-max(count, 1) :]):
+                return True
+        return False
+
+    def wake(self) -> None:
+        """End the current `step`, even if no request has ended."""
+        if not self._wakeup.done():
+            self._wakeup.set_result(None)
+
     def _on_done(self, request: KeyRequest[_T] | asyncio.Task[_T]) -> None:
         self._ended_requests.append(request)
         if not self._wakeup.done():
@@ -258,8 +325,7 @@ class _MultiKeyRun(Generic[_T]):
 
     def _on_stall(self) -> None:
         self._stalled.update(self._running)
-        if not self._wakeup.done():
-            self._wakeup.set_result(None)
+        self.wake()
 
     def _finish_group(self, lane: list[int], group: AnyUpdateRequest) -> int:
         """Record the results of a group of updates, and return their number.
@@ -284,6 +350,8 @@ class _MultiKeyRun(Generic[_T]):
             finished_indexes.append(lane.pop())
         for at in finished_indexes:
             self.results[at] = result
+        if self._commands is not None and not (self._is_read(first) or _had_no_effect(result)):
+            self._written_commands.add(self._commands[first])
         if lane and goes_on:
             self._ready_lanes.appendleft(lane)
         if (order := self._order) is not None:
@@ -316,3 +384,7 @@ class _MultiKeyRun(Generic[_T]):
         """Cancel the requests that are still running."""
         for request in self._running:
             request.cancel()
+
+
+def _had_no_effect(result: object) -> bool:
+    return isinstance(result, DynamoError) and result.definite

@@ -22,7 +22,6 @@ from dynamo.api.client_source import current_client
 from dynamo.api.conditions import condition_for_key, make_replace_operation, with_attempt
 from dynamo.api.contexts import ContextBinder, context_for_key, is_context_of_other_key
 from dynamo.api.expiry import expires_at_ms
-from dynamo.api.freezes import FreezeGuard
 from dynamo.api.keys import KeyRequest, Work
 from dynamo.api.large_reads import VALUE_BYTES, decode_view_in_steps
 from dynamo.api.memory.budget import MemoryBudget
@@ -102,9 +101,7 @@ class ObjectService:
     All raise `UnknownBucketType`, `QuorumTooLarge`, and what `Coordinator` raises.
     """
 
-    def __init__(
-        self, node: Node, buckets: BucketService, memory: MemoryBudget, freezes: FreezeGuard
-    ) -> None:
+    def __init__(self, node: Node, buckets: BucketService, memory: MemoryBudget) -> None:
         self._node = node
         self._counters = node.stats.counters
         self._cluster_ms = node.cluster_ms
@@ -116,7 +113,7 @@ class ObjectService:
         self._bytes_max = node.config.object_bytes_max
         self._memory = memory
         self._sizes = ValueSizes(node.stores.objects.large)
-        self._gate = MemoryGate(memory, self._sizes, freezes)
+        self._gate = MemoryGate(memory, self._sizes)
         node.coordinator.batcher.memory_gate = self._gate.run
         self._key_hash_for = ContextBinder(node).key_hash_to_bind
 

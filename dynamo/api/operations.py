@@ -82,6 +82,7 @@ class OperationRunner:
         memory: AnswerMemoryReservation | None,
         order: PipelineOrder | None = None,
         input_bytes: int | None = None,
+        commands: Sequence[int] | None = None,
     ) -> list[Done]:
         """Run these reads and updates of keys. Returns the outcomes or the error of each.
 
@@ -141,6 +142,8 @@ class OperationRunner:
                 order=order,
                 join=join,
                 ticket=ticket,
+                is_pipeline=True,
+                commands=commands,
             )
         except RequestError as error:
             return [error.with_traceback(None)] * len(steps)

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Final, Protocol, cast
 
 from dynamo.api.api import Api
+from dynamo.api.fairness.waits import has_input_ended, record_wait_behind_request, wait_of
 from dynamo.api.freezes import DELIVERY_S
 from dynamo.api.logins import origin_of
 from dynamo.api.memory.buffers import READ_PROGRESS_BYTES_MIN
@@ -20,7 +21,6 @@ from dynamo.core.sizes import UNCHARGED_BYTES_MAX
 from dynamo.net.writer import PIECE_BYTES, PacedWriter
 from dynamo.resp.commands import subscriptions
 from dynamo.resp.commands.command import (
-    TIMEOUT_S,
     ConnectionBacklog,
     ConnectionTotals,
     RedisClient,
@@ -28,7 +28,6 @@ from dynamo.resp.commands.command import (
 )
 from dynamo.resp.input_memory import InputMemory
 from dynamo.resp.session import RedisSession
-from dynamo.system.sockets import has_hung_up
 
 log = logging.getLogger(__name__)
 
@@ -91,6 +90,7 @@ class RedisConnection(asyncio.Protocol):
         self._wakeup: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._counted_bytes = 0  # buffered input that is charged to the node-wide limit
+        self._pipelined_s: float | None = None  # since when input waits behind a running command
         self._is_idle = False  # the task waits for the next command, and for nothing else
         self._has_key_request = self._is_wake_due = self._is_broken = False
         self._is_paused = self._has_ended = self._is_over_limit = False
@@ -147,6 +147,8 @@ class RedisConnection(asyncio.Protocol):
                 )
                 if self._has_key_request and not session.has_input:
                     return
+            if self._has_key_request and self._pipelined_s is None and session.has_input:
+                self._pipelined_s = self._loop.time()
             self._wake()
 
     def _on_done(self, _key_request: object) -> None:
@@ -316,6 +318,10 @@ class RedisConnection(asyncio.Protocol):
 
     async def _answer_batch(self, session: RedisSession) -> None:
         """Run one batch of commands, and wait until the socket has accepted the replies."""
+        if not session.has_unanswered_commands and self._pipelined_s is not None:
+            record_wait_behind_request(session.source, self._loop.time() - self._pipelined_s)
+            self._pipelined_s = None
+        began_s = self._loop.time()
         before = session.commands
         replies = await session.answer_next_batch()
         self._totals.commands += session.commands - before
@@ -337,7 +343,10 @@ class RedisConnection(asyncio.Protocol):
                 await self._wait(session)
         if mailbox:
             mailbox.release_messages()
-        if session.has_input:
+        if not session.has_input:
+            self._pipelined_s = None
+        else:
+            self._pipelined_s = self._pipelined_s or began_s
             self._apply_backpressure(session)
             # Let other clients run, since commands without keys never await anything.
             await asyncio.sleep(0)
@@ -364,7 +373,7 @@ class RedisConnection(asyncio.Protocol):
         It also resumes reading, so that a later disconnect is noticed.
         """
         assert self._session is not None
-        if self.client.waiter and _has_peer_closed(self._transport):
+        if self.client.waiter and has_input_ended(self._session.source):
             self.client.waiter.end()
         self._apply_backpressure(self._session)
         self._set_timer(STALL_S_MAX if self._counted_bytes else None)
@@ -416,9 +425,10 @@ class RedisConnection(asyncio.Protocol):
         is_large = held_bytes > UNCHARGED_BYTES_MAX
         if is_large or self._counted_bytes:
             self._count(max(held_bytes - UNCHARGED_BYTES_MAX, 0))
-            if self._input.waited_s > TIMEOUT_S and not session.has_unanswered_commands:
-                # A client that has given up may since have written a newer value elsewhere.
-                self._is_over_limit |= _has_peer_closed(self._transport)
+            if self._input.waiting is not None:
+                wait_of(session.source).begin(self._input)
+            elif session.source.wait is not None:
+                session.source.wait.end(self._input)
         waits = self._writer.is_blocked or self.client.waiter is not None
         takes_more = waits and held_bytes < self._api.config.object_bytes_max
         pauses = self._is_over_limit or (is_large and session.has_input and not takes_more)
@@ -468,17 +478,6 @@ class RedisConnection(asyncio.Protocol):
             self._read(True)
             with suppress(OSError):  # the client has gone
                 transport.write_eof()
-
-
-def _has_peer_closed(transport: asyncio.BaseTransport) -> bool:
-    """Whether the client has closed its end of the connection.
-
-    This polls the socket, since the event loop reports the end of input only after all earlier
-    input.
-    """
-    if transport.is_closing() or (socket := transport.get_extra_info("socket")) is None:
-        return transport.is_closing()
-    return has_hung_up(socket.fileno())
 
 
 def _socket_of(transport: asyncio.BaseTransport, now_s: float) -> SocketInfo:

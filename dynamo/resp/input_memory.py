@@ -18,12 +18,10 @@ class InputMemory:
 
     Attributes:
         waiting: the task that waits for memory; the socket must not be read while it is set.
-        waited_s: how long the command that is arriving has waited for memory.
     """
 
     def __init__(self, client: RedisClient, source: ClientSource) -> None:
         self.waiting: asyncio.Task[None] | None = None
-        self.waited_s = 0.0
         self._has_waited = False
         self._client = client
         self._source = source
@@ -36,7 +34,6 @@ class InputMemory:
         if size_bytes == self._size_bytes:
             return
         if size_bytes < self._size_bytes:
-            self.waited_s = 0.0
             self._has_waited = False
         self._size_bytes = size_bytes
         reservation = self._reservation
@@ -52,8 +49,6 @@ class InputMemory:
 
     async def _wait(self, final_bytes: int, on_ended: Callable[[bool], None]) -> None:
         is_granted = True
-        clock_s = asyncio.get_running_loop().time
-        began_s = clock_s()
         is_first = not self._has_waited
         self._has_waited = True
         try:
@@ -63,8 +58,5 @@ class InputMemory:
                 )
         except Overloaded:
             is_granted = False
-        finally:
-            if self._has_waited:  # otherwise the command has ended meanwhile
-                self.waited_s += clock_s() - began_s
         self.waiting = None
         on_ended(is_granted)

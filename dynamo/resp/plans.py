@@ -21,19 +21,24 @@ async def run(
     """Run the plans, and render replies lazily. A plan's operations on a key form one update."""
     of_plans = [_key_requests(plan) for plan in plans]
     key_requests = [key_request for some in of_plans for key_request in some]
-    order = None
-    if any(
+    keeps_order = any(
         is_list_push(operation) or type(operation) is Script
         for plan in plans
         for _, operation in plan.steps
-    ):
-        ends = zip(accumulate(map(len, of_plans)), of_plans, strict=True)
-        order = PipelineOrder([end for end, some in ends for _ in some])
-    done = (
-        await client.api.operations.run(key_requests, TIMEOUT_S, client.memory, order, input_bytes)
-        if key_requests
-        else []
     )
+    has_multi_key_command = max(map(len, of_plans), default=0) > 1
+    order = None
+    commands = None
+    if keeps_order or has_multi_key_command:
+        ends = zip(accumulate(map(len, of_plans)), of_plans, strict=True)
+        command_ends = [end for end, some in ends for _ in some]
+        order = PipelineOrder(command_ends) if keeps_order else None
+        commands = command_ends if has_multi_key_command else None
+    done = []
+    if key_requests:
+        done = await client.api.operations.run(
+            key_requests, TIMEOUT_S, client.memory, order, input_bytes, commands
+        )
     return _render_replies(client, plans, of_plans, iter(done))
 
 

@@ -145,8 +145,15 @@ class RedisSession:
 
     def attach(self, transport: asyncio.Transport) -> None:
         """Let admission control watch the connection while it delays a command."""
-        parser = self._parser
-        self.source.attach(transport, lambda: parser.has_input)
+        self.source.attach(transport, self._has_more_input)
+        self.source.check_write = self._require_fresh_input
+
+    def _has_more_input(self) -> bool:
+        return self._put_back_words is not None or self._parser.has_unparsed_input
+
+    def _require_fresh_input(self) -> None:
+        if self._is_stale():
+            raise self._client.api.freezes.reject_write()
 
     def begin_single_operation(self, on_done: Callable[[object], None]) -> bool:
         """Fast path: if the next batch is a single operation, start it without an asyncio task.
@@ -158,7 +165,10 @@ class RedisSession:
         batch = self._batch
         self._collect_batch()
         if len(batch) == 1 == len(batch[0].steps) and not (
-            self._waiting_command or client.work_counter.is_pause_due or self._is_stale()
+            self._waiting_command
+            or self.source.wait
+            or client.work_counter.is_pause_due
+            or self._is_stale()
         ):
             key, operation = batch[0].steps[0]
             self._key_request = self._operations.begin(
@@ -259,6 +269,8 @@ class RedisSession:
         self._batch.clear()
         self._batch_bytes = 0
         self._refused = {}
+        if self.source.wait is not None:
+            self.source.wait.forget_if_drained()
         if not self._parser.has_input:
             client.work_counter.restart()
 
@@ -370,8 +382,10 @@ class RedisSession:
 
     async def _run_unbatched(self, command: Command, words: Words) -> Reply:
         assert command.run is not None
-        if not _WRITES.isdisjoint(command.needs or ()) and self._is_stale():
-            raise self._client.api.freezes.reject_write()
+        if not _WRITES.isdisjoint(command.needs or ()):
+            self._require_fresh_input()
+            if self.source.wait is not None and (late := self.source.wait.late_write_error()):
+                raise late
         self._count(1 if command.needs else 0)
         self._calls.append((command, words, None))
         try:

@@ -13,7 +13,7 @@ from dynamo.api.admission import BEAT_S
 from dynamo.api.client_source import ClientSource
 from dynamo.api.fairness.scheduler import FairScheduler
 from dynamo.api.fairness.statistics import AdmissionStatistics
-from dynamo.api.fairness.waits import RequestWait
+from dynamo.api.fairness.waits import has_input_ended, wait_of
 from dynamo.api.fairness.workloads import Ticket, WorkloadName, describe_workload
 from dynamo.api.freezes import FreezeGuard
 from dynamo.errors import Overloaded, RequestError
@@ -44,10 +44,6 @@ class AdmissionGate:
                 f"this node has too many requests in flight; send fewer {describe_workload(name)}"
             )
 
-    def begin_wait(self, client: ClientSource) -> RequestWait:
-        """Start watching a client whose request is about to be delayed."""
-        return RequestWait(client, self.freezes, self._loop.time)
-
     def enqueue(
         self, ticket: Ticket, client: ClientSource, timeout_s: float, on_turn: OnTurn
     ) -> bool:
@@ -56,53 +52,54 @@ class AdmissionGate:
         Returns False if it cannot wait, in which case the caller starts it. Otherwise `on_turn` is
         called once, unless the ticket is finished first.
         """
-        wait = self.begin_wait(client)
-        return self._enqueue(
-            ticket, wait, timeout_s, partial(self._end_wait, ticket, wait, on_turn)
-        )
-
-    def _enqueue(
-        self, ticket: Ticket, wait: RequestWait, timeout_s: float, start: Callable[[], None]
-    ) -> bool:
-        wait_s_max = timeout_s / 2
-        if wait_s_max <= BEAT_S or not wait.may_begin:
-            self.scheduler.request_seats(ticket, force=True)
-            return False
-        ticket.queued_s = wait.began_s
-        ticket.due_s = wait.began_s + wait_s_max
-        self.scheduler.enqueue(ticket, start)
-        return True
-
-    def _end_wait(self, ticket: Ticket, wait: RequestWait, on_turn: OnTurn) -> None:
-        waited_s = self._loop.time() - wait.began_s
-        self.record_delay(ticket.workload.name, waited_s)
-        on_turn(waited_s, wait.late_write_error() if ticket.is_write else None)
+        start = partial(_report_turn, ticket, client, on_turn)
+        return self._enqueue(ticket, client, timeout_s, start)
 
     async def wait_for_seats(self, ticket: Ticket, client: ClientSource, timeout_s: float) -> float:
         """Like `enqueue`, for a request that runs in a task. Returns the seconds that it waited.
 
-        Raises:
-            RequestError: it is a write that must no longer start.
+        The task asks `RequestWait.late_write_error` itself, when its write is about to start.
         """
-        wait = self.begin_wait(client)
-        turn = asyncio.Event()
-        if not self._enqueue(ticket, wait, timeout_s, turn.set):
-            return 0.0
-        await turn.wait()
-        waited_s = self._loop.time() - wait.began_s
+        turn: asyncio.Future[float] = self._loop.create_future()
+
+        def start(waited_s: float) -> None:
+            if not turn.cancelled():
+                turn.set_result(waited_s)
+
+        return await turn if self._enqueue(ticket, client, timeout_s, start) else 0.0
+
+    def _enqueue(
+        self, ticket: Ticket, client: ClientSource, timeout_s: float, start: Callable[[float], None]
+    ) -> bool:
+        wait_s_max = timeout_s / 2
+        if wait_s_max <= BEAT_S or has_input_ended(client):
+            self.scheduler.request_seats(ticket, force=True)
+            return False
+        ticket.queued_s = self._loop.time()
+        ticket.due_s = ticket.queued_s + wait_s_max
+        wait_of(client).begin(ticket, partial(self._start_now, ticket))
+        self.scheduler.enqueue(ticket, partial(self._end_wait, ticket, client, start))
+        return True
+
+    def _start_now(self, ticket: Ticket) -> None:
+        if ticket in ticket.workload.waiting:
+            start = self.scheduler.take(ticket)
+            start()
+
+    def _end_wait(
+        self, ticket: Ticket, client: ClientSource, start: Callable[[float], None]
+    ) -> None:
+        waited_s = self._loop.time() - ticket.queued_s
         self.record_delay(ticket.workload.name, waited_s)
-        if ticket.is_write and (error := await wait.check_from_task()):
-            raise error
-        return waited_s
+        wait_of(client).end(ticket)
+        start(waited_s)
 
     def on_end_of_input(self, client: ClientSource) -> None:
         """Start or reject a client's waiting request, since a later disconnect cannot be seen."""
-        client.input_ended_s = self._loop.time()
+        client.has_read_end_of_input = True
         self.freezes.check()
-        ticket = client.ticket
-        if ticket is not None and ticket in ticket.workload.waiting:
-            start = self.scheduler.take(ticket)
-            start()
+        if client.wait is not None:
+            client.wait.hurry()
 
     def on_beat(self, now_s: float, lag_s: float) -> None:
         """Advance the scheduler, and start the requests that now fit or are due."""
@@ -127,3 +124,7 @@ class AdmissionGate:
         self.freezes.check()
         for start in self.scheduler.take_startable():
             start()
+
+
+def _report_turn(ticket: Ticket, client: ClientSource, on_turn: OnTurn, waited_s: float) -> None:
+    on_turn(waited_s, wait_of(client).late_write_error() if ticket.is_write else None)

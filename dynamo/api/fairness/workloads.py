@@ -82,7 +82,6 @@ class Ticket(Struct, eq=False):
         seated_s: the time of the last beat before it was given its seats.
         expires_s: when it loses its seats, even if it is still running.
         queued_s: when it began to wait.
-        first_wait_s: when the first of its waits for seats or memory began.
         has_waited_for_memory: it has already been reported as delayed for that reason.
         due_s: from this time, it is not delayed any further.
         small_requests_before: how many small requests the node had admitted when it was seated.
@@ -97,7 +96,6 @@ class Ticket(Struct, eq=False):
     seated_s: float = 0.0
     expires_s: float = 0.0
     queued_s: float = 0.0
-    first_wait_s: float = float("inf")
     has_waited_for_memory: bool = False
     due_s: float = float("inf")
     small_requests_before: int = 0

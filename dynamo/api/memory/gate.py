@@ -16,8 +16,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 from dynamo.api.client_source import ClientSource
-from dynamo.api.fairness.waits import RequestWait
-from dynamo.api.freezes import FreezeGuard
+from dynamo.api.fairness.waits import has_input_ended, wait_of
 from dynamo.api.memory.budget import MemoryBudget
 from dynamo.api.memory.buffers import Reservation
 from dynamo.api.memory.sizes import ValueSizes
@@ -36,6 +35,8 @@ REDIS_GROUP: Final = REDIS_TYPE
 
 _ROUTED_UPDATE_PATIENCE_S: Final = 2.0  # its time limit for sending is already running
 _LAST_REPLICA_S_MAX: Final = 2.0
+_STALLED_REPLICA_S: Final = 0.025
+"""A replica counts as stalled if two others have stored a write this much earlier."""
 
 
 def group_of(key: Key) -> Hashable:
@@ -50,12 +51,13 @@ class MemoryGate:
         kept: by task, the lease of a read whose write is still to come.
     """
 
-    def __init__(self, budget: MemoryBudget, sizes: ValueSizes, freezes: FreezeGuard) -> None:
+    def __init__(self, budget: MemoryBudget, sizes: ValueSizes) -> None:
         self.kept: dict[object, Lease] = {}
         self._budget = budget
         self._sizes = sizes
-        self._freezes = freezes
         self._leases: dict[AnyKeyRequest, Lease] = {}
+        self._awaiting_replicas: set[Lease] = set()  # as of the last `_check_replicas`
+        self._is_replica_check_due = False
 
     def release_kept(self) -> None:
         """End the current task's delete or touch."""
@@ -136,6 +138,8 @@ class MemoryGate:
             or response.try_output_in_turn(lease.group, size_bytes)
         ):
             self._leases[request] = lease
+            if isinstance(request, WriteRequest):
+                self._schedule_replica_check()
             return True
         self._budget.work.release(lease)
         return False
@@ -149,17 +153,18 @@ class MemoryGate:
         if not isinstance(client, ClientSource):
             await self._reserve(request, size_bytes, patience_s)
             return
+        wait = wait_of(client)
         if not writes:
-            with client.track_memory_wait():
+            async with wait.for_memory(request):
                 await self._reserve(request, size_bytes, patience_s)
             return
-        wait = RequestWait(client, self._freezes, clock_s)
-        with client.track_memory_wait():
-            await self._reserve(request, size_bytes, patience_s if wait.may_begin else 0.0)
-        if error := await wait.check_from_task():
-            raise error
-        if client.check_write is not None:
-            client.check_write()
+        async with wait.for_memory(request, partial(self._budget.work.end_patience, request)):
+            await self._reserve(request, size_bytes, 0.0 if has_input_ended(client) else patience_s)
+            has_started = client.has_command_started
+            if error := wait.late_write_error(
+                partial(has_started, request) if has_started else bool
+            ):
+                raise error
 
     async def _reserve(self, request: AnyKeyRequest, size_bytes: int, patience_s: float) -> None:
         clock_s = asyncio.get_running_loop().time
@@ -177,6 +182,7 @@ class MemoryGate:
                 began_s + patience_s - clock_s(),
                 request.deadline_s - clock_s(),
                 is_upload=is_upload,
+                owner=request,
             )
             if self._hold_if_response_fits(request, lease, size_bytes):
                 break
@@ -186,6 +192,28 @@ class MemoryGate:
         waited_s = clock_s() - began_s
         request.began_s += waited_s
         request.first_step_began_s += waited_s
+
+    def _schedule_replica_check(self) -> None:
+        if not self._is_replica_check_due:
+            self._is_replica_check_due = True
+            asyncio.get_running_loop().call_later(_STALLED_REPLICA_S, self._check_replicas)
+
+    def _check_replicas(self) -> None:
+        """Keep the writes that only await a stalled replica from holding up other requests."""
+        self._is_replica_check_due = False
+        earlier = self._awaiting_replicas
+        self._awaiting_replicas = set()
+        for request, lease in self._leases.items():
+            if lease.expiry is None or not isinstance(request, WriteRequest):
+                continue
+            if lease in earlier:
+                self._budget.work.leave_window(lease)
+                if isinstance(request.source, ClientSource) and request.source.ticket is not None:
+                    request.source.ticket.expires_s = 0.0  # frees its seats at the next beat
+                continue
+            self._schedule_replica_check()
+            if isinstance(request.phase, WritingPhase) and len(request.phase.write.stored_by) >= 2:
+                self._awaiting_replicas.add(lease)
 
     def _finish(self, request: AnyKeyRequest, lease: Lease) -> None:
         release = partial(self._budget.work.release, lease)

@@ -4,9 +4,9 @@ A request holds a *lease* on a part of the *window*. If the window is full, it w
 its group, which is usually its bucket, and the groups take turns. Moderately large values have a
 small express window too, so that they need not wait for very large ones.
 
-The window must not turn a fault into an outage. A request that takes unusually long, probably
-because of a frozen replica, leaves the window. One that has run out of patience starts without it.
-Both still count against the ceiling.
+The window must not turn a fault into an outage. A request that takes unusually long, or
+that only awaits a stalled replica, leaves the window. One that has run out of patience starts
+without it. Both still count against the ceiling.
 """
 
 import asyncio
@@ -34,6 +34,7 @@ class Lease(Struct, eq=False):
 
     group: Hashable
     size_bytes: int
+    owner: object = None  # identifies the request while it is queued
     began_s: float = 0.0
     is_held: bool = False
     is_express: bool = False
@@ -92,6 +93,7 @@ class WorkQueue:
         timeout_s: float,
         *,
         is_upload: bool = False,
+        owner: object = None,
     ) -> Lease:
         """Wait for a lease. After `patience_s`, the request starts if the ceiling allows it.
 
@@ -101,6 +103,10 @@ class WorkQueue:
         if (lease := self.try_acquire(group, size_bytes)) is not None:
             return lease
         lease = Lease(group, size_bytes)
+        if patience_s <= 0 and self._fits_ceiling(lease):
+            self._start(lease)
+            return lease
+        lease.owner = owner
         granted = asyncio.Event()
         self._queues.setdefault(group, {})[lease] = granted
         patience = asyncio.get_running_loop().call_later(patience_s, self._skip_queue, lease)
@@ -119,7 +125,14 @@ class WorkQueue:
             raise
         finally:
             patience.cancel()
+            lease.owner = None
         return lease
+
+    def end_patience(self, owner: object) -> None:
+        """Start the queued request of this `owner` now, if the ceiling allows it."""
+        for lease in [lease for queue in self._queues.values() for lease in queue]:
+            if lease.owner is owner:
+                self._skip_queue(lease)
 
     @contextmanager
     def count_queued_upload(self, group: Hashable, size_bytes: int) -> Iterator[None]:
@@ -140,7 +153,7 @@ class WorkQueue:
                 took_s = asyncio.get_running_loop().time() - lease.began_s
                 limit_s = _CONGESTED_S / 2 if self._is_congested else _CONGESTED_S
                 self._is_congested = took_s > limit_s
-        self._leave_window(lease)
+        self.leave_window(lease)
 
     def _fits_window(self, lease: Lease) -> bool:
         window_bytes = self._window_bytes // 2 if self._is_congested else self._window_bytes
@@ -157,7 +170,7 @@ class WorkQueue:
         self._count_running(lease, lease.size_bytes)
         lease_s = min(_LEASE_S_MIN + lease.size_bytes / _LEASE_BYTES_PER_S, _LEASE_S_MAX)
         lease.began_s = asyncio.get_running_loop().time()
-        lease.expiry = asyncio.get_running_loop().call_later(lease_s, self._leave_window, lease)
+        lease.expiry = asyncio.get_running_loop().call_later(lease_s, self.leave_window, lease)
 
     def _count_running(self, lease: Lease, change_bytes: int) -> None:
         if lease.is_express:
@@ -165,7 +178,8 @@ class WorkQueue:
         else:
             self._running_bytes += change_bytes
 
-    def _leave_window(self, lease: Lease) -> None:
+    def leave_window(self, lease: Lease) -> None:
+        """Let other requests use a lease's part of the window, although its memory is in use."""
         if lease.expiry is not None:
             lease.expiry.cancel()
             lease.expiry = None

@@ -5,26 +5,17 @@ from collections.abc import Hashable
 from io import BytesIO
 from math import inf
 
-from dynamo.api.client_source import current_client, current_reservation, track_current_memory_wait
-from dynamo.api.fairness.waits import DisconnectWatch
+from dynamo.api.client_source import current_client, require_current_client
+from dynamo.api.fairness.waits import wait_of
 from dynamo.api.memory.budget import MemoryBudget
 from dynamo.core.sizes import UNCHARGED_BYTES_MAX
-from dynamo.errors import Overloaded
 from dynamo.http.reply import HttpReply, text_reply
 from dynamo.http.request import HttpRequest
-from dynamo.system.sockets import has_hung_up
 
 BODY_S_MAX = 120.0
 """How long a body may take to arrive: enough for 50 MiB at 3.5 Mbit/s.
 
 It may wait as long again for memory.
-"""
-
-_HALF_CLOSED_DELAY_S_MAX = 1.0
-"""How long an upload may have waited if it is unknown whether its client closed or half-closed.
-
-The end of the input can be stuck behind the unread body. Any request is served for this long after
-the end of its input.
 """
 
 _PARTIAL = text_reply(400, "Content-Range is not supported: send the whole value in one request\n")
@@ -63,7 +54,7 @@ class BodyReader:
 
         Raises:
             Overloaded: no memory became available in time.
-            DeadlinePassed: the request is a write that must no longer start.
+            RequestError: the request is a write that must no longer start.
         """
         if group is None:
             group = request.raw_path
@@ -77,8 +68,8 @@ class BodyReader:
                     await request.on_body(request, len(body), until_s)
             else:
                 await request.on_body(request, len(body), until_s)
-        if request.deadline is not None and isinstance(body, bytes):
-            request.deadline.check()
+        if isinstance(body, bytes):
+            _require_write_is_wanted(request)
         return body
 
     async def _wait_for_body(
@@ -107,23 +98,17 @@ class BodyReader:
         body = BytesIO()  # a list would take over 100 bytes for each piece, however short
         size = 0
         reservation = None
-        waited_s = 0.0
-        resumed_s = 0.0
-        client = current_client()
-        watch = None
         while piece := await request.content.readany():
             size += len(piece)
             if size > self._body_bytes_max:
                 return self._too_large(size)
             if size > UNCHARGED_BYTES_MAX:
-                reservation = reservation or current_reservation(self._buffers)
+                client = require_current_client()
+                reservation = client.reserve_in(self._buffers)
                 if not reservation.try_input(group, size, final_bytes, is_size_known=is_size_known):
-                    paused_s = clock_s()
-                    if client is not None:
-                        watch = DisconnectWatch(client, clock_s)
                     client_left_s = (timeout.when() or latest_s) - clock_s()
                     timeout.reschedule(None)  # this delay is not the client's fault
-                    with track_current_memory_wait():
+                    async with wait_of(client).for_memory(reservation):
                         await reservation.wait_for_input(
                             group,
                             size,
@@ -132,17 +117,9 @@ class BodyReader:
                             is_size_known=is_size_known,
                         )
                     timeout.reschedule(min(clock_s() + client_left_s, latest_s))
-                    resumed_s = clock_s()
-                    waited_s += resumed_s - paused_s
             body.write(piece)
         if reservation is not None:
             reservation.end_input()
-        if waited_s:
-            _check_delayed_upload(waited_s)
-        if client is not None and client.uploaded_s >= resumed_s:
-            watch = None  # the end of input was behind the body, so its time shows only our own lag
-        if watch is not None and (error := watch.disconnect_error()):
-            raise error
         return body.getvalue()
 
     def _too_large(self, size: int) -> HttpReply:
@@ -150,21 +127,15 @@ class BodyReader:
         return text_reply(413, sentence)._replace(close=True)
 
 
-def _check_delayed_upload(waited_s: float) -> None:
-    """Reject an upload whose client may have given up while the rest was in the socket buffers."""
+def _require_write_is_wanted(request: HttpRequest) -> None:
+    """Check a write whose last byte has been read, so that a close behind it is visible."""
+    if request.deadline is not None:
+        request.deadline.check()
     client = current_client()
-    if client is None or client.check_write is None:
+    if client is None or client.wait is None or client.ticket is None:
         return
-    client.check_write()
-    if (
-        waited_s > _HALF_CLOSED_DELAY_S_MAX
-        and client.descriptor >= 0
-        and has_hung_up(client.descriptor)
-    ):
-        raise Overloaded(
-            "the client closed its connection while the upload was waiting for memory;"
-            " send it again, and keep the connection open until the response arrives"
-        )
+    if client.ticket.is_write and (error := client.wait.late_write_error()):
+        raise error
 
 
 def _is_complete(request: HttpRequest) -> bool:

@@ -7,7 +7,8 @@ is discarded and built again later, because a request must not hold the memory t
 from collections.abc import Awaitable, Callable
 
 from dynamo.api.api import Api
-from dynamo.api.client_source import current_reservation, track_current_memory_wait
+from dynamo.api.client_source import require_current_client
+from dynamo.api.fairness.waits import wait_of
 from dynamo.http.failures import WRITING
 from dynamo.http.flow.compression import Compressor
 from dynamo.http.reply import HttpReply, StreamedReply
@@ -37,14 +38,15 @@ class LargeResponses:
             Overloaded: no memory is available.
         """
         buffers = self._api.memory.buffers
-        reservation = current_reservation(buffers)
+        client = require_current_client()
+        reservation = client.reserve_in(buffers)
         size = _size_of(reply)
         if not reservation.try_output(size):
             del reply
             reservation.resize_output(0)
             if request.method in WRITING:
                 raise buffers.overload_error(definite=False)
-            with track_current_memory_wait():
+            async with wait_of(client).for_memory(reservation):
                 await reservation.wait_for_output(reservation.group, size, WAIT_S_MAX)
             reply = await self._handle(request)
             if not reservation.try_output(_size_of(reply)):

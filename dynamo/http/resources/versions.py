@@ -13,7 +13,7 @@ from msgspec.json import Decoder
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
-from dynamo.api.client_source import current_reservation
+from dynamo.api.client_source import require_current_client
 from dynamo.api.conditions import UNSERIALIZED_CONDITION
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.objects import PutResult, RequestScope, Trace
@@ -162,7 +162,7 @@ class VersionHandlers:
         """Reserve a response now, since the dispatcher would fail the write if it did not fit."""
         if size_bytes <= UNCHARGED_BYTES_MAX:
             return True
-        return current_reservation(self._api.memory.buffers).try_output(size_bytes)
+        return require_current_client().reserve_in(self._api.memory.buffers).try_output(size_bytes)
 
     def _render(self, view: ObjectView, extra_fields: dict[str, object]) -> HttpReply:
         head = JSON + VARY

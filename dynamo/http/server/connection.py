@@ -17,6 +17,7 @@ from contextlib import suppress
 from typing import Final, cast
 
 from dynamo.api.client_source import ClientSource
+from dynamo.api.fairness.waits import record_wait_behind_request
 from dynamo.api.logins import ConnectionOrigin, origin_of
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import DeadlineExceeded, NotReady, OutcomeUnknown, RequestError
@@ -52,7 +53,9 @@ Many clients read the answer only after sending the whole body, even if that bod
 
 HALF_CLOSED_S_MAX = 1.0
 """How long requests are served after the end of input. The client may be waiting for the answers
-(`nc -N`) or may have gone; TCP does not tell which."""
+(`nc -N`) or may have gone; TCP does not tell which.
+
+A request that is still waiting for memory by then is rejected, and that response is sent."""
 
 UNPARSED_BYTES_MAX: Final = 64 * 1024
 """The socket is not read while more than this many bytes wait for the parser."""
@@ -95,6 +98,8 @@ class HttpConnection(asyncio.Protocol):
         self._is_ending = False  # the connection closes after the current answer
         self._is_reading = True
         self._is_half_closed = False
+        self._pipelined_s: float | None = None  # since when a request waits behind the current one
+        self._freeze_count = 0  # when the current request began
         # The body of an answered request, which is still arriving and is discarded.
         self._unwanted_body: ArrivingBody | None = None
         self._linger_until_s: float | None = None  # set while input is dropped
@@ -122,8 +127,6 @@ class HttpConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._admission.in_flight >= self._admission.limit and self._shed_request(data):
             return
-        if self._reader.arriving_body is not None and (data or not self._is_reading):
-            self._source.uploaded_s = self._loop.time()
         if self._linger_until_s is not None and data:
             self._deadline_s = min(self._loop.time() + UNREAD_S_MAX, self._linger_until_s)
         self._reader.feed(data)
@@ -135,15 +138,18 @@ class HttpConnection(asyncio.Protocol):
             reader.requests or reader.unparsed or (self._is_busy and reader.arriving_body is None)
         )
         # Returning true keeps the connection open for the answers, which TLS does not allow.
-        if has_work and not (self._origin.is_encrypted or self._is_overloaded()):
+        if has_work and not (self._origin.is_encrypted or self._is_dropped_for_overload()):
             self._is_half_closed = True
             self._close_in(HALF_CLOSED_S_MAX)
             self._dispatcher.gate.on_end_of_input(self._source)
         return self._is_half_closed
 
-    def _is_overloaded(self) -> bool:
+    def _is_dropped_for_overload(self) -> bool:
+        """Whether the end of input cancels the requests. A delayed write always gets a response."""
         if (ticket := self._source.ticket) is None:
             return self._admission.is_at_adaptive_limit
+        if self._source.wait is not None and (ticket.is_write or self._reader.requests):
+            return False
         return self._scheduler.must_reject(ticket.workload.name)
 
     def pause_writing(self) -> None:
@@ -238,6 +244,10 @@ class HttpConnection(asyncio.Protocol):
             else:
                 self._is_idle = reader.is_between_requests
                 break
+        if self._pipelined_s is None and (
+            reader.requests or (reader.unparsed and reader.arriving_body is None)
+        ):
+            self._pipelined_s = self._loop.time()
         if reader.unparsed or not self._is_reading:
             self._apply_backpressure()
 
@@ -263,6 +273,9 @@ class HttpConnection(asyncio.Protocol):
                 self._transport.pause_reading()
 
     def _begin(self, request: HttpRequest) -> None:
+        if self._pipelined_s is not None:
+            record_wait_behind_request(self._source, self._loop.time() - self._pipelined_s)
+            self._pipelined_s = None
         if request.method in WRITING and self._descriptor >= 0 and is_reset(self._descriptor):
             # The client gave up while the write was waiting, and may have written a newer value.
             self._is_ending = True
@@ -283,7 +296,12 @@ class HttpConnection(asyncio.Protocol):
         request.origin = self._origin
         self._admitted_request = self._unanswered_request = request
         self._is_busy = True
+        self._freeze_count = self._freezes.count
         ticket = self._source.ticket
+        wait = self._source.wait
+        if wait and ticket and ticket.is_write and (error := wait.late_write_error()):
+            self._on_turn(0.0, error)
+            return
         if ticket is not None and not ticket.may_start:
             left_s = self._dispatcher.http_admission.time_left_s(request)
             if self._dispatcher.gate.enqueue(ticket, self._source, left_s, self._on_turn):
@@ -292,7 +310,8 @@ class HttpConnection(asyncio.Protocol):
 
     def _on_turn(self, waited_s: float, error: RequestError | None) -> None:
         request = self._admitted_request
-        assert request is not None, "otherwise its ticket has left the queue"
+        if request is None:  # `on_freeze` has just answered it
+            return
         request.waited_s = waited_s
         if error is None:
             self._start(request)
@@ -312,11 +331,11 @@ class HttpConnection(asyncio.Protocol):
     def _check_delayed_write(self) -> None:
         """Raise an error if the current request, which has had to wait, must no longer write."""
         self._freezes.check()  # after a freeze, this answers and cancels the request
-        if self._descriptor >= 0 and is_reset(self._descriptor):
-            self.abort()
         request = self._unanswered_request
-        if request is None or self._transport.is_closing():
+        if request is None:
             raise DeadlineExceeded(definite=True)
+        if self._freezes.count != self._freeze_count:
+            raise self._freezes.reject_write()
         if request.deadline is not None:
             request.deadline.check()
 
@@ -357,6 +376,8 @@ class HttpConnection(asyncio.Protocol):
             self._admitted_request = None
             try:
                 reply = await self._dispatcher.await_reply(request, self._pending_reply.pop())
+                if self._unanswered_request is None:  # `on_freeze` has just answered it
+                    return
                 self._finish_ticket()  # a slow reader must not hold seats
                 if not isinstance(reply, HttpReply):
                     await self._send_stream(request, reply)
@@ -398,6 +419,8 @@ class HttpConnection(asyncio.Protocol):
         reader = self._reader
         body = cast("ArrivingBody", request.content)
         self._unanswered_request = None
+        if self._source.wait is not None:
+            self._source.wait.forget_if_drained()
         if self in self._freezes.stale:
             self._freezes.clear_if_drained(self)
             # A retry could follow the rest of the body so closely that it would be rejected too.
@@ -512,8 +535,21 @@ class HttpConnection(asyncio.Protocol):
             self._close_in(left_s)
         elif self._transport.is_closing():
             self.abort()
+        elif self._is_half_closed and self._reject_waiting_requests():
+            self._close_in(HALF_CLOSED_S_MAX)
         else:
             self._close()
+
+    def _reject_waiting_requests(self) -> bool:
+        """Reject the requests that are waiting for memory. Returns whether a rejection will follow.
+
+        One also follows if a write is pipelined behind a read that is still running.
+        """
+        if self._source.wait is not None and self._source.wait.reject_memory_waits():
+            return True
+        request = self._unanswered_request
+        is_reading = request is not None and not _is_write(request)
+        return is_reading and any(map(_is_write, self._reader.requests))
 
     def _close(self) -> None:
         self._is_ending = True

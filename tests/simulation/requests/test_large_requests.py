@@ -9,7 +9,7 @@ import pytest
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.api.memory import budget
-from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import encode_key
 from dynamo.core.values import Value
 from dynamo.node.peers.large_states import LargeStateTransfer
@@ -37,9 +37,9 @@ def small_queues(monkeypatch):
     return replace(FIVE, settings=settings)
 
 
-def put(world, at, key, body=BODY):
+def put(world, at, key, body=BODY, options=NO_OPTIONS):
     value = Value(body=body, content_type="a/b", modified_at_ms=world.node(at).wall_ms())
-    return world.ask(at, lambda api: api.objects.put(key, value, None, NO_OPTIONS, SCOPE))
+    return world.ask(at, lambda api: api.objects.put(key, value, None, options, SCOPE))
 
 
 async def get(world, at, key):
@@ -79,6 +79,24 @@ def test_concurrent_large_requests_succeed_and_release_their_memory(small_queues
             assert [type(found) for found in gc.get_objects() if isinstance(found, holders)] == []
 
     in_world(seed, small_queues, scenario)
+
+
+def test_write_that_awaits_a_stalled_replica_does_not_hold_up_others(small_queues):
+    async def scenario(world):
+        await world.start_all()
+        world.pause("n3")
+        stalled = asyncio.create_task(put(world, "n1", KEYS[0], options=RequestOptions(w=3)))
+        await asyncio.sleep(0.2)
+        other = asyncio.create_task(put(world, "n1", KEYS[1]))
+        await asyncio.sleep(0.01)
+        memory = world.machines["n1"].api.memory
+        assert not stalled.done()
+        assert memory.waiting_count == 0
+        assert memory.reserved_bytes >= len(BODY), "the stalled write still counts"
+        world.resume("n3")
+        await asyncio.gather(stalled, other)
+
+    in_world(1, replace(small_queues, nodes=3), scenario)
 
 
 @pytest.mark.parametrize("step", [get, delete])

@@ -1,7 +1,8 @@
 """The clients of the light application and of the heavy job, which all use the same node.
 
 rejected application   the application is never rejected for overload
-half-close             a half-close right after a request does not withdraw a queued write
+half-close             a half-close right after a request withdraws a write only if that has to wait
+                       noticeably for memory
 """
 
 import asyncio
@@ -9,6 +10,8 @@ import itertools
 import re
 
 from chaos.simulation.world import until
+from dynamo.api.fairness.waits import NOTICEABLE_DELAY_S
+from dynamo.core.sizes import UNCHARGED_BYTES_MAX
 from tests.simulation.support.checks import Violation
 from tests.simulation.swarm.neighbours.protocols import PROTOCOL_CLASSES, Outcome
 from tests.simulation.swarm.neighbours.writes import DELIVERY_S_MAX, Write
@@ -96,8 +99,6 @@ class JobClient(_Client):
         protocol = plan.protocols[number % len(plan.protocols)]
         super().__init__(world, f"{protocol}{number}", PROTOCOL_CLASSES[protocol]("0"), seen)
         self._job = self._rng.choice(plan.jobs)
-        # A long pipeline runs in several batches, and is completed after its input has ended.
-        self._is_withdrawn_by_close = (protocol, self._job) != ("redis", "large multi-key")
         self._endings = plan.endings
         self._checker = checker
         self._stored_names = []
@@ -143,6 +144,9 @@ class JobClient(_Client):
 
     def _check_rejected_half_close(self, write):
         """Only a node that has stalled cannot tell when the input ended."""
+        may_wait_for_memory = max(SHAPES[self._job][1]) > UNCHARGED_BYTES_MAX
+        if may_wait_for_memory and self._world.loop.time() - write.sent_s > NOTICEABLE_DELAY_S:
+            return
         if self._world.machines[NODE].thawed_s < write.sent_s:
             self._report("half-close", write)
 
@@ -186,8 +190,7 @@ class JobClient(_Client):
             # An end of input that directly follows the request would be an ordinary half-close.
             await self._wait_until_received()
             await asyncio.sleep(patience_s)
-            if self._is_withdrawn_by_close:
-                limits_s["abandoned write"] = clock_s()
+            limits_s["abandoned write"] = clock_s()
             if ending == "close":
                 transport.close()
             else:

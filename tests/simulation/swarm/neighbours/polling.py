@@ -8,7 +8,6 @@ from unittest.mock import patch
 
 from dynamo.api.client_source import ClientSource
 from dynamo.api.fairness import waits
-from dynamo.http.flow import bodies
 from tests.planted.replacing import replaced
 
 _FIRST_DESCRIPTOR = 2**30  # above those of real files
@@ -33,7 +32,7 @@ def pollable_connections():
     with (
         replaced(ClientSource, "attach", wrap),
         patch.object(waits, "has_hung_up", has_hung_up),
-        patch.object(bodies, "has_hung_up", has_hung_up),
+        patch.object(waits, "is_readable", has_hung_up),
         patch.object(waits, "is_reset", lambda descriptor: endpoints[descriptor].gone),
     ):
         yield

@@ -15,16 +15,15 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 SMALL = NeighbourPlan(jobs=("small",))
 LARGE = NeighbourPlan(jobs=("large",), has_lag=False)
 WAIT = "dynamo.api.fairness.waits.RequestWait"
-WATCH = "dynamo.api.fairness.waits.DisconnectWatch"
 SCHEDULER = "dynamo.api.fairness.scheduler.FairScheduler"
 
 MISSING_SAFEGUARDS = {
     # name: (method, its constant result, plan, violated rule)
-    "disconnect": (f"{WATCH}._is_only_half_closed", True, LARGE, "abandoned write"),
+    "disconnect": (f"{WAIT}._total_wait_s", 0.0, LARGE, "abandoned write"),
     "memory wait": (f"{WAIT}.late_write_error", None, LARGE, "abandoned write"),
-    "half-close": (f"{WATCH}._is_only_half_closed", False, SMALL, "half-close"),
+    "half-close": (f"{WAIT}._total_wait_s", 1.0, SMALL, "half-close"),
     "held keys": (
-        f"{WAIT}.late_write_error",
+        f"{WAIT}.begin",
         None,
         NeighbourPlan(jobs=("multi-key",), endings=("close",)),
         "abandoned write",

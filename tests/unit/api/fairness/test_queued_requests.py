@@ -4,11 +4,13 @@ import asyncio
 import json
 import socket
 from contextlib import asynccontextmanager
+from functools import partial
 from types import SimpleNamespace
 
 import pytest
 
 from dynamo.api.api import Api
+from dynamo.api.fairness.waits import NOTICEABLE_DELAY_S
 from dynamo.api.fairness.workloads import LARGE, MULTI_KEY, SMALL
 from dynamo.api.memory.buffers import Reservation
 from dynamo.http.server.body import ArrivingBody
@@ -16,7 +18,9 @@ from dynamo.http.server.server import HttpServer
 from dynamo.node.requests.key_request import WriteRequest
 from dynamo.resp.server import RespServer
 from dynamo.system.sockets import LINGER_RESET
+from tests.support import redis_client
 from tests.support.http_client import connected
+from tests.support.redis_client import encode_command
 from tests.unit.http.nodes import STARTED_AT_MS, HeldKeyRequests, running, until
 
 KEY = "/buckets/job/keys/k"
@@ -80,6 +84,7 @@ async def crowded(protocol="http"):
                 yield SimpleNamespace(
                     api=api,
                     http=http,
+                    redis=redis,
                     client=client,
                     clock=clock,
                     writes=writes,
@@ -305,6 +310,14 @@ async def test_keys_that_were_held_back_are_not_written_after_the_deadline():
     assert {(result["status"], result["definite"]) for result in results[4:]} == {(503, True)}
 
 
+async def is_stored(node, write):
+    if write.startswith("http"):
+        async with connected(node.http) as client:
+            return (await client.get(KEY)).status == 200
+    async with redis_client.connected(node.redis.port) as client:
+        return await client.ask("EXISTS", "k") == 1
+
+
 @asynccontextmanager
 async def waiting_for_memory(node, request, stage="input"):
     """Send a request, and withhold the memory for one of its stages until the block ends."""
@@ -322,13 +335,101 @@ async def waiting_for_memory(node, request, stage="input"):
 
 
 @pytest.mark.parametrize("write", ["http upload", "redis upload"])
-async def test_half_closed_upload_is_served_after_short_wait_for_memory(write):
+@pytest.mark.parametrize("stage", ["input", "work"])
+@pytest.mark.parametrize("wait_s", [0.005, 0.1, 1.5])
+async def test_half_closed_upload_is_served_only_after_an_unnoticeable_wait(write, stage, wait_s):
+    request, success, rejection = WRITES[write]
+    async with crowded(write) as node:
+        async with waiting_for_memory(node, request, stage):
+            node.client.writer.write_eof()
+            await asyncio.sleep(wait_s)
+        is_served = wait_s < NOTICEABLE_DELAY_S
+        assert (success if is_served else rejection) in await node.client.reader.read(1000)
+        assert await is_stored(node, write) == is_served
+
+
+@pytest.mark.parametrize("write", ["http upload", "redis upload"])
+async def test_half_close_ends_the_wait_for_the_work_window(write):
+    request, success, _ = WRITES[write]
+    async with crowded(write) as node:
+        node.free_seats()
+        work = node.api.memory.work
+        leases = [work.charge("others", 30 * 2**20), work.try_acquire("small", 2 * 2**20)]
+        leases += iter(partial(work.try_acquire, "express", 2**17), None)
+        leases += iter(partial(work.try_acquire, "more", 2**17), None)
+        node.client.writer.write(request)
+        await until(lambda: work.waiting_count)
+        node.client.writer.write_eof()
+        assert success in await node.client.reader.read(1000)
+        for lease in leases:
+            work.release(lease)
+
+
+@pytest.mark.parametrize("write", ["http upload", "redis upload"])
+async def test_delay_is_forgotten_once_the_connection_is_drained(write):
     request, success, _ = WRITES[write]
     async with crowded(write) as node:
         async with waiting_for_memory(node, request):
-            node.client.writer.write_eof()
-            await asyncio.sleep(0.8)
+            await asyncio.sleep(0.1)
         assert success in await node.client.reader.read(1000)
+        node.client.writer.write(request)
+        node.client.writer.write_eof()
+        assert success in await node.client.reader.read(1000)
+
+
+async def test_overloaded_node_rejects_a_half_closed_write_that_was_queued():
+    async with crowded() as node:
+        await node.queue(put())
+        node.api.admission.limit = node.api.admission.in_flight_max = 1
+        node.client.writer.write_eof()
+        assert (await node.client.hear()).headers["x-dynamo-definite"] == "true"
+
+
+@pytest.mark.parametrize("command", ["SET k x", "RENAME a b", "LPOP list"])
+async def test_redis_write_behind_a_slow_batch_is_rejected_after_a_half_close(command):
+    async with crowded("redis") as node:
+        node.free_seats()
+        node.writes.let_go.clear()
+        node.client.writer.write(b"SET first x\r\n")
+        await until(lambda: node.writes.waiting)
+        node.client.writer.write(f"{command}\r\n".encode())
+        await asyncio.sleep(1.5)
+        node.client.writer.write_eof()
+        node.writes.let_go.set()
+        assert (await node.client.reader.read()).startswith(b"+OK\r\n-TRYAGAIN")
+
+
+@pytest.mark.parametrize("is_multi", [False, True], ids=["MSET", "MULTI"])
+async def test_command_that_has_started_finishes_after_a_disconnect(is_multi):
+    names = [f"k{number}" for number in range(40)]
+    commands = [("MSET", *(word for name in names for word in (name, "x")))]
+    if is_multi:
+        commands = [("MULTI",), *(("SET", name, "x") for name in names), ("EXEC",)]
+    commands += [("INCR", "k39"), ("MSET", "later1", "x", "later2", "x")]
+    async with crowded("redis") as node:
+        node.writes.let_go.clear()
+        node.client.writer.write(b"".join(encode_command(*words) for words in commands))
+        await asyncio.sleep(0.1)
+        node.client.writer.write_eof()
+        await asyncio.sleep(0.01)
+        node.writes.let_go.set()
+        assert (await node.client.reader.read()).count(b"-TRYAGAIN") == 2
+    assert sorted(key.key.decode() for key in node.writes.keys) == sorted(names)
+
+
+@pytest.mark.parametrize(("first", "reply"), [("small", b"+OK"), ("large1", b"-TRYAGAIN")])
+async def test_abandoned_mset_that_waits_for_memory_is_not_left_half_done(first, reply):
+    async with crowded("redis") as node:
+        node.free_seats()
+        for name in ("large1", "large2"):
+            node.client.writer.write(encode_command("SET", name, VALUE))
+            assert await node.client.reader.readline() == b"+OK\r\n"
+        request = encode_command("MSET", first, "x", "large2", "x")
+        async with waiting_for_memory(node, request, "work"):
+            await asyncio.sleep(0.1)
+            node.client.writer.write_eof()
+            await asyncio.sleep(0.01)
+        assert (await node.client.reader.read()).startswith(reply)
 
 
 @pytest.mark.parametrize("write", ["http upload", "redis upload"])
@@ -342,7 +443,7 @@ async def test_upload_that_was_abandoned_while_waiting_for_memory_never_starts(w
     assert not node.writes.keys
 
 
-async def test_lag_after_upload_does_not_turn_half_close_into_disconnect(monkeypatch):
+async def test_lag_after_upload_does_not_count_as_a_wait(monkeypatch):
     read = ArrivingBody.readany
 
     async def read_with_lag(body):
@@ -356,7 +457,7 @@ async def test_lag_after_upload_does_not_turn_half_close_into_disconnect(monkeyp
     monkeypatch.setattr(ArrivingBody, "readany", read_with_lag)
     async with crowded() as node:
         async with waiting_for_memory(node, put(4 * VALUE)):
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(0.005)
         assert (await node.client.hear()).status == 204
 
 
