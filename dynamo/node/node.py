@@ -177,7 +177,6 @@ class Node(NodeAssembly):
         self.view.on_change.append(self._on_fact)
         self.view.on_n_val_change.append(self.stores.trees.on_properties_changed)
         self.view.on_return.append(self._versions.forget_all_detached_writes)
-        self.stragglers.silent_peers.on_removed = self._versions.forget_all_detached_writes
         await check_not_running_elsewhere(
             self.view,
             self.links.peers,

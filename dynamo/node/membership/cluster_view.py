@@ -453,13 +453,12 @@ class ClusterView:
         # The ring keeps its preference lists, so their ids are stable and bound the cache's size.
         route = self._detours.get((id(preference), sloppy))
         if route is None:
-            route = self.route_among(preference, self.reachable, sloppy=sloppy)
-            self._detours[id(preference), sloppy] = route
+            route = self._detours[id(preference), sloppy] = self._detour(preference, sloppy=sloppy)
         return route
 
-    def route_among(self, preference: PreferenceList, nodes: Set[NodeId], *, sloppy: bool) -> Route:
-        """The route for a preference list if only `nodes` can be asked."""
-        slots = preference.sloppy_slots_among(nodes)
+    def _detour(self, preference: PreferenceList, *, sloppy: bool) -> Route:
+        """The route for a preference list with a primary that is unreachable or lagging."""
+        slots = preference.sloppy_slots_among(self.reachable)
         if not sloppy:
             slots = tuple([slot for slot in slots if slot.stands_in_for is None])
         if not self.lagging.isdisjoint(preference.primaries):

@@ -27,7 +27,7 @@ class PrimaryWait:
         self._quorum = quorum
         self._sets = preference.replica_sets
         self.until_s = until_s
-        self._past_grace: set[NodeId] = set()
+        self._past_grace = set(detector.silent_peers.nodes)
         self._probed_from_s: float | None = None
         self._delivered_s: dict[NodeId, float] = {}
         self._serving: set[NodeId] = set()

@@ -109,14 +109,23 @@ def test_request_that_needs_a_silent_peer_still_waits_for_it(method, query):
     with_key(scenario, suspect_phi=16)
 
 
-def test_one_answered_probe_ends_the_detour():
+def test_write_waits_for_a_silent_peer_if_the_stand_ins_reject_it():
+    async def scenario(key):
+        node = await use_up_grace_period(key, for_s=1.6)
+        for name in key.others:
+            key.world.node(name).replica.set_accepts_writes(False)
+        assert (await key.ask(node.ctx.me, "PUT", b"new")).status == 204
+
+    with_key(scenario, suspect_phi=16)
+
+
+def test_recovered_peer_has_the_writes_and_is_used_again():
     async def scenario(key):
         healed_s = key.world.loop.time() + 1.5
         node = await use_up_grace_period(key, for_s=1.5)
+        await key.ask(node.ctx.me, "PUT", b"new")
         await asyncio.sleep(healed_s + 0.1 - key.world.loop.time())
         assert not node.stragglers.silent_peers.nodes
-        await key.ask(node.ctx.me, "PUT", b"new")
-        await asyncio.sleep(0.05)
         assert (await key.ask(key.primaries[1], "GET", query="?r=1")).body == b"new"
 
     with_key(scenario, suspect_phi=16)

@@ -55,14 +55,12 @@ class WriteForwarder:
         ctx: NodeContext,
         view: ClusterView,
         senders: Senders,
-        route_of: Callable[[AnyWriteRequest], Route],
         accept: Accept,
         fall_back: FallBack,
     ) -> None:
         self._ctx = ctx
         self._view = view
         self._senders = senders
-        self._route_of = route_of
         self._accept = accept
         self._fall_back = fall_back
         self._selector = CoordinatorSelector(ctx, view, senders)
@@ -145,7 +143,7 @@ class WriteForwarder:
             return request.phase.route
         if request.phase is not QUEUED:  # a batch has begun to coordinate it
             return None
-        route = self._route_of(request)
+        route = self._view.route(request.encoded, request.write.n, sloppy=request.write.sloppy)
         is_for_here = route.can_coordinate(self._ctx.me) and not request.needs_first_primary
         return None if is_for_here else route
 
@@ -172,7 +170,7 @@ class WriteForwarder:
             else:
                 if is_done or route.epoch == self._view.ring.epoch:
                     return is_done
-            route = self._route_of(request)
+            route = self._view.route(request.encoded, request.write.n, sloppy=request.write.sloppy)
             if route.can_coordinate(ctx.me) and not request.needs_first_primary:
                 return False
 

@@ -14,6 +14,7 @@ async def test_primary_counts_only_while_it_is_known_to_serve_the_write():
     ctx = Replicas().context(N1, stopwatch_s=lambda: clock.now_s, hedge_delay_s=0.1)
     detector = SimpleNamespace(
         responsive_at_s=log.responsive_at_s,
+        silent_peers=SimpleNamespace(nodes=()),
         watcher=IdleWatcher(),
         serve_uncommitted_after_s=serve_uncommitted_after_s(0.1),
     )
