@@ -201,7 +201,7 @@ class Api:
     def _on_tick(self, since_s: float) -> None:
         now_s = asyncio.get_running_loop().time()
         self.start()
-        self.admission.update_limit(now_s - since_s, self._node.stragglers.count_stalled_requests())
+        self.admission.update_limit(now_s - since_s, self._node.count_stalled_requests())
         self.gate.on_beat(now_s, now_s - since_s - BEAT_S)
         self._saturation.record_timer(since_s + BEAT_S, now_s, self.gate.scheduler.longest_wait_s)
         self._node.statistics.last_minute.take_sample(now_s)

@@ -68,6 +68,12 @@ class Counters:
     hints_kept_by_coordinator: Annotated[
         int, "hints stored on this node because no stand-in was available"
     ] = 0
+    hints_delivered_early: Annotated[
+        int, "hints delivered ahead of the backlog because their key was being read"
+    ] = 0
+    hint_waits_failed: Annotated[
+        int, "reads that this replica answered although the key's hints had not arrived in time"
+    ] = 0
     hints_rehomed: Annotated[
         int, "hints for a removed node that were redirected to the key's primaries"
     ] = 0

@@ -18,11 +18,22 @@ class RepairSwitches:
     hinted_handoff: bool
     read_repair: bool
     anti_entropy: bool
+    hints_before_reads: bool = True
+
+    @property
+    def delivers_hints_early(self) -> bool:
+        """Whether a read has its key's hints delivered first, which is a form of handoff."""
+        return self.hinted_handoff and self.hints_before_reads
 
     @classmethod
     def from_config(cls, config: NodeConfig) -> Self:
         """The switches that a node's settings select."""
-        return cls(config.hinted_handoff, config.read_repair, config.anti_entropy)
+        return cls(
+            config.hinted_handoff,
+            config.read_repair,
+            config.anti_entropy,
+            config.hints_before_reads,
+        )
 
 
 SwitchFactory = Callable[[NodeConfig], RepairSwitches]

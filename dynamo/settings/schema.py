@@ -376,6 +376,9 @@ class NodeConfig:
             an overloaded node rejects whichever arrives next.
         hinted_handoff: Enables the delivery of hints. Hints are stored even if delivery is
             disabled.
+        hints_before_reads: Delivers a key's pending hints before the key is read, so that stale
+            reads end with a network partition. If disabled, reads can be stale until handoff has
+            finished, as in the Dynamo paper. Requires `hinted_handoff` and feature level 11.
         handoff_interval_s: Interval between checks for hints whose target has become reachable, in
             seconds.
         hints_bytes_max: Maximum total size of stored hints, in bytes. Further hints are rejected.
@@ -451,6 +454,7 @@ class NodeConfig:
     queue_s_max: _Seconds = 0.35
     fair_admission: _Switch = True
     hinted_handoff: _Switch = True
+    hints_before_reads: _Switch = True
     handoff_interval_s: _Seconds = 2.0
     hints_bytes_max: _Bytes = 2**30
     hint_age_s_max: _Age = 7 * 86400.0

@@ -185,7 +185,7 @@ def drops_hints_before_they_are_confirmed() -> Iterator[None]:
     """A hint goes when it was sent, whatever its target answers, or if it does not."""
 
     def wrong(_: Wrong) -> Wrong:
-        return lambda reply: handoff._Outcome.DELIVERED
+        return lambda reply: handoff.DeliveryOutcome.DELIVERED
 
     with replaced(handoff, "_outcome_of", wrong):
         yield

@@ -178,7 +178,7 @@ def delivers_hints_to_a_neighbour() -> Iterator[None]:
 
         return receivers
 
-    with replaced(Handoff, "_receivers", wrong):
+    with replaced(Handoff, "receivers", wrong):
         yield
 
 

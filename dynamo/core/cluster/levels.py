@@ -1,8 +1,8 @@
 """The feature level of a cluster: which messages its nodes may send, and what they may store.
 
-Release 0.N.0 supports feature levels up to N. A node only sends and stores what the cluster's
-feature level allows, which makes rolling upgrades possible. `node/membership/upgrade.py` raises the
-feature level.
+Each release supports feature levels up to its `LEVEL_MAX`. A node only sends and stores what the
+cluster's feature level allows, which makes rolling upgrades possible. `node/membership/upgrade.py`
+raises the feature level.
 """
 
 from collections.abc import Mapping
@@ -16,7 +16,7 @@ from dynamo.version import VERSION
 
 NAME: Final = LEVEL + b"cluster"
 
-LEVEL_MAX: Final = 10
+LEVEL_MAX: Final = 11
 """The highest cluster feature level that this release supports."""
 
 _NAMED_MAX: Final = 10

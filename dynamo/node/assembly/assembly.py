@@ -158,6 +158,10 @@ class NodeAssembly(LowerLayers, ABC):
         """Reports whether all replicas are equal."""
         return self.maintenance.divergence
 
+    def count_stalled_requests(self) -> int:
+        """The number of requests that are waiting for a straggler or for hints, and not in line."""
+        return self.stragglers.count_stalled_requests() + self.awaited_hints.wait_count
+
     def _is_serving(self) -> bool:
         return self.is_serving
 
@@ -283,7 +287,9 @@ class NodeAssembly(LowerLayers, ABC):
         hooks = WriteRefusalHooks(self._space, terms, chunks)
         writer = Writer(ctx, view, replica, senders, self._versions, hooks)
         observers = self._build_observers()
-        batcher = Batcher(ctx, view, time, replica, senders, reader, writer, observers)
+        batcher = Batcher(
+            ctx, view, time, replica, senders, reader, writer, observers, self.awaited_hints
+        )
         contexts = ContextExpander(ctx.me, self.stores.merged_copy_and_hints, senders.stragglers)
         self._hidden_writes = HiddenWriteLog(view, ctx.clock_s, time.now_ms)
         self.stores.objects.on_concurrent = self._hidden_writes.on_merge
@@ -422,6 +428,7 @@ class NodeAssembly(LowerLayers, ABC):
             stores,
             self.tree_checkpointer,
             self.replica,
+            self.awaited_hints,
             BatchRequestHandler(
                 self.replica,
                 stores.objects,
@@ -531,6 +538,7 @@ class NodeAssembly(LowerLayers, ABC):
             self._own,
             self._restore,
             for_peers,
+            self.awaited_hints,
             delays_read=self.terms.acceptor.delay_read_until_promised,
             guard_reply=self._guard.delay_reply_if_flush_missed,
         )

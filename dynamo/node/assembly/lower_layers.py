@@ -37,6 +37,7 @@ from dynamo.node.peers.put_batches import ReplicaPutBatcher
 from dynamo.node.peers.senders import Senders
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.placement.voter import VoteRecord
+from dynamo.node.repair.awaited_hints import AwaitedHints
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stores.actor_tickets import ActorKeeper
 from dynamo.node.stores.stores import Stores
@@ -70,6 +71,7 @@ class LowerLayers:
         terms: this node's Paxos terms, for the partitions whose linearizable updates it
             coordinates.
         replica: answers requests about the node's data.
+        awaited_hints: delays the reads of keys for which other nodes hold hints.
         upgrade: raises the cluster's feature level.
         bucket_properties: changes the properties of buckets.
         bucket_types: creates and activates bucket types.
@@ -191,6 +193,8 @@ class LowerLayers:
         acceptor = Acceptor(view, stores, self._level_lock, send)
         self.terms = TermRegistry(ctx, view, self.time, stores.objects, self.stragglers, acceptor)
         self.replica = Replica(ctx, self.time, stores, acceptor)
+        self.awaited_hints = AwaitedHints(ctx, view, self.stragglers)
+        self.dispatch.awaited_hints = self.awaited_hints
         self._guard = FlushAgreementGuard(ctx, view, self._facts, stores.refill, self.links.gossip)
 
     def _build_membership(self, level_max: int) -> None:

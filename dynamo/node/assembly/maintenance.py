@@ -28,7 +28,9 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.pacing import EventDrivenMinimumRate
 from dynamo.node.part import Part
 from dynamo.node.peers.put_batches import ReplicaPutBatcher
+from dynamo.node.repair.early_handoff import EarlyHandoff
 from dynamo.node.repair.handoff import Handoff
+from dynamo.node.repair.hint_announcer import HintAnnouncer
 from dynamo.node.repair.hint_expiry import HintExpiry
 from dynamo.node.repair.scrub_position import ScrubPosition
 from dynamo.node.repair.scrubber import Scrubber
@@ -58,6 +60,7 @@ class MaintenanceJobs:
         pacer: limits the rate of background work.
         puller: fetches keys from other nodes.
         handoff: delivers hints.
+        hint_announcer: tells replicas which of their keys have hints on this node.
         anti_entropy: compares this node with others.
         orphans: drops keys of which this node is no replica.
         scrubber: checks the disk.
@@ -100,6 +103,9 @@ class MaintenanceJobs:
             is_serving,
             ReplicaPutBatcher(view.me, send, state_bytes_max=config.siblings_bytes_max).send,
             head_hints.deliver,
+        )
+        self.hint_announcer = HintAnnouncer(
+            ctx, view, stores.hints.held_keys, send, self.handoff.can_deliver
         )
         hint_expiry = HintExpiry(ctx, view, stores, send)
         tree_answers = HashTreeRequestHandler(
@@ -161,6 +167,8 @@ class MaintenanceJobs:
         self.parts: list[Part] = [
             self.pacer,
             self.handoff,
+            self.hint_announcer,
+            EarlyHandoff(ctx, stores.hints, self.handoff),
             head_hints,
             hint_expiry,
             self.scrubber,

@@ -72,7 +72,7 @@ def handle_when_fetched(
 
     call = IncomingCall(incoming.node, incoming.deadline_s, respond, incoming.sent_s)
     step = partial(_fetch_and_handle, fetcher, handle if request.is_step else handle_once, is_own)
-    steps.start(partial(_resume, request, call, step, True), incoming.deadline_s)
+    steps.start(partial(resume_request, request, call, step, True), incoming.deadline_s)
 
 
 def _fetch_and_handle(
@@ -95,7 +95,7 @@ def _fetch_and_handle(
         parts = split_by_stored_size(request, fetcher.size_bytes)
         if len(parts) > 1:
             handle_part = partial(handle_when_fetched, fetcher, handle=handle, is_own=is_own)
-            resume = partial(_resume, handle=handle_part, is_in_time=True)
+            resume = partial(resume_request, handle=handle_part, is_in_time=True)
             SplitPuts(parts, incoming, resume).handle_next_part()
             return
     if type(request) is ReplicaGet and (size_bytes := fetcher.size_bytes(request.key)):
@@ -111,7 +111,7 @@ def _fetch_and_handle(
 
     def fetched(is_in_time: bool) -> None:
         fetcher.steps.start(
-            partial(_resume, request, incoming, handle, is_in_time), incoming.deadline_s
+            partial(resume_request, request, incoming, handle, is_in_time), incoming.deadline_s
         )
 
     fetcher.fetch(large, incoming.deadline_s, fetched)
@@ -125,7 +125,7 @@ def defer_if_space_short(
     if not (size_bytes and space.would_wait(size_bytes)):
         return False
     space.call_when_free(
-        size_bytes, incoming.deadline_s, partial(_resume, request, incoming, handle, True)
+        size_bytes, incoming.deadline_s, partial(resume_request, request, incoming, handle, True)
     )
     return True
 
@@ -141,9 +141,10 @@ def _stored_bytes(request: Request[Any]) -> int:
     return sum(len(state) for state in states if latest_stored_expiry_ms(state) != 0)
 
 
-def _resume(
+def resume_request(
     request: Request[Any], incoming: IncomingCall, handle: Handler, is_in_time: bool
 ) -> None:
+    """Handle a request that has waited, or reply with an error if its time is up."""
     loop = asyncio.get_running_loop()
     try:
         if not is_in_time or loop.time() >= incoming.deadline_s:

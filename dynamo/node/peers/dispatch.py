@@ -24,13 +24,18 @@ from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.part import Handlers, IncomingCall
 from dynamo.node.peers.cold_reads import defer_if_space_short, handle_when_fetched
 from dynamo.node.peers.epochs import EpochSynchroniser
+from dynamo.node.peers.hint_wait import HintWait
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Request
 from dynamo.storage.objects import ObjectStore
 
 
 class RequestDispatcher:
-    """Sends a request to a peer, or dispatches it to the local handler."""
+    """Sends a request to a peer, or dispatches it to the local handler.
+
+    Attributes:
+        awaited_hints: set once it has been built, since it sends requests itself.
+    """
 
     def __init__(
         self,
@@ -41,6 +46,7 @@ class RequestDispatcher:
         to_peer: Send,
         handlers: Handlers,
     ) -> None:
+        self.awaited_hints: HintWait | None = None
         self._view = view
         self._epochs = epochs
         self._rollback_check = rollback_check
@@ -65,6 +71,9 @@ class RequestDispatcher:
             self._send_to_peer(node, request, timeout_s, on_reply)
             return
         incoming = IncomingCall(node, self._loop.time() + timeout_s, partial(on_reply, node))
+        hints = self.awaited_hints
+        if hints and hints.by_holder and hints.delay_read(request, incoming, self._fetch_own):
+            return
         if self._space.is_near and defer_if_space_short(
             self._space, request, incoming, self._fetch_own
         ):

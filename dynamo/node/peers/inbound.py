@@ -11,6 +11,7 @@ from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.part import Handler, Handlers, IncomingCall
 from dynamo.node.peers.cold_reads import defer_if_space_short, handle_when_fetched
 from dynamo.node.peers.epochs import EpochSynchroniser
+from dynamo.node.peers.hint_wait import HintWait
 from dynamo.rpc.messages.base import EpochCheck, Request
 from dynamo.rpc.messages.membership import GossipCompare, GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.messages.replicas import ReplicaGet
@@ -36,6 +37,7 @@ class InboundRequestGate:
         own: OwnMemberRecord,
         restore: RestoredBackupCheck,
         handlers: Handlers,
+        awaited_hints: HintWait,
         *,
         delays_read: Callable[[ReplicaGet, IncomingCall, Handler], bool],
         guard_reply: Callable[[Request[Any], IncomingCall], IncomingCall],
@@ -53,11 +55,15 @@ class InboundRequestGate:
         self._fetcher = objects.fetcher
         self._space = objects.space
         self._handlers = handlers
+        self._awaited_hints = awaited_hints
         self._delays_read = delays_read
         self._guard_reply = guard_reply
 
     def handle(self, request: Request[Any], incoming: IncomingCall) -> None:
         """Handle a peer's request. An error raised here is sent as the reply."""
+        hints = self._awaited_hints
+        if hints.by_holder and hints.delay_read(request, incoming, self._fetch):
+            return
         if not (
             self._space.is_near
             and defer_if_space_short(self._space, request, incoming, self._fetch)

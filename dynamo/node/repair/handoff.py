@@ -3,7 +3,8 @@
 Delivery starts when a node becomes reachable again, and also periodically, in case this node
 restarted or missed that event. Hints are sent in the order in which they were stored, at the
 pacer's rate and a limited number at a time. If the target becomes unreachable or is overloaded, the
-remaining hints wait for the next round.
+remaining hints wait for the next round. Only a hint whose key is being read goes ahead of the
+others (`awaited_hints.py`).
 
 A hint is dropped only after its target has confirmed that the write is on disk, and only if the
 hint has not changed since it was sent. A rejected hint is resent, unless the target already has its
@@ -78,7 +79,7 @@ Arguments: the node to send to, the node that the hint was stored for, and the e
 """
 
 
-class _Outcome(enum.IntEnum):
+class DeliveryOutcome(enum.IntEnum):
     """The result of sending a hint. With several receivers, the worst (highest) result counts."""
 
     DELIVERED = enum.auto()
@@ -95,11 +96,11 @@ class _Deliveries:
     """The outcomes of hints that are sent together."""
 
     def __init__(self, count: int) -> None:
-        self.outcomes = [_Outcome.UNANSWERED] * count
+        self.outcomes = [DeliveryOutcome.UNANSWERED] * count
         self.ended = asyncio.Event()
         self._left = count
 
-    def end(self, at: int, outcome: _Outcome) -> None:
+    def end(self, at: int, outcome: DeliveryOutcome) -> None:
         self.outcomes[at] = outcome
         self._left -= 1
         if not self._left:
@@ -148,6 +149,7 @@ class Handoff(Part):
         self._clock_s = ctx.clock_s
         self._log_rates = RateLimiter(LOG_PAUSE_S)
         self._oversized_slots = asyncio.Semaphore(OVERSIZED_HINTS_AT_ONCE)
+        self._early_collection_slots = asyncio.Semaphore(COLLECTION_HINTS_AT_ONCE)
         self._waiters = 0
         self._wake = asyncio.Event()
         view.on_return.append(self._wake.set)
@@ -192,12 +194,13 @@ class Handoff(Part):
             node=self._view.me, waited_for=waited_for, held=sum(left.values()), targets=left
         )
 
-    def _can_deliver(self, target: NodeId) -> bool:
+    def can_deliver(self, target: NodeId) -> bool:
+        """Whether the hints for `target` can be sent now, to it or to the nodes that replace it."""
         return self._serving() if self._view.is_removed(target) else target in self._view.reachable
 
     def _begin(self, target: NodeId) -> None:
         """Start delivering the hints for `target`, unless that is running or it is unreachable."""
-        if self._can_deliver(target) and target not in self._active_targets:
+        if self.can_deliver(target) and target not in self._active_targets:
             with contextlib.suppress(Overloaded):  # the next call of `start_deliveries` tries again
                 self._tasks.spawn(self._deliver_all(target), f"hints for {target}")
                 self._active_targets.add(target)
@@ -220,32 +223,52 @@ class Handoff(Part):
                     after = began_after = 0
                     continue
                 outcomes = await self._deliver_some(rows)
-                delivered += outcomes.count(_Outcome.DELIVERED)
+                delivered += outcomes.count(DeliveryOutcome.DELIVERED)
                 after = rows[len(outcomes) - 1].sequence
-                if _Outcome.UNANSWERED in outcomes:
-                    if _Outcome.DELIVERED not in outcomes:
+                if DeliveryOutcome.UNANSWERED in outcomes:
+                    if DeliveryOutcome.DELIVERED not in outcomes:
                         self._next[target] = after
                     break
                 tried = zip(rows, outcomes, strict=False)
-                refused = [row for row, outcome in tried if outcome is _Outcome.REFUSED]
+                refused = [row for row, outcome in tried if outcome is DeliveryOutcome.REFUSED]
                 await asyncio.gather(*map(self._drop_if_known, refused))
         finally:
             self._active_targets.discard(target)
             if delivered:
                 log.info("hints delivered", extra={"target": target, "hints": delivered})
 
-    async def _deliver_some(self, rows: Sequence[HintRow]) -> list[_Outcome]:
+    async def _deliver_some(self, rows: Sequence[HintRow]) -> list[DeliveryOutcome]:
         """Send as many of `rows` as fit in `BATCH_BYTES`, at least one, and await the results."""
         rows = first_rows_within(rows, BATCH_BYTES)
         count = len(rows)
         size_bytes = sum(row.size_bytes for row in rows)
         await self._pacer.admit(min(max(count / UNIT_HINTS, size_bytes / UNIT_BYTES), count))
-        if size_bytes <= BATCH_BYTES:
-            return await self._deliver_batch(rows)
-        async with self._oversized_slots:
-            return await self._deliver_batch(rows)
+        async with self._slot_for(size_bytes):
+            return await self._deliver_batch(rows, awaits_drops=True)
 
-    async def _deliver_batch(self, rows: Sequence[HintRow]) -> list[_Outcome]:
+    async def deliver_now(self, rows: Sequence[HintRow]) -> list[DeliveryOutcome]:
+        """Deliver one batch of hints that a read is waiting for, regardless of the pacer."""
+        async with self._slot_for(sum(row.size_bytes for row in rows)):
+            outcomes = await self._deliver_batch(rows, awaits_drops=False)
+        for at, row in enumerate(rows):
+            if outcomes[at] is DeliveryOutcome.SKIPPED:
+                outcomes[at] = await self._deliver_collection_now(row)
+        return outcomes
+
+    async def _deliver_collection_now(self, row: HintRow) -> DeliveryOutcome:
+        try:
+            async with self._early_collection_slots:
+                is_delivered = await self._deliver_with_chunks(row.target, row.key, is_paced=False)
+        except DynamoError as error:
+            return self._check_reply(row.target, error)
+        return DeliveryOutcome.DELIVERED if is_delivered else DeliveryOutcome.SKIPPED
+
+    def _slot_for(self, size_bytes: int) -> contextlib.AbstractAsyncContextManager[None]:
+        return self._oversized_slots if size_bytes > BATCH_BYTES else contextlib.nullcontext()
+
+    async def _deliver_batch(
+        self, rows: Sequence[HintRow], *, awaits_drops: bool
+    ) -> list[DeliveryOutcome]:
         hints = self._hints
         fetched = {}
         for row in filter(hints.large.is_current, rows):
@@ -259,40 +282,52 @@ class Handoff(Part):
                 state = fetched[row]
             else:  # it was removed meanwhile, or has changed and now comes later in the order
                 state = None
-            self._deliver(row, state, partial(deliveries.end, at))
+            self._deliver(row, state, partial(deliveries.end, at), awaits_drop=awaits_drops)
         await deliveries.ended.wait()
         return deliveries.outcomes
 
-    def _deliver(self, row: HintRow, state: bytes | None, end: Callable[[_Outcome], None]) -> None:
+    def _deliver(
+        self,
+        row: HintRow,
+        state: bytes | None,
+        end: Callable[[DeliveryOutcome], None],
+        *,
+        awaits_drop: bool,
+    ) -> None:
         """Send a hint, and drop it after all receivers have confirmed.
 
-        `end` is called only after the drop, so that drops cannot pile up on a slow disk.
+        With `awaits_drop`, `end` is called only after the drop, so that drops cannot pile up on a
+        slow disk.
         """
         target = row.target
         key = row.key
-        receivers = self._receivers(target, key)
+        receivers = self.receivers(target, key)
         if state is None or not receivers:
-            end(_Outcome.SKIPPED)
+            end(DeliveryOutcome.SKIPPED)
             return
         if root_chunk_ids_in_encoded(state):
             self._begin_collection_hints(target)
-            end(_Outcome.SKIPPED)
+            end(DeliveryOutcome.SKIPPED)
             return
-        outcomes: list[_Outcome] = []
+        outcomes: list[DeliveryOutcome] = []
 
         def on_dropped(error: DynamoError | None) -> None:
             _log_failed_drop(error)
-            end(_Outcome.DELIVERED)
+            end(DeliveryOutcome.DELIVERED)
 
         def on_reply(node: NodeId, reply: Reply | DynamoError) -> None:
             outcomes.append(self._check_reply(node, reply))
             if len(outcomes) < len(receivers):
                 return
-            if (outcome := max(outcomes)) is _Outcome.DELIVERED:
-                if receivers != (target,):
-                    self._counters.hints_rehomed += 1
+            if (outcome := max(outcomes)) is not DeliveryOutcome.DELIVERED:
+                end(outcome)
+                return
+            if receivers != (target,):
+                self._counters.hints_rehomed += 1
+            if awaits_drop:
                 self._hints.remove_delivered(target, key, state, on_dropped)
             else:
+                self._hints.remove_delivered(target, key, state, _log_failed_drop)
                 end(outcome)
 
         request = ReplicaPut(key, state, "")
@@ -315,10 +350,10 @@ class Handoff(Part):
             while row := await self._steps.run(next, rows, None):
                 await self._pacer.admit(1 / UNIT_HINTS)
                 await asyncio.sleep(0)  # the pacer may admit many at once
-                if not (self._switches.hinted_handoff and self._can_deliver(target)):
+                if not (self._switches.hinted_handoff and self.can_deliver(target)):
                     return
                 try:
-                    await self._deliver_with_chunks(target, row.key)
+                    await self._deliver_with_chunks(target, row.key, is_paced=True)
                 except DynamoError as error:
                     self._check_reply(target, error)
 
@@ -327,24 +362,27 @@ class Handoff(Part):
         finally:
             self._collection_hint_targets.discard(target)
 
-    async def _deliver_with_chunks(self, target: NodeId, key: bytes) -> None:
+    async def _deliver_with_chunks(self, target: NodeId, key: bytes, *, is_paced: bool) -> bool:
+        """Deliver a hint if it belongs to a large collection. Returns whether it did."""
         state = await self._hints.fetch_summary(target, key)
-        receivers = self._receivers(target, key)
+        receivers = self.receivers(target, key)
         if state is None or not receivers or not root_chunk_ids_in_encoded(state):
-            return
+            return False
         for node in receivers:
-            await self._pacer.admit()
+            if is_paced:
+                await self._pacer.admit()
             await self._deliver_collection_hint(node, target, key)
         if receivers != (target,):
             self._counters.hints_rehomed += 1
         self._hints.remove_delivered(target, key, state, _log_failed_drop)
+        return True
 
     async def _drop_if_known(self, row: HintRow) -> None:
         """Drop a rejected hint if all receivers already have its write."""
         target = row.target
         key = row.key
         state = await self._hints.fetch_summary(target, key)
-        receivers = self._receivers(target, key)
+        receivers = self.receivers(target, key)
         if state is None or not receivers:
             return
         clock = clock_of(state)
@@ -357,7 +395,7 @@ class Handoff(Part):
                     return
             self._hints.remove_delivered(target, key, state, _log_failed_drop)
 
-    def _receivers(self, target: NodeId, key: bytes) -> tuple[NodeId, ...]:
+    def receivers(self, target: NodeId, key: bytes) -> tuple[NodeId, ...]:
         """The nodes that must get a hint: its target, or all primaries if the target is not one.
 
         Empty while any of these primaries is unreachable.
@@ -368,10 +406,10 @@ class Handoff(Part):
         primaries = tuple(node for node in primaries if not self._view.is_removed(node))
         return primaries if self._view.reachable.issuperset(primaries) else ()
 
-    def _check_reply(self, node: NodeId, reply: Reply | DynamoError) -> _Outcome:
+    def _check_reply(self, node: NodeId, reply: Reply | DynamoError) -> DeliveryOutcome:
         """Classify a reply, and log it if it is a rejection that was not logged recently."""
         outcome = _outcome_of(reply)
-        if outcome is _Outcome.REFUSED:
+        if outcome is DeliveryOutcome.REFUSED:
             now_s = self._clock_s()
             subject = (node, type(reply).__name__)
             if not self._log_rates.acquire_or_get_wait_s(subject, 1, now_s):
@@ -380,12 +418,12 @@ class Handoff(Part):
         return outcome
 
 
-def _outcome_of(reply: Reply | DynamoError) -> _Outcome:
+def _outcome_of(reply: Reply | DynamoError) -> DeliveryOutcome:
     if isinstance(reply, Done):
-        return _Outcome.DELIVERED
+        return DeliveryOutcome.DELIVERED
     if isinstance(reply, PeerError | Overloaded):
-        return _Outcome.UNANSWERED
-    return _Outcome.REFUSED
+        return DeliveryOutcome.UNANSWERED
+    return DeliveryOutcome.REFUSED
 
 
 def _log_failed_drop(error: DynamoError | None) -> None:

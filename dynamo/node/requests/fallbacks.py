@@ -15,6 +15,7 @@ class FallbackReason(enum.Enum):
     CHUNKS = "a large collection needed a hint or missing chunks, or was slow to read"
     DISK = "the local copy could not be read immediately, or the disk was nearly full"
     PLACEMENT = "too few primaries were reachable, or their coordinator was changing"
+    HINTS = "the hints for the local copy did not arrive in time"
     DIFFER = "the replicas differed"
     LATE = "a replica was slow to reply, or the request timed out"
     FAILED = "a node rejected the request or failed"

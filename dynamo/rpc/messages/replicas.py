@@ -58,7 +58,7 @@ class LargeCopyReply(Reply):
     awaits=Precondition.STATES,
     is_step=True,
     or_else=LargeCopyReply,
-    added=2,
+    added=3,
 )
 class ReplicaGet(Request[CopyReply]):
     """Reads the peer's copy of `key`. A large copy is answered with `LargeCopyReply`.
@@ -72,6 +72,8 @@ class ReplicaGet(Request[CopyReply]):
             read needs no Paxos promise.
         shows_stalled: include writes that are waiting for a stalled disk, since stand-ins may have
             acknowledged them. Requires feature level 7.
+        hint_wait_ms: how long the peer may first wait for the key's hints to be delivered to it.
+            Only reads for clients wait. Requires feature level 11.
     """
 
     key: bytes
@@ -80,6 +82,7 @@ class ReplicaGet(Request[CopyReply]):
     epoch: int = ANY_EPOCH
     ballot: bytes = b""
     shows_stalled: bool = False
+    hint_wait_ms: int = 0
 
 
 @request(2, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.STATES, is_step=True, added=1)
@@ -120,13 +123,14 @@ class CopiesReply(Reply):
 
 
 @request(
-    41, fence=EpochCheck.KEYS, is_write=False, awaits=Precondition.CLOCKS, is_step=True, added=2
+    41, fence=EpochCheck.KEYS, is_write=False, awaits=Precondition.CLOCKS, is_step=True, added=3
 )
 class ReplicaGets(Request[CopiesReply]):
     """A batch of `ReplicaGet`s, none for a hint. Large states are skipped.
 
     `ballots` is empty if no key has one. With `skips_stalled` (feature level 7), keys with a write
-    that is waiting for a stalled disk are skipped too.
+    that is waiting for a stalled disk are skipped too. So are keys whose hints have not arrived
+    within `hint_wait_ms`.
     """
 
     keys: Items[bytes]
@@ -134,6 +138,7 @@ class ReplicaGets(Request[CopiesReply]):
     epoch: int
     ballots: Items[bytes] = field(default_factory=list)
     skips_stalled: bool = False
+    hint_wait_ms: int = 0
 
 
 @reply(101)

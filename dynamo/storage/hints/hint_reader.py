@@ -124,6 +124,17 @@ class HintReader:
         Raises:
             StorageError: the disk cannot be read.
         """
+        found = self._read(target, key)
+        return None if found is None else found[1]
+
+    def row(self, target: NodeId, key: bytes) -> HintRow | None:
+        """Like `get`, but returns the hint without its state. A large hint is not read."""
+        if (row := self.large.rows.get((target, key))) is not None:
+            return row
+        found = self._read(target, key)
+        return None if found is None else found[0]
+
+    def _read(self, target: NodeId, key: bytes) -> tuple[HintRow, bytes] | None:
         storage_key = self._storage_key(target, key)
         record = self._engine.get(Table.HINTS, storage_key)
         if record is None:
@@ -138,7 +149,7 @@ class HintReader:
             return None
         if self.large.rows:
             self.large.remember_summary(row, state)
-        return state
+        return row, state
 
     def summary(self, target: NodeId, key: bytes) -> bytes | None:
         """Like `get`, but a large hint's bodies may be left out (`core/objects/summaries.py`)."""

@@ -5,6 +5,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from dynamo.core.hints.held_keys import HeldKeys
 from dynamo.core.ids import NodeId
 from dynamo.storage.hints.hint_format import HintRow
 
@@ -59,15 +60,17 @@ class HintTotals:
         size_bytes: the total size of the hints' keys and states.
     """
 
-    def __init__(self, on_change: Callable[[bytes, int], None]) -> None:
+    def __init__(self, on_change: Callable[[bytes, int], None], held_keys: HeldKeys) -> None:
         """Start with all counts at zero.
 
         Args:
             on_change: called with a hint's encoded key (b"" if unreadable), and 1 if the hint was
                 loaded or added, or -1 if it was removed.
+            held_keys: is kept up to date with the keys of the hints.
         """
         self.size_bytes = 0
         self._on_change = on_change
+        self._held_keys = held_keys
         self._held: dict[NodeId, TargetTotals] = {}
         self._backlogs: list[HintBacklog] = []
 
@@ -85,6 +88,8 @@ class HintTotals:
     def record_change(self, change: HintChange) -> None:
         """Count a hint that was added, removed or merged with another write."""
         before, after = change
+        if after is not None:
+            self._held_keys.add(after.target, after.key)
         if before is not None and after is not None:
             self._add(after.target, 0, after.size_bytes - before.size_bytes)
         elif before is not None:
@@ -106,6 +111,7 @@ class HintTotals:
             # The size may not be 0 yet: an unreadable row counts as a hint of size 0 until repair.
             self.size_bytes -= held.size_bytes
             del self._held[target]
+            self._held_keys.clear(target)
 
     def track_backlog(self, until_sequence: int) -> HintBacklog:
         """Start tracking the hints held now, whose highest sequence number is `until_sequence`.

@@ -20,6 +20,7 @@ from itertools import islice, starmap
 from typing import Final, Literal, NamedTuple
 
 from dynamo.core.encoding.codec import clock_of, decode_siblings, has_one_sibling
+from dynamo.core.hints.held_keys import HeldKeys
 from dynamo.core.ids import NodeId, decode_key
 from dynamo.core.sizes import SLOW_PATH_BYTES_MIN, SPARE_ROOM_ROW_BYTES_MAX
 from dynamo.errors import BadRequest, Corrupted, DynamoError, Overloaded, StorageError, if_unused
@@ -118,6 +119,7 @@ class HintStore(HintReader):
     """The hints of one node. Keys and states are encoded.
 
     Attributes:
+        held_keys: a summary of the hints' keys, by target.
         quota: how much may be held.
         counts: how many hints were ever stored, delivered, superseded and expired; durable.
         corrupted: how many records and rows were unreadable, and were repaired or dropped.
@@ -151,7 +153,9 @@ class HintStore(HintReader):
         Raises:
             StorageError: the disk cannot be read.
         """
-        super().__init__(engine, partition_of, HintTotals(on_change), self._repair_soon)
+        self.held_keys = HeldKeys(partition_of)
+        totals = HintTotals(on_change, self.held_keys)
+        super().__init__(engine, partition_of, totals, self._repair_soon)
         self._count_all()
         self.quota = HintQuota(self._totals, bytes_max)
         self.counts = unseal_hint_counts(

@@ -10,6 +10,7 @@ import asyncio
 from functools import partial
 from typing import Protocol
 
+from dynamo.core.hints.waits import hint_wait_ms
 from dynamo.errors import DeadlineExceeded, QuorumError, StaleEpoch
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -102,6 +103,7 @@ class Reader:
                     trace_recorder=trace_recorder,
                     ballot=request.attempt.ballot,
                     has_session=request.session is not None,
+                    hint_wait_ms=hint_wait_ms(self._view.level, until_s - ctx.loop.time()),
                     primary_wait=request.new_primary_wait(
                         ctx, stragglers, quorum, route.preference
                     ),

@@ -20,6 +20,7 @@ from msgspec import Struct
 
 from dynamo.core.cluster.route_rules import COMPLETE, QuorumRules
 from dynamo.core.encoding.codec import clock_of, decode_clock, decode_siblings
+from dynamo.core.hints.waits import hint_wait_ms
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.timing import PROBE_FRACTION, TIMER_SLACK_S
 from dynamo.errors import CodecError, DynamoError
@@ -175,6 +176,7 @@ class ReadBatches:
             keys, version_only, questions[0].read.route.epoch, empty_if_all_blank(ballots)
         )
         message.skips_stalled = is_sloppy and stragglers.is_hedging
+        message.hint_wait_ms = hint_wait_ms(self._view.level, deadline_s - self._ctx.loop.time())
         call = HedgedCall(
             self._ctx,
             self._latencies,
@@ -402,6 +404,7 @@ class ReadBatches:
             trace_recorder=None,
             ballot=ballot,
             has_session=request.session is not None,
+            hint_wait_ms=hint_wait_ms(self._view.level, request.deadline_s - self._ctx.loop.time()),
             primary_wait=request.new_primary_wait(
                 self._ctx, self._senders.stragglers, request.read, read.route.preference
             ),

@@ -90,6 +90,7 @@ class SlowPathRead:
         ballot: bytes = b"",
         *,
         has_session: bool = False,
+        hint_wait_ms: int = 0,
         primary_wait: PrimaryWait | None = None,
     ) -> None:
         """Prepare the read; `start` sends it.
@@ -104,6 +105,7 @@ class SlowPathRead:
             trace_recorder: the record for the receipt, if the client wants one.
             ballot: the Paxos ballot to send with the read; empty if there is none.
             has_session: the result goes into a session token, which may name only durable writes.
+            hint_wait_ms: how long a replica may wait for the key's hints before it answers.
             primary_wait: applies the majority rule, if the request could lose data.
 
         Raises:
@@ -126,6 +128,7 @@ class SlowPathRead:
         self.route = route
         self.primary_wait = primary_wait
         self._ballot = ballot
+        self._hint_wait_ms = hint_wait_ms
         self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
         self.began_s = ctx.stopwatch_s()
         self._asked_s: dict[NodeId, float] = {}
@@ -205,6 +208,7 @@ class SlowPathRead:
             epoch=self.route.epoch,
             ballot=ballot,
             shows_stalled=self._shows_stalled,
+            hint_wait_ms=self._hint_wait_ms,
         )
         if whole:
             checked = SizeCheckedCallback(on_reply)

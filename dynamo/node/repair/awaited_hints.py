@@ -1,0 +1,172 @@
+"""Makes a read wait until the hints of its key have been delivered to this replica.
+
+In the Dynamo paper, reads return to a key's primaries as soon as those are reachable again, and are
+stale until handoff has reached the key. Here the order of handoff follows the reads instead:
+
+1. A node that holds hints tells their target which keys it has (`hint_announcer.py`).
+2. Before the target answers a read of such a key, it asks the holders for those hints.
+3. The holders deliver them by ordinary handoff, and then reply (`early_handoff.py`).
+
+An acknowledged write is on W nodes, each of which is a primary or holds a hint for a different one.
+So W primaries have the write by the time they answer, and any R primaries include one of them.
+
+Availability comes first. A read does not wait for a holder that is unreachable or a straggler, nor
+for longer than its coordinator allows. It is then answered as it would have been without this.
+"""
+
+import asyncio
+import math
+from collections.abc import Mapping, Sequence, Set
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final
+
+from msgspec.structs import replace
+
+from dynamo.core.hints.announced_keys import AnnouncedKeys
+from dynamo.core.hints.key_filter import KeyFilter
+from dynamo.core.ids import NodeId
+from dynamo.errors import DynamoError, Overloaded
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Handler, Handlers, IncomingCall, Part
+from dynamo.node.peers.cold_reads import resume_request
+from dynamo.node.peers.hint_wait import KeysByHolder, OnWaitEnded
+from dynamo.node.peers.straggler_detector import StragglerDetector
+from dynamo.rpc.messages.base import Reply, Request
+from dynamo.rpc.messages.hints import (
+    AnnounceHints,
+    AnnouncementReceived,
+    DeliverHints,
+    HintsDelivered,
+)
+from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesReply, ReplicaGet, ReplicaGets
+
+WAITS_MAX: Final = 4000
+"""The most reads, or batches of reads, that wait at once. Further ones do not wait."""
+
+REMEMBERED_KEYS_MAX: Final = 32_768
+"""How many delivered keys are remembered, for all holders together. Each takes about 100 bytes."""
+
+
+class AwaitedHints(Part):
+    """The hints that other nodes hold for this one.
+
+    Attributes:
+        by_holder: the announced keys. It is empty unless a backlog is being delivered.
+        wait_count: the waits in progress.
+    """
+
+    def __init__(self, ctx: NodeContext, view: ClusterView, stragglers: StragglerDetector) -> None:
+        self.by_holder: dict[NodeId, AnnouncedKeys] = {}
+        self.wait_count = 0
+        self._ctx = ctx
+        self._view = view
+        self._stragglers = stragglers
+
+    def handlers(self) -> Handlers:
+        return {AnnounceHints: self._on_announcement}
+
+    def _on_announcement(self, message: AnnounceHints, incoming: IncomingCall) -> None:
+        now_s = self._ctx.clock_s()
+        holder = incoming.node
+        if message.key_filter:
+            self.by_holder[holder] = AnnouncedKeys(KeyFilter.decode(message.key_filter), now_s)
+        elif message.key_filter is not None:
+            self.by_holder.pop(holder, None)
+        if holder in self.by_holder:
+            self.by_holder[holder].renew(message.positions, now_s)
+        incoming.respond(AnnouncementReceived(lacks_filter=holder not in self.by_holder))
+
+    def find_holders(self, keys: Sequence[bytes]) -> KeysByHolder:
+        """The holders that a read of these keys should wait for, each with its keys."""
+        now_s = self._ctx.clock_s()
+        found = {}
+        for holder, announced in list(self.by_holder.items()):
+            if now_s >= announced.expires_s:
+                del self.by_holder[holder]
+            elif holder in self._view.reachable and (awaited := announced.select_awaited(keys)):
+                found[holder] = awaited
+        return found if self._ctx.repairs.delivers_hints_early else {}
+
+    def wait(self, holders: KeysByHolder, wait_s: float, on_ended: OnWaitEnded) -> bool:
+        """Ask for the hints, and call back later. Returns False if too many reads are waiting."""
+        if self.wait_count >= WAITS_MAX:
+            return False
+        announced = {holder: self.by_holder[holder] for holder in holders}
+        try:
+            self._ctx.tasks.spawn(self._wait(holders, announced, wait_s, on_ended), "awaited hints")
+        except Overloaded:
+            return False
+        self.wait_count += 1
+        return True
+
+    async def _wait(
+        self,
+        holders: KeysByHolder,
+        announced: Mapping[NodeId, AnnouncedKeys],
+        wait_s: float,
+        on_ended: OnWaitEnded,
+    ) -> None:
+        versions = {holder: keys.version for holder, keys in announced.items()}
+        requests = {holder: DeliverHints(keys) for holder, keys in holders.items()}
+        replies: dict[NodeId, HintsDelivered | DynamoError] = {}
+
+        def collect(holder: NodeId, reply: HintsDelivered | DynamoError) -> bool:
+            replies[holder] = reply
+            return False
+
+        try:
+            # The messages get the usual timeout, so that a late delivery helps the next read.
+            with suppress(TimeoutError):
+                async with asyncio.timeout(wait_s):
+                    timeout_s = self._ctx.config.replica_timeout_s
+                    await self._stragglers.call_responsive(requests, timeout_s, collect)
+        finally:
+            self.wait_count -= 1
+        missing = set[bytes]()
+        remembered_max = math.ceil(REMEMBERED_KEYS_MAX / max(len(self.by_holder), 1))
+        for holder, keys in holders.items():
+            reply = replies.get(holder)
+            if not isinstance(reply, HintsDelivered):
+                missing.update(keys)
+                continue
+            pending = {key for at, key in enumerate(keys) if at in reply.pending}
+            missing |= pending
+            announced[holder].record_delivered(
+                set(keys) - pending, versions[holder], remembered_max
+            )
+        on_ended(missing)
+
+    def delay_read(self, request: Request[Any], incoming: IncomingCall, handle: Handler) -> bool:
+        """Whether a request is a read that must wait for hints. If so, `handle` is called later."""
+        if type(request) is ReplicaGet and not request.stands_in_for:
+            keys = [request.key]
+        elif type(request) is ReplicaGets:
+            keys = request.keys[:KEYS_MAX]  # the handler rejects a larger batch
+        else:
+            return False
+        if request.hint_wait_ms <= 0 or not (holders := self.find_holders(keys)):
+            return False
+
+        def resume(missing: Set[bytes]) -> None:
+            call = incoming
+            if missing and type(request) is ReplicaGets:
+                positions = [at for at, key in enumerate(keys) if key in missing]
+                call = replace(incoming, respond=partial(_respond_without, positions, incoming))
+            elif missing:
+                self._ctx.counters.hint_waits_failed += 1
+            resume_request(request, call, handle, is_in_time=True)
+
+        time_left_s = incoming.deadline_s - self._ctx.clock_s()
+        return self.wait(holders, min(request.hint_wait_ms / 1000, time_left_s / 2), resume)
+
+
+def _respond_without(
+    positions: Sequence[int], incoming: IncomingCall, reply: Reply | DynamoError
+) -> None:
+    """Skip keys in a batch's reply. They are then read singly, each with its own time limit."""
+    if type(reply) is CopiesReply:
+        data = [b"" if at in positions else copy for at, copy in enumerate(reply.data)]
+        reply = CopiesReply(data, sorted({*reply.skipped, *positions}))
+    incoming.respond(reply)

@@ -1,0 +1,56 @@
+"""Messages that deliver a key's hints before it is read (`node/repair/awaited_hints.py`)."""
+
+from dynamo.rpc.messages.base import (
+    EpochCheck,
+    Items,
+    Precondition,
+    Reply,
+    Request,
+    reply,
+    request,
+)
+
+
+@reply(192)
+class AnnouncementReceived(Reply):
+    """The reply to `AnnounceHints`.
+
+    Attributes:
+        lacks_filter: the receiver has restarted or let the announcement lapse, and needs it again.
+    """
+
+    lacks_filter: bool
+
+
+@request(190, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=11)
+class AnnounceHints(Request[AnnouncementReceived]):
+    """Tells a replica for which keys the sender holds hints (`core/hints/`).
+
+    Attributes:
+        key_filter: replaces the previous announcement, and is b"" if no hint is left. None renews
+            the previous announcement.
+        positions: the keys of the hints that were stored since the previous announcement.
+    """
+
+    key_filter: bytes | None
+    positions: Items[int]
+
+
+@reply(193)
+class HintsDelivered(Reply):
+    """The reply to `DeliverHints`. Other keys had no hint, or the requester has rejected it.
+
+    Attributes:
+        delivered: the positions of the keys whose hints the requester has now stored.
+        pending: the positions of the keys whose hints could not be delivered in time.
+    """
+
+    delivered: Items[int]
+    pending: Items[int]
+
+
+@request(191, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=11)
+class DeliverHints(Request[HintsDelivered]):
+    """Asks a holder to deliver the sender's hints of these keys now, by ordinary handoff."""
+
+    keys: Items[bytes]

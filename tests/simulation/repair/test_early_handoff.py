@@ -1,0 +1,94 @@
+"""A read has its key's hints delivered first, but never fails because of that."""
+
+import asyncio
+
+import pytest
+
+from chaos.simulation.world import until
+from dynamo.node.repair.handoff import Handoff
+from tests.simulation.support.key_under_test import with_key
+
+pytestmark = [pytest.mark.simulation]
+
+
+@pytest.fixture(autouse=True)
+def endless_backlog(monkeypatch):
+    """Ordinary handoff never reaches the key."""
+    monkeypatch.setattr(Handoff, "_begin", lambda _handoff, _target: None)
+
+
+def after_partition(scenario, bucket_type=b"default", **settings):
+    """Run a scenario two seconds after a partition in which only stand-ins stored a write."""
+
+    async def run(key):
+        key.isolate(key.others, for_s=6)
+        await asyncio.sleep(5)
+        assert (await key.ask(key.others[0], "PUT", b"new")).status == 204
+        await asyncio.sleep(3)
+        await scenario(key)
+
+    with_key(run, bucket_type, anti_entropy=False, **settings)
+
+
+@pytest.mark.parametrize("entry", ["primaries", "others"])
+@pytest.mark.parametrize("query", ["", "?trace=true", "?r=1"])
+def test_read_returns_a_write_that_only_stand_ins_hold(entry, query):
+    async def scenario(key):
+        reply = await key.ask(getattr(key, entry)[0], "GET", query=query)
+        assert (reply.status, reply.body) == (200, b"new")
+        assert key.took_s < 0.1
+        assert key.world.sum_counters()["hints_delivered_early"] > 0
+
+    after_partition(scenario)
+
+
+@pytest.mark.parametrize("switch", ["hints_before_reads", "hinted_handoff"])
+def test_either_switch_restores_the_behaviour_of_the_paper(switch):
+    async def scenario(key):
+        assert (await key.ask(key.primaries[0], "GET")).status == 404
+
+    after_partition(scenario, **{switch: False})
+
+
+def test_concurrent_reads_share_one_delivery():
+    async def scenario(key):
+        hint_count = sum(node.stores.hints.hint_count for node in key.world.running_nodes())
+        await asyncio.gather(*[key.ask(name, "GET") for name in key.world.names * 5])
+        assert key.world.sum_counters()["hints_delivered_early"] <= hint_count
+
+    after_partition(scenario)
+
+
+@pytest.mark.parametrize(("query", "limit_s"), [("", 0.3), ("?timeout=40", 0.04)])
+def test_read_proceeds_without_a_frozen_holder(query, limit_s):
+    async def scenario(key):
+        for holder in key.others:
+            key.world.pause(holder)
+        assert (await key.ask(key.primaries[0], "GET", query=query)).status == 404
+        assert key.took_s < limit_s
+        assert key.world.sum_counters()["hint_waits_failed"] > 0
+
+    after_partition(scenario, b"siblings")
+
+
+def test_restarted_replicas_learn_the_keys_again():
+    async def scenario(key):
+        for name in key.primaries:
+            await key.world.stop(name)
+            await key.world.start(name)
+            await until(lambda name=name: key.world.machines[name].is_serving, within_s=10)
+        await asyncio.sleep(2)
+        assert (await key.ask(key.primaries[0], "GET")).body == b"new"
+
+    after_partition(scenario)
+
+
+def test_announcements_end_with_the_last_hint():
+    async def scenario(key):
+        nodes = list(key.world.running_nodes())
+        assert any(node.awaited_hints.by_holder for node in nodes)
+        await key.ask(key.primaries[0], "GET", query="?r=3")
+        await asyncio.sleep(1)
+        assert not any(node.awaited_hints.by_holder for node in nodes)
+
+    after_partition(scenario)
