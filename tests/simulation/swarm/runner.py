@@ -26,6 +26,7 @@ nodes resume their actors safely (`actors/`, or `--only actors`). Another one in
 conditional writes over slow links (`conditions/slow_races.py`, or `--only winners`). One in 32
 runs several nodes per machine, with quorums that count machines (`machines/`, `--only machines`).
 One in 64 runs a light application beside a heavy job (`neighbours/`, or `--only neighbours`).
+One in 64 reads soon after a fault, while hints are pending (`healing/`, or `--only healing`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -64,6 +65,8 @@ from tests.simulation.swarm.grace import trial as of_grace
 from tests.simulation.swarm.grace.plans import draw as draw_grace
 from tests.simulation.swarm.guards import trial as of_guards
 from tests.simulation.swarm.guards.plans import draw as draw_guards
+from tests.simulation.swarm.healing import trial as of_healing
+from tests.simulation.swarm.healing.plans import draw as draw_healing
 from tests.simulation.swarm.late import trial as of_late
 from tests.simulation.swarm.late.plans import draw as draw_late
 from tests.simulation.swarm.machines import trial as of_machines
@@ -85,6 +88,7 @@ RETRIES, ACTORS, LATE, OUTAGES = "retries", "actors", "late", "outages"
 WINNERS = "winners"
 MACHINES = "machines"
 NEIGHBOURS = "neighbours"
+HEALING = "healing"
 
 SEEDS_BY_KIND = {
     # kind: (first seed, modulus, remainders)
@@ -97,6 +101,7 @@ SEEDS_BY_KIND = {
     WINNERS: (NAMED_SEEDS, 64, {53}),
     MACHINES: (NAMED_SEEDS, 32, {29}),
     NEIGHBOURS: (NAMED_SEEDS, 64, {33}),
+    HEALING: (NAMED_SEEDS, 64, {49}),
 }
 """The seeds that draw a special kind of world. Changing a row changes what recorded seeds test."""
 
@@ -160,6 +165,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_machines.run_plan(seed, draw_machines(seed), keep_all=keep_all)
     if kind == NEIGHBOURS:
         return of_neighbours.run_plan(seed, draw_neighbours(seed), keep_all=keep_all)
+    if kind == HEALING:
+        return of_healing.run_plan(seed, draw_healing(seed), keep_all=keep_all)
     if kind == LATE:
         return of_late.run_plan(seed, draw_late(seed), keep_all=keep_all)
     if kind == GUARDS:
@@ -274,6 +281,7 @@ def main() -> None:
             WINNERS,
             MACHINES,
             NEIGHBOURS,
+            HEALING,
             *FEATURES,
         ],
         help="the clients of this feature alone",

@@ -1,0 +1,60 @@
+"""Stale reads end with the fault, and the checks detect planted bugs."""
+
+import pytest
+
+from tests.planted import healing_bugs
+from tests.search import SEARCH
+from tests.simulation.swarm.healing.plans import EVENTS, FAULTS, RELEASES, HealingPlan, Round, draw
+from tests.simulation.swarm.healing.trial import run_plan
+
+pytestmark = pytest.mark.simulation
+
+PLANS = {
+    "partition": HealingPlan(),
+    "restarted targets": HealingPlan(rounds=(Round(fault="pause", event="restart_target"),)),
+    "reachable holders": HealingPlan(rounds=(Round(fault="one_node_cut_off"),)),
+    "moved partitions": HealingPlan(
+        nodes=6,
+        rounds=(Round(fault="kill", hits_all_primaries=True, event="leave", moved_nodes=2),),
+    ),
+    "frozen holder": HealingPlan(rounds=(Round(event="freeze_holder"),), has_tiny_filter=True),
+    "mixed releases": HealingPlan(releases="mixed"),
+}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("name", PLANS)
+def test_reads_are_fresh_while_hints_are_pending(name):
+    result = run_plan(SEARCH.seed, PLANS[name])
+    assert not result.violations, str(result)
+
+
+@pytest.mark.slow
+def test_pending_hints_cause_stale_reads_and_lost_writes_with_the_switch_off():
+    result = run_plan(0, HealingPlan(rounds=(Round(fault="kill"),), hints_before_reads=False))
+    rules = {violation.rule for violation in result.violations}
+    assert rules >= {"stale read", "wrong value after handoff"}, str(result)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("bug", "name"),
+    [
+        (healing_bugs.does_not_repeat_announcements, "restarted targets"),
+        (healing_bugs.does_not_announce_later_hints, "reachable holders"),
+        (healing_bugs.does_not_announce_moved_partitions, "moved partitions"),
+        (healing_bugs.waits_only_for_the_coordinators_copy, "partition"),
+    ],
+)
+def test_planted_bug_causes_a_stale_read(bug, name):
+    with bug():
+        results = (run_plan(seed, PLANS[name]) for seed in range(10))
+        assert any(found.rule == "stale read" for result in results for found in result.violations)
+
+
+def test_seeds_cover_every_fault_event_and_mix_of_releases():
+    plans = [draw(seed) for seed in range(200)]
+    rounds = [planned for plan in plans for planned in plan.rounds]
+    assert {planned.fault for planned in rounds} == {*FAULTS}
+    assert {planned.event for planned in rounds} == {None, *EVENTS}
+    assert {plan.releases for plan in plans} == {*RELEASES}
