@@ -14,10 +14,8 @@ Availability comes first. A read does not wait for a holder that is unreachable 
 for longer than its coordinator allows. It is then answered as it would have been without this.
 """
 
-import asyncio
 import math
 from collections.abc import Mapping, Sequence, Set
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -60,6 +58,7 @@ class AwaitedHints(Part):
     def __init__(self, ctx: NodeContext, view: ClusterView, stragglers: StragglerDetector) -> None:
         self.by_holder: dict[NodeId, AnnouncedKeys] = {}
         self.wait_count = 0
+        self._call_count = 0  # includes the calls whose wait has ended
         self._ctx = ctx
         self._view = view
         self._stragglers = stragglers
@@ -91,7 +90,7 @@ class AwaitedHints(Part):
 
     def wait(self, holders: KeysByHolder, wait_s: float, on_ended: OnWaitEnded) -> bool:
         """Ask for the hints, and call back later. Returns False if too many reads are waiting."""
-        if self.wait_count >= WAITS_MAX:
+        if self._call_count >= WAITS_MAX:
             return False
         announced = {holder: self.by_holder[holder] for holder in holders}
         try:
@@ -99,6 +98,7 @@ class AwaitedHints(Part):
         except Overloaded:
             return False
         self.wait_count += 1
+        self._call_count += 1
         return True
 
     async def _wait(
@@ -116,14 +116,33 @@ class AwaitedHints(Part):
             replies[holder] = reply
             return False
 
+        has_ended = False
+
+        def end() -> None:
+            nonlocal has_ended
+            if not has_ended:
+                has_ended = True
+                self.wait_count -= 1
+                on_ended(self._record_replies(holders, announced, versions, replies))
+
+        # The messages outlive the wait, so that a late delivery helps the next read.
+        timer = self._ctx.loop.call_later(wait_s, end)
         try:
-            # The messages get the usual timeout, so that a late delivery helps the next read.
-            with suppress(TimeoutError):
-                async with asyncio.timeout(wait_s):
-                    timeout_s = self._ctx.config.replica_timeout_s
-                    await self._stragglers.call_responsive(requests, timeout_s, collect)
+            timeout_s = self._ctx.config.replica_timeout_s
+            await self._stragglers.call_responsive(requests, timeout_s, collect)
         finally:
-            self.wait_count -= 1
+            timer.cancel()
+            self._call_count -= 1
+        end()
+
+    def _record_replies(
+        self,
+        holders: KeysByHolder,
+        announced: Mapping[NodeId, AnnouncedKeys],
+        versions: Mapping[NodeId, int],
+        replies: Mapping[NodeId, HintsDelivered | DynamoError],
+    ) -> Set[bytes]:
+        """Remember the keys that have been delivered, and return the others."""
         missing = set[bytes]()
         remembered_max = math.ceil(REMEMBERED_KEYS_MAX / max(len(self.by_holder), 1))
         for holder, keys in holders.items():
@@ -136,7 +155,7 @@ class AwaitedHints(Part):
             announced[holder].record_delivered(
                 set(keys) - pending, versions[holder], remembered_max
             )
-        on_ended(missing)
+        return missing
 
     def delay_read(self, request: Request[Any], incoming: IncomingCall, handle: Handler) -> bool:
         """Whether a request is a read that must wait for hints. If so, `handle` is called later."""
