@@ -1,6 +1,7 @@
 """Exit statuses, tables and JSON output, shared by all commands that ask a cluster."""
 
 import json
+from collections.abc import Iterator
 from enum import IntEnum
 
 import click
@@ -8,7 +9,7 @@ from rich.console import Console
 from rich.table import Table
 
 from dynamo.client.answers import Json
-from dynamo.core.receipts import QuorumTrace, Receipt, ReplicaAnswer
+from dynamo.core.receipts import HintWaitOutcome, QuorumTrace, Receipt, ReplicaAnswer
 
 
 class ExitStatus(IntEnum):
@@ -46,6 +47,8 @@ def print_receipt(console: Console, receipt: Receipt) -> None:
         if account is not None:
             console.print(_headline(what, account))
             console.print(_table_of_answers(account))
+            for line in _awaited_hint_lines(account):
+                console.print(line)
 
 
 def _headline(what: str, account: QuorumTrace) -> str:
@@ -71,6 +74,18 @@ def _table_of_answers(account: QuorumTrace) -> Table:
     for answer in account.hints:
         _add_answer(table, answer, f"hint for {answer.stands_in_for}", account.version)
     return table
+
+
+def _awaited_hint_lines(account: QuorumTrace) -> Iterator[str]:
+    endings = {
+        HintWaitOutcome.DELIVERED: "which was delivered early",
+        HintWaitOutcome.NO_HINT: "which had none to deliver",
+        HintWaitOutcome.GAVE_UP: "and gave up; its reply may be stale",
+    }
+    for answer in (*account.replicas, *account.fetches):
+        for hint in answer.awaited_hints:
+            wait = f"{answer.node} waited {hint.waited_ms:g} ms for a hint from {hint.holder}"
+            yield f"{wait}, {endings[hint.outcome]}"
 
 
 def _add_answer(table: Table, answer: ReplicaAnswer, role: str, version: str) -> None:

@@ -10,7 +10,7 @@ one forwards a request to another, so the decoder accepts any text.
 
 import enum
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, replace
 from typing import TypeVar, cast
 
@@ -47,6 +47,32 @@ class Outcome(enum.StrEnum):
     """The node did not reply in time. It may still have stored a write."""
 
 
+class HintWaitOutcome(enum.StrEnum):
+    """The result of a replica's wait for a hint."""
+
+    DELIVERED = "delivered"
+    NO_HINT = "no hint"
+    """The holder no longer had a hint for the key, or the replica rejected it."""
+
+    GAVE_UP = "gave up"
+    """The hint did not arrive in time, so the replica's reply may be stale."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class AwaitedHint:
+    """A hint that a replica requested before it answered a read.
+
+    Attributes:
+        holder: The node that was asked to deliver the hint.
+        outcome: The result of the wait.
+        waited_ms: How long the replica waited for this holder.
+    """
+
+    holder: NodeId
+    outcome: HintWaitOutcome
+    waited_ms: float = 0.0
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ReplicaAnswer:
     """One node's reply to the coordinator.
@@ -63,6 +89,7 @@ class ReplicaAnswer:
         via: The node that relayed the write to this node and returned its reply, if any.
         is_hedge: Whether the request was sent because another request was slow.
         is_undelivered: Whether the request failed because it could not be sent to the node.
+        awaited_hints: For a read, the hints that the node waited for before it replied.
     """
 
     node: NodeId
@@ -75,6 +102,7 @@ class ReplicaAnswer:
     via: NodeId | None = None
     is_hedge: bool = False
     is_undelivered: bool = False
+    awaited_hints: tuple[AwaitedHint, ...] = ()
 
 
 class ForwardOutcome(enum.StrEnum):
@@ -176,7 +204,8 @@ class Receipt:
         earlier_reads: The reads that preceded `read`, up to the last two.
         earlier_writes: The writes that preceded `write`, up to the last two.
         is_abridged: Whether the receipt was too long for a header, so that it may omit `forwards`,
-            the earlier attempts, and each phase's `primaries`, `skipped`, `fetches` and `relays`.
+            the earlier attempts, each phase's `primaries`, `skipped`, `fetches` and `relays`, and
+            each replica's `awaited_hints`.
     """
 
     read: QuorumTrace | None = None
@@ -211,11 +240,13 @@ def encode_receipt(receipt: Receipt) -> str:
 
 
 def _abridge(receipt: Receipt) -> Receipt:
-    read, write = (
-        phase and replace(phase, primaries=(), skipped=(), fetches=(), relays=())
-        for phase in (receipt.read, receipt.write)
-    )
+    read, write = (phase and _abridge_phase(phase) for phase in (receipt.read, receipt.write))
     return Receipt(read=read, write=write, stragglers=receipt.stragglers, is_abridged=True)
+
+
+def _abridge_phase(phase: QuorumTrace) -> QuorumTrace:
+    replicas = tuple(replace(answer, awaited_hints=()) for answer in phase.replicas)
+    return replace(phase, replicas=replicas, primaries=(), skipped=(), fetches=(), relays=())
 
 
 def _encode(receipt: Receipt) -> str:
@@ -271,8 +302,24 @@ def _answer_json(answer: ReplicaAnswer) -> dict[str, object]:
         "via": answer.via,
         "hedge": answer.is_hedge or None,
         "undelivered": answer.is_undelivered or None,
+        "awaited_hints": list(map(_awaited_hint_json, answer.awaited_hints)) or None,
     }
     return {name: value for name, value in shown.items() if value is not None}
+
+
+def _awaited_hint_json(hint: AwaitedHint) -> dict[str, object]:
+    return {"holder": hint.holder, "answer": hint.outcome.value, "waited_ms": hint.waited_ms}
+
+
+def encode_awaited_hints(hints: Iterable[AwaitedHint]) -> str:
+    """A replica's part of a receipt, which it sends to the coordinator."""
+    shown = {"awaited_hints": list(map(_awaited_hint_json, hints))}
+    return json.dumps(shown, separators=(",", ":"))
+
+
+def decode_awaited_hints(text: str) -> tuple[AwaitedHint, ...]:
+    """The inverse of `encode_awaited_hints`. Raises `CodecError` for any other text."""
+    return _parse_list(_parse_document(text), "awaited_hints", _parse_awaited_hint)
 
 
 def _forward_json(forward: Forward) -> dict[str, object]:
@@ -293,14 +340,7 @@ def decode_receipt(text: str) -> Receipt:
     Raises:
         CodecError: not a receipt.
     """
-    if len(text) > RECEIPT_CHARS_MAX:
-        raise CodecError(
-            f"receipt must be at most {RECEIPT_CHARS_MAX} characters long, got {len(text)}"
-        )
-    try:
-        document = _parse_fields(json.loads(text))
-    except (ValueError, RecursionError) as error:
-        raise CodecError(f"receipt is not valid JSON: {error!s:.80}") from error
+    document = _parse_document(text)
     read = document.get("read")
     write = document.get("write")
     return Receipt(
@@ -312,6 +352,17 @@ def decode_receipt(text: str) -> Receipt:
         earlier_writes=_parse_list(document, "earlier_writes", _parse_trace),
         is_abridged=document.get("abridged") is True,
     )
+
+
+def _parse_document(text: str) -> dict[str, object]:
+    if len(text) > RECEIPT_CHARS_MAX:
+        raise CodecError(
+            f"receipt must be at most {RECEIPT_CHARS_MAX} characters long, got {len(text)}"
+        )
+    try:
+        return _parse_fields(json.loads(text))
+    except (ValueError, RecursionError) as error:
+        raise CodecError(f"receipt is not valid JSON: {error!s:.80}") from error
 
 
 def _parse_trace(json_value: object) -> QuorumTrace:
@@ -360,6 +411,16 @@ def _parse_answer(json_value: object) -> ReplicaAnswer:
         via=_node_or_none(fields.get("via")),
         is_hedge=fields.get("hedge") is True,
         is_undelivered=fields.get("undelivered") is True,
+        awaited_hints=_parse_list(fields, "awaited_hints", _parse_awaited_hint),
+    )
+
+
+def _parse_awaited_hint(json_value: object) -> AwaitedHint:
+    fields = _parse_fields(json_value)
+    return AwaitedHint(
+        holder=_parse_node(fields.get("holder")),
+        outcome=_parse_outcome(fields.get("answer"), HintWaitOutcome),
+        waited_ms=_parse_ms(fields.get("waited_ms")) or 0.0,
     )
 
 

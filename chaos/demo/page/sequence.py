@@ -12,8 +12,10 @@ from typing import Final, Literal
 from msgspec import Struct
 
 from dynamo.core.receipts import (
+    AwaitedHint,
     Forward,
     ForwardOutcome,
+    HintWaitOutcome,
     Outcome,
     QuorumTrace,
     Receipt,
@@ -135,6 +137,37 @@ def _no_reply(sender: str, node: str, took: str = "") -> Step:
     )
 
 
+def _hint_wait_steps(call: ReplicaAnswer) -> Iterator[_TimedStep]:
+    """A replica's requests for hints, and their results, between the read and its reply."""
+    if not call.awaited_hints:
+        return
+    asked_ms = call.asked_ms or 0.0
+    replied_ms = call.took_ms or asked_ms
+    # The replica reports only durations, so its wait is centred in the round trip.
+    longest_ms = max(hint.waited_ms for hint in call.awaited_hints)
+    began_ms = asked_ms + max(replied_ms - asked_ms - longest_ms, 0.0) / 2
+    for hint in call.awaited_hints:
+        text = f"{call.node} delays its reply, and asks {hint.holder} for the key's hint."
+        yield began_ms, Step("hint", [call.node, hint.holder], "request hint", text)
+    for hint in call.awaited_hints:
+        yield min(began_ms + hint.waited_ms, replied_ms), _hint_wait_result(call.node, hint)
+
+
+def _hint_wait_result(replica: str, hint: AwaitedHint) -> Step:
+    holder = hint.holder
+    path = [holder, replica]
+    took = _duration(0.0, hint.waited_ms)
+    match hint.outcome:
+        case HintWaitOutcome.DELIVERED:
+            text = f"{holder} delivers the hint to {replica}, ahead of its other hints."
+            return Step("hint", path, "hint delivered early", text, took)
+        case HintWaitOutcome.NO_HINT:
+            return Step("reply", path, "no hint", f"{holder} has no hint for {replica}.", took)
+        case HintWaitOutcome.GAVE_UP:
+            text = f"{replica} stops waiting for {holder}, so its reply may be stale."
+            return Step("missing", path, "gave up on hint", text, took)
+
+
 class _Phase:
     """Builds the steps of one read or write, with times measured from its start."""
 
@@ -162,6 +195,8 @@ class _Phase:
             *((fetch, self._fetch_request(fetch)) for fetch in trace.fetches),
         ]
         yield from ((request.asked_ms or 0.0, step) for request, step in requests)
+        for call in (*trace.replicas, *trace.fetches):
+            yield from _hint_wait_steps(call)
         yield from map(self._replica_reply, trace.replicas)
         yield from map(self._relay_reply, trace.relays)
         yield from (self._reply(fetch, "value") for fetch in trace.fetches)

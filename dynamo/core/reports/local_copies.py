@@ -1,5 +1,6 @@
 """Reports of what one node holds: its hints, and its copy of a key."""
 
+import enum
 import hashlib
 from collections.abc import Mapping, Sequence
 from typing import Any
@@ -13,6 +14,18 @@ from dynamo.core.reports.dots import ActorNames, ActorOwners, NamedDot
 from dynamo.core.reports.fields import Amount, Digest, Whole
 
 
+class EarlyDelivery(enum.StrEnum):
+    """Whether a read has a holder's hints for one target delivered first, or else why not."""
+
+    ACTIVE = enum.auto()
+    UNREACHABLE = enum.auto()
+    UNCONFIRMED = enum.auto()
+    HANDOFF_DISABLED = enum.auto()
+    DISABLED = enum.auto()
+    DISABLED_ON_TARGET = enum.auto()
+    LEVEL_TOO_LOW = enum.auto()
+
+
 class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "size_bytes": "bytes"}):
     """A summary of the hints that a node stores for one target node.
 
@@ -22,6 +35,10 @@ class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "siz
         reachable: Whether the target is reachable from the node that stores the hints.
         removed: Whether the target was removed, in which case its hints are delivered to the new
             replicas.
+        early_delivery: `active` if the target has confirmed that it requests a key's hints before
+            it answers a read. Otherwise the hints can cause stale reads, and this is the reason:
+            `unreachable`, `unconfirmed`, `handoff_disabled`, `disabled`, `disabled_on_target` or
+            `level_too_low`. Null for releases up to 0.11.0.
     """
 
     target: NodeId
@@ -30,6 +47,7 @@ class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "siz
     oldest_age_s: Amount | None = None
     reachable: bool = False
     removed: bool = False
+    early_delivery: str | None = None
 
 
 class Hints(Struct, frozen=True, kw_only=True):

@@ -502,6 +502,7 @@ class NodeAssembly(LowerLayers, ABC):
             self.maintenance.expired,
             recorder,
             self._hidden_writes,
+            early_delivery=self.maintenance.hint_announcer.early_delivery,
             regions=self.regions.report,
         )
         self.reports = ClusterReports(

@@ -35,8 +35,10 @@ from dynamo.rpc.caller import OnReply
 from dynamo.rpc.connection import BYTES_PER_S_MIN as BYTES_PER_S_MIN
 from dynamo.rpc.messages.base import Done, Reply, Request
 from dynamo.rpc.messages.replicas import (
+    CopyAfterHintWait,
     CopyPartReply,
     CopyReply,
+    LargeCopyAfterHintWait,
     LargeCopyReply,
     ReplicaGet,
     ReplicaGetPart,
@@ -149,7 +151,7 @@ class LargeStateTransfer:
         """Wrap a read's `on_reply` so that it runs only after a large state is fully fetched."""
 
         def received(node: NodeId, reply: Reply | DynamoError) -> None:
-            if type(reply) is not LargeCopyReply:
+            if type(reply) is not LargeCopyReply and type(reply) is not LargeCopyAfterHintWait:
                 on_reply(node, reply)
                 return
             if type(on_reply) is SizeCheckedCallback and not on_reply.accepts_size(
@@ -158,7 +160,10 @@ class LargeStateTransfer:
                 on_reply(node, Overloaded("the read has to wait for memory"))
                 return
             until_s = _now_s() + self._timeout_s(timeout_s, reply.size_bytes)
-            self._fetch(node, request, until_s, READS_MAX, on_reply)
+            on_fetched = on_reply
+            if type(reply) is LargeCopyAfterHintWait:
+                on_fetched = partial(_add_awaited_hints, reply.awaited_hints, on_reply)
+            self._fetch(node, request, until_s, READS_MAX, on_fetched)
 
         return received
 
@@ -200,6 +205,14 @@ class LargeStateTransfer:
             request.key, request.stands_in_for, offset, request.epoch, request.ballot
         )
         self._send_until(node, message, until_s, received)
+
+
+def _add_awaited_hints(
+    awaited_hints: str, on_reply: OnReply[Any], node: NodeId, reply: Reply | DynamoError
+) -> None:
+    if type(reply) is CopyReply:
+        reply = CopyAfterHintWait(reply.data, reply.may_lack, awaited_hints)
+    on_reply(node, reply)
 
 
 class LargeStateRequestHandler(Part):

@@ -24,6 +24,7 @@ from msgspec.structs import replace
 from dynamo.core.hints.announced_keys import AnnouncedKeys
 from dynamo.core.hints.key_filter import KeyFilter
 from dynamo.core.ids import NodeId
+from dynamo.core.receipts import AwaitedHint, HintWaitOutcome, encode_awaited_hints
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
@@ -38,7 +39,17 @@ from dynamo.rpc.messages.hints import (
     DeliverHints,
     HintsDelivered,
 )
-from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesReply, ReplicaGet, ReplicaGets
+from dynamo.rpc.messages.replicas import (
+    KEYS_MAX,
+    CopiesReply,
+    CopyAfterHintWait,
+    CopyReply,
+    LargeCopyAfterHintWait,
+    LargeCopyReply,
+    ReplicaGet,
+    ReplicaGets,
+    TracedWait,
+)
 
 WAITS_MAX: Final = 4000
 """The most reads, or batches of reads, that wait at once. Further ones do not wait."""
@@ -75,7 +86,13 @@ class AwaitedHints(Part):
             self.by_holder.pop(holder, None)
         if holder in self.by_holder:
             self.by_holder[holder].renew(message.positions, now_s)
-        incoming.respond(AnnouncementReceived(lacks_filter=holder not in self.by_holder))
+        incoming.respond(
+            AnnouncementReceived(
+                lacks_filter=holder not in self.by_holder,
+                is_disabled=not self._ctx.repairs.delivers_hints_early,
+                reaches_sender=holder in self._view.reachable,
+            )
+        )
 
     def find_holders(self, keys: Sequence[bytes]) -> KeysByHolder:
         """The holders that a read of these keys should wait for, each with its keys."""
@@ -88,13 +105,24 @@ class AwaitedHints(Part):
                 found[holder] = awaited
         return found if self._ctx.repairs.delivers_hints_early else {}
 
-    def wait(self, holders: KeysByHolder, wait_s: float, on_ended: OnWaitEnded) -> bool:
-        """Ask for the hints, and call back later. Returns False if too many reads are waiting."""
+    def wait(
+        self,
+        holders: KeysByHolder,
+        wait_s: float,
+        on_ended: OnWaitEnded,
+        traced: list[AwaitedHint] | None = None,
+    ) -> bool:
+        """Ask for the hints, and call back later. Returns False if too many reads are waiting.
+
+        For the traced read of one key, the result of each holder is first appended to `traced`.
+        """
         if self._call_count >= WAITS_MAX:
             return False
         announced = {holder: self.by_holder[holder] for holder in holders}
         try:
-            self._ctx.tasks.spawn(self._wait(holders, announced, wait_s, on_ended), "awaited hints")
+            self._ctx.tasks.spawn(
+                self._wait(holders, announced, wait_s, on_ended, traced), "awaited hints"
+            )
         except Overloaded:
             return False
         self.wait_count += 1
@@ -107,22 +135,31 @@ class AwaitedHints(Part):
         announced: Mapping[NodeId, AnnouncedKeys],
         wait_s: float,
         on_ended: OnWaitEnded,
+        traced: list[AwaitedHint] | None,
     ) -> None:
         versions = {holder: keys.version for holder, keys in announced.items()}
         requests = {holder: DeliverHints(keys) for holder, keys in holders.items()}
         replies: dict[NodeId, HintsDelivered | DynamoError] = {}
+        has_ended = False
+        began_s = 0.0 if traced is None else self._ctx.stopwatch_s()
+
+        def trace(holder: NodeId, reply: HintsDelivered | DynamoError | None) -> AwaitedHint:
+            waited_ms = round(1000 * (self._ctx.stopwatch_s() - began_s), 3)
+            return AwaitedHint(holder=holder, outcome=_outcome_of(reply), waited_ms=waited_ms)
 
         def collect(holder: NodeId, reply: HintsDelivered | DynamoError) -> bool:
             replies[holder] = reply
+            if traced is not None and not has_ended:
+                traced.append(trace(holder, reply))
             return False
-
-        has_ended = False
 
         def end() -> None:
             nonlocal has_ended
             if not has_ended:
                 has_ended = True
                 self.wait_count -= 1
+                if traced is not None:
+                    traced.extend(trace(each, None) for each in holders if each not in replies)
                 on_ended(self._record_replies(holders, announced, versions, replies))
 
         # The messages outlive the wait, so that a late delivery helps the next read.
@@ -165,8 +202,11 @@ class AwaitedHints(Part):
             keys = request.keys[:KEYS_MAX]  # the handler rejects a larger batch
         else:
             return False
-        if request.hint_wait_ms <= 0 or not (holders := self.find_holders(keys)):
+        limit = request.hint_wait_ms
+        limit_ms = limit.limit_ms if type(limit) is TracedWait else limit
+        if limit_ms <= 0 or not (holders := self.find_holders(keys)):
             return False
+        traced = list[AwaitedHint]() if type(limit) is TracedWait else None
 
         def resume(missing: Set[bytes]) -> None:
             call = incoming
@@ -175,10 +215,28 @@ class AwaitedHints(Part):
                 call = replace(incoming, respond=partial(_respond_without, positions, incoming))
             elif missing:
                 self._ctx.counters.hint_waits_failed += 1
+            if traced:
+                call = replace(incoming, respond=partial(_respond_with_trace, traced, incoming))
             resume_request(request, call, handle, is_in_time=True)
 
         time_left_s = incoming.deadline_s - self._ctx.clock_s()
-        return self.wait(holders, min(request.hint_wait_ms / 1000, time_left_s / 2), resume)
+        return self.wait(holders, min(limit_ms / 1000, time_left_s / 2), resume, traced)
+
+
+def _outcome_of(reply: HintsDelivered | DynamoError | None) -> HintWaitOutcome:
+    if not isinstance(reply, HintsDelivered) or reply.pending:
+        return HintWaitOutcome.GAVE_UP
+    return HintWaitOutcome.DELIVERED if reply.delivered else HintWaitOutcome.NO_HINT
+
+
+def _respond_with_trace(
+    traced: Sequence[AwaitedHint], incoming: IncomingCall, reply: Reply | DynamoError
+) -> None:
+    if type(reply) is CopyReply:
+        reply = CopyAfterHintWait(reply.data, reply.may_lack, encode_awaited_hints(traced))
+    elif type(reply) is LargeCopyReply:
+        reply = LargeCopyAfterHintWait(reply.size_bytes, encode_awaited_hints(traced))
+    incoming.respond(reply)
 
 
 def _respond_without(

@@ -15,6 +15,7 @@ from typing import Final
 from dynamo.core.hints.held_keys import HeldKeys, TargetKeys, replicas_that_await
 from dynamo.core.hints.key_filter import KeyFilter
 from dynamo.core.ids import NodeId
+from dynamo.core.reports.local_copies import EarlyDelivery
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
@@ -46,6 +47,7 @@ class _Announcement:
         epoch: the placement for which it got them.
         positions: the keys that were added to them since the last message.
         is_confirmed: it has acknowledged those filters.
+        last_reply: its latest acknowledgement, which tells whether it would ask for the hints.
     """
 
     filters: _Filters | None = None
@@ -54,6 +56,7 @@ class _Announcement:
     renew_at_s: float = 0.0
     is_in_flight: bool = False
     is_confirmed: bool = False
+    last_reply: AnnouncementReceived | None = None
 
 
 class HintAnnouncer(Part):
@@ -96,6 +99,26 @@ class HintAnnouncer(Part):
             if not (announcement.is_confirmed and target in (announcement.filters or ())):
                 return False
         return True
+
+    def early_delivery(self, target: NodeId) -> EarlyDelivery:
+        """Whether reads have the hints for `target` delivered first, or else why not."""
+        if not self._ctx.repairs.hinted_handoff:
+            return EarlyDelivery.HANDOFF_DISABLED
+        if not self._ctx.repairs.hints_before_reads:
+            return EarlyDelivery.DISABLED
+        if self._view.level < AnnounceHints.level:
+            return EarlyDelivery.LEVEL_TOO_LOW
+        if not self._can_deliver(target):
+            return EarlyDelivery.UNREACHABLE
+        if not self.is_announced(target):
+            return EarlyDelivery.UNCONFIRMED
+        for replica in sorted(self._replicas_of(target, self._held.by_target[target])):
+            reply = self._announcements[replica].last_reply
+            if reply is None or not (reply.reaches_sender and replica in self._view.reachable):
+                return EarlyDelivery.UNREACHABLE
+            if reply.is_disabled:
+                return EarlyDelivery.DISABLED_ON_TARGET
+        return EarlyDelivery.ACTIVE
 
     async def announce(self) -> None:
         """Send the announcements that are due, and wait until more may be."""
@@ -159,6 +182,7 @@ class HintAnnouncer(Part):
         reply: AnnouncementReceived | DynamoError,
     ) -> None:
         announcement.is_in_flight = False
+        announcement.last_reply = None if isinstance(reply, DynamoError) else reply
         if announcement.filters == {}:  # if this message was lost, the announcement lapses instead
             self._announcements.pop(replica, None)
         elif isinstance(reply, DynamoError):

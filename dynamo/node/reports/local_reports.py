@@ -8,7 +8,7 @@ from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.failure_detector import PeerStatus
 from dynamo.core.ids import NodeId, decode_key, type_prefix
 from dynamo.core.reports.key_copies import CopyExcerpt, summarize_copy
-from dynamo.core.reports.local_copies import Hints, KeptHints
+from dynamo.core.reports.local_copies import EarlyDelivery, Hints, KeptHints
 from dynamo.core.reports.node_health import NOTABLE_DELAY_MS, RECENT_MIN, LocalHealthReport
 from dynamo.core.reports.regions import Regions
 from dynamo.core.reports.tombstones import Tombstones
@@ -47,6 +47,7 @@ class LocalReports:
         recorder: MetricsRecorder,
         hidden_writes: HiddenWriteLog,
         *,
+        early_delivery: Callable[[NodeId], EarlyDelivery],
         regions: Callable[[], Regions] = Regions,
     ) -> None:
         self._view = view
@@ -65,6 +66,7 @@ class LocalReports:
         self._siblings_max = ctx.config.siblings_max
         self._is_serving = is_serving
         self._regions = regions
+        self._early_delivery = early_delivery
         links.heartbeats.on_opinion.append(self._on_peer_status)
 
     def _on_peer_status(self, _peer: NodeId, status: PeerStatus) -> None:
@@ -170,6 +172,7 @@ class LocalReports:
                 oldest_age_s=self._oldest_age_s(target),
                 reachable=target in view.reachable,
                 removed=view.is_removed(target),
+                early_delivery=self._early_delivery(target).value,
             )
             for target in sorted(store.counts_by_target())
             for held in [store.totals_for(target)]

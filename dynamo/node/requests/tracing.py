@@ -20,12 +20,14 @@ from dynamo.core.cluster.ring import Route
 from dynamo.core.ids import NodeId
 from dynamo.core.receipts import (
     REASON_CHARS_MAX,
+    AwaitedHint,
     Forward,
     ForwardOutcome,
     Outcome,
     QuorumTrace,
     Receipt,
     ReplicaAnswer,
+    decode_awaited_hints,
     decode_receipt,
     encode_receipt,
     version_tag,
@@ -243,6 +245,7 @@ class _TracedCall:
     via: NodeId | None = None
     is_hedge: bool = False
     is_undelivered: bool = False
+    awaited_hints: tuple[AwaitedHint, ...] = ()
 
     def set_failure(self, reply: Reply | DynamoError) -> None:
         self.outcome = Outcome.NO_ANSWER if isinstance(reply, PeerLost) else Outcome.FAILED
@@ -271,6 +274,7 @@ class _TracedCall:
             via=self.via,
             is_hedge=self.is_hedge,
             is_undelivered=self.is_undelivered,
+            awaited_hints=self.awaited_hints,
         )
 
 
@@ -353,6 +357,16 @@ class TraceRecorder:
         """Record that a node replied to a read with this clock."""
         self._replicas[node].set_clock(clock)
         self._end(self._replicas[node])
+
+    def record_awaited_hints(self, node: NodeId, encoded: str) -> None:
+        """Record the hints that a node waited for before it answered its latest request."""
+        note = self._fetches.get(node, self._replicas[node])
+        try:
+            note.awaited_hints = decode_awaited_hints(encoded)
+        except CodecError as invalid:
+            log.error(
+                "invalid request trace received", extra={"peer": node, "reason": str(invalid)}
+            )
 
     def record_write_answer(self, node: NodeId, reply: Reply | DynamoError) -> None:
         """Record that a node stored the write or rejected it."""

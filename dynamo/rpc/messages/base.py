@@ -123,7 +123,7 @@ def request(
     is_step: bool = False,
     level: int = 1,
     added: int = 0,
-    or_else: type[Reply] | None = None,
+    or_else: tuple[type[Reply], ...] = (),
 ) -> Callable[[type[_Request]], type[_Request]]:
     """Declare a request.
 
@@ -136,7 +136,7 @@ def request(
             disk page (`storage/steps.py`). So aborting it at any read must do no harm.
         level: it is sent only to nodes whose release supports this feature level.
         added: the number of trailing fields that are omitted for a node of level 1.
-        or_else: another possible type of reply, which the layer that sends the request hides from
+        or_else: other possible types of reply, which the layer that sends the request hides from
             its callers.
     """
 
@@ -149,7 +149,7 @@ def request(
         if hidden := fields & Request.__annotations__.keys():
             raise TypeError(f"{cls.__name__} has fields that its declaration would hide: {hidden}")
         [answer] = get_args(vars(cls)["__orig_bases__"][0])
-        cls.replies = frozenset(filter(None, [*(get_args(answer) or [answer]), or_else]))
+        cls.replies = frozenset([*(get_args(answer) or [answer]), *or_else])
         cls.fence = fence
         cls.is_write = is_write
         cls.awaits = awaits

@@ -17,9 +17,13 @@ class AnnouncementReceived(Reply):
 
     Attributes:
         lacks_filter: the receiver has restarted or let the announcement lapse, and needs it again.
+        is_disabled: the receiver's repair switches keep it from asking for hints.
+        reaches_sender: the receiver considers the sender reachable, and would otherwise not ask it.
     """
 
     lacks_filter: bool
+    is_disabled: bool = False
+    reaches_sender: bool = True
 
 
 @request(190, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=11)

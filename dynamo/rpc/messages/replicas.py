@@ -1,6 +1,8 @@
 """Reads and writes of keys, between a coordinator and the replicas."""
 
-from msgspec import field
+from typing import final
+
+from msgspec import Struct, field
 
 from dynamo.rpc.messages.base import (
     ANY_EPOCH,
@@ -40,6 +42,19 @@ class CopyReply(Reply):
     may_lack: bool = False
 
 
+@reply(194)
+class CopyAfterHintWait(CopyReply):
+    """The `CopyReply` to a traced read that has waited for hints. Sent from feature level 11.
+
+    It is a separate reply because a node of level 1 rejects a `CopyReply` with an unknown field.
+
+    Attributes:
+        awaited_hints: JSON (`core/receipts.py`).
+    """
+
+    awaited_hints: str = ""
+
+
 @reply(83)
 class LargeCopyReply(Reply):
     """The state is too large for one message: it must be read with `ReplicaGetPart`.
@@ -51,16 +66,33 @@ class LargeCopyReply(Reply):
     size_bytes: int
 
 
+@reply(195)
+class LargeCopyAfterHintWait(LargeCopyReply):
+    """The counterpart of `CopyAfterHintWait` for a large state."""
+
+    awaited_hints: str
+
+
+@final
+class TracedWait(Struct, array_like=True, frozen=True):
+    """The `hint_wait_ms` of a traced read, whose reply reports the wait.
+
+    A separate flag would lengthen every untraced request.
+    """
+
+    limit_ms: int
+
+
 @request(
     3,
     fence=EpochCheck.KEY,
     is_write=False,
     awaits=Precondition.STATES,
     is_step=True,
-    or_else=LargeCopyReply,
+    or_else=(LargeCopyReply, LargeCopyAfterHintWait),
     added=3,
 )
-class ReplicaGet(Request[CopyReply]):
+class ReplicaGet(Request[CopyReply | CopyAfterHintWait]):
     """Reads the peer's copy of `key`. A large copy is answered with `LargeCopyReply`.
 
     Attributes:
@@ -82,7 +114,7 @@ class ReplicaGet(Request[CopyReply]):
     epoch: int = ANY_EPOCH
     ballot: bytes = b""
     shows_stalled: bool = False
-    hint_wait_ms: int = 0
+    hint_wait_ms: int | TracedWait = 0
 
 
 @request(2, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.STATES, is_step=True, added=1)

@@ -10,8 +10,10 @@ from dynamo.core.quorums.quorum import N_MAX
 from dynamo.core.receipts import (
     REASON_CHARS_MAX,
     RECEIPT_CHARS_MAX,
+    AwaitedHint,
     Forward,
     ForwardOutcome,
+    HintWaitOutcome,
     Outcome,
     QuorumTrace,
     Receipt,
@@ -26,6 +28,9 @@ N1, N2, N4 = NodeId("n1"), NodeId("n2"), NodeId("n4")
 
 NODES = st.from_regex(r"[a-z0-9][a-z0-9._-]{0,8}", fullmatch=True).map(NodeId)
 TIMES = st.none() | st.floats(0, 1e6).map(lambda ms: round(ms, 3))
+AWAITED_HINTS = st.builds(
+    AwaitedHint, holder=NODES, outcome=st.sampled_from(HintWaitOutcome), waited_ms=st.floats(0, 1e3)
+)
 ANSWERS = st.builds(
     ReplicaAnswer,
     node=NODES,
@@ -37,6 +42,7 @@ ANSWERS = st.builds(
     via=st.none() | NODES,
     is_hedge=st.booleans(),
     is_undelivered=st.booleans(),
+    awaited_hints=st.lists(AWAITED_HINTS, max_size=1).map(tuple),
 )
 LISTS = st.lists(ANSWERS, max_size=4).map(tuple)
 ACCOUNTS = st.builds(

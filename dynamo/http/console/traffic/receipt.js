@@ -6,6 +6,12 @@ import { keyLink } from "../lib/widgets.js";
 
 const COUNTING = ["found", "missing", "stored"];
 
+const HINT_WAIT_ENDINGS = {
+  delivered: "which was delivered early",
+  "no hint": "which had none to deliver",
+  "gave up": "and gave up, so its reply may be stale",
+};
+
 export function receipt(request) {
   const account = request.receipt.write ?? request.receipt.read ?? { replicas: [] };
   const { replicas, forwarded_by, coordinator } = account;
@@ -40,10 +46,23 @@ export function receipt(request) {
     forwarded_by && h("p", `${forwarded_by} forwarded the request to ${coordinator}.`),
     replicas.length > 0 && h("div.lanes", replicas.map(lane)),
     replicas.map((one) => one.reason && h("p.note", `${one.node}: ${one.reason}`)),
+    hintWaits(request.receipt.read),
     h(
       "p.note",
       `The request to ${request.node} took ${latency(request.took_ms)}. `,
       keyLink(request, "View key"),
+    ),
+  );
+}
+
+function hintWaits({ replicas = [], fetches = [] } = {}) {
+  return [...replicas, ...fetches].flatMap(({ node, awaited_hints = [] }) =>
+    awaited_hints.map(({ holder, answer, waited_ms }) =>
+      h(
+        "p",
+        `${node} waited ${latency(waited_ms)} for a hint from ${holder}, `,
+        `${HINT_WAIT_ENDINGS[answer] ?? answer}.`,
+      ),
     ),
   );
 }

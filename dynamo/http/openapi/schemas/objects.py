@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final
 
-from dynamo.core.receipts import ForwardOutcome, Outcome
+from dynamo.core.receipts import ForwardOutcome, HintWaitOutcome, Outcome
 from dynamo.http.openapi.parts import (
     FLAG,
     NODE,
@@ -17,6 +17,19 @@ from dynamo.http.openapi.parts import (
 )
 
 _MS: Final = described_schema("The elapsed time in milliseconds.", NUMBER)
+
+
+_AWAITED_HINT: Final = object_schema(
+    "A hint that the node requested before it answered a read.",
+    {
+        "holder": NODE,
+        "answer": described_schema(
+            "The outcome. After `gave up`, the node's reply may be stale.",
+            {"enum": [outcome.value for outcome in HintWaitOutcome]},
+        ),
+        "waited_ms": described_schema("How long the node waited for this holder.", NUMBER),
+    },
+)
 
 
 def _asked_nodes_schema(description: str) -> Json:
@@ -43,6 +56,7 @@ def _asked_nodes_schema(description: str) -> Json:
         via=described_schema("The node that relayed the write and returned the reply.", TEXT),
         hedge=described_schema("True if this request was sent because another was slow.", FLAG),
         undelivered=described_schema("True if the request could not be sent to the node.", FLAG),
+        awaited_hints=array_schema(_AWAITED_HINT),
     )
     return described_schema(description, array_schema(of_a_node))
 

@@ -16,6 +16,7 @@ causes no read repair.
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any
 
 from dynamo.core.cluster.ring import Route
@@ -44,7 +45,13 @@ from dynamo.node.requests.reads.replies import ReadReplies
 from dynamo.node.requests.tracing import Replies, TraceRecorder, trace_of_replies
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.replicas import MISSING, CopyReply, ReplicaGet
+from dynamo.rpc.messages.replicas import (
+    MISSING,
+    CopyAfterHintWait,
+    CopyReply,
+    ReplicaGet,
+    TracedWait,
+)
 
 log = logging.getLogger(__name__)
 
@@ -66,6 +73,16 @@ class MemoryNeeded(Exception):
     def __init__(self, size_bytes: int) -> None:
         super().__init__(size_bytes)
         self.size_bytes = size_bytes
+
+
+def _trace_hint_wait(
+    recorder: TraceRecorder, on_reply: OnReply[Any], node: NodeId, reply: Reply | DynamoError
+) -> None:
+    """Record the hints that a replica waited for, and pass on the rest of its reply."""
+    if type(reply) is CopyAfterHintWait:
+        recorder.record_awaited_hints(node, reply.awaited_hints)
+        reply = CopyReply(reply.data, reply.may_lack)
+    on_reply(node, reply)
 
 
 class SlowPathRead:
@@ -210,6 +227,9 @@ class SlowPathRead:
             shows_stalled=self._shows_stalled,
             hint_wait_ms=self._hint_wait_ms,
         )
+        if self._trace_recorder is not None and self._hint_wait_ms:
+            request.hint_wait_ms = TracedWait(self._hint_wait_ms)
+            on_reply = partial(_trace_hint_wait, self._trace_recorder, on_reply)
         if whole:
             checked = SizeCheckedCallback(on_reply)
             checked.accepts_size = self._accepts_size
