@@ -12,9 +12,11 @@ from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import PING_S_MAX, POLL_S, connect_to_one_node, warn_of_silent_nodes
-from dynamo.commands.printing import ExitStatus, new_table, print_json
+from dynamo.commands.printing import ExitStatus, escape_unprintable, new_table, print_json
+from dynamo.commands.status_notes import stale_read_notes
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.local_copies import Hints
+from dynamo.core.reports.stale_reads import judge_stale_reads
 from dynamo.core.reports.wording import subject_and_verb
 from dynamo.errors import DynamoError
 from dynamo.local.discovery import urls_of_local_cluster
@@ -23,6 +25,7 @@ from dynamo.terminal.options import (
     FiniteRange,
     given_credential_options,
     typed_connection_options,
+    with_connection_options,
     with_node_options,
 )
 
@@ -44,7 +47,7 @@ def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
     """Show writes that are waiting for hinted handoff.
 
     When a replica is unreachable, another node stores the write as a hint and delivers it after the
-    replica recovers.
+    replica recovers. A note on standard error says whether the hints can cause stale reads.
     """
     if ctx.invoked_subcommand is not None:
         if as_json or typed_connection_options():
@@ -97,6 +100,10 @@ def _print(each: _HintsByNode) -> None:
             f"{subject_and_verb(heard, 'holds', 'hold')} no hints" if heard else "no node responded"
         )
     plain_console().print(table if table.row_count else none)
+    # The note goes to standard error, because scripts read every line of output as a table row.
+    rows = {NodeId(node): None if of is None else of.hints for node, of in each.items()}
+    for note in stale_read_notes(judge_stale_reads(rows)):
+        click.echo(escape_unprintable(with_connection_options(note)), err=True)
     warn_of_silent_nodes(silent)
 
 

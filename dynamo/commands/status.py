@@ -16,7 +16,7 @@ from dynamo.client.reports import HintUsage, parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, connect_to_one_node
 from dynamo.commands.printing import ExitStatus, escape_unprintable, new_table, print_json
-from dynamo.commands.status_notes import expired_key_notes, restart_notes
+from dynamo.commands.status_notes import expired_key_notes, restart_notes, stale_read_notes
 from dynamo.commands.status_survey import Survey, without_unreliable_advice
 from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
@@ -446,6 +446,7 @@ def _notes(seen: _StatusReports) -> Iterator[str]:
         yield "all nodes support a higher feature level; run `dynamo cluster upgrade` to enable it"
     if seen.health is not None:
         yield from _quorum_unit_notes(seen.health)
+        yield from stale_read_notes(seen.health.verdict.stale_reads)
 
 
 def _quorum_unit_notes(health: Health) -> Iterator[str]:

@@ -6,6 +6,7 @@ from rich.filesize import decimal
 
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.node_health import RESTARTS_KEPT_H, LocalHealthReport
+from dynamo.core.reports.stale_reads import StaleReads
 from dynamo.core.reports.wording import format_duration, list_nodes, pluralize
 
 
@@ -22,6 +23,12 @@ def restart_notes(reports: Mapping[NodeId, LocalHealthReport]) -> Iterator[str]:
         f"{pluralize(count, 'unplanned restart')} of {list_nodes(restarted)} in"
         f" {RESTARTS_KEPT_H} h, last {format_duration(age_s)} ago; see the log of {latest}"
     )
+
+
+def stale_read_notes(stale_reads: StaleReads | None) -> Iterator[str]:
+    """Whether pending hints can cause stale reads, and the remedy, in one line."""
+    if stale_reads is not None:
+        yield f"{stale_reads.sentence} {stale_reads.to_do}".rstrip()
 
 
 def expired_key_notes(reports: Mapping[NodeId, LocalHealthReport]) -> Iterator[str]:

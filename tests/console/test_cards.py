@@ -12,6 +12,7 @@ from dynamo.core.reports import traffic_rankings as rankings
 from dynamo.core.reports.health_summary import Finding, Severity
 from dynamo.core.reports.key_copies import KeyCopies
 from dynamo.core.reports.regions import Regions
+from dynamo.core.reports.stale_reads import StaleReads
 from dynamo.core.reports.tombstones import Tombstones, WaitingKeys
 from dynamo.core.reports.traffic import HotKey, NotableRequest, Traffic
 from dynamo.core.reports.traffic_workloads import ThrottledWorkload
@@ -99,6 +100,20 @@ def with_nulls(value, is_chosen):
     if isinstance(value, list | tuple):
         return [with_nulls(one, is_chosen) for one in value]
     return value
+
+
+async def test_console_shows_early_delivery_of_hints(tab, reports):
+    stale_reads = StaleReads(possible=True, sentence="Reads can be stale.", to_do="Enable `it`.")
+    health = reports["health"]
+    reports["health"] = replace(health, verdict=replace(health.verdict, stale_reads=stale_reads))
+    [slow] = reports["traffic"].notable
+    hint = {"holder": "n4", "answer": "delivered", "waited_ms": 3}
+    slow.receipt["read"]["replicas"][0]["awaited_hints"] = [hint]
+    await serve(tab, reports)
+    await tab.open("overview")
+    await tab.shows("Reads can be stale. Enable it.")
+    await tab.open("traffic")
+    await tab.shows("for a hint from n4, which was delivered early.")
 
 
 @pytest.mark.parametrize("view", READS)

@@ -14,6 +14,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.reports.health_summary import Condition, Finding, Severity
 from dynamo.core.reports.node_health import NodeHealth
 from dynamo.core.reports.reachability import Reachability, Side, name_order
+from dynamo.core.reports.stale_reads import stale_reads_in_cluster
 from dynamo.core.reports.verdict import Health, Verdict
 from dynamo.core.reports.wording import list_nodes, pronoun_for, subject_and_verb
 
@@ -59,7 +60,9 @@ def combine_health(reachability: Reachability, healths: Sequence[Health]) -> Hea
                 nodes[node.node] = node
     for name in nodes.keys() - set(reachability.silent):
         nodes[name] = replace(nodes[name], opinion="up", away_since_ms=None)
-    return replace(largest, verdict=replace(verdict, troubles=troubles), nodes=list(nodes.values()))
+    combined = list(nodes.values())
+    verdict = replace(verdict, troubles=troubles, stale_reads=stale_reads_in_cluster(combined))
+    return replace(largest, verdict=verdict, nodes=combined)
 
 
 def describe_sides(reachability: Reachability) -> str:

@@ -24,6 +24,7 @@ from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
 from dynamo.core.reports.metadata_limits import metadata_limit_findings
 from dynamo.core.reports.node_health import ClusterHealthInput, MoveSummary, NodeHealth
 from dynamo.core.reports.quorum_rules import QuorumOutlook
+from dynamo.core.reports.stale_reads import StaleReads, stale_reads_in_cluster
 from dynamo.core.reports.wording import list_nodes, pluralize
 
 
@@ -41,6 +42,8 @@ class Verdict(Finding, frozen=True, kw_only=True):
         troubles: The nodes that are running but degraded, each with a short description.
         removable: The node that is down, if it is the only one and all of its partitions have
             another live replica.
+        stale_reads: Whether pending hints can cause stale reads. Null if no hint is known to be
+            pending, and for releases up to 0.11.0.
     """
 
     clients: str
@@ -51,6 +54,7 @@ class Verdict(Finding, frozen=True, kw_only=True):
     away: Sequence[NodeId]
     troubles: Mapping[NodeId, str]
     removable: NodeId | None
+    stale_reads: StaleReads | None = None
 
 
 class Health(Struct, frozen=True, kw_only=True):
@@ -178,6 +182,7 @@ def judge_health(situation: ClusterHealthInput) -> Verdict:
             if (word := node_rules.worst_problem(health))
         },
         removable=down[0] if is_removable else None,
+        stale_reads=stale_reads_in_cluster(situation.nodes),
     )
 
 

@@ -7,7 +7,7 @@ EACH = "/admin/each/hints"
 
 def kept(target, count, **but):
     row = {"for": target, "hints": count, "bytes": 100 * count, "oldest_age_s": 61.5}
-    return row | {"reachable": True, "removed": False} | but
+    return row | {"reachable": True, "removed": False, "early_delivery": None} | but
 
 
 def hold(node, **rows):

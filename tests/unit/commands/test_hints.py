@@ -35,6 +35,20 @@ async def test_hints_are_listed_by_holder_and_target(node):
     assert shown == {"n1": [], "n2": rows, "n3": None}
 
 
+@pytest.mark.parametrize(
+    ("state", "note"),
+    [("active", "do not cause stale reads"), ("disabled", "`hints_before_reads`")],
+)
+async def test_note_says_whether_hints_can_cause_stale_reads(node, state, note):
+    knows(node, 2)
+    hold(node, n1=[kept("n2", 2, early_delivery=state)], n2=[])
+    done = await run("hints", node.url)
+    assert (done.exit_code, len(words(done))) == (0, 2)
+    assert note in done.stderr
+    shown = json.loads((await run("hints --json", node.url)).stdout)
+    assert shown["n1"][0]["early_delivery"] == state
+
+
 @pytest.mark.parametrize("known", [1, 2])
 async def test_joining_node_reports_only_own_hints(node, known):
     knows(node, known)

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from dynamo.commands import status
 from dynamo.core.reports.hidden_writes import NodeHiddenWrites, add_up_hidden_writes
+from dynamo.core.reports.local_copies import KeptHints
 from dynamo.core.reports.tombstones import ExpiredKeys
 from dynamo.core.reports.traffic import Traffic
 from dynamo.core.reports.traffic_rankings import KeyWithSiblings
@@ -281,3 +282,15 @@ async def test_waiting_nodes_are_shown_on_their_machine(node):
     done = await run("status", node.url)
     assert "5 nodes on 4 machines" in done.stdout
     assert ["n5", "n4"] in [line[:2] for line in words(done)]
+
+
+@pytest.mark.parametrize(("state", "possible"), [("active", False), ("level_too_low", True)])
+async def test_status_says_whether_hints_can_cause_stale_reads(node, state, possible):
+    well = situation()
+    first, *others = well.nodes
+    vitals = replace(first.vitals, hints=[KeptHints(target="n3", hints=5, early_delivery=state)])
+    is_in(node, replace(well, nodes=[replace(first, vitals=vitals), *others]))
+    shown = json.loads((await run("status --json", node.url)).stdout)["verdict"]["stale_reads"]
+    assert shown["possible"] is possible
+    done = await run("status --check", node.url)
+    assert (done.exit_code, shown["sentence"] in done.stdout) == (0, True)

@@ -15,7 +15,7 @@ export function backlog(health, silent) {
   const stamp = health.moving.partitions ? "moving" : topology(health);
   return h(
     "div.thirds",
-    isolated("Hints", () => h("section", hints(heard))),
+    isolated("Hints", () => h("section", hints(heard, health.verdict.stale_reads))),
     card("Replicas", answer("/admin/comparison", { everyS: 60, stamp }), (data) =>
       repair(data, heard),
     ),
@@ -25,7 +25,7 @@ export function backlog(health, silent) {
   );
 }
 
-function hints(nodes) {
+function hints(nodes, staleReads) {
   const count = (some) => sum(some, (kept) => kept.hints);
   const all = nodes.flatMap((one) => one.vitals.hints).filter((kept) => kept.hints);
   if (!all.length) {
@@ -57,6 +57,7 @@ function hints(nodes) {
           h("span.num", number(kept)),
         ]),
     ),
+    staleReads && h("p", prose(`${staleReads.sentence} ${staleReads.to_do}`)),
     h(
       "p.note",
       "A hint is a write that is stored for an unreachable node until it returns. ",
