@@ -113,7 +113,7 @@ async def test_console_shows_early_delivery_of_hints(tab, reports):
     await tab.open("overview")
     await tab.shows("Reads can be stale. Enable it.")
     await tab.open("traffic")
-    await tab.shows("for a hint from n4, which was delivered early.")
+    await expect(tab.page.locator(".receipt")).to_contain_text("n4, which was delivered early.")
 
 
 @pytest.mark.parametrize("view", READS)
