@@ -72,10 +72,10 @@ async def crowded(protocol="http"):
             while blockers:
                 scheduler.finish(blockers.pop())
 
-        async def queue(data):
+        async def queue(data, wait_s=0.1):
             client.writer.write(data)
             await until(lambda: any(workload.waiting for workload in scheduler.workloads.values()))
-            await asyncio.sleep(0.1)
+            await asyncio.sleep(wait_s)
             assert not writes.keys
 
         try:
@@ -397,6 +397,103 @@ async def test_redis_write_behind_a_slow_batch_is_rejected_after_a_half_close(co
         node.client.writer.write_eof()
         node.writes.let_go.set()
         assert (await node.client.reader.read()).startswith(b"+OK\r\n-TRYAGAIN")
+
+
+@pytest.mark.parametrize("behind", [b"GET k\r\nSET k y", b"RENAME k b", b"DBSIZE\r\nSET k y"])
+async def test_late_write_is_rejected_if_it_arrived_with_the_slow_command(behind):
+    async with crowded("redis") as node:
+        node.free_seats()
+        node.writes.let_go.clear()
+        node.client.writer.write(b"SET k x\r\n%b\r\n" % behind)
+        await asyncio.sleep(1.5)
+        node.client.writer.write_eof()
+        node.writes.let_go.set()
+        first, *_, last = (await node.client.reader.read()).splitlines()
+    assert first == b"+OK"
+    assert last.startswith(b"-TRYAGAIN")
+
+
+@pytest.mark.parametrize("write", ["http", "redis"])
+@pytest.mark.parametrize("place", ["buffer", "partly in the buffer", "socket"])
+async def test_late_write_inherits_the_wait_of_the_read_before_it(write, place):
+    request, _, rejection = WRITES[write]
+    read = f"GET {KEY} HTTP/1.1\r\nHost: x\r\n\r\n".encode() if write == "http" else b"GET k\r\n"
+    async with crowded(write) as node:
+        [connection] = node.http.connections.open
+        writer = node.client.writer
+        await node.queue(read)
+        if place == "socket":
+            connection._transport.pause_reading()
+        writer.write(request[:-1] if place == "partly in the buffer" else request)
+        await asyncio.sleep(0.01)
+        if place != "buffer":
+            node.free_seats()
+            await asyncio.sleep(0.01)
+        if place == "partly in the buffer":
+            writer.write(request[-1:])
+        writer.write_eof()
+        connection._transport.resume_reading()
+        assert rejection in await node.client.reader.read()
+    assert not node.writes.keys
+
+
+@each_write
+@pytest.mark.parametrize("is_noticed", [True, False])
+async def test_late_write_never_starts_after_a_reset_however_short_its_wait(write, is_noticed):
+    async with crowded(write) as node:
+        [connection] = node.http.connections.open
+        await node.queue(WRITES[write][0], wait_s=0)
+        if not is_noticed:
+            connection._transport.pause_reading()
+        own = node.client.writer.get_extra_info("socket")
+        own.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, LINGER_RESET)
+        node.client.writer.transport.abort()
+        await asyncio.sleep(0.001)
+        node.free_seats()
+        await asyncio.sleep(0.1)
+    assert not node.writes.keys
+
+
+@pytest.mark.parametrize("write", ["http upload", "redis upload"])
+async def test_late_write_adds_up_its_short_waits(write):
+    request, _, rejection = WRITES[write]
+    async with crowded(write) as node:
+        lease = node.api.memory.work.charge("others", 2**30)
+        await node.queue(request, wait_s=0.7 * NOTICEABLE_DELAY_S)
+        node.client.writer.write_eof()
+        await asyncio.sleep(0.7 * NOTICEABLE_DELAY_S)
+        node.api.memory.work.release(lease)
+        assert rejection in await node.client.reader.read(1000)
+        node.free_seats()
+        assert not await is_stored(node, write)
+
+
+async def test_late_write_is_rejected_behind_a_slow_http_request():
+    async with crowded() as node:
+        node.free_seats()
+        node.writes.let_go.clear()
+        node.client.writer.write(put() + put())
+        await asyncio.sleep(1.5)
+        node.client.writer.write_eof()
+        node.writes.let_go.set()
+        assert [(await node.client.hear()).status for _ in range(2)] == [204, 503]
+    assert len(node.writes.keys) == 1
+
+
+async def test_late_write_does_not_join_the_update_of_a_command_that_has_started():
+    increments = [("INCR", f"k{number}") for number in range(40)]
+    commands = [("MULTI",), *increments, ("EXEC",), increments[-1]]
+    async with crowded("redis") as node:
+        node.writes.let_go.clear()
+        node.client.writer.write(b"".join(encode_command(*words) for words in commands))
+        await asyncio.sleep(0.1)
+        node.client.writer.write_eof()
+        await asyncio.sleep(0.01)
+        node.writes.let_go.set()
+        assert (await node.client.reader.read()).splitlines()[-1].startswith(b"-TRYAGAIN")
+        node.free_seats()
+        async with redis_client.connected(node.redis.port) as client:
+            assert await client.ask("GET", "k39") == b"1"
 
 
 @pytest.mark.parametrize("is_multi", [False, True], ids=["MSET", "MULTI"])
