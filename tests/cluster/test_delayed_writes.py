@@ -31,7 +31,7 @@ from dynamo.node.requests.key_request import WriteRequest
 from dynamo.resp import plans, session
 from dynamo.resp.commands.command import TIMEOUT_S
 from dynamo.resp.server import RespServer
-from dynamo.system.sockets import LINGER_RESET
+from dynamo.system.sockets import LINGER_RESET, has_hung_up
 from tests.support import http_client, redis_client
 from tests.support.processes import eventually
 from tests.unit.http.nodes import STARTED_AT_MS, HeldKeyRequests, running
@@ -259,6 +259,13 @@ async def end_request(ending, protocol_name, writer, clocks):
         writer.transport.abort()
 
 
+def have_all_clients_left(api):
+    return all(
+        transport.is_closing() or has_hung_up(transport.get_extra_info("socket").fileno())
+        for transport in api.freezes._transports.values()
+    )
+
+
 async def run_case(wait, route, protocol_name, ending, home, certificates):
     """Return what the client was told, and which value the key has in the end."""
     clocks = Clocks()
@@ -282,6 +289,12 @@ async def run_case(wait, route, protocol_name, ending, home, certificates):
             await eventually(is_waiting, within_s=STEP_S_MAX, what="the request waits")
             await asyncio.sleep(wait.patience_s)
             await end_request(ending, protocol_name, writer, clocks)
+            if route == "haproxy" and ending in ("close", "half-close", "reset"):
+                await eventually(
+                    lambda: have_all_clients_left(api),
+                    within_s=STEP_S_MAX,
+                    what="the proxy forwards the disconnect",
+                )
             api.freezes.check()  # so that the newer write arrives after a freeze
             clocks.wall_ms += 1
             await protocol.put(b"new".ljust(wait.new_bytes))
@@ -333,7 +346,10 @@ def check_cases(home, route, cases):
 def test_newer_write_survives_a_delayed_one(tmp_path, monkeypatch, name, route):
     for module in (plans, session):
         monkeypatch.setattr(module, "TIMEOUT_S", 60.0)  # it must not expire on a busy machine
-    if name == "key window":  # its first keys have started, and would be cancelled
+    if name == "key window":
+        # Otherwise the window would pass one held key every 250 ms, and finally reach the last.
+        monkeypatch.setattr("dynamo.api.keys.SEAT_S", 60.0)
+        # The first keys have started, and would be cancelled.
         monkeypatch.setattr("dynamo.http.server.connection.HALF_CLOSED_S_MAX", 60.0)
     cases = [(name, "http", ending) for ending in (*ENDINGS, "deadline")]
     cases += [(name, "redis", ending) for ending in ENDINGS]

@@ -1,6 +1,7 @@
 """Lists and blocking pops: disconnects, command ordering and errors."""
 
 import asyncio
+import time
 
 import pytest
 
@@ -10,7 +11,8 @@ from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant
 from dynamo.node.extensions.blocking_pops import waiters
-from tests.support.redis_client import CLOSED, front_end
+from dynamo.resp.commands.command import TIMEOUT_S
+from tests.support.redis_client import CLOSED, RespClient, front_end
 from tests.unit.http.nodes import HeldKeyRequests
 from tests.unit.resp.users import GET, PUT, user
 
@@ -184,10 +186,21 @@ async def test_list_in_sloppy_database_is_readable_but_not_modifiable(length):
         assert await at.client.pipeline(*others) == [1, [b"0", b"1"], 1, 0]
 
 
-async def test_search_and_trim_long_list():
+async def test_search_and_trim_long_list(monkeypatch):
+    """Each command must fit its timeout in CPU time, because the machine may be busy."""
+    for name in ("api.freezes.FREEZE_S_MIN", "resp.session.TIMEOUT_S", "resp.plans.TIMEOUT_S"):
+        monkeypatch.setattr(f"dynamo.{name}", 120.0)
+    monkeypatch.setattr(RespClient, "timeout_s", 120.0)
+
+    async def ask(*words):
+        began_s = time.thread_time()
+        reply = await at.client.ask(*words)
+        assert time.thread_time() - began_s < TIMEOUT_S, words[0]
+        return reply
+
     async with front_end() as at:
         for end in (10_000, 20_000, 30_000):
-            assert await at.client.ask("RPUSH", "q", *range(end - 10_000, end)) == end
+            assert await ask("RPUSH", "q", *range(end - 10_000, end)) == end
         expected = {
             ("LINSERT", "q", "AFTER", 29_000, 5): 30_001,
             ("LPOS", "q", 5, "RANK", -1, "COUNT", 0): [29_001, 5],
@@ -196,4 +209,4 @@ async def test_search_and_trim_long_list():
             ("RPOP", "q", 2): [b"28999", b"28998"],
             ("LINDEX", "q", 0): b"1001",
         }
-        assert {words: await at.client.ask(*words) for words in expected} == expected
+        assert {words: await ask(*words) for words in expected} == expected
