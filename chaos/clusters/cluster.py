@@ -26,7 +26,7 @@ from chaos.faults.active import ActiveFaults
 from chaos.faults.fault import Fault
 from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.links import LinkEffect, all_links
-from chaos.faults.switches import MECHANISMS, Switches
+from chaos.faults.switches import MECHANISMS, SWITCHES, Switches
 from dynamo.errors import DynamoError
 from dynamo.local.server_process import ProcessState
 
@@ -98,9 +98,14 @@ class Cluster(ABC):
         self._switches = switches
 
     @property
+    def switches(self) -> Switches:
+        """The state of each switch: as it was last set, or else as in the nodes' settings."""
+        return {name: self._switches.get(name, self._is_configured(name)) for name in SWITCHES}
+
+    @property
     def repairs(self) -> Switches:
-        """Whether each repair mechanism is enabled, by its switch or else by the settings."""
-        return {name: self._switches.get(name, self._is_configured(name)) for name in MECHANISMS}
+        """Whether each repair mechanism is enabled."""
+        return {name: state for name, state in self.switches.items() if name in MECHANISMS}
 
     async def recover(self) -> None:
         """End all faults, start all nodes, and wait until the replicas have converged."""

@@ -171,9 +171,14 @@ class ClusterControl:
         """Whether each repair mechanism is enabled."""
         return self._cluster.repairs
 
+    @property
+    def switches(self) -> Switches:
+        """The state of each switch, which includes `repairs`."""
+        return self._cluster.switches
+
     def describe_disabled_repairs(self) -> list[str]:
         """A sentence that names the disabled repair mechanisms, if there are any."""
-        names = [name for name, is_enabled in self.repairs.items() if not is_enabled]
+        names = [name for name, is_enabled in self.switches.items() if not is_enabled]
         return [f"{describe_mechanisms(names, is_enabled=False).capitalize()}."] if names else []
 
     async def describe(self) -> str:
@@ -295,7 +300,12 @@ class ClusterControl:
         async with self._one_at_a_time():
             await self._poll_delivered_hints()
             self._cluster.switch_repairs(dict.fromkeys(mechanisms, is_enabled))
-            lines = [f"{describe_switches(self.repairs).capitalize()}."]
+            shown = {
+                name: state
+                for name, state in self.switches.items()
+                if name in self.repairs or name in mechanisms or not state
+            }
+            lines = [f"{describe_switches(shown).capitalize()}."]
             if is_enabled and "hinted_handoff" in mechanisms:
                 lines += await self._wait_for_hints()
             words = ["enable" if is_enabled else "disable", *map(command_word, mechanisms)]
@@ -448,7 +458,7 @@ class ClusterControl:
             await self.describe() if state.describe_faults() else "All nodes can reach each other."
         )
         lines = [links, *hints, *disabled]
-        if reports_conflicts and disabled:
+        if reports_conflicts and not all(self.repairs.values()):
             lines.append("Replicas may be stale, and were not checked for conflicts.")
         elif reports_conflicts and len(state.split_sides) == 1:
             lines.append(await describe_conflicts(self.observer.client(state.serving_nodes[0])))

@@ -230,7 +230,8 @@ def disable() -> None:
     """Disable repair mechanisms on all nodes.
 
     MECHANISMS are hinted-handoff, read-repair and anti-entropy; the default is all three. They
-    remain disabled until you run `enable` or restart the demo.
+    remain disabled until you run `enable` or restart the demo. Name hints-before-reads to keep
+    hinted handoff, but stop delivering a key's hints before the key is read.
     """
 
 
@@ -239,7 +240,8 @@ def disable() -> None:
 def enable() -> None:
     """Enable repair mechanisms on all nodes.
 
-    MECHANISMS are hinted-handoff, read-repair and anti-entropy; the default is all three.
+    MECHANISMS are hinted-handoff, read-repair, anti-entropy and hints-before-reads; the default is
+    all of them.
     """
 
 

@@ -12,7 +12,7 @@ from chaos.checkers.recordings.modes import STRICT, Conflicts, ConsistencyMode, 
 from chaos.errors import SettingError
 from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import FaultScope
-from chaos.faults.switches import MECHANISMS, ScheduledSwitches
+from chaos.faults.switches import SWITCHES, ScheduledSwitches
 from dynamo.core.support.typos import probably_meant_name
 
 TEMPLATE: Final = """\
@@ -121,11 +121,12 @@ class SwitchTable(Struct, frozen=True):
     hinted_handoff: _OptionalSwitch = None
     read_repair: _OptionalSwitch = None
     anti_entropy: _OptionalSwitch = None
+    hints_before_reads: _OptionalSwitch = None
 
     @property
     def scheduled(self) -> ScheduledSwitches:
         """The time, and the switches that the table sets."""
-        given = [name for name in MECHANISMS if getattr(self, name) is not None]
+        given = [name for name in SWITCHES if getattr(self, name) is not None]
         return ScheduledSwitches(self.at_s, {name: getattr(self, name) for name in given})
 
 
@@ -138,6 +139,7 @@ class NodeSettings(Struct, frozen=True, omit_defaults=True):
     replica_timeout_s: Annotated[
         float, Meta(ge=0.1, le=1, description="a number between 0.1 and 1")
     ] = 0.5
+    hints_before_reads: _Switch = True
 
 
 class MembersTable(Struct, frozen=True):
@@ -293,7 +295,7 @@ def _validate_switches(file: ExperimentFile) -> None:
         where = f"[[switches]] number {number}"
         at_s, switches = table.scheduled
         if not switches:
-            raise SettingError(f"{where}: set at least one of {', '.join(MECHANISMS)}")
+            raise SettingError(f"{where}: set at least one of {', '.join(SWITCHES)}")
         for name in switches:
             if (at_s, name) in seen:
                 raise SettingError(f"{where}: {name} is already set at {at_s:g} s; change at_s")

@@ -15,6 +15,13 @@ MECHANISMS: Final = {
 }
 """The name of each mechanism in prose, by the name of its node setting."""
 
+SWITCHES: Final = MECHANISMS | {"hints_before_reads": "early hint delivery"}
+"""Everything that can be switched: the mechanisms, and one option of hinted handoff.
+
+The option repairs nothing by itself, and has no effect without hinted handoff. Disabling all
+mechanisms therefore leaves its switch alone, so that enabling them by name restores everything.
+"""
+
 Switches = Mapping[str, bool]
 """Whether each of some mechanisms is enabled, by the name of its setting."""
 
@@ -32,11 +39,11 @@ def command_word(mechanism: str) -> str:
 
 
 def parse_mechanisms(words: Iterable[str]) -> list[str]:
-    """The settings that command-line words name; all if there are none. Raises `SettingError`."""
+    """The settings that command-line words name, by default `MECHANISMS`. Raises `SettingError`."""
     found = []
     for word in words:
-        if (name := word.replace("-", "_")) not in MECHANISMS:
-            valid = ", ".join(map(command_word, MECHANISMS))
+        if (name := word.replace("-", "_")) not in SWITCHES:
+            valid = ", ".join(map(command_word, SWITCHES))
             raise SettingError(f"unknown mechanism {word!r:.40}; valid mechanisms are {valid}")
         found.append(name)
     return found or list(MECHANISMS)
@@ -44,7 +51,7 @@ def parse_mechanisms(words: Iterable[str]) -> list[str]:
 
 def describe_mechanisms(mechanisms: Collection[str], *, is_enabled: bool) -> str:
     """A clause such as "read repair and anti-entropy are disabled"."""
-    *others, last = [text for name, text in MECHANISMS.items() if name in mechanisms]
+    *others, last = [text for name, text in SWITCHES.items() if name in mechanisms]
     subject = f"{', '.join(others)} and {last} are" if others else f"{last} is"
     return f"{subject} {'enabled' if is_enabled else 'disabled'}"
 

@@ -197,18 +197,25 @@ class BreakableCluster(FaultMethods[ActiveFault]):
         return Change(self._change("leave", nodes))
 
     def reset(
-        self, *, hinted_handoff: bool = True, read_repair: bool = True, anti_entropy: bool = True
+        self,
+        *,
+        hinted_handoff: bool = True,
+        read_repair: bool = True,
+        anti_entropy: bool = True,
+        hints_before_reads: bool = True,
     ) -> Change:
         """Restart the cluster at the same addresses: original members, no faults, no data.
 
         Pass `False` to disable a repair mechanism until the next reset. Replicas may then never
         converge, in which case `recover` raises `ClusterError`. Without `anti_entropy`, a wiped
-        node is not rebuilt, but still counts towards read quorums.
+        node is not rebuilt, but still counts towards read quorums. Without `hints_before_reads`,
+        reads can be stale until all hints have been delivered.
         """
         repairs = {
             "hinted_handoff": hinted_handoff,
             "read_repair": read_repair,
             "anti_entropy": anti_entropy,
+            "hints_before_reads": hints_before_reads,
         }
         for name, is_enabled in repairs.items():
             if type(is_enabled) is not bool:

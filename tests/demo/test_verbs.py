@@ -192,3 +192,16 @@ async def test_recover_reports_stale_replicas_until_anti_entropy_is_enabled(demo
     assert (status, "enable anti-entropy" in answer["error"]) == (503, True)
     await run("enable anti-entropy")
     assert re.search("1 hint is still pending.*are equal", (await run("recover"))[1]["message"])
+
+
+async def test_hints_before_reads_is_disabled_only_by_name(demo):
+    async def run(line):
+        return (await send(demo, json={"words": line.split()}))[1]["message"]
+
+    assert await run("disable") == "Hinted handoff, read repair and anti-entropy are disabled."
+    await run("enable hinted-handoff read-repair anti-entropy")
+    assert all(demo.cluster.switches.values())
+    assert "early hint delivery is disabled" in await run("disable hints-before-reads")
+    assert all(demo.cluster.repairs.values())
+    await run("enable")
+    assert all(demo.cluster.switches.values())

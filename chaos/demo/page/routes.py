@@ -108,6 +108,7 @@ class _Page:
                 "other_faults": cluster_state.others,
                 "owners": [nodes[0] for nodes in poller.table.replicas] if poller.table else [],
                 "repairs": self._cluster.repairs,
+                "switches": self._cluster.switches,
                 "rebalancing": self._cluster.last_rebalancing,
                 "proxy": self._cluster.proxy_name,
                 "proxy_url": self._cluster.proxy_url,

@@ -11,7 +11,7 @@ from chaos.experiments.trial.context import Traffic, TrialContext
 from chaos.experiments.trial.plan import TrialPlan
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
-from chaos.faults.switches import MECHANISMS, describe_switches
+from chaos.faults.switches import SWITCHES, describe_switches
 from chaos.workloads.write_once import WriteOnce
 
 Then = Callable[[Fault], Awaitable[None]]
@@ -59,7 +59,7 @@ async def run_plan(stage: TrialContext, *, then: Then = _nothing) -> None:
             await stage.run_for(plan.after_s, "running after the faults were healed")
         counting.cancel()
     if plan.switches:
-        stage.cluster.switch_repairs(dict.fromkeys(MECHANISMS, True))
+        stage.cluster.switch_repairs(dict.fromkeys(SWITCHES, True))
 
 
 async def _keep_counting(stage: TrialContext, once: Sequence[WriteOnce]) -> None:

@@ -19,6 +19,10 @@ async def run_verb(control: ClusterControl, words: Sequence[str], key: object = 
             return await control.start(*groups)
         case ["recover"]:
             return await control.recover()
+        case ["enable"]:
+            switches = control.switches
+            names = [name for name in switches if name in control.repairs or not switches[name]]
+            return await control.switch_repairs(names, is_enabled=True)
         case ["enable" | "disable" as verb, *names]:
             return await control.switch_repairs(
                 parse_mechanisms(names), is_enabled=verb == "enable"

@@ -13,6 +13,7 @@ const MECHANISMS = {
   hinted_handoff: "Hinted handoff",
   read_repair: "Read repair",
   anti_entropy: "Anti-entropy",
+  hints_before_reads: "Hints before reads",
 };
 
 export function nodesPanel(state) {
@@ -39,7 +40,7 @@ export function nodesPanel(state) {
     ),
     h(
       "div.bar",
-      Object.entries(state.repairs).map(repairSwitch),
+      Object.entries(state.switches).map(repairSwitch),
       change &&
         h(
           "p.change",

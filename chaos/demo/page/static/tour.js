@@ -60,7 +60,7 @@ async function begin(state) {
   const names = Object.keys(state.nodes);
   const away = names.filter((name) => !isServing(state, name));
   await watch(CART);
-  if (Object.values(state.repairs).includes(false)) await verb("enable");
+  if (Object.values(state.switches).includes(false)) await verb("enable");
   if (away.length) await verb("start", away.join());
   if ([away, state.cuts, state.delays, state.other_faults].flat().length) await verb("heal");
   const n = Math.min(names.length, 3);
