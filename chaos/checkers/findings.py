@@ -140,6 +140,24 @@ class LatencyTarget(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAME
     limit_ms: float
 
 
+class HealingCurve(msgspec.Struct, frozen=True, kw_only=True):
+    """A trial's stale reads and pending hints. Times count from the end of its partition.
+
+    Attributes:
+        fresh_from_s: when the guarantee of fresh reads begins.
+        until_s: when the last read was sent.
+        stale_at_s: when each stale read was sent.
+        pending_hints: the time of each sample, and the hints on all nodes.
+    """
+
+    title: str
+    fault_from_s: float
+    fresh_from_s: float
+    until_s: float
+    stale_at_s: tuple[float, ...]
+    pending_hints: tuple[tuple[float, float], ...]
+
+
 Interval = tuple[float, float]
 """The bounds of a confidence interval, in percent."""
 
@@ -319,6 +337,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     latency_targets: tuple[LatencyTarget, ...] = ()
     skipped_rules: tuple[RuleOutcome, ...] = ()
     impact: tuple[ClientImpact, ...] = ()
+    healing: tuple[HealingCurve, ...] = ()
 
     @property
     def checked_predictions(self) -> list[Measurement | Availability]:

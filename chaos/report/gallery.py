@@ -8,6 +8,7 @@ from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.report.charts.availability import draw_availability
 from chaos.report.charts.cap_map import draw_cap_map
 from chaos.report.charts.costs import draw_costs
+from chaos.report.charts.healing import draw_healing
 from chaos.report.charts.lanes import draw_request_diagram
 from chaos.report.charts.sla import draw_sla
 from chaos.report.charts.staleness import draw_staleness
@@ -34,6 +35,7 @@ def draw_gallery(
     found = judgement.findings
     of_run = (
         draw_sla(found.latency_targets, recording.trials),
+        draw_healing(found.healing),
         draw_costs(found.costs),
         draw_cap_map(found.cap_whole_fault),
         draw_availability(found.availability),

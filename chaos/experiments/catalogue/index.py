@@ -7,6 +7,7 @@ from typing import Final, NamedTuple
 
 from chaos.clusters.local.packages import missing_packages, require_packages
 from chaos.errors import SettingError
+from chaos.experiments.catalogue.after_healing import AfterHealing
 from chaos.experiments.catalogue.baseline import Baseline
 from chaos.experiments.catalogue.cap import CapTradeOff
 from chaos.experiments.catalogue.cart import CartSplit
@@ -111,6 +112,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     _from_file("E47", "consistent"),
     Sla(),
     CapTradeOff(),
+    AfterHealing(),
     Matrix(),
 )
 

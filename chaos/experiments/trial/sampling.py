@@ -141,6 +141,7 @@ KEPT_FIGURES: Final = frozenset(
         "hints_delivered_total",
         "hints_superseded_total",
         "hints_expired_total",
+        "hint_waits_failed_total",
         "read_repairs_total",
         "exchanges_total",
         "exchanges_failed_total",

@@ -10,6 +10,7 @@ import chaos
 from chaos.checkers.history.judging import HistoryRule
 
 PRECONDITIONS = {
+    "after_healing.BACKLOG_CAUSES_STALE_READS",
     "availability.ALL_SIDES_HAD_REQUESTS",
     "coverage.RULE",
     "expiry.SKEWED_NODE_SERVED_READS",

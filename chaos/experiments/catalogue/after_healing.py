@@ -1,0 +1,181 @@
+"""E50: stale reads end with the partition, and not only when the last hint has been delivered.
+
+A real backlog takes minutes to build. To keep the trials short, the values are large and the nodes
+throttle handoff as they would under heavy load.
+"""
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from chaos.checkers.findings import (
+    Finding,
+    HealingCurve,
+    make_measurements,
+    make_observation,
+)
+from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
+from chaos.checkers.recordings.modes import SLOPPY
+from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.rules.coverage import HINT
+from chaos.checkers.rules.staleness import ReadStaleness, check_reads_for_staleness, reads_in_window
+from chaos.checkers.support.counters import counter_increase, hints_held
+from chaos.experiments.catalogue.halves import SIDES, split_in_halves
+from chaos.experiments.experiment import Experiment, conclude_each_trial
+from chaos.experiments.trial.plan import TrialPlan, load_per_mode
+from chaos.faults.links import preferred_cut
+from chaos.faults.schedule import schedule_after_detection
+from chaos.workloads.followed_writes import FollowedWrites
+from dynamo.node.streaming.state_puller import UNIT_BYTES
+
+PAPER: Final = "paper"
+DEFAULT: Final = "default"
+
+FRESH_AFTER_S: Final = 2.0
+"""The guarantee applies from this long after the partition has healed."""
+
+BACKLOG_S_MIN: Final = 4.0
+"""How long after healing hints must still be pending. Otherwise, fresh reads prove nothing."""
+
+_PARTITION_S: Final = 8.0
+_AFTER_S: Final = 12.0
+_RATE_HZ: Final = 75
+_KEYS: Final = 300
+"""Two of the five clients write, which uses up these keys shortly before the partition heals."""
+
+_THROTTLED: Final = {"foreground_p99_ms_min": 0.01, "foreground_p99_ms_max": 0.01}
+"""No request meets this latency target, so background work slows to its minimum rate."""
+
+READS_ARE_FRESH: Final = Rule(
+    f"no read is stale from {FRESH_AFTER_S:g} s after healing, although hints are pending",
+    "read",
+    needs_cases=True,
+)
+BACKLOG_CAUSES_STALE_READS: Final = Rule(
+    "without early hint delivery, the same backlog causes stale reads", "read", needs_cases=True
+)
+
+
+@conclude_each_trial
+def check_reads_after_healing(trial: Trial) -> Iterator[Finding]:
+    """Check the reads that the guarantee covers, and measure how long reads stayed stale."""
+    healed_s = trial.head.event_time_s("healed") or 0.0
+    reads = check_reads_for_staleness(trial.operations, trial.head.modes)
+    covered = reads_in_window(reads, healed_s + FRESH_AFTER_S)
+    stale_at_s = tuple(read.at_s - healed_s for read in reads if read.is_stale)
+    pending = tuple(
+        (sample.at_s - healed_s, hints_held(sample))
+        for sample in trial.samples
+        if len(sample.nodes) == len(trial.head.nodes)
+    )
+    backlog = next((hints for at_s, hints in pending if at_s >= BACKLOG_S_MIN), 0.0)
+    if trial.name == PAPER:
+        yield _check_control(trial, covered)
+    else:
+        yield _check_guarantee(trial, covered, backlog, healed_s)
+    yield HealingCurve(
+        title=trial.head.title,
+        fault_from_s=trial.head.faults[0].began.from_s - healed_s,
+        fresh_from_s=FRESH_AFTER_S,
+        until_s=max((read.at_s for read in reads), default=healed_s) - healed_s,
+        stale_at_s=stale_at_s,
+        pending_hints=pending,
+    )
+    yield from make_measurements(
+        stale_reads_after_healing=sum(read.is_stale for read in covered),
+        hints_pending_during_the_check=backlog,
+        until_the_last_stale_read_s=max([0.0, *stale_at_s]),
+    )
+    yield make_observation(
+        "With {title}, {stale_reads_after_healing} of {reads:read} were stale from {fresh_s} after"
+        " healing. After {backlog_s}, {hints_pending_during_the_check:hint} remained.",
+        title=trial.head.title,
+        reads=len(covered),
+        fresh_s=FRESH_AFTER_S,
+        backlog_s=BACKLOG_S_MIN,
+    )
+
+
+def _check_control(trial: Trial, reads: Sequence[ReadStaleness]) -> RuleOutcome:
+    """Without stale reads in this trial, fresh reads in the other one are inconclusive."""
+    stale = sum(read.is_stale for read in reads)
+    unknown = "" if stale else "no read was stale, so the backlog was too small for a comparison"
+    return BACKLOG_CAUSES_STALE_READS.judge(trial, len(reads), {"stale": stale}, unknown=unknown)
+
+
+def _check_guarantee(
+    trial: Trial, reads: Sequence[ReadStaleness], backlog: float, healed_s: float
+) -> RuleOutcome:
+    stale = [read for read in reads if read.is_stale]
+    breaches = [
+        Breach(
+            f"a read missed an acknowledged write {read.at_s - healed_s:.1f} s after healing",
+            (*read.missed, read.operation),
+        )
+        for read in stale
+    ]
+    unknown = ""
+    if stale:
+        # A read is allowed to proceed without a holder that is late, as on an overloaded machine.
+        late = counter_increase(trial, ("hint_waits_failed_total",), healed_s + FRESH_AFTER_S)
+        if late >= len(stale):
+            unknown = f"replicas stopped waiting for a hint {late:g} times; use an idle machine"
+    elif not backlog:
+        unknown = f"all hints were delivered within {BACKLOG_S_MIN:g} s, before the check had ended"
+    numbers = {"pending_hints": backlog}
+    return READS_ARE_FRESH.judge(trial, len(reads), numbers, breaches=breaches, unknown=unknown)
+
+
+class AfterHealing(Experiment):
+    """Stale reads end when the partition ends."""
+
+    id = "E50"
+    name = "after-healing"
+    hypothesis = (
+        "In the Dynamo paper's design, reads stay stale after a network partition until hinted"
+        " handoff has finished. If a read has its key's hints delivered first, stale reads end with"
+        " the partition."
+    )
+    faults = (
+        "n1 and n2 are cut off from n3, n4 and n5 for about ten seconds, and store their clients'"
+        " writes as hints. The links are then healed while clients keep reading, and handoff is"
+        " throttled as under heavy load. The first trial disables hints_before_reads."
+    )
+    must_hold = (
+        f"By default, no read is stale from {FRESH_AFTER_S:g} s after healing. The run is valid"
+        f" only if hints are still pending after {BACKLOG_S_MIN:g} s, and the first trial has stale"
+        " reads."
+    )
+    predicted = "In the first trial, stale reads become rarer as the hints are delivered."
+    meets = (HINT,)
+    expect = (check_reads_after_healing,)
+    has_headline_rules = True
+
+    def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
+        split = split_in_halves(preferred_cut(cuts))
+        load = load_per_mode(
+            (SLOPPY,),
+            FollowedWrites,
+            _RATE_HZ,
+            keys=_KEYS,
+            writing_side="A",
+            filler_bytes=UNIT_BYTES,
+        )
+        variants = (
+            (PAPER, "the paper's hinted handoff", {"hints_before_reads": False}),
+            (DEFAULT, "hints delivered before reads", {}),
+        )
+        return tuple(
+            TrialPlan(
+                name=name,
+                title=title,
+                sides=SIDES,
+                load=load,
+                faults=(schedule_after_detection(split, _PARTITION_S),),
+                node={**_THROTTLED, **settings},
+                calm_s=0.5,
+                after_s=_AFTER_S,
+                light_sampling=True,
+                latency_spikes=False,
+            )
+            for name, title, settings in variants
+        )

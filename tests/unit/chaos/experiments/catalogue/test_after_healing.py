@@ -1,0 +1,73 @@
+"""The experiment on reads after a partition: its verdicts and its chart."""
+
+import pytest
+from msgspec.structs import replace
+
+from chaos.checkers.findings import Findings
+from chaos.checkers.outcomes import Verdict
+from chaos.checkers.recordings.modes import SLOPPY
+from chaos.experiments.catalogue.after_healing import DEFAULT, PAPER, AfterHealing
+from chaos.report.charts.healing import draw_healing
+from tests.unit.chaos.checkers.histories import HistoryBuilder, fault, marks
+from tests.unit.chaos.experiments.findings import looked
+from tests.unit.chaos.experiments.recordings import recording
+
+
+def findings_for(
+    name: str, *, stale_s: float = 0.0, pending: float = 50.0, late: float = 0.0
+) -> Findings:
+    """A cut from 2 to 12 s, a fresh read at 17 s, and optionally a stale read at `stale_s`."""
+    history = HistoryBuilder(mode=SLOPPY)
+    written = history.write("tea", at=(5.0, 5.1))
+    if stale_s:
+        history.read(at=(stale_s, stale_s + 0.1))
+    history.read(written, at=(17.0, 17.1))
+    history.head = {
+        "modes": (SLOPPY,),
+        "faults": (fault("cut", 2.0, 12.0, "n1->n3"),),
+        "marks": marks(warm=0.5, settled=4.0, healed=12.0, quiet=22.5),
+    }
+    others = dict.fromkeys(("n2", "n3", "n4", "n5"), {"hints_held": 0.0})  # noqa: RUF024
+    history.samples = [
+        looked(at_s, **others, n1={"hints_held": held, "hint_waits_failed_total": failed})
+        for at_s, held, failed in ((11.9, 100.0, 0.0), (16.1, pending, late))
+    ]
+    trial = history.trial()
+    return AfterHealing().conclude(recording(replace(trial, head=replace(trial.head, name=name))))
+
+
+def verdict_for(name: str, **options: float) -> Verdict:
+    [outcome] = findings_for(name, **options).rules
+    return outcome.verdict
+
+
+@pytest.mark.violates("after_healing.READS_ARE_FRESH")
+def test_stale_read_fails_only_from_two_seconds_after_healing() -> None:
+    assert verdict_for(DEFAULT, stale_s=13.9) is Verdict.PASS
+    assert verdict_for(DEFAULT, stale_s=14.1) is Verdict.FAIL
+    assert verdict_for(DEFAULT, stale_s=14.1, pending=0) is Verdict.FAIL
+
+
+def test_fresh_reads_are_invalid_if_the_backlog_ended_early() -> None:
+    assert verdict_for(DEFAULT, pending=0) is Verdict.INVALID
+
+
+def test_stale_read_is_invalid_if_a_holder_was_late() -> None:
+    assert verdict_for(DEFAULT, stale_s=14.1, late=1) is Verdict.INVALID
+
+
+@pytest.mark.violates("after_healing.BACKLOG_CAUSES_STALE_READS")
+def test_comparison_is_invalid_if_the_papers_design_had_no_stale_read() -> None:
+    assert verdict_for(PAPER, stale_s=14.1) is Verdict.PASS
+    assert verdict_for(PAPER, stale_s=13.9) is Verdict.INVALID
+
+
+def test_chart_counts_the_stale_reads_that_the_guarantee_covers() -> None:
+    curves = [findings_for(PAPER, stale_s=at_s).healing[0] for at_s in (15.0, 13.0)]
+    chart = draw_healing(curves)
+    assert chart is not None
+    texts = [text.get_text() for axes in chart.figure.axes for text in axes.texts]
+    assert [text for text in texts if "stale" in text] == [
+        "1 stale read from 2 s after healing",
+        "0 stale reads from 2 s after healing",
+    ]
