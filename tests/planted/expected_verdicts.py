@@ -13,6 +13,7 @@ from chaos.checkers.rules import (
     resurrection,
     sessions,
 )
+from chaos.experiments.catalogue import after_healing
 from chaos.experiments.measurements import tombstones
 
 PREDICTED = "measurements match the predictions"
@@ -82,6 +83,7 @@ FOUND_BY = {
     "reuses_dots_after_a_restart": ("lost-memory", LOST),
     "tokens_are_ignored": ("contention", sessions.RULE.name),
     "trusts_its_own_clock": ("expiry", expiry.VALUES_EXPIRE_ON_TIME.name),
+    "waits_only_for_the_coordinators_copy": ("after-healing", after_healing.READS_ARE_FRESH.name),
 }
 """Bug, the experiment that finds it, and a rule that then does not hold."""
 

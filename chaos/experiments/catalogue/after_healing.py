@@ -161,8 +161,8 @@ class AfterHealing(Experiment):
             filler_bytes=UNIT_BYTES,
         )
         variants = (
-            (PAPER, "the paper's hinted handoff", {"hints_before_reads": False}),
-            (DEFAULT, "hints delivered before reads", {}),
+            (PAPER, "the paper's hinted handoff", False),
+            (DEFAULT, "hints delivered before reads", True),
         )
         return tuple(
             TrialPlan(
@@ -171,11 +171,11 @@ class AfterHealing(Experiment):
                 sides=SIDES,
                 load=load,
                 faults=(schedule_after_detection(split, _PARTITION_S),),
-                node={**_THROTTLED, **settings},
+                node={**_THROTTLED, "hints_before_reads": is_enabled},
                 calm_s=0.5,
                 after_s=_AFTER_S,
                 light_sampling=True,
                 latency_spikes=False,
             )
-            for name, title, settings in variants
+            for name, title, is_enabled in variants
         )
