@@ -25,7 +25,6 @@ from chaos.experiments.trial.plan import TrialPlan, load_per_mode
 from chaos.faults.links import preferred_cut
 from chaos.faults.schedule import schedule_after_detection
 from chaos.workloads.followed_writes import FollowedWrites
-from dynamo.node.streaming.state_puller import UNIT_BYTES
 
 PAPER: Final = "paper"
 DEFAULT: Final = "default"
@@ -41,6 +40,9 @@ _AFTER_S: Final = 12.0
 _RATE_HZ: Final = 75
 _KEYS: Final = 300
 """Two of the five clients write, which uses up these keys shortly before the partition heals."""
+
+_VALUE_BYTES: Final = 16 * 1024
+"""Handoff paces one hint of this size like eight small ones."""
 
 _THROTTLED: Final = {"foreground_p99_ms_min": 0.01, "foreground_p99_ms_max": 0.01}
 """No request meets this latency target, so background work slows to its minimum rate."""
@@ -158,7 +160,7 @@ class AfterHealing(Experiment):
             _RATE_HZ,
             keys=_KEYS,
             writing_side="A",
-            filler_bytes=UNIT_BYTES,
+            filler_bytes=_VALUE_BYTES,
         )
         variants = (
             (PAPER, "the paper's hinted handoff", False),
