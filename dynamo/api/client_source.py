@@ -3,8 +3,9 @@
 import asyncio
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
-from typing import TYPE_CHECKING, cast
+from typing import cast
 
+from dynamo.api.fairness.waits import RequestWait
 from dynamo.api.fairness.workloads import LARGE, Ticket
 from dynamo.api.logins import LoginChecker, LoginCredentials
 from dynamo.api.memory.buffers import ClientBuffers, ClientLink, Reservation
@@ -12,9 +13,6 @@ from dynamo.core.ids import Bucket
 from dynamo.core.reports.traffic_rankings import ClientName, ClientProtocol
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.sources import TASK_SOURCE
-
-if TYPE_CHECKING:
-    from dynamo.api.fairness.waits import RequestWait
 
 
 class ClientSource:

@@ -15,10 +15,9 @@ then starts if its delay is still too short to notice, and otherwise gets a defi
 
 import asyncio
 from collections.abc import AsyncIterator, Callable, Hashable
-from contextlib import asynccontextmanager
-from typing import Final
+from contextlib import AbstractContextManager, asynccontextmanager
+from typing import Final, Protocol
 
-from dynamo.api.client_source import ClientSource
 from dynamo.errors import Overloaded, RequestError
 from dynamo.system.sockets import has_hung_up, is_readable, is_reset
 
@@ -32,12 +31,25 @@ Shorter ones do not count, so that a half-closed connection can send a pipeline 
 """
 
 
+class WaitingClient(Protocol):
+    """The parts of a connection that its waits use. `ClientSource` documents them."""
+
+    transport: asyncio.Transport | None
+    descriptor: int
+    has_more_input: Callable[[], bool]
+    has_read_end_of_input: bool
+    check_write: Callable[[], None] | None
+    wait: "RequestWait | None"
+
+    def track_memory_wait(self) -> AbstractContextManager[None]: ...
+
+
 class RequestWait:
     """The delay of a connection's input, from its first wait until all of it has been answered."""
 
     __slots__ = ("_began_s", "_client", "_clock_s", "_memory_timeouts", "_waited_s", "_waiters")
 
-    def __init__(self, client: ClientSource) -> None:
+    def __init__(self, client: WaitingClient) -> None:
         self._client = client
         self._clock_s = asyncio.get_running_loop().time
         self._waiters: dict[Hashable, Callable[[], None] | None] = {}
@@ -164,20 +176,20 @@ class RequestWait:
         client.wait = None
 
 
-def wait_of(client: ClientSource) -> RequestWait:
+def wait_of(client: WaitingClient) -> RequestWait:
     """The record of a connection's delay, which is created on first use."""
     if client.wait is None:
         client.wait = RequestWait(client)
     return client.wait
 
 
-def record_wait_behind_request(client: ClientSource, waited_s: float) -> None:
+def record_wait_behind_request(client: WaitingClient, waited_s: float) -> None:
     """Record that a request has waited for an earlier one on the same connection."""
     if waited_s > NOTICEABLE_DELAY_S:
         wait_of(client).record_slow_request(waited_s)
 
 
-def has_input_ended(client: ClientSource) -> bool:
+def has_input_ended(client: WaitingClient) -> bool:
     """Whether a client has closed its side, even if the event loop has not reported that yet."""
     if client.has_read_end_of_input:
         return True
