@@ -10,8 +10,9 @@ stale until handoff has reached the key. Here the order of handoff follows the r
 An acknowledged write is on W nodes, each of which is a primary or holds a hint for a different one.
 So W primaries have the write by the time they answer, and any R primaries include one of them.
 
-Availability comes first. A read does not wait for a holder that is unreachable or a straggler, nor
-for longer than its coordinator allows. It is then answered as it would have been without this.
+Availability comes first. A read does not wait for a holder that is unreachable or a straggler,
+for a local disk that has stalled, or for longer than its coordinator allows. It is then answered as
+it would have been without this.
 """
 
 import math
@@ -141,7 +142,7 @@ class AwaitedHints(Part):
         requests = {holder: DeliverHints(keys) for holder, keys in holders.items()}
         replies: dict[NodeId, HintsDelivered | DynamoError] = {}
         has_ended = False
-        began_s = 0.0 if traced is None else self._ctx.stopwatch_s()
+        began_s = self._ctx.stopwatch_s()
 
         def trace(holder: NodeId, reply: HintsDelivered | DynamoError | None) -> AwaitedHint:
             waited_ms = round(1000 * (self._ctx.stopwatch_s() - began_s), 3)
@@ -158,10 +159,17 @@ class AwaitedHints(Part):
             if not has_ended:
                 has_ended = True
                 self.wait_count -= 1
+                self._stragglers.unwatch(end_if_own_disk_stalls)
                 if traced is not None:
                     traced.extend(trace(each, None) for each in holders if each not in replies)
                 on_ended(self._record_replies(holders, announced, versions, replies))
 
+        def end_if_own_disk_stalls() -> bool:
+            if self._stragglers.find({self._ctx.me: began_s}, 1, is_write=True).stragglers:
+                end()
+            return not has_ended
+
+        self._stragglers.watch(end_if_own_disk_stalls, began_s)
         # The messages outlive the wait, so that a late delivery helps the next read.
         timer = self._ctx.loop.call_later(wait_s, end)
         try:

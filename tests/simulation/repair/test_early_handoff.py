@@ -71,6 +71,16 @@ def test_read_proceeds_without_a_frozen_holder(query, limit_s):
     after_partition(scenario, b"siblings")
 
 
+def test_read_does_not_wait_for_disks_that_cannot_store_the_hint():
+    async def scenario(key):
+        for name in key.primaries:
+            key.world.machines[name].stall_s = lambda: 5.0
+        assert (await key.ask(key.primaries[0], "GET")).body == b"new"
+        assert key.took_s < 0.3
+
+    after_partition(scenario, b"siblings")
+
+
 def test_restarted_replicas_learn_the_keys_again():
     async def scenario(key):
         for name in key.primaries:
