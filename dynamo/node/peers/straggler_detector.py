@@ -279,6 +279,7 @@ class StragglerDetector:
         self._alert_until_s = now_s + self._ctx.config.replica_timeout_s
         if node not in self.silent_peers.nodes and self._has_been_silent_for_grace(node):
             self.silent_peers.add(node)
+            self.watcher.review_soon()  # the peer's grace period has just ended
         return witnesses
 
     def _is_past_grace(self, _details: object, node: NodeId) -> bool:

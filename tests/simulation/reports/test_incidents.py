@@ -89,7 +89,7 @@ def test_status_names_the_culprit_and_nothing_else(case, capsys):
         return reports
 
     reports = simulate(run_incident)
-    status._print(reports)
+    status._print(reports, reports)
     output = capsys.readouterr().out
     verdict = reports.health.verdict
     problems = [finding for finding in (verdict, *verdict.also) if finding.tone != "ok"]

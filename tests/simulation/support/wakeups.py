@@ -37,7 +37,7 @@ class WakeupAuditor:
         def tick_and_audit(watcher):
             tick(watcher)
             self._tick_count += 1
-            if self._tick_count % TICKS_PER_AUDIT == 0:
+            if self._tick_count % TICKS_PER_AUDIT == 0 and not watcher._is_review_queued:
                 for check in list(watcher._subjects):
                     self._audit(watcher, check)
 

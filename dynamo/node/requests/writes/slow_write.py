@@ -466,6 +466,8 @@ class SlowPathWrite:
                 is_sent |= self._relay(node, responsive)
             if is_sent and self._trace_recorder is not None:
                 self._trace_recorder.record_straggler(node)
+        if stragglers and not is_met and self._tally.verdict is QuorumVerdict.MET:
+            detector.watcher.notify(self)  # during a move, a lack of stand-ins lowers the quorum
         self._advance()
         return not self.done.done()
 
