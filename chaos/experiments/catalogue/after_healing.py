@@ -44,8 +44,8 @@ _KEYS: Final = 300
 _VALUE_BYTES: Final = 16 * 1024
 """Handoff paces one hint of this size like eight small ones."""
 
-_THROTTLED: Final = {"foreground_p99_ms_min": 0.01, "foreground_p99_ms_max": 0.01}
-"""No request meets this latency target, so background work slows to its minimum rate."""
+_THROTTLED: Final = {"foreground_p99_ms_min": 1.0, "foreground_p99_ms_max": 1.0}
+"""Too many requests miss this latency target, so background work slows to its minimum rate."""
 
 READS_ARE_FRESH: Final = Rule(
     f"no read is stale from {FRESH_AFTER_S:g} s after healing, although hints are pending",
