@@ -6,13 +6,17 @@ connects to an address that a node advertises (`one_node.py`).
 """
 
 import asyncio
+import shutil
+import sys
+import textwrap
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 import click
 import msgspec
+from rich.console import Console
 from rich.table import Table
 
 from dynamo.client.client import Client
@@ -33,6 +37,14 @@ _COLUMNS_MAX: Final = 9
 """The most nodes that get a table column each. A larger cluster gets summaries."""
 
 _Reports = Mapping[NodeId, GossipReport]
+
+
+class _ChangeRow(NamedTuple):
+    """A change, with the text that describes its arrival under each column heading."""
+
+    text: str
+    age: str
+    cells: Mapping[str, str]
 
 
 @click.command(
@@ -65,15 +77,30 @@ def gossip(urls: list[str], last: int, as_json: bool) -> None:
         print_json(msgspec.to_builtins({node: reports.get(node) for node in nodes}))
         return
     console = plain_console()
+    width = shutil.get_terminal_size().columns if sys.stdout.isatty() else console.width
     reports = {node: reports[node] for node in _in_order(reports)}
+    _print_reports(console, width, nodes, reports, last)
+
+
+def _print_reports(
+    console: Console, width: int, nodes: Sequence[NodeId], reports: _Reports, last: int
+) -> None:
+    """Print the reports. A table that is wider than `width` is replaced by a narrower form."""
     is_small = len(nodes) <= _COLUMNS_MAX
-    console.print(_opinion_table(nodes, reports) if is_small else _opinion_summary(reports))
-    if (changes := _changes(nodes if is_small else [], reports, last)).row_count:
+    if is_small and console.measure(opinions := _opinion_table(nodes, reports)).maximum <= width:
+        console.print(opinions)
+    else:
+        console.print(_opinion_summary(reports))
+    if changes := list(_changes(nodes if is_small else [], reports, last)):
         console.print()
-        console.print(changes)
+        table = _change_table(changes)
+        if console.measure(table).maximum <= width:
+            console.print(table)
+        else:
+            console.print("\n".join(_change_list(changes, width)))
     console.print()
     for line in _notes(nodes, reports):
-        console.print(escape_unprintable(line))
+        console.print(textwrap.fill(escape_unprintable(line), width, break_on_hyphens=False))
 
 
 async def _ask(urls: Sequence[str]) -> _Reports:
@@ -154,13 +181,12 @@ def _opinion_summary(reports: _Reports) -> str:
     )
 
 
-def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
+def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Iterator[_ChangeRow]:
     # By change id, then by node. Both dicts are in the order in which changes were learned.
     learned: dict[str, dict[NodeId, LearnedChange]] = {}
     entries = [(node, change) for node, report in reports.items() for change in report.changes]
     for node, change in sorted(entries, key=lambda entry: entry[1].learned_at_ms):
         learned.setdefault(change.id, {}).setdefault(node, change)
-    table = new_table("change", "age", *(columns or ("first", "last", "known to")))
     for by_node in list(learned.values())[-last:]:
         (origin, first), *later = by_node.items()
         # A node that does not list the change still has it if its digest (a hash of all that it
@@ -177,13 +203,30 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Table:
             for node, report in reports.items()
             if node in cells or _history_reaches_back_to(report, first)
         }
-        row = [cells.get(node, "-" if node in told else "?") for node in columns]
+        row = {node: cells.get(node, "-" if node in told else "?") for node in columns}
         if not columns:
             slowest = f"{later[-1][0]} {cells[later[-1][0]]}" if later else ""
-            row = [origin, slowest, f"{len(cells)} of {len(told)}"]
+            row = {"first": origin, "last": slowest, "known to": f"{len(cells)} of {len(told)}"}
         age = format_duration((reports[origin].now_ms - first.learned_at_ms) / 1000)
-        table.add_row(escape_unprintable(first.text), age, *row)
+        yield _ChangeRow(escape_unprintable(first.text), age, row)
+
+
+def _change_table(changes: Sequence[_ChangeRow]) -> Table:
+    table = new_table("change", "age", *changes[0].cells)
+    for change in changes:
+        table.add_row(change.text, change.age, *change.cells.values())
     return table
+
+
+def _change_list(changes: Sequence[_ChangeRow], width: int) -> Iterator[str]:
+    """Each change on a line of its own, followed by its cells in as many columns as fit."""
+    rows = [[f"  {name}: {cell}" for name, cell in change.cells.items()] for change in changes]
+    cell_width = max(len(cell) for row in rows for cell in row)
+    per_line = max(1, width // cell_width)
+    for change, row in zip(changes, rows, strict=True):
+        yield textwrap.fill(f"{change.text} ({change.age} ago)", width, break_on_hyphens=False)
+        for start in range(0, len(row), per_line):
+            yield "".join(cell.ljust(cell_width) for cell in row[start : start + per_line]).rstrip()
 
 
 def _history_reaches_back_to(report: GossipReport, change: LearnedChange) -> bool:

@@ -1,5 +1,10 @@
 """How `dynamo gossip` combines and prints the reports of nodes."""
 
+import msgspec
+import pytest
+
+from dynamo.commands.gossip import _print_reports
+from dynamo.core.reports.gossip import GossipReport
 from tests.unit.commands.asked import fake_node
 from tests.unit.commands.reporting import knows, run, words
 
@@ -61,3 +66,19 @@ async def test_gossip_summarizes_hundred_nodes(node):
 
 async def test_gossip_fails_without_reports(node):
     assert (await run("gossip", node.url)).exit_code == 1
+
+
+@pytest.mark.parametrize("count", [5, 9])
+def test_gossip_fits_into_80_columns(console, count):
+    reports = {}
+    for number in range(1, count):
+        one = report(number, {number}, nodes=count, learned_ms=1000 + 100 * number)
+        one["changes"][0] |= {"text": "the properties of bucket news changed", "learned_from": "n1"}
+        for member in one["members"]:
+            member["since_ms"] = 0
+        reports[one["node"]] = msgspec.convert(one, GossipReport)
+    _print_reports(console, 80, [*reports, f"n{count}"], reports, last=5)
+    shown = console.file.getvalue()
+    assert max(map(len, shown.splitlines())) <= 80
+    assert "the properties of bucket news changed (8 s ago)" in shown
+    assert "n4: +300 ms via n1" in shown
