@@ -23,8 +23,9 @@ from dynamo.client.bulk.reads import make_bulk_read_call
 from dynamo.client.bulk.writes import Put, delete_many, put_many
 from dynamo.client.codecs import NO_CODEC, T, decode_with, encode_with
 from dynamo.client.conditions import condition_headers
+from dynamo.client.conflicts import select_conflicts, warn_if_writes_may_be_missed, why_no_conflicts
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
-from dynamo.client.errors import ConditionFailed, Undecodable
+from dynamo.client.errors import ConditionFailed, Denied, Undecodable
 from dynamo.client.headers import TTL, VCLOCK
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.inheritance import Inheritance
@@ -37,12 +38,12 @@ from dynamo.client.options import (
     check_options,
     options_declared_by,
 )
-from dynamo.client.paths import Name
+from dynamo.client.paths import Name, Quorum
 from dynamo.client.retries import RETRY_S, UpdateRetries
 from dynamo.client.single_keys import SingleKeyRequests
 from dynamo.client.update_groups import SharedRead, WriteResult, as_if_read, contains_only
 from dynamo.client.update_queue import UpdateTurn
-from dynamo.client.usage_warnings import warn_of_stand_ins
+from dynamo.client.usage_warnings import warn_at_caller, warn_of_stand_ins
 from dynamo.client.values import Context, Found
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, only_stand_ins
@@ -86,6 +87,41 @@ class BucketClient(SingleKeyRequests[T]):
         )
         async for entry, result in pages.iter_results():
             yield entry.given, result
+
+    async def list_conflicts(
+        self,
+        *,
+        prefix: Name | None = None,
+        r: Quorum | None = None,
+        timeout_s: float = LISTING_S,
+        on_progress: Callable[[int], None] | None = None,
+    ) -> AsyncIterator[tuple[str, Found[T] | DynamoError]]:
+        """Yield each key that has siblings with its read result, in no particular order.
+
+        This reads every listed key, and its memory use does not depend on their number. Identical
+        siblings count, and so does a delete that is concurrent with a write. A key that cannot be
+        read, or for which only stand-ins respond, is yielded with an error instead of a result.
+
+        If the bucket cannot have siblings, a `UsageWarning` says why. If a node is unreachable or
+        hints are pending, conflicts may be missed, and the client issues a `PartialResultWarning`.
+        That check requires permission to monitor the cluster.
+
+        Args:
+            prefix: Check only the keys that start with this prefix.
+            r: The number of replicas that must respond to each read.
+            timeout_s: The time limit for the listing, including the time spent on its keys so far.
+            on_progress: Called after each key with the number of keys checked so far.
+        """
+        with suppress(Denied):  # without the properties, the reads still give the right result
+            if reason := why_no_conflicts(await self.properties()):
+                warn_at_caller(f"this bucket cannot have conflicts: {reason}")
+                return
+        has_warned = await warn_if_writes_may_be_missed(self._client_parts)
+        reads = self.get_each(self.list_keys(prefix=prefix, timeout_s=timeout_s), r=r)
+        async for conflict in select_conflicts(reads, on_progress):
+            yield conflict
+        if not has_warned:
+            await warn_if_writes_may_be_missed(self._client_parts)
 
     async def put_many(
         self,

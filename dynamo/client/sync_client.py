@@ -22,7 +22,7 @@ from collections.abc import (
 from functools import wraps
 from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
-from dynamo.client.bucket_requests import OnReceipt
+from dynamo.client.bucket_requests import LISTING_S, OnReceipt
 from dynamo.client.buckets import BucketClient, KeyName
 from dynamo.client.bulk.writes import Put
 from dynamo.client.client import Client
@@ -33,7 +33,7 @@ from dynamo.client.indexes import Indexes
 from dynamo.client.network.blocking import BlockingConnections, iterate_blocking, run_blocking
 from dynamo.client.network.health import HEDGE_S
 from dynamo.client.options import PutOptions, ReadOptions, UpdateOptions
-from dynamo.client.paths import Name
+from dynamo.client.paths import Name, Quorum
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.retries import RETRY_S
 from dynamo.client.users import Users
@@ -194,6 +194,20 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         self, keys: Iterable[KeyName] | AsyncIterable[KeyName], **options: Unpack[ReadOptions]
     ) -> Iterator[tuple[KeyName, Found[T] | DynamoError]]:
         return iterate_blocking(self._wrapped.get_each(keys, **options))
+
+    @_documented_like(BucketClient.list_conflicts)
+    def list_conflicts(
+        self,
+        *,
+        prefix: Name | None = None,
+        r: Quorum | None = None,
+        timeout_s: float = LISTING_S,
+        on_progress: Callable[[int], None] | None = None,
+    ) -> Iterator[tuple[str, Found[T] | DynamoError]]:
+        conflicts = self._wrapped.list_conflicts(
+            prefix=prefix, r=r, timeout_s=timeout_s, on_progress=on_progress
+        )
+        return iterate_blocking(conflicts)
 
     @_documented_like(BucketClient.put_many)
     def put_many(

@@ -40,7 +40,11 @@ class StandInWarning(UserWarning):
 
 
 class PartialResultWarning(UserWarning):
-    """A query with `allow_partial` missed its quorum, so keys may be missing or outdated."""
+    """Keys may be missing from a result, or outdated.
+
+    A query with `allow_partial` missed its quorum, or `list_conflicts` ran while a node was
+    unreachable or hints were pending.
+    """
 
 
 def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:

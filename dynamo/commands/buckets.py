@@ -13,6 +13,7 @@ from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
 from dynamo.commands.bucket_sizes import show_bucket_sizes
+from dynamo.commands.conflicts import print_conflicts
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.printing import as_one_line, print_json
 from dynamo.commands.properties_option import (
@@ -49,6 +50,7 @@ _name = click.argument("name", metavar="BUCKET", callback=_warn_of_missing_type)
         "dynamo keys --type carts shop --prefix alice: --json",
         "dynamo keys sessions --index user_bin=alice",
         "dynamo keys sessions --index started_int=0 --to 1700000000",
+        "dynamo keys --type carts shop --conflicts",
     )
 )
 @with_node_options
@@ -60,6 +62,11 @@ _name = click.argument("name", metavar="BUCKET", callback=_warn_of_missing_type)
     "last",
     metavar="TERM",
     help="Match the range from the --index term to this term, inclusive.",
+)
+@click.option(
+    "--conflicts",
+    is_flag=True,
+    help="List only keys that have siblings. This reads every key, or every key with --prefix.",
 )
 @options.r
 @click.option(
@@ -77,6 +84,7 @@ def keys(
     prefix: str | None,
     indexes: options.Entries,
     last: str | None,
+    conflicts: bool,
     r: Quorum | None,
     allow_partial: bool,
     timeout_s: float,
@@ -88,16 +96,26 @@ def keys(
     Prints one key per line. A key that contains unprintable characters is printed as a JSON string.
     Without --prefix or --index, the command scans the whole bucket and the output is unordered. A
     nonzero exit status means that the list is incomplete.
+
+    With --conflicts, each key that cannot be read is reported on standard error, and the exit
+    status is 1. The command warns if unreachable nodes or pending hints may hide conflicts.
     """
     entries = [(field, term) for field, terms in indexes.items() for term in terms]
     if len(entries) + (prefix is not None) > 1:
         raise click.UsageError("specify either --prefix or a single --index")
     if last is not None and not entries:
         raise click.UsageError("--to requires --index FIELD=TERM as the start of the range")
-    if (r is not None or allow_partial) and not entries:
-        raise click.UsageError("-r and --allow-partial require --index FIELD=TERM")
+    if conflicts and (entries or allow_partial):
+        raise click.UsageError("--conflicts cannot be combined with --index or --allow-partial")
+    if allow_partial and not entries:
+        raise click.UsageError("--allow-partial requires --index FIELD=TERM")
+    if r is not None and not (entries or conflicts):
+        raise click.UsageError("-r requires --index FIELD=TERM or --conflicts")
     with SyncClient(urls, **given_credential_options()) as client:
         asked = client.bucket(name, bucket_type=bucket_type)
+        if conflicts:
+            print_conflicts(asked, prefix=prefix, r=r, timeout_s=timeout_s, as_json=as_json)
+            return
         if entries:
             listed = asked.query(
                 *entries[0], last, r=r, allow_partial=allow_partial, timeout_s=timeout_s

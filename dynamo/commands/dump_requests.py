@@ -210,6 +210,11 @@ class ProgressLine:
     @staticmethod
     def print_message(line: str, *, err: bool = True) -> None:
         """Clear the progress line, and print a message."""
+        ProgressLine.clear()
+        click.echo(line, err=err)
+
+    @staticmethod
+    def clear() -> None:
+        """Erase the progress line from the terminal."""
         if sys.stderr.isatty():
             click.echo("\x1b[K", unescaped_stream(sys.stderr), nl=False)
-        click.echo(line, err=err)

@@ -50,7 +50,7 @@ _TOPICS = {
         Put""",
     "Listings and queries": """
         Client.list_buckets BucketClient.list_keys BucketClient.count_keys BucketClient.query
-        BucketClient.query_page Page""",
+        BucketClient.query_page Page BucketClient.list_conflicts""",
     "Data types": """
         BucketClient.counter BucketClient.set BucketClient.map BucketClient.hll
         CounterKey SetKey MapKey Increment Members HllKey Fetched""",
