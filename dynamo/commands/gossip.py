@@ -203,7 +203,9 @@ def _changes(columns: Sequence[NodeId], reports: _Reports, last: int) -> Iterato
             for node, report in reports.items()
             if node in cells or _history_reaches_back_to(report, first)
         }
-        row = {node: cells.get(node, "-" if node in told else "?") for node in columns}
+        row: dict[str, str] = {
+            node: cells.get(node, "-" if node in told else "?") for node in columns
+        }
         if not columns:
             slowest = f"{later[-1][0]} {cells[later[-1][0]]}" if later else ""
             row = {"first": origin, "last": slowest, "known to": f"{len(cells)} of {len(told)}"}
