@@ -143,14 +143,17 @@ def _on_silent_machines(seen: HealthSummary) -> set[NodeId]:
 def _unreachable_advice(seen: HealthSummary) -> str:
     """The advice for unreachable nodes.
 
-    A stopped node looks like a network failure, unless another node on its machine responds.
+    A stopped or paused node looks like a network failure, unless another node on its machine
+    responds.
     """
     advice = []
     on_silent_machines = _on_silent_machines(seen)
     if away := seen.node_or_machine_names(on_silent_machines):
+        pronoun = pronoun_for(away)
         advice.append(
-            f"Check whether {subject_and_verb(away, 'is', 'are')} running. If so, fix the network."
-            f" Otherwise, start {pronoun_for(away)} (on a new disk if one was lost)."
+            f"Check whether {subject_and_verb(away, 'is', 'are')} running. If stopped, start"
+            f" {pronoun} (on a new disk if one was lost). If paused, resume"
+            f" {pronoun}. Otherwise, check the network."
         )
     if processes := seen.away - on_silent_machines:
         advice.append(
@@ -163,6 +166,8 @@ def _unreachable_advice(seen: HealthSummary) -> str:
 
 def _away_text(seen: HealthSummary) -> str:
     names = seen.node_or_machine_names(seen.away)
+    if len(names) > 1:  # they may be the other side of a network partition, and serving clients
+        return f"{list_nodes(names)} are unreachable from {seen.situation.me}"
     if all(health.opinion == "down" for health in seen.situation.nodes if health.node in seen.away):
         return subject_and_verb(names, "is down", "are down")
     return subject_and_verb(names, "is not responding", "are not responding")

@@ -160,3 +160,13 @@ def test_recovery_clears_only_failures_caused_by_unreachable_peers(name, is_curr
     counts = EventCounts(node_puts=1000, **{name: 900})
     report = {"recent": counts, "current": counts, "has_recovered": True}
     assert judge_health(situation(n2=report)).presses is is_current
+
+
+def test_headline_names_the_node_from_which_several_others_are_unreachable():
+    verdict = judge_health(situation(5, down=["n3", "n4", "n5"]))
+    assert verdict.sentence.startswith("n3, n4 and n5 are unreachable from n1")
+
+
+def test_advice_for_silent_node_considers_a_pause_before_the_network():
+    to_do = judge_health(situation(down=["n3"])).to_do
+    assert to_do.index("paused") < to_do.index("network")
