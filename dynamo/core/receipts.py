@@ -52,10 +52,10 @@ class HintWaitOutcome(enum.StrEnum):
 
     DELIVERED = "delivered"
     NO_HINT = "no hint"
-    """The holder no longer had a hint for the key, or the replica rejected it."""
+    """The holder no longer had a hint for the key."""
 
     GAVE_UP = "gave up"
-    """The hint did not arrive in time, so the replica's reply may be stale."""
+    """The hint was late or could not be stored, so the replica's reply may be stale."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

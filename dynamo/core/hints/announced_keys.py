@@ -25,6 +25,7 @@ class AnnouncedKeys:
         self.expires_s = now_s + LEASE_S
         self._filter = key_filter
         self._delivered: dict[int, int] = {}  # the fingerprint of one key for each position
+        self._postponed: set[int] = set()  # the positions that leave `_delivered` on renewal
 
     def renew(self, positions: Sequence[int], now_s: float) -> None:
         """Extend the lease, and add the keys of hints that were stored since the last call.
@@ -38,7 +39,9 @@ class AnnouncedKeys:
             self.version += 1
         for position in positions:
             self._filter.add(position)
+        for position in (*positions, *self._postponed):
             self._delivered.pop(position, None)
+        self._postponed.clear()
 
     def select_awaited(self, keys: Iterable[bytes]) -> list[bytes]:
         """Those of `keys` for which the holder may have a hint."""
@@ -59,5 +62,12 @@ class AnnouncedKeys:
         for key in keys:
             if len(self._delivered) >= count_max:
                 self._delivered.clear()
+                self._postponed.clear()
             position, fingerprint = position_and_fingerprint(key)
             self._delivered[position] = fingerprint
+
+    def postpone(self, keys: Sequence[bytes], asked_version: int, count_max: int) -> None:
+        """Do not await these keys until the next renewal, since their hints cannot be delivered."""
+        self.record_delivered(keys, asked_version, count_max)
+        positions = {position_and_fingerprint(key)[0] for key in keys}
+        self._postponed.update(filter(self._delivered.__contains__, positions))

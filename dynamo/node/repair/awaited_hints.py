@@ -187,7 +187,7 @@ class AwaitedHints(Part):
         versions: Mapping[NodeId, int],
         replies: Mapping[NodeId, HintsDelivered | DynamoError],
     ) -> Set[bytes]:
-        """Remember the keys that have been delivered, and return the others."""
+        """Remember the keys that have been delivered, and return those that are late."""
         missing = set[bytes]()
         remembered_max = math.ceil(REMEMBERED_KEYS_MAX / max(len(self.by_holder), 1))
         for holder, keys in holders.items():
@@ -197,9 +197,11 @@ class AwaitedHints(Part):
                 continue
             pending = {key for at, key in enumerate(keys) if at in reply.pending}
             missing |= pending
-            announced[holder].record_delivered(
-                set(keys) - pending, versions[holder], remembered_max
-            )
+            blocked = [key for at, key in enumerate(keys) if at in reply.blocked]
+            self._ctx.counters.hint_waits_failed += len(blocked)
+            delivered = set(keys).difference(pending, blocked)
+            announced[holder].record_delivered(delivered, versions[holder], remembered_max)
+            announced[holder].postpone(blocked, versions[holder], remembered_max)
         return missing
 
     def delay_read(self, request: Request[Any], incoming: IncomingCall, handle: Handler) -> bool:
@@ -232,7 +234,7 @@ class AwaitedHints(Part):
 
 
 def _outcome_of(reply: HintsDelivered | DynamoError | None) -> HintWaitOutcome:
-    if not isinstance(reply, HintsDelivered) or reply.pending:
+    if not isinstance(reply, HintsDelivered) or reply.pending or reply.blocked:
         return HintWaitOutcome.GAVE_UP
     return HintWaitOutcome.DELIVERED if reply.delivered else HintWaitOutcome.NO_HINT
 

@@ -64,21 +64,25 @@ class EarlyHandoff(Part):
         finally:
             self._request_count -= 1
 
-        def positions_with(wanted: DeliveryOutcome) -> list[int]:
-            found = {row.key for row, outcome in outcomes.items() if outcome is wanted}
+        def positions_with(*wanted: DeliveryOutcome) -> list[int]:
+            found = {row.key for row, outcome in outcomes.items() if outcome in wanted}
             return [at for at, key in enumerate(keys) if key in found]
 
         delivered = positions_with(DeliveryOutcome.DELIVERED)
-        incoming.respond(HintsDelivered(delivered, positions_with(DeliveryOutcome.UNANSWERED)))
+        pending = positions_with(DeliveryOutcome.UNANSWERED)
+        blocked = positions_with(DeliveryOutcome.REFUSED, DeliveryOutcome.UNREACHABLE)
+        incoming.respond(HintsDelivered(delivered, pending, blocked))
 
     def _find_rows(self, replica: NodeId, keys: Sequence[bytes]) -> list[HintRow]:
-        """The hints of these keys that handoff would send to `replica`."""
+        """The hints of these keys that handoff would send to `replica`, or cannot send yet."""
         rows = []
         for key in dict.fromkeys(keys):
             position, _ = position_and_fingerprint(key)
             for target, held in self._hints.held_keys.by_target.items():
-                if position in held and replica in self._handoff.receivers(target, key):
-                    rows.append(self._hints.row(target, key))
+                if position in held:
+                    receivers = self._handoff.receivers(target, key)
+                    if replica in receivers or not receivers:
+                        rows.append(self._hints.row(target, key))
         return [row for row in rows if row is not None]
 
     async def _deliver_once(

@@ -84,7 +84,10 @@ class DeliveryOutcome(enum.IntEnum):
 
     DELIVERED = enum.auto()
     SKIPPED = enum.auto()
-    """The hint is gone, is for a large collection, or its receivers cannot all be reached."""
+    """The hint is gone, or is for a large collection."""
+
+    UNREACHABLE = enum.auto()
+    """The key has moved, and its current primaries cannot all be reached."""
 
     REFUSED = enum.auto()
 
@@ -303,7 +306,7 @@ class Handoff(Part):
         key = row.key
         receivers = self.receivers(target, key)
         if state is None or not receivers:
-            end(DeliveryOutcome.SKIPPED)
+            end(DeliveryOutcome.SKIPPED if state is None else DeliveryOutcome.UNREACHABLE)
             return
         if root_chunk_ids_in_encoded(state):
             self._begin_collection_hints(target)

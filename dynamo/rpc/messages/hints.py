@@ -42,15 +42,18 @@ class AnnounceHints(Request[AnnouncementReceived]):
 
 @reply(193)
 class HintsDelivered(Reply):
-    """The reply to `DeliverHints`. Other keys had no hint, or the requester has rejected it.
+    """The reply to `DeliverHints`. Other keys had no hint.
 
     Attributes:
         delivered: the positions of the keys whose hints the requester has now stored.
         pending: the positions of the keys whose hints could not be delivered in time.
+        blocked: the positions of the keys whose hints were rejected, or must also go to a node that
+            is unreachable. Asking again at once would not help.
     """
 
     delivered: Items[int]
     pending: Items[int]
+    blocked: Items[int]
 
 
 @request(191, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=11)

@@ -81,6 +81,35 @@ def test_read_does_not_wait_for_disks_that_cannot_store_the_hint():
     after_partition(scenario, b"siblings")
 
 
+def test_rejected_hint_is_requested_again_once_the_disks_have_space():
+    async def scenario(key):
+        disks = [key.world.machines[name].disk for name in key.primaries]
+        for disk in disks:
+            disk.full = True
+        assert (await key.ask(key.primaries[0], "GET")).status == 404
+        assert key.took_s < 0.1
+        for disk in disks:
+            disk.full = False
+        await asyncio.sleep(2)
+        assert (await key.ask(key.primaries[0], "GET")).body == b"new"
+        assert key.world.sum_counters()["hint_waits_failed"] > 0
+
+    after_partition(scenario, excused=["failed to store a write"])
+
+
+def test_hint_is_requested_again_once_its_receivers_are_reachable(monkeypatch):
+    async def scenario(key):
+        with monkeypatch.context() as patch:
+            # The key has moved, and the holders cannot reach one of its current primaries yet.
+            patch.setattr(Handoff, "receivers", lambda _handoff, _target, _key: ())
+            assert (await key.ask(key.primaries[0], "GET")).status == 404
+            assert key.took_s < 0.1
+        await asyncio.sleep(2)
+        assert (await key.ask(key.primaries[0], "GET")).body == b"new"
+
+    after_partition(scenario)
+
+
 def test_restarted_replicas_learn_the_keys_again():
     async def scenario(key):
         for name in key.primaries:

@@ -44,10 +44,11 @@ class KeyUnderTest:
         self.world.loop.call_later(for_s, self.world.network.heal_all)
 
 
-def with_key(scenario, bucket_type=b"default", **settings):
+def with_key(scenario, bucket_type=b"default", *, excused=(), **settings):
     async def run(world):
         await world.start_all()
         await asyncio.sleep(1)
         await scenario(KeyUnderTest(world, bucket_type))
 
-    in_world(1, replace(OPTIONS, settings=replace(OPTIONS.settings, **settings)), run)
+    options = replace(OPTIONS, settings=replace(OPTIONS.settings, **settings))
+    in_world(1, options, run, excused=excused)
