@@ -230,7 +230,10 @@ class AwaitedHints(Part):
             resume_request(request, call, handle, is_in_time=True)
 
         time_left_s = incoming.deadline_s - self._ctx.clock_s()
-        return self.wait(holders, min(limit_ms / 1000, time_left_s / 2), resume, traced)
+        if self.wait(holders, min(limit_ms / 1000, time_left_s / 2), resume, traced):
+            return True
+        self._ctx.counters.hint_waits_failed += len(set[bytes]().union(*holders.values()))
+        return False
 
 
 def _outcome_of(reply: HintsDelivered | DynamoError | None) -> HintWaitOutcome:

@@ -110,6 +110,15 @@ def test_hint_is_requested_again_once_its_receivers_are_reachable(monkeypatch):
     after_partition(scenario)
 
 
+def test_read_beyond_the_limit_on_waits_is_answered_and_counted(monkeypatch):
+    async def scenario(key):
+        assert (await key.ask(key.primaries[0], "GET")).status == 404
+        assert key.world.sum_counters()["hint_waits_failed"] > 0
+
+    monkeypatch.setattr("dynamo.node.repair.awaited_hints.WAITS_MAX", 0)
+    after_partition(scenario)
+
+
 def test_restarted_replicas_learn_the_keys_again():
     async def scenario(key):
         for name in key.primaries:
