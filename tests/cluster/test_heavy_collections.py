@@ -29,7 +29,7 @@ pytestmark = [pytest.mark.cluster, pytest.mark.linux]
 LIMIT_BYTES = 2**30
 MEMORY_BYTES_MAX = 500 * 10**6
 STALL_S_MAX = 3.0
-"""As docs/reference/limits.md states it."""
+"""As docs/redis/limits.md states it."""
 
 KEY_BYTES = sized(40_000, thorough=400 * 10**6)
 MEMBER_BYTES = sized([1000], thorough=[100_000, 8 * 10**6])
