@@ -19,7 +19,7 @@ from dynamo.core.quorums.quorum import quorum_to_replica_count
 
 Pair = tuple[str, str]
 
-_HARMLESS_DELAY_MS: Final = 400
+HARMLESS_DELAY_MS: Final = 400
 """The largest link delay at which nodes reliably see each other as up. With a longer delay,
 heartbeats may arrive late enough for the nodes to suspect each other intermittently.
 """
@@ -66,7 +66,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             (link.source, link.target)
             for kind in kinds_in(FaultScope.TRAFFIC)
             for direction, fault in faults.faults_by_direction([kind]).items()
-            if kind != "delay" or fault.delay_ms + fault.jitter_ms > _HARMLESS_DELAY_MS
+            if kind != "delay" or fault.delay_ms + fault.jitter_ms > HARMLESS_DELAY_MS
             for link, _ in direction.streams
         }
         of_links = (fault for fault, _ in faults if fault.scope is FaultScope.TRAFFIC)
@@ -135,6 +135,26 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             return False
         is_unsure = (source, target) in self.unsteady or {source, target} & set(self.bad_disks)
         return None if is_unsure else True
+
+    def with_peer_reports(self, peers_up: Mapping[str, Collection[str]]) -> "ClusterState":
+        """Add the outages that no known fault explains, given the peers that nodes see as up."""
+        unexplained = [
+            (node, peer)
+            for node, up in peers_up.items()
+            for peer in self.nodes
+            if peer != node and peer not in up and self.expects_up(node, peer)
+        ]
+        sentences = [
+            f"{peers} unreachable from {','.join(nodes)}"
+            for peers, nodes in _grouped(
+                (",".join(peers), node) for node, peers in _grouped(unexplained).items()
+            ).items()
+        ]
+        return structs.replace(
+            self,
+            unanswered_pairs=[*self.unanswered_pairs, *unexplained],
+            others=[*self.others, *sentences],
+        )
 
     def describe_faults(self) -> list[str]:
         """A short description of each active fault."""

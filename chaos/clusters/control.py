@@ -14,7 +14,7 @@ side as the node that it sends requests to.
 import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Callable, Collection, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from contextvars import ContextVar
 from dataclasses import replace
 from pathlib import Path
@@ -163,7 +163,7 @@ class ClusterControl:
         return f"{HOST}:{node.config.http_port if client == 'http' else node.config.redis_port}"
 
     def current_state(self) -> ClusterState:
-        """The current state of each node, and the active faults."""
+        """The state of each node, and all faults, including those that `check_proxies` found."""
         return self._cluster.state()
 
     @property
@@ -183,8 +183,8 @@ class ClusterControl:
 
     async def describe(self) -> str:
         """Describe in one line the active faults, and where quorums can still be reached."""
-        await self._require_proxies()
-        state = self.current_state()
+        await self.check_proxies()
+        state = self.current_state().with_peer_reports(await self._read_peers_up())
         refilling = await self.observer.find_refilling_nodes(state.serving_nodes)
         state = structs.replace(
             state,
@@ -196,7 +196,31 @@ class ClusterControl:
             return f"{faults}. No node is serving requests."
         primaries = await self.observer.read_partition_primaries(state.serving_nodes[0])
         properties = await self.observer.read_default_properties(state.serving_nodes[0])
-        return f"{faults}. {state.describe_reachable_quorums(primaries, properties)}"
+        quorums = state.describe_reachable_quorums(primaries, properties)
+        removal = self._cluster.outside_changes.describe_removal(self.proxy_url)
+        return " ".join([f"{faults}.", quorums, *removal])
+
+    async def _read_peers_up(self) -> dict[str, Collection[str]]:
+        """For each serving node that responds, the members that it considers up."""
+        peers_up: dict[str, Collection[str]] = {}
+        for node in self.current_state().serving_nodes:
+            with suppress(DynamoError):
+                peers_up[node] = await self.observer.read_members_up(node)
+        return peers_up
+
+    async def check_proxies(self) -> None:
+        """Look for faults that were added or removed through the proxy's API.
+
+        Raises:
+            ServerMissing: the proxy server does not respond, or a link's proxy is gone.
+        """
+        try:
+            await self._cluster.read_outside_changes()
+        except MeshError as error:
+            raise ServerMissing(
+                f"the network between the nodes has failed ({error}); stop the cluster and start it"
+                " again, which keeps its data"
+            ) from error
 
     # -- faults ----------------------------------------------------------------------------------
 
@@ -232,7 +256,7 @@ class ClusterControl:
         """
         async with self._one_at_a_time():
             self._cluster.faults.end_between(source, target, self.nodes, self._cluster.clients)
-            return self._record(f"heal {source} {target}", await self._repair())
+            return self._record(f"heal {source} {target}", await self._repair(heals_links=True))
 
     async def start(self, nodes: str = "") -> str:
         """Restart or resume these nodes (by default all), and wait for hinted handoff."""
@@ -255,7 +279,7 @@ class ClusterControl:
                 node for node in self.nodes if faults.faults_of_node(node).keys() & _UNCOUNTED_KINDS
             }
             faults.end_kinds()
-            description = await self._repair(self.nodes, reports_conflicts=False)
+            description = await self._repair(self.nodes, heals_links=True, reports_conflicts=False)
             if not self.repairs["anti_entropy"]:
                 await self._require_equal_replicas(description)
             await self._cluster.wait_until_replicas_equal()
@@ -377,11 +401,12 @@ class ClusterControl:
             return self._record(f"leave {nodes}", f"{description} {moved}")
 
     def _require_no_faults(self) -> None:
-        if faults := self.current_state().describe_faults():
+        if faults := self._cluster.injected_state().describe_faults():
             raise SettingError(
                 f"cannot rebalance while faults are active ({'; '.join(faults)}): run heal and"
                 " start first"
             )
+        self._require_no_outside_cuts()
 
     async def _read_primaries(self) -> Primaries:
         return await self.observer.read_partition_primaries(self._serving[0].name)
@@ -417,40 +442,56 @@ class ClusterControl:
                 "an earlier command is still running; try again when it has finished"
             ) from None
         try:
-            await self._require_proxies()
+            await self.check_proxies()
             if asks_nodes:  # `dynamo remove` may have changed the members meanwhile
                 await self._local.stop_removed_nodes(await ask_for_removed_nodes(self._serving))
             yield
+        except ClusterError as error:
+            with suppress(MeshError):
+                await self._cluster.read_outside_changes()
+            if changes := self._cluster.outside_changes:
+                sentences = [
+                    f"{str(error).removesuffix('.')}.",
+                    f"Changed through the proxy's API: {changes.describe()}.",
+                    *changes.describe_removal(self.proxy_url),
+                ]
+                raise type(error)(" ".join(sentences)) from error
+            raise
         finally:
             self._lock.release()
 
-    async def _require_proxies(self) -> None:
-        try:
-            await self._mesh.read_link_states()
-        except MeshError as error:
-            raise ServerMissing(
-                f"the network between the nodes has failed ({error}); stop the cluster and start it"
-                " again, which keeps its data"
-            ) from error
+    def _require_no_outside_cuts(self) -> None:
+        """Fail at once instead of waiting for the nodes. `_one_at_a_time` names the changes."""
+        if self._cluster.outside_changes.blocks_traffic:
+            raise ClusterError("the cluster cannot settle, because some links are blocked")
 
     def _record(self, words: str, description: str) -> str:
         self.history.append((f"dynamo demo {words}".rstrip(), description))
         self._say(f"{words.split()[0]}: {description}")
         return description
 
-    async def _repair(self, also: Collection[str] = (), *, reports_conflicts: bool = True) -> str:
+    async def _repair(
+        self,
+        also: Collection[str] = (),
+        *,
+        heals_links: bool = False,
+        reports_conflicts: bool = True,
+    ) -> str:
         """Apply the remaining faults, and wait until all deliverable hints are delivered.
 
         Returns one line that describes the faults, the hints and, if no network partition remains,
         the keys with siblings. The search for those keys triggers read repair, so it is skipped if
         a repair mechanism has been disabled to observe stale replicas. The nodes in `also` are
-        restarted even if they exited unexpectedly.
+        restarted even if they exited unexpectedly. With `heals_links`, a cut that was made through
+        the proxy's API raises `ClusterError`.
         """
         try:
             await self._poll_delivered_hints()
         finally:
             await self._cluster.apply_faults(also)
         ON_CHANGE_APPLIED.get()()
+        if heals_links:
+            self._require_no_outside_cuts()
         hints = await self._wait_for_hints()
         state = self.current_state()
         disabled = self.describe_disabled_repairs()

@@ -16,8 +16,9 @@ from typing import Final, NamedTuple, Self
 
 from chaos.checkers.recordings.recording import TimeBounds
 from chaos.clusters.local.ports import HOST, free_ports
+from chaos.clusters.proxies.outside_changes import OutsideChanges
 from chaos.clusters.proxies.toxiproxy.api import ToxiproxyClient, first_error_task_group
-from chaos.clusters.proxies.toxiproxy.messages import ProxySpec
+from chaos.clusters.proxies.toxiproxy.messages import ProxyJson, ProxySpec
 from chaos.clusters.proxies.toxiproxy.traffic import ByteCounter, read_connection_traffic
 from chaos.errors import MeshError, SettingError
 from chaos.faults.links import (
@@ -172,9 +173,7 @@ class ProxyMesh:
     async def _change(self, edit: Callable[[], object]) -> TimeBounds:
         async with self._one_at_a_time:
             edit()
-            wanted = {
-                link: link_state_under_effects(link, self._effects.values()) for link in self._specs
-            }
+            wanted = self._wanted_states()
             edge, actual = await self._round(await self._read(), wanted)
             for _ in range(_ROUNDS_MAX):
                 if not _plan(actual, wanted):
@@ -184,6 +183,10 @@ class ProxyMesh:
         raise MeshError(
             f"links did not reach the requested state: {_listed(_plan(actual, wanted))}"
         )
+
+    def _wanted_states(self) -> dict[Link, LinkState]:
+        effects = self._effects.values()
+        return {link: link_state_under_effects(link, effects) for link in self._specs}
 
     async def _round(
         self, actual: Mapping[Link, LinkState], wanted: Mapping[Link, LinkState]
@@ -217,13 +220,14 @@ class ProxyMesh:
 
     async def _read(self) -> dict[Link, LinkState]:
         """The state of each link, read from the server."""
+        return {link: proxy.state for link, proxy in (await self._read_proxies()).items()}
+
+    async def _read_proxies(self) -> dict[Link, ProxyJson]:
         proxies = await self._api.proxies()
-        states: dict[Link, LinkState] = {}
         for link, spec in self._specs.items():
             if spec.name not in proxies or proxies[spec.name].spec != spec:
                 raise MeshError(f"the proxy for {link} was modified or removed by another process")
-            states[link] = proxies[spec.name].state
-        return states
+        return {link: proxies[spec.name] for link, spec in self._specs.items()}
 
     async def read_link_states(self) -> dict[Link, LinkState]:
         """The state of each link, read from the server.
@@ -233,6 +237,17 @@ class ProxyMesh:
         """
         async with self._one_at_a_time:
             return await self._read()
+
+    async def read_outside_changes(self, nodes: Collection[str]) -> OutsideChanges:
+        """What other clients of the server have changed on the links between these nodes.
+
+        Raises:
+            MeshError: the server cannot be queried, or proxies are missing.
+        """
+        async with self._one_at_a_time:
+            proxies = await self._read_proxies()
+            between = {link: proxies[link] for link in all_links(nodes) & self.links}
+            return OutsideChanges.between(self._wanted_states(), between)
 
     async def count_bytes_by_link(self) -> dict[str, int]:
         """For each link, the bytes of replies that reached its source since the start.

@@ -8,8 +8,10 @@ from typing import cast
 
 from chaos.checkers.recordings.recording import TimeBounds
 from chaos.clusters.cluster import FILES_ROLLED_BACK, Cluster, NodeFaults
+from chaos.clusters.cluster_state import ClusterState
 from chaos.clusters.observer import Observer
 from chaos.clusters.proxies.mesh import ProxyMesh
+from chaos.clusters.proxies.outside_changes import OutsideChanges
 from chaos.clusters.real import disks, logs, switch_file
 from chaos.clusters.real.power_cut import roll_back_unsynced_writes
 from chaos.errors import ClusterError, NodeLost
@@ -23,7 +25,11 @@ from dynamo.local.server_process import ProcessState, ServerProcess
 
 
 class RealCluster(Cluster):
-    """Server processes on this machine. Disk and clock faults work only on this store's nodes."""
+    """Server processes on this machine. Disk and clock faults work only on this store's nodes.
+
+    Attributes:
+        outside_changes: what `read_outside_changes` last found. `state` includes it.
+    """
 
     wait_s_max = 30.0  # typically takes two seconds
 
@@ -48,6 +54,18 @@ class RealCluster(Cluster):
         self._synced_copies = synced_copies
         self._effect = LinkEffect()
         self._with_disk_faults = set[str]()
+        self.outside_changes = OutsideChanges()
+
+    async def read_outside_changes(self) -> None:
+        """Look for changes that were made through the proxy's API. Raises `MeshError`."""
+        self.outside_changes = await self._mesh.read_outside_changes(self.nodes)
+
+    def state(self) -> ClusterState:
+        return self.outside_changes.apply_to(self.injected_state())
+
+    def injected_state(self) -> ClusterState:
+        """The state without the changes that were made through the proxy's API."""
+        return super().state()
 
     @property
     def nodes(self) -> Sequence[str]:
@@ -89,10 +107,13 @@ class RealCluster(Cluster):
         # A proxy would accept the connection. A refusal tells a client that nothing was sent.
         to_dead = {link for link in self._mesh.client_links if link.target in dead}
         effect = replace(effect, refused=effect.refused | to_dead)
-        if effect == self._effect:
+        if effect == self._effect and not self.outside_changes.undone:
             return None
         self._effect = effect
-        return await self._mesh.apply("faults", effect)
+        bounds = await self._mesh.apply("faults", effect)
+        if self.outside_changes:  # the mesh has just overwritten them
+            await self.read_outside_changes()
+        return bounds
 
     async def _start(self, node: str, *, waits: bool) -> None:
         process = self._processes()[node]

@@ -106,6 +106,7 @@ class _Page:
                 "cuts": cluster_state.cuts,
                 "delays": cluster_state.delays,
                 "other_faults": cluster_state.others,
+                "outages": poller.describe_outages(),
                 "owners": [nodes[0] for nodes in poller.table.replicas] if poller.table else [],
                 "repairs": self._cluster.repairs,
                 "switches": self._cluster.switches,

@@ -13,7 +13,7 @@ from msgspec import Struct
 
 from chaos.clusters.control import ClusterControl
 from chaos.demo.page.key import DISPLAYED_SIBLINGS_MAX, KeyName, shorten_value
-from chaos.errors import SettingError
+from chaos.errors import ServerMissing, SettingError
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.core.cluster.routing_table import RoutingTable, decode_routing_table
@@ -25,6 +25,7 @@ from dynamo.errors import DynamoError
 
 _ANSWER_S_MAX: Final = 3.0
 _WAIT_S_MAX: Final = 0.3  # how long a refresh waits; the next refresh shows later responses
+_PROXY_POLL_S: Final = 1.0
 
 
 class SiblingView(Struct, frozen=True):
@@ -61,18 +62,24 @@ class NodePoller:
         key: the watched key, which all open pages share.
         place: the primaries and stand-ins of that key.
         table: the newest routing table that any node has returned.
+        proxy_failure: why the proxies could not be read at the last attempt; "" if they could.
     """
 
     def __init__(self, cluster: ClusterControl) -> None:
         self.key = KeyName(bucket="carts", key="ann")
         self.place: KeyLocation | None = None
         self.table: RoutingTable | None = None
+        self.proxy_failure = ""
         self._cluster = cluster
+        self._proxy_poll: asyncio.Task[None] | None = None
         self._polls_in_flight: dict[str, asyncio.Task[None]] = {}
         self._reports: dict[str, tuple[float, NodeReport]] = {}
 
     async def close(self) -> None:
-        await asyncio.gather(*self._cancel(), return_exceptions=True)
+        tasks = self._cancel()
+        if self._proxy_poll and self._proxy_poll.cancel():
+            tasks.append(self._proxy_poll)
+        await asyncio.gather(*tasks, return_exceptions=True)
 
     def client(self, node: str) -> Client:
         """The observer's client of one node. Raises `SettingError` if there is no such node."""
@@ -91,6 +98,19 @@ class NodePoller:
             for node, (at_s, report) in self._reports.items()
             if node in serving and at_s > fresh_from_s
         }
+
+    def describe_outages(self) -> list[str]:
+        """A failure of the proxies, or the outages that nodes report and no fault explains."""
+        if self.proxy_failure:
+            return [self.proxy_failure]
+        state = self._cluster.current_state()
+        peers_up = {
+            node: [peer.node for peer in report.gossip.members if peer.opinion == "up"]
+            for node, report in self.reports.items()
+        }
+        return [
+            line for line in state.with_peer_reports(peers_up).others if line not in state.others
+        ]
 
     def are_faults_detected(self) -> bool:
         """Whether the failure detector of every serving node agrees with the active faults."""
@@ -114,6 +134,8 @@ class NodePoller:
 
     async def refresh(self) -> None:
         """Poll each serving node that has no poll in flight, and wait briefly for the responses."""
+        if self._proxy_poll is None or self._proxy_poll.done():
+            self._proxy_poll = asyncio.create_task(self._ask_proxy())
         self._polls_in_flight = {
             node: task for node, task in self._polls_in_flight.items() if not task.done()
         }
@@ -128,6 +150,15 @@ class NodePoller:
 
     def _cancel(self) -> list[asyncio.Task[None]]:
         return [task for task in self._polls_in_flight.values() if task.cancel()]
+
+    async def _ask_proxy(self) -> None:
+        try:
+            await self._cluster.check_proxies()
+        except ServerMissing as error:
+            self.proxy_failure = str(error)
+        else:
+            self.proxy_failure = ""
+        await asyncio.sleep(_PROXY_POLL_S)  # the next poll starts only after this task has ended
 
     async def _ask(self, node: str) -> None:
         client = self.client(node)

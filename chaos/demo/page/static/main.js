@@ -30,7 +30,7 @@ function draw() {
         identity(state),
         h(
           "h1",
-          { class: state?.other_faults.length > 0 && "long" },
+          { class: state && [...state.other_faults, ...state.outages].length > 0 && "long" },
           error ? sign("bad", "The demo is not responding") : state && headline(state),
         ),
         state && controls(state),
@@ -67,7 +67,7 @@ function identity(state) {
   );
 }
 
-function headline({ nodes, groups, cuts, delays, other_faults, repairs }) {
+function headline({ nodes, groups, cuts, delays, other_faults, outages, repairs }) {
   const names = Object.keys(nodes);
   const links = (ways) =>
     many(new Set(ways.map((way) => `${way.slice(0, 2).sort()}`)).size, "link");
@@ -80,9 +80,10 @@ function headline({ nodes, groups, cuts, delays, other_faults, repairs }) {
       ([why, some]) => why && `${listed(some)} ${why}`,
     ),
     ...other_faults,
+    ...outages,
   ].filter(Boolean);
-  if (troubles.length)
-    return sign(isSplit ? "bad" : "warn", troubles.join(other_faults.length ? "; " : ", "));
+  const separator = other_faults.length || outages.length ? "; " : ", ";
+  if (troubles.length) return sign(isSplit ? "bad" : "warn", troubles.join(separator));
   if (names.some((name) => Object.keys(nodes[name].report.hints).length))
     return repairs.hinted_handoff
       ? sign("changing", "Healing: hinted handoff is in progress")
