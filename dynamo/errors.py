@@ -222,6 +222,7 @@ class ConditionFailed(BadRequest):
         is_modified: The check that failed is `Condition.if_not_modified`.
         is_from_stand_ins: Only stand-ins responded, so the primaries may store a different value.
         is_consistent: The bucket is consistent, so the write may have had an implicit condition.
+        is_stale: The request named a version that is not the current one.
     """
 
     def __init__(
@@ -230,13 +231,17 @@ class ConditionFailed(BadRequest):
         is_modified: bool = False,
         is_from_stand_ins: bool = False,
         is_consistent: bool = False,
+        is_stale: bool = False,
     ) -> None:
         cause = "the condition does not hold"
-        if is_consistent:
+        if is_stale:
+            cause += " (the request does not name the key's current version)"
+        elif is_consistent:
             cause += " (in a consistent bucket, a put without a version can only create a key)"
         super().__init__(f"{cause}: read the key, and write with its current context or ETag")
         self.is_consistent = is_consistent
         self.is_modified = is_modified
+        self.is_stale = is_stale
         self.is_from_stand_ins = is_from_stand_ins
 
 

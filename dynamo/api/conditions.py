@@ -54,7 +54,7 @@ def make_replace_operation(
     deletes = is_tombstone(value)
     if properties.consistent:
         if deletes and seen == {}:
-            raise ConditionFailed(is_consistent=True)
+            raise ConditionFailed(is_consistent=True, is_stale=True)
         condition = condition_in_consistent_bucket(condition, seen, deletes=deletes)
         seen = None
     return ReplaceObject(

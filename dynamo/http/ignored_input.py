@@ -56,6 +56,8 @@ _EXPECTED_DATE: Final = "must be an HTTP date, such as Tue, 02 Oct 2007 07:00:00
 _HEADER_ADVICE: Final = {
     "x-dynamo-ttl": "to set an expiry, use the ttl_s query parameter on a write"
 }
+_QUORUM_MODES: Final = {"strict": "sloppy_quorum=false", "sloppy": "sloppy_quorum=true"}
+"""The commands' names for the quorum modes, and the query that selects each."""
 
 
 class Findings(NamedTuple):
@@ -203,6 +205,9 @@ def _unused_parameter(name: str, declared: frozenset[str]) -> str:
     else:
         message = f"{WarningCode.UNKNOWN_PARAMETER}: {printable_name(name)} has no effect"
     meant = suggested_name(name, sorted(declared))
+    mode = name.lower().replace("-", "_").removesuffix("_quorum")
+    if mode in _QUORUM_MODES and "sloppy_quorum" in declared:
+        meant = _QUORUM_MODES[mode]
     return f"{message} (did you mean {meant}?)" if meant else message
 
 

@@ -35,7 +35,10 @@ class JsonError(msgspec.Struct, omit_defaults=True):
 
 def has_json_errors(raw_path: str) -> bool:
     """Whether the errors of a request for this path are JSON."""
-    return "/versions" in raw_path and _PATH_TABLE.resolve(split_query(raw_path)[0]) is not None
+    if "/versions" not in raw_path:
+        return False
+    path = split_query(raw_path)[0]
+    return _PATH_TABLE.resolve(path) is not None or _PATH_TABLE.has_empty_key(path)
 
 
 def format_error_for_path(reply: HttpReply, method: str, raw_path: str) -> HttpReply:

@@ -2,6 +2,8 @@
 
 A path is split at slashes, empty parts are dropped, and then each part is decoded. So `%2F` is a
 slash within a name, and doubled or trailing slashes are ignored. Names are bytes.
+
+In `/keys//versions`, that would make `versions` the key, so the router checks `has_empty_key`.
 """
 
 import enum
@@ -60,6 +62,7 @@ _FIELDS: Final = {
 """Maps each placeholder of a path template to the `PathNames` field that gets its value."""
 
 _CACHED_CHARS_MAX: Final = 512
+_ANY_KEY: Final = "key"
 
 _T = TypeVar("_T")
 
@@ -97,6 +100,17 @@ class PathTable(Generic[_T]):
             if part == last:
                 return found, target
         return None
+
+    def has_empty_key(self, path: str) -> bool:
+        """Whether a path matches a template such as `.../{key}/versions`, but has no key."""
+        parent, _, last = path.rstrip("/").rpartition("/")
+        if not parent.endswith("/"):
+            return False
+        found = self.resolve(f"{parent}{_ANY_KEY}/{last}")
+        if found is None:
+            return False
+        names = found[1]
+        return names.key == _ANY_KEY.encode() != decode_path_part(last) and not names.last
 
     def _child_templates(self, parent: str) -> list[tuple[str, _T, PathNames]]:
         """The templates that match `parent` plus one more segment.

@@ -13,8 +13,10 @@ from dynamo.core.buckets.property_rules import (
     known_property_names,
 )
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
+from dynamo.core.support.typos import suggested_name
 from dynamo.core.support.warning_codes import WarningCode
-from dynamo.http.warning_texts import printable_name
+from dynamo.http.reply import HttpReply, explanation_line, text_reply
+from dynamo.http.warning_texts import NAME_CHARS_MAX, printable_name
 
 _WARNINGS_MAX: Final = 16
 
@@ -64,12 +66,7 @@ def parse_property_changes(body: bytes) -> PropertyChanges | None:
     The wrapper may be doubled, because released clients add their own to whatever they are given.
     It may also be omitted, as on the command line, provided that all names are known properties.
     """
-    try:
-        document = json.loads(body)
-    except (ValueError, RecursionError):
-        return None
-    if not isinstance(document, dict):
-        return None
+    document = _parse_object(body)
     if document and document.keys() <= known_property_names() | {DW_REQUIRED}:
         return PropertyChanges(document)
     given = document.pop("props", None)
@@ -78,3 +75,34 @@ def parse_property_changes(body: bytes) -> PropertyChanges | None:
     if given.keys() == {"props"} and isinstance(given["props"], dict):
         given = given["props"]
     return PropertyChanges(given, tuple(document))
+
+
+def _advice_for_unwrapped_properties(body: bytes) -> str:
+    """For a body that could not be parsed, the property that it probably meant, or else ""."""
+    known = known_property_names()
+    unknown = (name for name in _parse_object(body) if name not in known and name != "props")
+    for name in islice(unknown, _WARNINGS_MAX):
+        if meant := suggested_name(name[:NAME_CHARS_MAX], sorted(known)):
+            return (
+                f"{printable_name(name)} is not a property:"
+                f' did you mean {{"props":{{"{meant}":...}}}}?'
+            )
+    return ""
+
+
+def bad_properties_reply(expected_form: str, body: bytes) -> HttpReply:
+    """The response to a body that `parse_property_changes` could not parse."""
+    advice = _advice_for_unwrapped_properties(body)
+    if not advice:
+        return text_reply(400, expected_form)
+    reply = text_reply(400, f"{expected_form.rstrip()}\n{advice}\n")
+    return reply._replace(head=reply.head + explanation_line(advice))
+
+
+def _parse_object(body: bytes) -> dict[str, object]:
+    """The JSON object in a body; empty if the body is anything else."""
+    try:
+        document = json.loads(body)
+    except (ValueError, RecursionError):
+        return {}
+    return document if isinstance(document, dict) else {}

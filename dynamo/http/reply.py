@@ -103,7 +103,9 @@ NO_SIBLING = NO_PATH._replace(code=ErrorCode.UNKNOWN_SIBLING)
 NOT_ACCEPTABLE = html_status_reply(406)
 CONFLICT = html_status_reply(409)
 PRECONDITION_FAILED = html_status_reply(412)
-UNSUPPORTED_MEDIA_TYPE = html_status_reply(415)
+UNSUPPORTED_MEDIA_TYPE = html_status_reply(
+    415, explanation_line("send the header Content-Type: application/json")
+)
 NOT_IMPLEMENTED = html_status_reply(501)
 
 NOT_FOUND = coded_reply(ErrorCode.NOT_FOUND, "not found\n")

@@ -8,6 +8,7 @@ from dynamo.api.api import Api
 from dynamo.api.fairness.workloads import RequestKind
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.metrics import Metric
+from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import AttemptRejected, BadRequest, NotReady, QuorumError
 from dynamo.http.cors import CorsPolicy
@@ -37,6 +38,12 @@ from dynamo.version import VERSION
 _KNOWN_METHODS: Final = WRITING | {"GET", "HEAD", "OPTIONS", "TRACE", "CONNECT"}
 _NO_STORE: Final = "Cache-Control: no-store\r\n"
 """For cross-origin pages, whose scripts must not see a cached context or session token."""
+
+_EMPTY_KEY: Final = "the key in the path is empty: put a key between the two slashes\n"
+_PLUS_IN_PATH: Final = (
+    f"{WarningCode.PLUS_IN_PATH}: + in the path was decoded as a space"
+    " (write %2B for a plus sign, or %20 for a space)"
+)
 
 
 class _BoundRoute(NamedTuple):
@@ -115,7 +122,14 @@ class Router:
         refused = request.derived[self._host_guard if is_allowed_page else self._guard]
         if refused is not None and not route.any_site:
             return as_awaitable(coded_reply(ErrorCode.CROSS_SITE_REQUEST, f"{refused}\n"))
-        if rejection := checker.check(request, query):
+        rejection = checker.check(request, query)
+        if "+" in request.raw_path or "//" in request.raw_path:
+            path = split_query(request.raw_path)[0]
+            if "+" in path:
+                request.warnings += (_PLUS_IN_PATH,)
+            if target.key and self.paths.has_empty_key(path):
+                rejection = _EMPTY_KEY
+        if rejection:
             handler = partial(_reject, rejection)  # after the checks for readiness and grants
         if not (self._api.is_serving or route.before_join):
             raise NotReady("joining")

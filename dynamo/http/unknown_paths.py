@@ -12,7 +12,7 @@ _COMMON_ROUTES: Final = """
 No route matches this path. The most common routes are:
 
   /buckets/BUCKET/keys/KEY           GET, PUT or DELETE a value
-  /buckets/BUCKET/keys/KEY/versions  GET or PUT values and their context as JSON
+  /buckets/BUCKET/keys/KEY/versions  GET, PUT or DELETE with a context, as JSON
   /buckets/BUCKET/keys?keys=true     list the keys in a bucket
   /buckets?buckets=true              list the buckets
   /ping                              liveness check

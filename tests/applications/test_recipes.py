@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+import os
 import re
 import subprocess
 from types import SimpleNamespace
@@ -9,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 from pydantic import BaseModel
 
-from dynamo import JSON, QuorumError
+from dynamo import JSON, TEXT, QuorumError
 from tests.applications.running import ROOT, passes
 
 
@@ -167,3 +168,45 @@ def test_fetch_counts_each_click_once(faults, clicks):
             assert client.bucket("clicks", bucket_type="app", codec=JSON).get("a/b").value == clicks
 
     assert passes(test, faults, real_ports=True).has_begun_all_faults
+
+
+def build_go_cart(directory):
+    """Compile `cart.go` with the manual's functions. Returns the path of the program."""
+    recipes = [read_recipe("go.md", name) for name in ("Read, merge and write", "Send a request")]
+    source = directory / "cart.go"
+    source.write_text("\n".join([(ROOT / "tests/applications/cart.go").read_text(), *recipes]))
+    offline = {"GOPROXY": "off", "GOTOOLCHAIN": "local", "CGO_ENABLED": "0"}
+    command = ["go", "build", "-gcflags=-lang=go1.19", source.name]
+    subprocess.run(command, cwd=directory, env=os.environ | offline, check=True)
+    return directory / "cart"
+
+
+def test_go_loop_creates_merges_and_deletes_a_cart(tmp_path):
+    program = build_go_cart(tmp_path)
+
+    def test(simulation):
+        def change(*changes, bucket_type="app"):
+            url = f"{simulation.url('n1')}/types/{bucket_type}/buckets/carts/keys/ann/versions"
+            return subprocess.run([program, url, *changes], capture_output=True, text=True).stderr
+
+        with simulation.sync_client("n2") as client:
+            client.ensure_bucket_type("app", {"allow_mult": True})
+            carts = client.bucket("carts", bucket_type="app", codec=TEXT)
+            assert change("-milk", "+milk", "+eggs", "-eggs") == ""
+            read = carts.get("ann")
+            assert read.value == "milk"
+            for item in ("tea", "jam"):
+                carts.put("ann", item, indexes={"owner_bin": "ann"}, ttl_s=3600)
+            carts.delete("ann", context=read.context)
+            assert change("+rice") == ""
+            merged = carts.get("ann")
+            assert merged.value == "jam rice tea"
+            assert merged.siblings[0].indexes == (("owner_bin", "ann"),)
+            assert 3000 < merged.ttl_s <= 3600
+            assert change("-jam", "-rice", "-tea") == ""
+            assert carts.get("ann").value is None
+            assert change("+milk") == ""
+            assert carts.get("ann").value == "milk"
+            assert change("+milk", bucket_type="missing").startswith("404 Not Found: ")
+
+    passes(test, real_ports=True)

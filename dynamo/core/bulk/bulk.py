@@ -4,6 +4,7 @@ Keys and values are bytes. Each is written as text if it is UTF-8, and otherwise
 field whose name ends in `_base64`.
 """
 
+import codecs
 import json
 import re
 from typing import Final, Generic, TypeVar
@@ -11,6 +12,7 @@ from typing import Final, Generic, TypeVar
 import msgspec
 from msgspec import Struct
 
+from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import VALUE_ENTRIES_MAX, Link, Value
 from dynamo.errors import BadRequest
 
@@ -36,6 +38,17 @@ _HEADER_TEXT: Final = re.compile(f"[^{_NOT_IN_HEADERS}]*")
 _MEDIA_TYPE: Final = re.compile(r"[^/;]+/[^/;]+(;.*)?")
 _TOKEN: Final = re.compile(r"[!#$%&'*+.^_`|~0-9A-Za-z-]+")
 _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,1000}")
+
+_CHARSET: Final = re.compile(r';[ \t]*charset[ \t]*=[ \t]*"?([^";\s]+)', re.IGNORECASE)
+_WIDE_CHARSETS: Final = ("utf16", "utf32", "ucs")
+_BYTE_ORDER_MARKS: Final = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
+_HIGH_SURROGATE: Final = re.compile(rb"\\u[dD][89abAB]")
+_UNPAIRED_SURROGATE: Final = re.compile(r"[\ud800-\udc7f\udd00-\udfff]")
+
+CHARSET_MISMATCH: Final = (
+    f"{WarningCode.CHARSET_MISMATCH}: value is stored as UTF-8, but content_type declares another"
+    " charset (declare charset=utf-8, or send the encoded bytes in value_base64)"
+)
 
 _T = TypeVar("_T")
 
@@ -82,9 +95,14 @@ class ValueItem(KeyItem):
 
 
 class PutItem(ValueItem):
-    """A value to store, with the causal context from the client's last read."""
+    """A value to store, with the causal context from the client's last read.
+
+    It has the read-only fields of `BulkSibling` too, so that a client can send back what it read.
+    """
 
     context: bytes | None = None
+    modified_at_ms: int | None = None
+    deleted: bool | None = None
 
 
 class BulkRequestBody(Struct, Generic[_T], forbid_unknown_fields=True):
@@ -192,6 +210,19 @@ def value_from_bulk_item(given: BulkSibling | ValueItem, modified_at_ms: int = 0
     )
 
 
+def has_charset_mismatch(item: ValueItem) -> bool:
+    """Whether a reader that honours the declared charset would get another text than `value`."""
+    if not item.value or item.content_type is None or item.content_type in _USUAL_TYPES:
+        return False
+    declared = _CHARSET.search(item.content_type)
+    if declared is None:
+        return False
+    charset = declared[1].lower().replace("-", "").replace("_", "")
+    if item.value.isascii():
+        return charset.startswith(_WIDE_CHARSETS)
+    return charset != "utf8"
+
+
 def check_metadata(
     value: Value, chars_max: int = METADATA_CHARS_MAX, entries_max: int = METADATA_ENTRIES_MAX
 ) -> None:
@@ -214,6 +245,7 @@ def check_metadata(
     if len(texts) > chars_max:
         raise BadRequest(f"metadata must be at most {chars_max} characters long, got {len(texts)}")
     if not _HEADER_TEXT.fullmatch(texts):
+        _reject_unpaired_surrogate(texts)
         raise BadRequest(
             "metadata and content_type cannot contain line breaks or control characters"
         )
@@ -259,7 +291,16 @@ def _to_bytes(text: str) -> bytes:
     try:
         return text.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
-        raise BadRequest(f"invalid Unicode text: {text!a:.80}") from None
+        _reject_unpaired_surrogate(text)
+        raise
+
+
+def _reject_unpaired_surrogate(text: str) -> None:
+    if half := _UNPAIRED_SURROGATE.search(text):
+        raise BadRequest(
+            f"invalid Unicode text: {half[0]!a} is half of a surrogate pair; check whether the text"
+            " was cut in the middle of a character"
+        ) from None
 
 
 def _link_texts(link: Link) -> tuple[str, str, str]:
@@ -296,7 +337,13 @@ def from_json(data: bytes | str, decoder: msgspec.json.Decoder[_T]) -> _T:
         except msgspec.ValidationError:
             raise
         except msgspec.DecodeError as error:
-            if "surrogate" not in str(error):
+            encoded = data.encode() if isinstance(data, str) else data
+            if encoded.startswith(_BYTE_ORDER_MARKS):
+                raise ValueError(
+                    "the JSON starts with a byte order mark; encode it as UTF-8 without one"
+                ) from None
+            # Near the end of the input, msgspec reports an unpaired surrogate as a truncation.
+            if "surrogate" not in str(error) and not _HIGH_SURROGATE.search(encoded[-12:]):
                 raise
             document: _T = msgspec.convert(json.loads(data), decoder.type)
             return document

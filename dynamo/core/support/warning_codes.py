@@ -90,7 +90,13 @@ class WarningCode(StrEnum):
     FOREIGN_CONTEXT = "foreign-context", "The context was read from a different key."
     VALUES_OMITTED = (
         "values-omitted",
-        "A write to `/versions` was stored, but its response has no values and no context.",
+        "A write or delete through `/versions` succeeded, but its response has no values and no"
+        " context.",
+    )
+    PLUS_IN_PATH = "plus-in-path", "A `+` in the path was decoded as a space."
+    CHARSET_MISMATCH = (
+        "charset-mismatch",
+        "The text in `value` was stored as UTF-8, but `content_type` declares another charset.",
     )
 
 

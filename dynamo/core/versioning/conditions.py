@@ -103,6 +103,7 @@ def require_match(
             is_modified=mismatch is Mismatch.IF_NOT_MODIFIED,
             is_from_stand_ins=is_from_stand_ins,
             is_consistent=is_consistent,
+            is_stale=is_consistent and mismatch is not Mismatch.IF_NONE_MATCH,
         )
 
 

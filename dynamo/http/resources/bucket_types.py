@@ -15,8 +15,8 @@ from dynamo.core.reports.bucket_types import ListedType, TypeActivated, TypeList
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
-from dynamo.http.property_changes import parse_property_changes
-from dynamo.http.reply import CHANGED, HttpReply, coded_reply, text_reply
+from dynamo.http.property_changes import bad_properties_reply, parse_property_changes
+from dynamo.http.reply import CHANGED, HttpReply, coded_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.admin import report_reply
 from dynamo.http.resources.buckets import name_as_text
@@ -51,7 +51,7 @@ class BucketTypeHandlers:
             return body
         changes = parse_property_changes(body)
         if changes is None:
-            return text_reply(400, _BAD_BODY)
+            return bad_properties_reply(_BAD_BODY, body)
         await self._types.create(target.bucket_type, changes.given)
         request.warnings += changes.warnings(Bucket(target.bucket_type, b""), TYPE_DEFAULTS)
         return CHANGED

@@ -20,7 +20,7 @@ from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import parse_query, parse_timeout_ms, sloppy_quorum_of
 from dynamo.http.paths import PathNames, PathStyle
-from dynamo.http.property_changes import parse_property_changes
+from dynamo.http.property_changes import bad_properties_reply, parse_property_changes
 from dynamo.http.quorum_texts import quorum_explanation
 from dynamo.http.reply import (
     CHANGED,
@@ -33,7 +33,6 @@ from dynamo.http.reply import (
     HttpReply,
     StreamedReply,
     explanation_line,
-    text_reply,
     with_stand_in_header,
 )
 from dynamo.http.request import HttpRequest
@@ -131,7 +130,7 @@ class BucketHandlers:
         changes = parse_property_changes(body)
         if changes is None:
             what = "bucket" if target.bucket else "bucket type"
-            return text_reply(400, f"{what} {_BAD_BODY}")
+            return bad_properties_reply(f"{what} {_BAD_BODY}", body)
         bucket = Bucket(target.bucket_type, target.bucket)
         if not _is_json(request):
             return UNSUPPORTED_MEDIA_TYPE

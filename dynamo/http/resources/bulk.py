@@ -18,6 +18,7 @@ from dynamo.api.objects import NO_VALUE_FOUND, REDUCED_DURABILITY, DeleteResult,
 from dynamo.api.quorum_advice import Access
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.bulk.bulk import (
+    CHARSET_MISMATCH,
     KEYS_MAX,
     BulkRequestBody,
     BulkResponseBody,
@@ -28,6 +29,7 @@ from dynamo.core.bulk.bulk import (
     bulk_sibling_of,
     check_metadata,
     from_json,
+    has_charset_mismatch,
     to_json,
     value_from_bulk_item,
 )
@@ -165,6 +167,8 @@ class BulkHandlers:
             try:
                 arguments.append(kind.to_argument(item, now_ms))
                 begun.append(result)
+                if isinstance(item, PutItem) and has_charset_mismatch(item):
+                    result.warning = CHARSET_MISMATCH
             except BadRequest as error:
                 failures.append((result, error.with_traceback(None)))
         bucket = Bucket(target.bucket_type, target.bucket)
@@ -179,7 +183,7 @@ class BulkHandlers:
                 and argument.context
                 and is_context_of_other_key(argument.context, Key(*bucket, argument.key))
             ):
-                result.warning = FOREIGN_CONTEXT
+                _add_warning(result, FOREIGN_CONTEXT)
             if isinstance(done, DynamoError):
                 failures.append((result, done))
             else:
@@ -263,18 +267,22 @@ def _name_of(item: KeyItem, _now_ms: int) -> bytes:
 
 def object_put_of(item: PutItem, now_ms: int) -> ObjectPut:
     """Validate a write in its JSON form. Raises `BadRequest` if it is invalid."""
+    if item.deleted:
+        raise BadRequest("a write cannot store a deleted entry: send a delete with the context")
     value = value_from_bulk_item(item, now_ms)
     check_metadata(value)
-    return ObjectPut(check_key(item.name()), value, _context_of(item), item.ttl_s)
+    context = decode_json_context(item.context or None)  # if it is empty, nothing was read
+    return ObjectPut(check_key(item.name()), value, context, item.ttl_s)
 
 
 def _delete_of(item: DeleteItem, _now_ms: int) -> ObjectDelete:
-    return ObjectDelete(check_key(item.name()), _context_of(item))
+    return ObjectDelete(check_key(item.name()), decode_json_context(item.context))
 
 
-def _context_of(item: PutItem | DeleteItem) -> Context | None:
+def decode_json_context(encoded: bytes | None) -> Context | None:
+    """Decode the `context` field of a request. Raises `BadRequest` if it is invalid."""
     try:
-        return None if item.context is None else decode_context(item.context)
+        return None if encoded is None else decode_context(encoded)
     except CodecError as error:
         raise BadRequest(f"context must be a value returned by an earlier read: {error}") from None
 

@@ -1,14 +1,15 @@
-"""The paper's `get(key)` and `put(key, context, object)` as plain JSON (Dynamo 4.1).
+"""The paper's `get(key)` and `put(key, context, object)` as plain JSON (Dynamo 4.1), and a delete.
 
-Both return the same document, however many values the key has. A context is only ever sent together
+All return the same document, however many values the key has. A context is only ever sent together
 with all the values that a read shows, because the client's next write replaces what it covers. If
 the values cannot be sent, a read fails, and a write reports success without a context.
 """
 
 from collections.abc import Awaitable
 from functools import partial
-from typing import Final
+from typing import Final, TypeVar
 
+from msgspec import Struct
 from msgspec.json import Decoder
 from msgspec.structs import replace
 
@@ -16,16 +17,25 @@ from dynamo.api.api import Api
 from dynamo.api.client_source import require_current_client
 from dynamo.api.conditions import UNSERIALIZED_CONDITION
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
-from dynamo.api.objects import PutResult, RequestScope, Trace
-from dynamo.core.bulk.bulk import BYTES_MAX, PutItem, bulk_sibling_of, from_json, to_json
+from dynamo.api.objects import NO_VALUE_FOUND, RequestScope, Trace
+from dynamo.core.bulk.bulk import (
+    BYTES_MAX,
+    CHARSET_MISMATCH,
+    PutItem,
+    bulk_sibling_of,
+    from_json,
+    has_charset_mismatch,
+    to_json,
+)
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.ids import Key
 from dynamo.core.objects.views import ObjectView
+from dynamo.core.quorums.replication import NORMAL_REPLICATION, Replication
 from dynamo.core.sizes import UNCHARGED_BYTES_MAX
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import value_bytes
-from dynamo.errors import BadRequest
+from dynamo.errors import BadRequest, DynamoError
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import ObjectParameters
 from dynamo.http.paths import PathNames
@@ -33,7 +43,7 @@ from dynamo.http.pending import render_when_done
 from dynamo.http.render import http_date, object_path
 from dynamo.http.reply import JSON, VARY, HttpReply, coded_reply, with_stand_in_header
 from dynamo.http.request import HttpRequest
-from dynamo.http.resources.bulk import object_put_of
+from dynamo.http.resources.bulk import decode_json_context, object_put_of
 from dynamo.http.resources.object_reads import precondition_reply
 from dynamo.http.resources.object_view import with_datatype_rendered
 from dynamo.http.resources.object_writes import (
@@ -47,7 +57,20 @@ from dynamo.http.resources.replication import report_replication
 from dynamo.http.resources.retries import attempt_of
 from dynamo.http.value_headers import VCLOCK
 
-_DECODER: Final = Decoder(PutItem)
+_Body = TypeVar("_Body")
+
+
+class _DeleteBody(Struct, forbid_unknown_fields=True):
+    context: bytes | None = None
+
+
+_PUT_DECODER: Final = Decoder(PutItem)
+_DELETE_DECODER: Final = Decoder(_DeleteBody)
+_NOTHING_WAS_READ: Final = coded_reply(
+    ErrorCode.CONDITION_FAILED,
+    "the key has a value, but the request's context is empty: read the key and send its context,"
+    " or omit the body to delete all values",
+)
 _MISSING: Final = {"code": ErrorCode.NOT_FOUND.value, "error": "not found", "definite": True}
 _VALUES_OMITTED: Final = (
     f"{WarningCode.VALUES_OMITTED}: the write was stored, but the key's values cannot be included"
@@ -69,9 +92,13 @@ class VersionHandlers:
 
     def store(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """PUT or POST of a value and its context. The body is JSON, whatever its `Content-Type`."""
-        if VCLOCK in request.headers:  # ignoring it would create siblings
-            raise BadRequest(f"send the context in the body's context field, not in {VCLOCK}")
+        _reject_context_header(request)
         return self._objects.run_handler(self._store, request, target, query)
+
+    def delete(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
+        """DELETE of the values that the body's context covers, or of all if there is no body."""
+        _reject_context_header(request)
+        return self._objects.run_handler(self._delete, request, target, query, takes_ttl=False)
 
     def _read(
         self,
@@ -126,8 +153,11 @@ class VersionHandlers:
             if body.error_code is ErrorCode.TOO_LARGE:
                 return _too_large_reply("request", "PUT", target)._replace(close=body.close)
             return body
-        put = object_put_of(_parse_item(body, target.key), api.wall_ms())
-        del body  # the memory budget has been charged for only one copy of the value
+        item = _parse_item(body, target.key)
+        put = object_put_of(item, api.wall_ms())
+        if has_charset_mismatch(item):
+            request.warnings += (CHARSET_MISMATCH,)
+        del body, item  # the memory budget has been charged for only one copy of the value
         if value_bytes(put.value) > BYTES_MAX:  # it could not be read back as JSON
             return _too_large_reply("value", "PUT", target)
         if is_context_of_other_key(put.context, key):
@@ -144,12 +174,71 @@ class VersionHandlers:
             condition=condition,
             attempt=attempt,
         )
-        return self._stored_reply(request, stored)
+        return self._stored_reply(request, stored.view, stored.replication)
 
-    def _stored_reply(self, request: HttpRequest, stored: PutResult) -> HttpReply:
-        success = report_replication(request, HttpReply(200, JSON + VARY), stored.replication)
-        is_from_stand_ins = stored.replication.is_from_stand_ins
-        view = stored.view
+    async def _delete(
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        trace: Trace | None,
+    ) -> HttpReply:
+        api = self._api
+        key = Key(target.bucket_type, target.bucket, target.key)
+        options = parameters.options
+        api.buckets.properties(target.bucket_type, target.bucket).delete_quorums(options)
+        attempt = attempt_of(api, request, target)
+        condition = condition_for(request) if request.derived[has_conditions] else None
+        if condition is not None and not api.objects.serializes_conditions:
+            request.warnings += (UNSERIALIZED_CONDITION,)
+
+        timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
+        body, left_s = await read_write_body(self._bodies, request, target, parameters, timeout_s)
+        if isinstance(body, HttpReply):
+            return body
+        deadline_s = api.stopwatch_s() + left_s
+        scope = RequestScope(left_s, trace, parameters.session)
+        context = None
+        if body:
+            encoded = _parse_body(body, _DELETE_DECODER, '{"context":"..."}').context
+            if not encoded:  # the client has read nothing, so it must not delete anything
+                if condition is not None:
+                    left_s = await api.objects.require_condition(key, condition, options, scope)
+                found = await api.objects.get(key, options, scope.with_timeout(left_s))
+                if found.exists:
+                    return _NOTHING_WAS_READ
+                return self._stored_reply(request, found, NORMAL_REPLICATION)
+            context = decode_json_context(encoded)
+        if is_context_of_other_key(context, key):
+            request.warnings += (FOREIGN_CONTEXT,)
+
+        deleted = await api.objects.delete(
+            key, context, options, scope, condition=condition, attempt=attempt
+        )
+        if deleted.is_precautionary:
+            request.warnings += (NO_VALUE_FOUND,)
+        remaining = await self._read_after_delete(key, parameters, deadline_s - api.stopwatch_s())
+        return self._stored_reply(request, remaining, deleted.replication)
+
+    async def _read_after_delete(
+        self, key: Key, parameters: ObjectParameters, left_s: float
+    ) -> ObjectView | None:
+        """The values that remain. A failed read returns None, because the delete has succeeded."""
+        if left_s <= 0:
+            return None
+        scope = RequestScope(left_s, None, parameters.session)
+        try:
+            return await self._api.objects.get(key, parameters.options, scope)
+        except DynamoError:
+            return None
+
+    def _stored_reply(
+        self, request: HttpRequest, view: ObjectView | None, replication: Replication
+    ) -> HttpReply:
+        success = report_replication(request, HttpReply(200, JSON + VARY), replication)
+        is_from_stand_ins = replication.is_from_stand_ins
+        if view is not None and view.is_from_stand_ins:
+            is_from_stand_ins = True
         # A write does not read the members of a collection, so it cannot show a data type.
         if view is not None and view.content is None and _fits_in_json(view):
             reply = self._render(view, _notices(request, is_from_stand_ins))
@@ -179,17 +268,25 @@ class VersionHandlers:
         return HttpReply(200, head, to_json(document | extra_fields) + b"\n")
 
 
-def _parse_item(body: bytes, key: bytes) -> PutItem:
+def _reject_context_header(request: HttpRequest) -> None:
+    if VCLOCK in request.headers:  # ignoring it would create siblings, or delete unseen values
+        raise BadRequest(f"send the context in the body's context field, not in {VCLOCK}")
+
+
+def _parse_body(body: bytes, decoder: Decoder[_Body], example: str) -> _Body:
     try:
-        item = from_json(body, _DECODER)
+        return from_json(body, decoder)
     except ValueError as error:
         raise BadRequest(
-            f'request body must be JSON of the form {{"value":"text","context":"..."}}:'
-            f" {error!s:.300}"
+            f"request body must be JSON of the form {example}: {error!s:.300}"
         ) from None
+
+
+def _parse_item(body: bytes, key: bytes) -> PutItem:
+    item = _parse_body(body, _PUT_DECODER, '{"value":"text","context":"..."}')
     if item.key is not None or item.key_base64 is not None:
         raise BadRequest("the path specifies the key: remove key and key_base64 from the body")
-    return replace(item, key_base64=key)
+    return replace(item, key_base64=key, content_type=item.content_type or None)
 
 
 def _notices(request: HttpRequest, is_from_stand_ins: bool) -> dict[str, object]:

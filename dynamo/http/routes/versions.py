@@ -66,6 +66,14 @@ _STORED: Final[Answers] = {
     "503": _json_error("WriteUnavailable"),
     "507": _json_error("OutOfSpace"),
 }
+_DELETED: Final[Answers] = {
+    **_STORED,
+    "200": json_response(
+        "The delete succeeded. `values` has any concurrent values that remain.",
+        "Versions",
+        *_HEADERS,
+    ),
+}
 
 
 def routes() -> Iterator[HttpRoute]:
@@ -108,4 +116,21 @@ def routes() -> Iterator[HttpRoute]:
                 "Store a value as JSON with POST. This is equivalent to PUT, but proxies do not"
                 " retry it by default."
             ),
+        )
+        yield HttpRoute(
+            "DELETE",
+            path,
+            lambda on: on.versions.delete,
+            f"delete{style}Versions",
+            "Delete the values that a context covers. Without a body, all values are deleted."
+            " Returns the same document as a read.",
+            _DELETED,
+            (*READING, *WRITING, "rw", *ANY_OBJECT, *PRECONDITIONS, *RETRYING),
+            needs=(Permission.DELETE, Permission.GET),
+            tag=OBJECTS,
+            body={
+                "description": "The context. The body is parsed as JSON, whatever its media type.",
+                "required": False,
+                "content": json_content("DeletedVersions"),
+            },
         )

@@ -126,3 +126,10 @@ async def test_console_edit_keeps_key_expiry():
         assert await ask("ZRANGE", "ranks", "0", "-1", "WITHSCORES") == [b"b", b"2.5"]
         assert (await ask("GET", "text"), await ask("TTL", "text") > 0) == (b"new", True)
         assert (await ask("HGETALL", "hash"), await ask("SMEMBERS", "set")) == ([b"a", b""], [b"b"])
+
+
+async def test_import_shows_the_warning_about_another_charset(at, tmp_path):
+    record = '{"key":"k","value":"\\u00e9","content_type":"text/plain; charset=latin1"}'
+    result = await imported(at, tmp_path, record, "--objects")
+    assert result.exit_code == 0
+    assert "value_base64" in result.stderr

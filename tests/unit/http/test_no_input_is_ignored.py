@@ -173,7 +173,7 @@ class Scenario:
                 item = {"key": "k", "value": "x"} if template.endswith("put") else "k"
                 body = json.dumps({"keys": [item]}).encode()
             elif template.endswith("/versions") and route.body is not None:
-                body = b'{"value":"x"}'
+                body = b"" if route.deletes else b'{"value":"x"}'
             elif template.endswith("/touch"):
                 usual["ttl_s"] = "0"
             elif route.body is not None:

@@ -92,7 +92,12 @@ _RESULT: Final = _struct_schema(
     values=array_schema(_SIBLING),
     primaries={"type": "integer", "enum": [0]},
 )
-_PUT: Final = _struct_schema(bulk.PutItem, "A key and its value.", ttl_s=TTL_S)
+_PUT: Final = _struct_schema(
+    bulk.PutItem,
+    "A key and its value. `modified_at_ms` is ignored, and `deleted` must not be true.",
+    ttl_s=TTL_S,
+    deleted={"type": "boolean", "enum": [False]},
+)
 _ERROR: Final = _struct_schema(JsonError, "An error.", "code", "error", "definite")
 _VERSIONS_FIELDS: Final = {
     "values": described_schema("The key's concurrent values.", array_schema(_SIBLING)),
@@ -114,6 +119,11 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     },
     "NewVersion": object_schema(
         "A value, and the context that it replaces.", {}, **_fields_of(_PUT)
+    ),
+    "DeletedVersions": object_schema(
+        "The context of the values to delete. If it is empty or missing, nothing is deleted.",
+        {},
+        context=_VERSIONS_FIELDS["context"],
     ),
     "JsonError": _ERROR,
     "SiblingValues": object_schema(

@@ -372,3 +372,13 @@ async def test_stream_is_cancelled_on_disconnect(node, client, monkeypatch):
     await client.reader.readuntil(b'{"keys":["k"]}')
     client.writer.close()
     await until(lambda: listing.ag_frame is None)
+
+
+async def test_rejected_properties_name_the_remedy(client):
+    form = {"Content-Type": "application/x-www-form-urlencoded"}
+    as_form = await client.ask("PUT", "/buckets/b/props", form, b'{"props":{"n_val":1}}')
+    assert as_form.status == 415
+    assert "Content-Type: application/json" in as_form.headers["x-dynamo-explanation"]
+    unwrapped = await client.ask("PUT", "/buckets/b/props", form, b'{"n":5}')
+    assert unwrapped.status == 400
+    assert '{"props":{"n_val":...}}' in unwrapped.text

@@ -13,7 +13,7 @@ from dynamo.core.bulk.bulk import BYTES_MAX
 from dynamo.core.datatypes.members import selector
 from dynamo.core.sizes import UNCHARGED_BYTES_MAX
 from dynamo.core.users.permissions import Permission
-from dynamo.errors import OutcomeUnknown
+from dynamo.errors import DeadlineExceeded, OutcomeUnknown
 from dynamo.http.failures import reply_for_error
 from dynamo.http.json_errors import format_error_for_path
 from tests.search import sized
@@ -35,6 +35,11 @@ async def consistent_type(node):
 
 async def put(client, path=VERSIONS, headers=(), **fields):
     return await client.ask("PUT", path, CURL_HEADERS | dict(headers), json.dumps(fields).encode())
+
+
+async def delete(client, path=VERSIONS, headers=(), **fields):
+    body = json.dumps(fields).encode()
+    return await client.ask("DELETE", path, CURL_HEADERS | dict(headers), body)
 
 
 def document_of(response):
@@ -161,6 +166,10 @@ async def test_metadata_and_ttl_are_stored(client):
         ({"value": "x", "ttl_s": -1}, "ttl_s"),
         ({"value": "x", "content_type": "a/b\r\nX: y"}, "line breaks"),
         ({"value": "\ud800 is unpaired"}, "Unicode"),
+        ({"value": "cut \ud83d"}, "half of a surrogate pair"),
+        ({"value": "\ude00"}, "half of a surrogate pair"),
+        ({"value": "x", "meta": {"by": "\ud83d"}}, "half of a surrogate pair"),
+        ({"value": "x", "deleted": True}, "send a delete"),
         ({"value": ["x"]}, "$.value"),
         ({}, "value_base64"),
     ],
@@ -180,7 +189,9 @@ async def test_invalid_body_is_rejected(client, fields, cause):
         ("PUT", VERSIONS, {"Invalid Name": "x"}, (400, "bad-request")),
         ("POST", VERSIONS, {"Origin": "http://other.example"}, (403, "cross-site-request")),
         ("GET", VERSIONS.replace("multi", "none"), {}, (404, "unknown-bucket-type")),
-        ("DELETE", VERSIONS, {}, (405, "method-not-allowed")),
+        ("TRACE", VERSIONS, {}, (405, "method-not-allowed")),
+        ("DELETE", VERSIONS, {}, (400, "bad-request")),
+        ("GET", "/buckets/b/keys//versions", {}, (400, "bad-request")),
         ("PUT", VERSIONS, {"If-Match": '"other"'}, (412, "condition-failed")),
         ("PATCH", VERSIONS, {}, (501, "not-implemented")),
         ("PUT", VERSIONS, {"X-Dynamo-Deadline": "1000000000000"}, (503, "deadline-passed")),
@@ -307,3 +318,159 @@ async def test_context_is_withheld_if_a_collection_is_only_summarized(client, mo
     summary = await client.get(f"{bucket}/keys/k")
     assert summary.headers["content-type"] == "application/riak_summary"
     assert error_of(await client.get(f"{bucket}/keys/k/versions")) == (413, "too-large")
+
+
+def random_entry(rng):
+    optional = {
+        "content_type": rng.choice(["application/json", "text/plain; charset=ISO-8859-1"]),
+        "content_encoding": "br",
+        "meta": {f"name{number}": rng.choice(["ann", "é", "\udcff"]) for number in range(2)},
+        "indexes": [["age_int", str(rng.randrange(99))], ["tag_bin", "a"], ["tag_bin", "é"]],
+        "links": [["people", "a/b", "friend"]],
+        "ttl_s": rng.randrange(1000, 10**6),
+    }
+    return random_value(rng)[1] | dict(rng.sample(list(optional.items()), rng.randrange(7)))
+
+
+@pytest.mark.usefixtures("consistent_type")
+@pytest.mark.parametrize("seed", range(sized(2, thorough=30)))
+@pytest.mark.parametrize("bucket", BUCKETS)
+async def test_entry_that_is_written_back_is_unchanged(client, bucket, seed):
+    rng = random.Random(seed)
+    for number in range(20):
+        path = f"{bucket}/keys/{number}/versions"
+        given = random_entry(rng)
+        assert (await put(client, path, context="", **given)).status == 200
+        read = document_of(await client.get(path))
+        [before] = read["values"]
+        assert (await put(client, path, context=read["context"], **before)).status == 200
+        [after] = document_of(await client.get(path))["values"]
+        assert ("ttl_s" in after) == ("ttl_s" in given)
+        elapsed_s = (after.pop("modified_at_ms") - before.pop("modified_at_ms")) / 1000
+        assert after.pop("ttl_s", 0) == pytest.approx(before.pop("ttl_s", 0), abs=elapsed_s + 60)
+        assert after == before
+        assert given.keys() - after.keys() <= {"value", "value_base64", "ttl_s"}
+
+
+async def test_bulk_write_accepts_an_empty_context_and_read_only_fields(client):
+    item = {"key": "k", "value": "x", "context": "", "modified_at_ms": 1, "deleted": False}
+    await client.ask("POST", f"{BUCKETS[1]}/bulk/put", {}, json.dumps({"keys": [item]}).encode())
+    [entry] = document_of(await client.get(VERSIONS))["values"]
+    assert entry["modified_at_ms"] > 1
+
+
+@pytest.mark.usefixtures("consistent_type")
+@pytest.mark.parametrize("bucket", BUCKETS)
+async def test_one_loop_creates_deletes_and_recreates_a_key(client, bucket):
+    path = f"{bucket}/keys/k/versions"
+    for value in (None, "a", "b", None, None, "c"):
+        context = document_of(await client.get(path)).get("context", "")
+        if value is None:
+            response = await delete(client, path, context=context)
+        else:
+            response = await put(client, path, context=context, value=value, content_type="")
+        expected = [value.encode()] if value else []
+        assert (response.status, values_of(response)) == (200, expected)
+        assert values_of(await client.get(path)) == expected
+
+
+async def test_delete_keeps_and_returns_a_value_that_was_not_read(client):
+    context = document_of(await put(client, value="milk"))["context"]
+    await put(client, value="tea")
+    assert values_of(await delete(client, context=context)) == [b"tea"]
+    assert values_of(await client.ask("DELETE", VERSIONS)) == []
+    assert (await client.get(KEY)).status == 404
+
+
+@pytest.mark.usefixtures("consistent_type")
+@pytest.mark.parametrize("fields", [{}, {"context": None}, {"context": ""}])
+@pytest.mark.parametrize("bucket", BUCKETS)
+async def test_delete_with_an_empty_context_deletes_nothing(client, bucket, fields):
+    path = f"{bucket}/keys/k/versions"
+    await put(client, path, value="milk")
+    assert error_of(await delete(client, path, **fields)) == (412, "condition-failed")
+    assert values_of(await client.get(path)) == [b"milk"]
+
+
+async def test_delete_honours_conditions_and_rejects_a_context_in_a_header(client):
+    assert (await delete(client, headers={"If-Match": "*"})).status == 412
+    context = document_of(await put(client, value="milk"))["context"]
+    assert (await delete(client, headers={"If-Match": '"other"'}, context=context)).status == 412
+    assert (await client.ask("DELETE", VERSIONS, context_header(context))).status == 400
+    assert values_of(await client.get(VERSIONS)) == [b"milk"]
+
+
+async def test_delete_succeeds_if_the_following_read_fails(client, monkeypatch):
+    def fail(*_, **__):
+        raise DeadlineExceeded(definite=True)
+
+    context = document_of(await put(client, value="milk"))["context"]
+    monkeypatch.setattr("dynamo.api.objects.ObjectService.get", fail)
+    assert_stored_without_context(await delete(client, context=context))
+
+
+async def test_delete_requires_both_grants():
+    async with front_end() as front:
+        for permission in (Permission.GET, Permission.DELETE):
+            login = await front.user((permission,))
+            assert (await front.client.ask("DELETE", VERSIONS, login)).status == 403
+
+
+@pytest.mark.usefixtures("consistent_type")
+async def test_stale_context_is_not_reported_as_a_missing_one(client):
+    path = f"{BUCKETS[2]}/keys/k/versions"
+    context = document_of(await put(client, path, value="1"))["context"]
+    await put(client, path, value="2", context=context)
+    assert "current version" in (await put(client, path, value="3", context=context)).text
+    assert "current version" in (await delete(client, path, context=context)).text
+    assert "without a version" in (await put(client, path, value="3", context="")).text
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+async def test_byte_order_mark_is_named(client, encoding):
+    response = await client.ask("PUT", VERSIONS, {}, '{"value":"x"}'.encode(encoding))
+    assert "byte order mark" in document_of(response)["error"]
+
+
+@pytest.mark.parametrize("action", ["versions", "delete", "touch"])
+@pytest.mark.parametrize("method", ["PUT", "POST", "DELETE"])
+async def test_path_with_an_empty_key_changes_no_other_key(client, method, action):
+    await client.put(f"/buckets/b/keys/{action}", b"kept")
+    for path in (f"/buckets/b/keys//{action}", f"/types/default/buckets/b/keys///{action}/?w=1"):
+        response = await client.ask(method, path, CURL_HEADERS, b'{"value":"x"}')
+        assert response.status == 400
+        assert "key in the path is empty" in response.text
+    assert (await client.get(f"/buckets//b/keys/{action}")).body == b"kept"
+    assert values_of(await client.get(f"/buckets/b/keys//{action}//versions")) == [b"kept"]
+
+
+@pytest.mark.parametrize(
+    ("path", "fields", "warning"),
+    [
+        ("a+b/versions", {}, "%2B"),
+        ("a%2Bb/versions", {}, None),
+        ("k/versions?strict=true", {}, "sloppy_quorum=false"),
+        ("k/versions", {"content_type": "text/plain; charset=ISO-8859-1"}, None),
+        ("k/versions", {"content_type": "text/plain; charset=UTF-16"}, "value_base64"),
+        (
+            "k/versions",
+            {"content_type": 'text/html;Charset="latin1"', "value": "é"},
+            "value_base64",
+        ),
+        ("k/versions", {"content_type": 'text/html; charset="UTF-8"', "value": "é"}, None),
+    ],
+)
+async def test_input_that_is_probably_a_mistake_gets_a_warning(client, path, fields, warning):
+    response = await put(client, f"/buckets/b/keys/{path}", **{"value": "x"} | fields)
+    assert response.status == 200
+    if warning is None:
+        assert "warning" not in document_of(response)
+    else:
+        assert warning in document_of(response)["warning"]
+
+
+async def test_bulk_write_warns_of_another_charset(client):
+    item = {"key": "k", "value": "é", "content_type": "text/plain; charset=latin1"}
+    body = json.dumps({"keys": [item]}).encode()
+    [result] = document_of(await client.ask("POST", "/buckets/b/bulk/put", {}, body))["results"]
+    assert result["warning"].startswith("charset-mismatch:")
