@@ -54,13 +54,25 @@ class RequestWatcher:
     """
 
     def __init__(
-        self, ctx: NodeContext, interval_s: Callable[[], float], on_timer: Callable[[float], None]
+        self,
+        ctx: NodeContext,
+        interval_s: Callable[[], float],
+        on_timer: Callable[[float], None],
+        has_view_changed: Callable[[], bool],
     ) -> None:
-        """`on_timer` is called before the checks, with the time by which the timer was late."""
+        """Start without checks.
+
+        Args:
+            ctx: the node.
+            interval_s: the time between two reviews.
+            on_timer: called before the checks, with the time by which the timer was late.
+            has_view_changed: whether state that all checks read has changed since the last call.
+        """
         self._loop = ctx.loop
         self._now_s = ctx.stopwatch_s
         self._interval_s = interval_s
         self._on_timer = on_timer
+        self._has_view_changed = has_view_changed
         self._due_s: dict[Check, float] = {}
         # The checks that have run, each with the questions and other subjects that it depends on.
         self._subjects: dict[Check, list[Hashable]] = {}
@@ -121,10 +133,6 @@ class RequestWatcher:
         if subject in self._sleepers:
             self._wake(self._sleepers[subject])
 
-    def wake_all(self) -> None:
-        """Wake every sleeping check, because something has changed that all of them depend on."""
-        self._wake(self._subjects)
-
     def review_at(self, due_s: float) -> None:
         """While answering a question: bring the next review forward, as the answer may change."""
         self._review_s = min(self._review_s, due_s)
@@ -169,6 +177,8 @@ class RequestWatcher:
         self._run(is_review=True)
 
     def _run(self, *, is_review: bool) -> None:
+        if self._has_view_changed():
+            self._wake(self._subjects)
         if is_review:
             self._review_s = math.inf
             for question in list(self._answers):

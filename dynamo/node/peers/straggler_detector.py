@@ -98,7 +98,7 @@ class StragglerDetector:
         for prober in (self._reads, self._writes):
             prober.on_answer = partial(self._on_probe_answered, prober)
         self.silent_peers = SilentPeers(view, self._reads)
-        self.watcher = RequestWatcher(ctx, self._interval_s, self._on_timer)
+        self.watcher = RequestWatcher(ctx, self._interval_s, self._on_timer, self._has_view_changed)
         self.unwatch = self.watcher.remove
         self._resumed_s = self._alert_until_s = self._budget_until_s = -math.inf
         self._compares_until_s = -math.inf
@@ -353,10 +353,13 @@ class StragglerDetector:
         for prober in (self._reads, self._writes):
             if prober.log.overdue:
                 prober.log.forget_failures(now_s - delay_s)
+
+    def _has_view_changed(self) -> bool:
         view = self._view
-        if self._checked_view != (view.reachable, view.ring, view.level):
-            self._checked_view = set(view.reachable), view.ring, view.level
-            self.watcher.wake_all()
+        if self._checked_view == (view.reachable, view.ring, view.level):
+            return False
+        self._checked_view = set(view.reachable), view.ring, view.level
+        return True
 
     def _overdue(self, prober: Prober, node: NodeId, now_s: float) -> Overdue | None:
         """The node's oldest relevant probe. A node that cannot serve reads cannot store writes."""
