@@ -57,7 +57,7 @@ CONVICTIONS = [
     (bugs.versions_count_writes, world_with("create swap get flush"), 0, "returned"),
     (bugs.restore_keeps_version, RESTORES, 2, "linearizable"),
     (bugs.refusal_is_not_final, STRANDED, 7, "linearizable"),
-    (bugs.reads_are_not_ordered, world_with("swap get get"), 10, "linearizable"),
+    (bugs.reads_are_not_ordered, world_with("swap get get"), 55, "linearizable"),
     (bugs.bulk_puts_are_not_ordered, world_with("get bulk_put"), 0, "linearizable"),
     (bugs.bulk_deletes_are_not_ordered, world_with("swap bulk_delete"), 0, "linearizable"),
     (bugs.touches_are_not_ordered, RACING_TOUCHES, 3, "linearizable"),

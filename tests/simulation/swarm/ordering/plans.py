@@ -69,6 +69,7 @@ class OrderingPlan:
                 replica_timeout_s=1.0,
                 gossip_interval_s=1.0,
                 read_repair=self.repairs,
+                hints_before_reads=self.repairs,
                 anti_entropy_interval_s=2.0,
             ),
         )
