@@ -4,9 +4,11 @@ A key is its URL path, and keyword arguments become query parameters. `get`, `pu
 never retry or fail over, so a test sees exactly what one node responded.
 """
 
+import asyncio
 import json
 from base64 import b64decode
 from collections.abc import Mapping
+from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
 
 from tests.chaos.support.waiting import wait_until
@@ -65,6 +67,40 @@ class HttpClient:
     async def increment(self, node, counter, amount):
         return await self.request("POST", node, counter, json={"increment": amount})
 
+    async def put_many(self, node, bucket, keys, value):
+        """Write the keys in one bulk request, and return their statuses."""
+        items = [{"key": key, "value": value} for key in keys]
+        return await self._bulk(node, f"{bucket}/bulk/put", items)
+
+    async def get_many(self, node, bucket, keys):
+        """Read the keys in one bulk request, and return their statuses."""
+        return await self._bulk(node, f"{bucket}/bulk/get", keys)
+
+    async def _bulk(self, node, path, keys):
+        response = await self.request("POST", node, path, json={"keys": keys})
+        return [result["status"] for result in response.json()["results"]]
+
+    @asynccontextmanager
+    async def keep_busy(self, *nodes):
+        """Read unrelated keys through these nodes until the block ends."""
+        is_over = asyncio.Event()
+
+        async def read_keys(count):
+            keys = [f"/buckets/unrelated/keys/k{number}" for number in range(count)]
+            await asyncio.gather(*(self.get(node, key) for node in nodes for key in keys))
+
+        async def keep_reading():
+            while not is_over.is_set():
+                await asyncio.gather(read_keys(10), asyncio.sleep(0.2))
+
+        await read_keys(50)
+        readers = asyncio.create_task(keep_reading())
+        try:
+            yield
+        finally:
+            is_over.set()
+            await readers
+
     # -- the state of a single node ----------------------------------------------------------------
 
     async def stored_values(self, node, key):
@@ -75,6 +111,15 @@ class HttpClient:
     async def hint_targets(self, node, key):
         """The nodes for which this node holds a hint with the key."""
         return [hint["for"] for hint in (await self._local_copy(node, key))["hints"]]
+
+    async def unannounced_targets(self, node):
+        """The nodes for which this one holds hints that they do not know about yet."""
+        rows = (await self.get(node, "/admin/hints")).json()["hints"]
+        return [row["for"] for row in rows if row["early_delivery"] != "active"]
+
+    async def count_failed_hint_waits(self, node):
+        """How many reads this node has answered because a hint took too long to arrive."""
+        return (await self.get(node, "/stats")).json()["hint_waits_failed_total"]
 
     async def peers_down(self, node):
         """The peers that this node's failure detector suspects."""
