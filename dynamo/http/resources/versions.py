@@ -37,7 +37,7 @@ from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import value_bytes
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.parameters import ObjectParameters
+from dynamo.http.parameters import ObjectParameters, parse_query
 from dynamo.http.paths import PathNames
 from dynamo.http.pending import render_when_done
 from dynamo.http.render import http_date, object_path
@@ -98,6 +98,7 @@ class VersionHandlers:
     def delete(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """DELETE of the values that the body's context covers, or of all if there is no body."""
         _reject_context_header(request)
+        _reject_context_parameter(query)
         return self._objects.run_handler(self._delete, request, target, query, takes_ttl=False)
 
     def _read(
@@ -271,6 +272,13 @@ class VersionHandlers:
 def _reject_context_header(request: HttpRequest) -> None:
     if VCLOCK in request.headers:  # ignoring it would create siblings, or delete unseen values
         raise BadRequest(f"send the context in the body's context field, not in {VCLOCK}")
+
+
+def _reject_context_parameter(query: str) -> None:
+    """Some clients cannot send a DELETE with a body, and try the query instead."""
+    for name in parse_query(query):
+        if name.lower() in ("context", "vclock"):  # ignoring it would delete unseen values
+            raise BadRequest("send the context in the body's context field, not in the query")
 
 
 def _parse_body(body: bytes, decoder: Decoder[_Body], example: str) -> _Body:

@@ -4,6 +4,7 @@ import gzip
 import json
 import random
 from base64 import b64decode, b64encode
+from urllib.parse import urlencode
 from uuid import UUID
 
 import pytest
@@ -398,6 +399,16 @@ async def test_delete_honours_conditions_and_rejects_a_context_in_a_header(clien
     assert (await delete(client, headers={"If-Match": '"other"'}, context=context)).status == 412
     assert (await client.ask("DELETE", VERSIONS, context_header(context))).status == 400
     assert values_of(await client.get(VERSIONS)) == [b"milk"]
+
+
+@pytest.mark.parametrize("name", ["context", "vclock", "Context"])
+async def test_delete_with_a_context_in_the_query_deletes_nothing(client, name):
+    context = document_of(await put(client, value="milk"))["context"]
+    await put(client, value="tea")
+    response = await client.ask("DELETE", f"{VERSIONS}?{urlencode({name: context})}")
+    assert error_of(response) == (400, "bad-request")
+    assert "body's context field" in document_of(response)["error"]
+    assert values_of(await client.get(VERSIONS)) == [b"milk", b"tea"]
 
 
 async def test_delete_succeeds_if_the_following_read_fails(client, monkeypatch):
