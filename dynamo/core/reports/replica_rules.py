@@ -151,9 +151,9 @@ def _unreachable_advice(seen: HealthSummary) -> str:
     if away := seen.node_or_machine_names(on_silent_machines):
         pronoun = pronoun_for(away)
         advice.append(
-            f"Check whether {subject_and_verb(away, 'is', 'are')} running. If stopped, start"
-            f" {pronoun} (on a new disk if one was lost). If paused, resume"
-            f" {pronoun}. Otherwise, check the network."
+            f"Check whether {subject_and_verb(away, 'is', 'are')} running. If paused, resume"
+            f" {pronoun}. If running normally, check the network. If stopped, start {pronoun} (on a"
+            " new disk if one was lost)."
         )
     if processes := seen.away - on_silent_machines:
         advice.append(

@@ -77,7 +77,7 @@ async def test_running_server_samples_counters(node, monkeypatch):
 async def test_idle_server_resumes_lag_measurement_on_request(node, monkeypatch):
     beats = []
     monkeypatch.setattr(
-        AdmissionControl, "update_limit", lambda self, elapsed_s: beats.append(self)
+        AdmissionControl, "update_limit", lambda self, _elapsed_s, _stalled: beats.append(self)
     )
     monkeypatch.setattr(api, "BEAT_S", 0.001)
     async with serving_client(node) as client:
