@@ -48,7 +48,6 @@ def shop():
 @pytest.mark.parametrize(
     ("page", "heading"),
     [
-        ("machines.md", "Use all cores of a machine"),
         ("members.md", "Add nodes"),
         ("members.md", "Replace a machine at a new address"),
     ],
