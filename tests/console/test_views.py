@@ -57,7 +57,7 @@ async def test_killed_node_appears_in_every_view_within_5_s(tab, cluster, client
         with pytest.raises(DynamoError):
             await bucket.get(key, pr=3)
         await tab.shows("1 hint pending for n4")
-        await tab.shows(f"{held} partitions with 2 of 3", ".state")
+        await tab.shows(f"{held} ring partitions with 2 of 3", ".state")
         # The health status already names n4, so the cards do not repeat it.
         await expect(page.get_by_text("Excludes n4")).to_have_count(0)
 

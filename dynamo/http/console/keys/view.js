@@ -47,7 +47,7 @@ function summary(entry, { name, health }, reload) {
 }
 
 function replicas({ partition, copies }, { name, health }) {
-  const link = h("a", { href: `#ring/${shortPath(name)}` }, `Partition ${partition} in the ring`);
+  const link = h("a", { href: `#ring/${shortPath(name)}` }, `Ring partition ${partition}`);
   return h(
     "section",
     heading("Replicas", link),

@@ -67,17 +67,17 @@ function hints(nodes, staleReads) {
 }
 
 function comparisonTitle(equal, incomplete, different) {
-  if (different) return `Replicas differ in ${many(different, "partition")}`;
+  if (different) return `Replicas differ in ${many(different, "ring partition")}`;
   if (!equal) return "Replicas could not be fully compared";
   if (!incomplete) return "All replicas are in sync";
-  return `Only ${number(equal)} of ${many(equal + incomplete, "partition")} could be fully compared`;
+  return `Only ${number(equal)} of ${many(equal + incomplete, "ring partition")} could be fully compared`;
 }
 
 function repair({ equal, incomplete, different, at_ms }, nodes) {
   return [
     h("h2", comparisonTitle(equal, incomplete, different)),
     facts([
-      ["Partitions in sync", number(equal)],
+      ["Ring partitions in sync", number(equal)],
       ["Not fully compared", number(incomplete)],
       ["Out of sync", number(different)],
       ["Keys repaired since startup", number(sum(nodes, (one) => one.vitals.keys_repaired))],

@@ -13,7 +13,7 @@ const FIGURES = [
   "CPU",
   "Loop lag",
   "Memory",
-  "Partitions",
+  "Ring partitions",
   "Data",
   "Read p99",
   "Write p99",

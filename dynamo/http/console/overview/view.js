@@ -120,7 +120,7 @@ function replicaBar(live) {
         h(
           "li",
           h(look),
-          `${many(count, "partition")} with ${replicas} of ${many(n, "replica")} available`,
+          `${many(count, "ring partition")} with ${replicas} of ${many(n, "replica")} available`,
         ),
       ),
     ),
@@ -132,7 +132,7 @@ function remove({ node, partitions }) {
     title: `Permanently remove ${node}?`,
     explanation: h(
       "p",
-      `Other nodes will take over its ${many(partitions, "partition")} and copy the data from the remaining replicas. `,
+      `Other nodes will take over its ${many(partitions, "ring partition")} and copy the data from the remaining replicas. `,
       `Writes stored only on ${node} will be lost, and its name can never be reused. `,
       "If the node can be recovered, cancel and restart it instead.",
     ),
