@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from dynamo.api.buckets import BucketService
 from dynamo.api.contexts import ContextBinder
-from dynamo.core.cluster.ring import Slot
+from dynamo.core.cluster.preference_list import Slot
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
 from dynamo.core.objects.views import ObjectView

@@ -2,7 +2,7 @@
 
 import contextlib
 
-from dynamo.core.cluster import ring
+from dynamo.core.cluster import preference_list
 from dynamo.core.cluster.facts import PLACEMENT
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.quorums.replica_failures import Failure
@@ -47,7 +47,7 @@ def reads_ask_only_the_old_set():
 
         return new_tally
 
-    return replaced(ring, "ReadTally", wrong)
+    return replaced(preference_list, "ReadTally", wrong)
 
 
 def the_switch_does_not_wait():

@@ -5,8 +5,9 @@ from dataclasses import replace
 from functools import lru_cache
 from typing import NamedTuple
 
+from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.cluster.replica_counts import ReplicaCount
-from dynamo.core.cluster.ring import PreferenceList, Ring
+from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import WriteQuorum
 from dynamo.core.quorums.requirements import first_unmet_requirement, requirements_of

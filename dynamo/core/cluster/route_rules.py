@@ -18,7 +18,7 @@ from collections.abc import Callable, Hashable
 from functools import lru_cache, partial
 from typing import Final
 
-from dynamo.core.cluster.ring import Route, Slot
+from dynamo.core.cluster.preference_list import Route, Slot
 from dynamo.core.quorums.grace import primaries_to_await
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.quorums.requirements import Sets

@@ -2,6 +2,9 @@
 
 A quorum is *pending*, *met* or *lost*. It is lost as soon as it could not be met even if every
 outstanding node succeeded, so the request fails immediately rather than at its deadline.
+
+A healthy request has no tally of its own. It looks up a verdict that `core/cluster/route_rules.py`
+has computed with one and cached.
 """
 
 import enum
@@ -54,31 +57,7 @@ class Tally:
         self._waiting = set(self._stands_in_for)
         self.succeeded: set[NodeId] = set()
 
-    def record_stand_in_asked(self, stand_in: NodeId, primary: NodeId) -> None:
-        """Record that a stand-in was asked for `primary`. A lost quorum may be pending again."""
-        self._stands_in_for[stand_in] = primary
-        self._waiting.add(stand_in)
-
-    def record_no_stand_in(self, primary: NodeId) -> None:
-        """Record that a write has no stand-in for `primary`, which has failed or is late.
-
-        During a move, a sloppy quorum then needs no more than if that primary were unreachable.
-        """
-        self._slots = [
-            (node, stands_in_for)
-            for node, stands_in_for in self._slots
-            if (stands_in_for or node) != primary
-        ]
-        self._requirements = self._requirements_for(self._slots)
-        if not self._awaits_optional:
-            self.drop_optional_requirements()
-
-    def drop_optional_requirements(self) -> None:
-        """Stop waiting for the replies that the request can do without, as its time is up."""
-        self._awaits_optional = False
-        self._requirements = [
-            requirement for requirement in self._requirements if not requirement.is_optional
-        ]
+    # -- counting towards R or W (4.5, 4.6) --------------------------------------------------------
 
     def record_success(self, node: NodeId) -> None:
         """Record a success: the node stored the write, or a read found a value or tombstone."""
@@ -90,49 +69,15 @@ class Tally:
         self._waiting.discard(node)
         self.succeeded.discard(node)
 
-    @property
-    def awaited(self) -> Set[NodeId]:
-        """The nodes that were asked and have not replied."""
-        return self._waiting
-
-    @property
-    def all_replied(self) -> bool:
-        """Whether every node that was asked has replied."""
-        return not self._waiting
+    def record_stand_in_asked(self, stand_in: NodeId, primary: NodeId) -> None:
+        """Record that a stand-in was asked for `primary`. A lost quorum may be pending again."""
+        self._stands_in_for[stand_in] = primary
+        self._waiting.add(stand_in)
 
     @property
     def verdict(self) -> QuorumVerdict:
         """Whether the quorum is pending, met or lost, given the replies so far."""
         return self._verdict(self._requirements)
-
-    def needs_any_of(self, nodes: Set[NodeId]) -> bool:
-        """Whether a requirement, even an optional one, would be missed without these nodes."""
-        return any(
-            self._count(requirement, self._possible(requirement) - nodes) < requirement.count
-            for requirement in self._requirements
-        )
-
-    def shortfall(self, *, before_sending: bool = False) -> Shortfall:
-        """The requirement to report in the error: the first unmet one in the failed replica set.
-
-        Args:
-            before_sending: nothing was sent yet, so count the nodes that could be asked.
-        """
-        lost = next(
-            (n for n in self._requirements if self._verdict([n]) is QuorumVerdict.LOST),
-            self._requirements[0],
-        )
-        for requirement in self._requirements:
-            nodes = (
-                self._waiting | self.succeeded if before_sending else self._answered(requirement)
-            )
-            got = self._count(requirement, nodes)
-            if got < requirement.count and (requirement.among, requirement.machines) == (
-                lost.among,
-                lost.machines,
-            ):
-                break
-        return Shortfall(requirement.what, requirement.count, got)
 
     def _verdict(self, requirements: Iterable[QuorumRequirement]) -> QuorumVerdict:
         verdict = QuorumVerdict.MET
@@ -156,6 +101,38 @@ class Tally:
             primaries &= requirement.among
         return min(requirement.count_acks(nodes, self._stands_in_for), len(primaries))
 
+    @property
+    def awaited(self) -> Set[NodeId]:
+        """The nodes that were asked and have not replied."""
+        return self._waiting
+
+    @property
+    def all_replied(self) -> bool:
+        """Whether every node that was asked has replied."""
+        return not self._waiting
+
+    def shortfall(self, *, before_sending: bool = False) -> Shortfall:
+        """The requirement to report in the error: the first unmet one in the failed replica set.
+
+        Args:
+            before_sending: nothing was sent yet, so count the nodes that could be asked.
+        """
+        lost = next(
+            (n for n in self._requirements if self._verdict([n]) is QuorumVerdict.LOST),
+            self._requirements[0],
+        )
+        for requirement in self._requirements:
+            nodes = (
+                self._waiting | self.succeeded if before_sending else self._answered(requirement)
+            )
+            got = self._count(requirement, nodes)
+            if got < requirement.count and (requirement.among, requirement.machines) == (
+                lost.among,
+                lost.machines,
+            ):
+                break
+        return Shortfall(requirement.what, requirement.count, got)
+
     def _answered(self, _requirement: QuorumRequirement) -> Set[NodeId]:
         """The nodes whose replies may count towards a requirement."""
         return self.succeeded
@@ -168,14 +145,44 @@ class Tally:
         """The nodes that would count if every outstanding request succeeded."""
         return self._waiting | self._answered(requirement)
 
+    def _primaries(self, nodes: Set[NodeId]) -> Set[NodeId]:
+        return {node for node in nodes if self._stands_in_for[node] is None}
+
+    # -- hedging and rebalancing -------------------------------------------------------------------
+
+    def needs_any_of(self, nodes: Set[NodeId]) -> bool:
+        """Whether a requirement, even an optional one, would be missed without these nodes."""
+        return any(
+            self._count(requirement, self._possible(requirement) - nodes) < requirement.count
+            for requirement in self._requirements
+        )
+
+    def drop_optional_requirements(self) -> None:
+        """Stop waiting for the replies that the request can do without, as its time is up."""
+        self._awaits_optional = False
+        self._requirements = [
+            requirement for requirement in self._requirements if not requirement.is_optional
+        ]
+
+    def record_no_stand_in(self, primary: NodeId) -> None:
+        """Record that a write has no stand-in for `primary`, which has failed or is late.
+
+        During a move, a sloppy quorum then needs no more than if that primary were unreachable.
+        """
+        self._slots = [
+            (node, stands_in_for)
+            for node, stands_in_for in self._slots
+            if (stands_in_for or node) != primary
+        ]
+        self._requirements = self._requirements_for(self._slots)
+        if not self._awaits_optional:
+            self.drop_optional_requirements()
+
     def _within_replica_set(self, among: Set[NodeId] | None, nodes: Set[NodeId]) -> Set[NodeId]:
         """The subset of `nodes` that are in the replica set `among`, or stand in for a member."""
         if among is None:
             return nodes
         return {node for node in nodes if (self._stands_in_for[node] or node) in among}
-
-    def _primaries(self, nodes: Set[NodeId]) -> Set[NodeId]:
-        return {node for node in nodes if self._stands_in_for[node] is None}
 
 
 class ReadTally(Tally):

@@ -13,7 +13,7 @@ from msgspec import Meta, Struct
 from msgspec.structs import replace
 
 from dynamo.core.chunks.workspace import ChunkSource, ChunkWorkspace
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.preference_list import Route
 from dynamo.core.datatypes.as_objects import render_value
 from dynamo.core.datatypes.content import Content, ContentNode
 from dynamo.core.datatypes.members.chunked import is_chunked

@@ -13,13 +13,14 @@ from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.buckets.quorum_checks import excessive_quorums
 from dynamo.core.cluster.placement import Placement, PlacementRole
+from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.cluster.replica_counts import (
     NVals,
     ReplicaCount,
     ReplicaCountOverrides,
     lookup_by_bucket_or_type,
 )
-from dynamo.core.cluster.ring import PreferenceList, Ring
+from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
 from dynamo.core.reports.node_health import (
     InvalidQuorums,

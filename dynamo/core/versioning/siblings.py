@@ -66,6 +66,64 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
 
     entries: Mapping[Actor, Entry]
 
+    def write(self, actor: Actor, value: bytes, context: Context, minted_count: int) -> "Siblings":
+        """This state after a client with `context` wrote `value` through `actor`.
+
+        The write gets a new dot and replaces exactly what `context` covers. Marking the context's
+        dots as seen is safe because contexts come from whole states: a client that has seen a dot
+        has also seen every earlier dot, or what replaced it.
+
+        If the actor's last dot is live here, the new dot has the next counter. Otherwise its
+        counter is also above `minted_count`, so that no dot is used twice: a tombstone may have
+        been purged while clients still hold its dots in contexts, which would cover a reused dot. A
+        gap between dots only means that the skipped numbers are gone.
+
+        The caller guarantees that `self` has seen every dot of `actor` on this key whose value may
+        still be live anywhere. A node that lost such a state, dropped it (handoff, delivered hint)
+        or failed to store one that it had already sent must write as a new actor. Writing as the
+        old actor would mark those values as superseded.
+
+        Args:
+            actor: the actor that mints the dot.
+            value: the bytes to store, which are not interpreted here.
+            context: what the client has seen; empty if nothing.
+            minted_count: number of dots that `actor` has minted so far, on all keys. All its
+                counters are at most this, unless a client forged a context. Counting dots instead
+                of taking the highest counter confines a forged context to its own key.
+        """
+        entries = {**self.entries, **_superseded(self.entries, context)}
+        counter, values = entries.get(actor, _UNSEEN)
+        # Dots of live values must be consecutive. Without a live value, skipped dots count as gone.
+        minted = counter + 1 if values else max(counter, minted_count) + 1
+        entries[actor] = (minted, (value, *values))
+        return Siblings(entries=entries)
+
+    def merge(self, other: "Siblings") -> "Siblings":
+        """The join of both states: a value is live unless one side has seen it and dropped it.
+
+        Commutative, associative, idempotent. Returns `self` if `other` adds nothing.
+        """
+        mine = self.entries
+        if not mine:
+            return other
+        changed: dict[Actor, Entry] = {}
+        for actor, theirs in other.entries.items():
+            ours = mine.get(actor)
+            joined = theirs if ours is None else _join(ours, theirs)
+            if joined is not ours:
+                changed[actor] = joined
+        return Siblings(entries={**mine, **changed}) if changed else self
+
+    def supersede(self, context: Context) -> "Siblings":
+        """This state after everything that `context` covers was overwritten or deleted.
+
+        Equals the merge with a state that has seen `context` and holds no value: the covered dots
+        count as seen, so a covered value that arrives later is dropped. Returns `self` if nothing
+        changes.
+        """
+        changed = _superseded(self.entries, context)
+        return Siblings(entries={**self.entries, **changed}) if changed else self
+
     def __len__(self) -> int:
         count = 0
         for _, values in self.entries.values():
@@ -104,64 +162,6 @@ class Siblings(Struct, frozen=True, gc=False):  # constructed 5 times as fast as
             for actor, (counter, values) in sorted(self.entries.items())
             for age, value in enumerate(values)
         ]
-
-    def merge(self, other: "Siblings") -> "Siblings":
-        """The join of both states: a value is live unless one side has seen it and dropped it.
-
-        Commutative, associative, idempotent. Returns `self` if `other` adds nothing.
-        """
-        mine = self.entries
-        if not mine:
-            return other
-        changed: dict[Actor, Entry] = {}
-        for actor, theirs in other.entries.items():
-            ours = mine.get(actor)
-            joined = theirs if ours is None else _join(ours, theirs)
-            if joined is not ours:
-                changed[actor] = joined
-        return Siblings(entries={**mine, **changed}) if changed else self
-
-    def supersede(self, context: Context) -> "Siblings":
-        """This state after everything that `context` covers was overwritten or deleted.
-
-        Equals the merge with a state that has seen `context` and holds no value: the covered dots
-        count as seen, so a covered value that arrives later is dropped. Returns `self` if nothing
-        changes.
-        """
-        changed = _superseded(self.entries, context)
-        return Siblings(entries={**self.entries, **changed}) if changed else self
-
-    def write(self, actor: Actor, value: bytes, context: Context, minted_count: int) -> "Siblings":
-        """This state after a client with `context` wrote `value` through `actor`.
-
-        The write gets a new dot and replaces exactly what `context` covers. Marking the context's
-        dots as seen is safe because contexts come from whole states: a client that has seen a dot
-        has also seen every earlier dot, or what replaced it.
-
-        If the actor's last dot is live here, the new dot has the next counter. Otherwise its
-        counter is also above `minted_count`, so that no dot is used twice: a tombstone may have
-        been purged while clients still hold its dots in contexts, which would cover a reused dot. A
-        gap between dots only means that the skipped numbers are gone.
-
-        The caller guarantees that `self` has seen every dot of `actor` on this key whose value may
-        still be live anywhere. A node that lost such a state, dropped it (handoff, delivered hint)
-        or failed to store one that it had already sent must write as a new actor. Writing as the
-        old actor would mark those values as superseded.
-
-        Args:
-            actor: the actor that mints the dot.
-            value: the bytes to store, which are not interpreted here.
-            context: what the client has seen; empty if nothing.
-            minted_count: number of dots that `actor` has minted so far, on all keys. All its
-                counters are at most this, unless a client forged a context. Counting dots instead
-                of taking the highest counter confines a forged context to its own key.
-        """
-        entries = {**self.entries, **_superseded(self.entries, context)}
-        counter, values = entries.get(actor, _UNSEEN)
-        # Dots of live values must be consecutive. Without a live value, skipped dots count as gone.
-        minted = counter + 1 if values else max(counter, minted_count) + 1
-        entries[actor] = (minted, (value, *values))
-        return Siblings(entries=entries)
 
 
 EMPTY = Siblings(entries={})

@@ -35,8 +35,9 @@ from dynamo.core.cluster.membership import (
     member_fact_name,
 )
 from dynamo.core.cluster.placement import NAME, Placement, decode_placement
+from dynamo.core.cluster.preference_list import PreferenceList, Route
 from dynamo.core.cluster.replica_counts import NVals, ReplicaCountOverrides
-from dynamo.core.cluster.ring import PreferenceList, Ring, Route, ring_of
+from dynamo.core.cluster.ring import Ring, ring_of
 from dynamo.core.cluster.token_ring import placement_of_tokens
 from dynamo.core.ids import Bucket, NodeId, decode_key
 from dynamo.core.objects.generations import GenerationRegistry

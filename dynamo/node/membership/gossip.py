@@ -1,5 +1,7 @@
 """Push-pull gossip, which propagates every fact to every node (Dynamo 4.8.1).
 
+A *fact* is a versioned record of cluster metadata, such as a member or a bucket's properties.
+
 In each round, a node sends the hash of all its facts to a random peer. If the hashes are equal, the
 round ends. Otherwise the peer replies with a digest, and the two nodes exchange facts until both
 have all of them. Facts are sent in batches, so that neither an event loop nor a connection is busy
@@ -98,15 +100,7 @@ class Gossip(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"gossip": self.run_round_and_sleep}
 
-    def on_peer_status(self, node: NodeId, *, is_up: bool) -> None:
-        """Start a round with a peer that returns, since either side may have missed a change."""
-        if not is_up:
-            if self.synced_peers:  # a starting node fetches the facts as it joins
-                self._lost.add(node)
-        elif node in self._lost:
-            self._lost.discard(node)
-            self._returned.add(node)
-            self._has_new_facts.set()
+    # -- starting an exchange (4.8.1) --------------------------------------------------------------
 
     async def run_round_and_sleep(self) -> None:
         """Run one gossip round, then sleep for the interval or until a new fact is learnt."""
@@ -146,43 +140,12 @@ class Gossip(Part):
         deadline_s = asyncio.get_running_loop().time() + timeout_s
         offer = GossipOffer(self._view.facts.hash)
         digest = await self._ask(node, offer, self._timeout_s, deadline_s)
-        if isinstance(digest, GossipGroups):
+        if isinstance(digest, GossipGroups):  # the peer has too many facts to list at once
             await self._exchange_groups(node, digest, deadline_s)
         elif digest.names:
             exchange = FactExchange(self._view.facts, digest.names, digest.versions)
             await self._exchange_pieces(node, exchange, deadline_s)
         self.synced_peers.add(node)
-
-    async def _exchange_groups(self, node: NodeId, reply: GossipGroups, deadline_s: float) -> None:
-        """Descend from the root of the hash tree, and exchange the groups that differ."""
-        facts = self._view.facts
-        requested_groups = [ROOT]
-        differing: list[int] = []
-        listed: list[int] = []
-        theirs: dict[bytes, bytes] = {}
-        while True:
-            if len(reply.children) != len(requested_groups) or len(reply.names) != len(
-                reply.versions
-            ):
-                raise _unexpected(node, reply)
-            for group, children in zip(requested_groups, reply.children, strict=True):
-                if not children:
-                    listed.append(group)
-                elif len(children) == len(children_of(group)):
-                    differing += facts.groups.differing_children(group, children)
-                else:
-                    raise _unexpected(node, reply)
-            theirs.update(zip(reply.names, reply.versions, strict=True))
-            if not differing or len(theirs) >= PENDING_NAMES_MAX:
-                exchange = FactExchange(facts, list(theirs), list(theirs.values()), groups=listed)
-                await self._exchange_pieces(node, exchange, deadline_s)
-                listed = []
-                theirs = {}
-            if not differing:
-                return
-            requested_groups = differing[-COMPARED_GROUPS_MAX:]
-            differing = differing[:-COMPARED_GROUPS_MAX]
-            reply = await self._ask(node, GossipCompare(requested_groups), PIECE_S_MAX, deadline_s)
 
     async def _exchange_pieces(
         self, node: NodeId, exchange: FactExchange, deadline_s: float
@@ -212,6 +175,8 @@ class Gossip(Part):
     def _timeout_s(self) -> float:
         return max(1.0, 2 * self._interval_s)
 
+    # -- answering a peer, and merging its facts ---------------------------------------------------
+
     def on_offer(self, offer: GossipOffer) -> GossipDigest | GossipGroups:
         """Reply to a peer's hash of its facts with the names and versions of this node's facts.
 
@@ -224,25 +189,6 @@ class Gossip(Part):
         if (facts.uses_groups or len(facts) > LIST_LEN_MAX) and facts.groups.should_split(ROOT):
             return self.on_compare(GossipCompare([ROOT]))
         return GossipDigest(*facts.digest())
-
-    def on_compare(self, request: GossipCompare) -> GossipGroups:
-        """Reply with the subgroups of each large group, and the facts of each small one.
-
-        Raises:
-            BadRequest: there are too many groups, or one does not exist.
-        """
-        requested_groups = request.groups
-        groups = self._view.facts.groups
-        if len(requested_groups) > COMPARED_GROUPS_MAX or not all(
-            0 <= group < GROUPS for group in requested_groups
-        ):
-            raise BadRequest(f"expected at most {COMPARED_GROUPS_MAX} group numbers below {GROUPS}")
-        listed = [group for group in requested_groups if not groups.should_split(group)]
-        children = [
-            [] if group in listed else groups.child_fingerprints(group)
-            for group in requested_groups
-        ]
-        return GossipGroups(children, *self._view.facts.digest(listed))
 
     def on_exchange(self, exchange: GossipExchange, peer: NodeId) -> GossipFacts:
         """Merge the facts that a peer has sent, and reply with those that it requests.
@@ -305,6 +251,18 @@ class Gossip(Part):
                 f"incarnation is not valid for a correction of member record {fact.name[1:]!r}"
             )
 
+    # -- spreading a change before the next round --------------------------------------------------
+
+    def on_peer_status(self, node: NodeId, *, is_up: bool) -> None:
+        """Start a round with a peer that returns, since either side may have missed a change."""
+        if not is_up:
+            if self.synced_peers:  # a starting node fetches the facts as it joins
+                self._lost.add(node)
+        elif node in self._lost:
+            self._lost.discard(node)
+            self._returned.add(node)
+            self._has_new_facts.set()
+
     async def push(self, fact: Fact, *, peers_max: int) -> set[NodeId]:
         """Send a fact to some connected peers, and return those that have confirmed it.
 
@@ -320,6 +278,58 @@ class Gossip(Part):
         return {
             node for node, reply in zip(targets, replies, strict=True) if isinstance(reply, Reply)
         }
+
+    # -- comparing many facts by hash tree ---------------------------------------------------------
+
+    async def _exchange_groups(self, node: NodeId, reply: GossipGroups, deadline_s: float) -> None:
+        """Descend from the root of the hash tree, and exchange the groups that differ."""
+        facts = self._view.facts
+        requested_groups = [ROOT]
+        differing: list[int] = []
+        listed: list[int] = []
+        theirs: dict[bytes, bytes] = {}
+        while True:
+            if len(reply.children) != len(requested_groups) or len(reply.names) != len(
+                reply.versions
+            ):
+                raise _unexpected(node, reply)
+            for group, children in zip(requested_groups, reply.children, strict=True):
+                if not children:
+                    listed.append(group)
+                elif len(children) == len(children_of(group)):
+                    differing += facts.groups.differing_children(group, children)
+                else:
+                    raise _unexpected(node, reply)
+            theirs.update(zip(reply.names, reply.versions, strict=True))
+            if not differing or len(theirs) >= PENDING_NAMES_MAX:
+                exchange = FactExchange(facts, list(theirs), list(theirs.values()), groups=listed)
+                await self._exchange_pieces(node, exchange, deadline_s)
+                listed = []
+                theirs = {}
+            if not differing:
+                return
+            requested_groups = differing[-COMPARED_GROUPS_MAX:]
+            differing = differing[:-COMPARED_GROUPS_MAX]
+            reply = await self._ask(node, GossipCompare(requested_groups), PIECE_S_MAX, deadline_s)
+
+    def on_compare(self, request: GossipCompare) -> GossipGroups:
+        """Reply with the subgroups of each large group, and the facts of each small one.
+
+        Raises:
+            BadRequest: there are too many groups, or one does not exist.
+        """
+        requested_groups = request.groups
+        groups = self._view.facts.groups
+        if len(requested_groups) > COMPARED_GROUPS_MAX or not all(
+            0 <= group < GROUPS for group in requested_groups
+        ):
+            raise BadRequest(f"expected at most {COMPARED_GROUPS_MAX} group numbers below {GROUPS}")
+        listed = [group for group in requested_groups if not groups.should_split(group)]
+        children = [
+            [] if group in listed else groups.child_fingerprints(group)
+            for group in requested_groups
+        ]
+        return GossipGroups(children, *self._view.facts.digest(listed))
 
 
 def _unexpected(node: NodeId, reply: Reply) -> ProtocolError:

@@ -23,7 +23,7 @@ from typing import Any, TypeVar
 
 from dynamo.core.cluster.facts import PLACEMENT, Fact, decode_fact, encode_fact
 from dynamo.core.cluster.placement import decode_placement
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.preference_list import Route
 from dynamo.core.ids import NodeId
 from dynamo.errors import (
     CodecError,

@@ -10,7 +10,7 @@ it recovers, and can still complete the quorum if a stand-in fails.
 
 from typing import Final
 
-from dynamo.core.cluster.ring import Route, Slot
+from dynamo.core.cluster.preference_list import Route, Slot
 from dynamo.core.cluster.route_rules import BELOW_QUORUM, COMPLETE, Progress, evaluate_replies
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from dynamo.core.cluster.ring import PreferenceList
+from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.stragglers import USUAL_ROUND_TRIPS, Overdue, span_enough_machines
 from dynamo.core.quorums.timing import (

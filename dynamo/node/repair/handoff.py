@@ -160,6 +160,8 @@ class Handoff(Part):
     def jobs(self) -> Mapping[str, Job]:
         return {"handoff": self.start_deliveries}
 
+    # -- delivering hints in order (4.6) -----------------------------------------------------------
+
     async def start_deliveries(self) -> None:
         """Start all possible deliveries. Then wait for the interval or until a node returns."""
         self._wake.clear()
@@ -167,35 +169,6 @@ class Handoff(Part):
             for target in sorted(self._hints.counts_by_target()):
                 self._begin(target)
         await wait_for_event(self._wake, self._interval_s)
-
-    async def wait_for_delivery(self, timeout_s: float) -> HandoffWaitResult:
-        """Wait until all currently held hints are delivered, or until the timeout.
-
-        If later writes are merged into a hint, it remains pending until the merged hint is gone.
-
-        Raises:
-            Overloaded: too many callers are already waiting.
-        """
-        if self._waiters >= WAITERS_MAX:
-            raise Overloaded(
-                f"too many requests are waiting for hint delivery (limit: {self._waiters})"
-            )
-        self._waiters += 1
-        backlog = self._hints.track_backlog()
-        waited_for = sum(backlog.left.values())
-        self._wake.set()
-        try:
-            async with asyncio.timeout(timeout_s):
-                await backlog.empty.wait()
-        except TimeoutError:
-            pass
-        finally:
-            self._hints.untrack_backlog(backlog)
-            self._waiters -= 1
-        left = dict(backlog.left)
-        return HandoffWaitResult(
-            node=self._view.me, waited_for=waited_for, held=sum(left.values()), targets=left
-        )
 
     def can_deliver(self, target: NodeId) -> bool:
         """Whether the hints for `target` can be sent now, to it or to the nodes that replace it."""
@@ -249,23 +222,6 @@ class Handoff(Part):
         async with self._slot_for(size_bytes):
             return await self._deliver_batch(rows, awaits_drops=True)
 
-    async def deliver_now(self, rows: Sequence[HintRow]) -> list[DeliveryOutcome]:
-        """Deliver one batch of hints that a read is waiting for, regardless of the pacer."""
-        async with self._slot_for(sum(row.size_bytes for row in rows)):
-            outcomes = await self._deliver_batch(rows, awaits_drops=False)
-        for at, row in enumerate(rows):
-            if outcomes[at] is DeliveryOutcome.SKIPPED:
-                outcomes[at] = await self._deliver_collection_now(row)
-        return outcomes
-
-    async def _deliver_collection_now(self, row: HintRow) -> DeliveryOutcome:
-        try:
-            async with self._early_collection_slots:
-                is_delivered = await self._deliver_with_chunks(row.target, row.key, is_paced=False)
-        except DynamoError as error:
-            return self._check_reply(row.target, error)
-        return DeliveryOutcome.DELIVERED if is_delivered else DeliveryOutcome.SKIPPED
-
     def _slot_for(self, size_bytes: int) -> contextlib.AbstractAsyncContextManager[None]:
         return self._oversized_slots if size_bytes > BATCH_BYTES else contextlib.nullcontext()
 
@@ -312,73 +268,45 @@ class Handoff(Part):
             self._begin_collection_hints(target)
             end(DeliveryOutcome.SKIPPED)
             return
-        outcomes: list[DeliveryOutcome] = []
 
         def on_dropped(error: DynamoError | None) -> None:
             _log_failed_drop(error)
             end(DeliveryOutcome.DELIVERED)
 
-        def on_reply(node: NodeId, reply: Reply | DynamoError) -> None:
-            outcomes.append(self._check_reply(node, reply))
-            if len(outcomes) < len(receivers):
-                return
-            if (outcome := max(outcomes)) is not DeliveryOutcome.DELIVERED:
-                end(outcome)
-                return
+        def drop() -> None:
             if receivers != (target,):
                 self._counters.hints_rehomed += 1
             if awaits_drop:
                 self._hints.remove_delivered(target, key, state, on_dropped)
             else:
                 self._hints.remove_delivered(target, key, state, _log_failed_drop)
-                end(outcome)
+                end(DeliveryOutcome.DELIVERED)
 
-        request = ReplicaPut(key, state, "")
+        self._send_hint(ReplicaPut(key, state, ""), receivers, drop=drop, keep=end)
+
+    def _send_hint(
+        self,
+        write: ReplicaPut,
+        receivers: Sequence[NodeId],
+        *,
+        drop: Callable[[], None],
+        keep: Callable[[DeliveryOutcome], None],
+    ) -> None:
+        """Send a hint as an ordinary write. Drop it only if every receiver has it on disk."""
+        outcomes: list[DeliveryOutcome] = []
+
+        def on_reply(node: NodeId, reply: Reply | DynamoError) -> None:
+            outcomes.append(self._check_reply(node, reply))
+            if len(outcomes) < len(receivers):
+                return
+            worst = max(outcomes)
+            if worst is DeliveryOutcome.DELIVERED:
+                drop()
+            else:
+                keep(worst)
+
         for node in receivers:
-            self._send(node, request, self._replica_timeout_s, on_reply)
-
-    def _begin_collection_hints(self, target: NodeId) -> None:
-        if target not in self._collection_hint_targets:
-            with contextlib.suppress(Overloaded):  # the next call of `start_deliveries` tries again
-                self._tasks.spawn(
-                    self._deliver_collection_hints(target), f"large collections for {target}"
-                )
-                self._collection_hint_targets.add(target)
-
-    async def _deliver_collection_hints(self, target: NodeId) -> None:
-        """Try once to deliver each hint of a large collection, while `target` can be reached."""
-        rows = self._hints.rows_of(target)
-
-        async def work() -> None:
-            while row := await self._steps.run(next, rows, None):
-                await self._pacer.admit(1 / UNIT_HINTS)
-                await asyncio.sleep(0)  # the pacer may admit many at once
-                if not (self._switches.hinted_handoff and self.can_deliver(target)):
-                    return
-                try:
-                    await self._deliver_with_chunks(target, row.key, is_paced=True)
-                except DynamoError as error:
-                    self._check_reply(target, error)
-
-        try:
-            await asyncio.gather(*(work() for _ in range(COLLECTION_HINTS_AT_ONCE)))
-        finally:
-            self._collection_hint_targets.discard(target)
-
-    async def _deliver_with_chunks(self, target: NodeId, key: bytes, *, is_paced: bool) -> bool:
-        """Deliver a hint if it belongs to a large collection. Returns whether it did."""
-        state = await self._hints.fetch_summary(target, key)
-        receivers = self.receivers(target, key)
-        if state is None or not receivers or not root_chunk_ids_in_encoded(state):
-            return False
-        for node in receivers:
-            if is_paced:
-                await self._pacer.admit()
-            await self._deliver_collection_hint(node, target, key)
-        if receivers != (target,):
-            self._counters.hints_rehomed += 1
-        self._hints.remove_delivered(target, key, state, _log_failed_drop)
-        return True
+            self._send(node, write, self._replica_timeout_s, on_reply)
 
     async def _drop_if_known(self, row: HintRow) -> None:
         """Drop a rejected hint if all receivers already have its write."""
@@ -419,6 +347,99 @@ class Handoff(Part):
                 fields = {"target": node, "reason": str(reply)[:200]}
                 log.warning("hint rejected by its target", extra=fields)
         return outcome
+
+    # -- readers and operators that wait for hints -------------------------------------------------
+
+    async def deliver_now(self, rows: Sequence[HintRow]) -> list[DeliveryOutcome]:
+        """Deliver one batch of hints that a read is waiting for, regardless of the pacer."""
+        async with self._slot_for(sum(row.size_bytes for row in rows)):
+            outcomes = await self._deliver_batch(rows, awaits_drops=False)
+        for at, row in enumerate(rows):
+            if outcomes[at] is DeliveryOutcome.SKIPPED:
+                outcomes[at] = await self._deliver_collection_now(row)
+        return outcomes
+
+    async def wait_for_delivery(self, timeout_s: float) -> HandoffWaitResult:
+        """Wait until all currently held hints are delivered, or until the timeout.
+
+        If later writes are merged into a hint, it remains pending until the merged hint is gone.
+
+        Raises:
+            Overloaded: too many callers are already waiting.
+        """
+        if self._waiters >= WAITERS_MAX:
+            raise Overloaded(
+                f"too many requests are waiting for hint delivery (limit: {self._waiters})"
+            )
+        self._waiters += 1
+        backlog = self._hints.track_backlog()
+        waited_for = sum(backlog.left.values())
+        self._wake.set()
+        try:
+            async with asyncio.timeout(timeout_s):
+                await backlog.empty.wait()
+        except TimeoutError:
+            pass
+        finally:
+            self._hints.untrack_backlog(backlog)
+            self._waiters -= 1
+        left = dict(backlog.left)
+        return HandoffWaitResult(
+            node=self._view.me, waited_for=waited_for, held=sum(left.values()), targets=left
+        )
+
+    # -- large collections -------------------------------------------------------------------------
+
+    def _begin_collection_hints(self, target: NodeId) -> None:
+        if target not in self._collection_hint_targets:
+            with contextlib.suppress(Overloaded):  # the next call of `start_deliveries` tries again
+                self._tasks.spawn(
+                    self._deliver_collection_hints(target), f"large collections for {target}"
+                )
+                self._collection_hint_targets.add(target)
+
+    async def _deliver_collection_hints(self, target: NodeId) -> None:
+        """Try once to deliver each hint of a large collection, while `target` can be reached."""
+        rows = self._hints.rows_of(target)
+
+        async def work() -> None:
+            while row := await self._steps.run(next, rows, None):
+                await self._pacer.admit(1 / UNIT_HINTS)
+                await asyncio.sleep(0)  # the pacer may admit many at once
+                if not (self._switches.hinted_handoff and self.can_deliver(target)):
+                    return
+                try:
+                    await self._deliver_with_chunks(target, row.key, is_paced=True)
+                except DynamoError as error:
+                    self._check_reply(target, error)
+
+        try:
+            await asyncio.gather(*(work() for _ in range(COLLECTION_HINTS_AT_ONCE)))
+        finally:
+            self._collection_hint_targets.discard(target)
+
+    async def _deliver_collection_now(self, row: HintRow) -> DeliveryOutcome:
+        try:
+            async with self._early_collection_slots:
+                is_delivered = await self._deliver_with_chunks(row.target, row.key, is_paced=False)
+        except DynamoError as error:
+            return self._check_reply(row.target, error)
+        return DeliveryOutcome.DELIVERED if is_delivered else DeliveryOutcome.SKIPPED
+
+    async def _deliver_with_chunks(self, target: NodeId, key: bytes, *, is_paced: bool) -> bool:
+        """Deliver a hint if it belongs to a large collection. Returns whether it did."""
+        state = await self._hints.fetch_summary(target, key)
+        receivers = self.receivers(target, key)
+        if state is None or not receivers or not root_chunk_ids_in_encoded(state):
+            return False
+        for node in receivers:
+            if is_paced:
+                await self._pacer.admit()
+            await self._deliver_collection_hint(node, target, key)
+        if receivers != (target,):
+            self._counters.hints_rehomed += 1
+        self._hints.remove_delivered(target, key, state, _log_failed_drop)
+        return True
 
 
 def _outcome_of(reply: Reply | DynamoError) -> DeliveryOutcome:

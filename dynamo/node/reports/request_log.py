@@ -14,7 +14,8 @@ from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
-from dynamo.core.cluster.ring import Slot, hash_of
+from dynamo.core.cluster.preference_list import Slot
+from dynamo.core.cluster.ring import hash_of
 from dynamo.core.ids import Key, decode_key, encode_key
 from dynamo.core.receipts import encode_receipt, version_tag
 from dynamo.core.support.metrics import CounterMetric, Metric

@@ -19,7 +19,7 @@ from typing import Final
 
 from msgspec import Struct
 
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.preference_list import Route
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.requests.reads.slow_read import SlowPathRead

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Set
 
-from dynamo.core.cluster.ring import PreferenceList
+from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.grace import primaries_to_await
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum

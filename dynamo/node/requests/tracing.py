@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, replace
 
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.preference_list import Route
 from dynamo.core.ids import NodeId
 from dynamo.core.receipts import (
     REASON_CHARS_MAX,

@@ -28,7 +28,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.core.cluster.placement import Placement, QuorumUnit
-from dynamo.core.cluster.ring import Slot
+from dynamo.core.cluster.preference_list import Slot
 from dynamo.core.dumps.absences import AbsenceLimits, absence_limits
 from dynamo.core.dumps.bucket_entries import selected_bucket_properties
 from dynamo.core.dumps.contents import DumpCursor, DumpGaps, DumpPage, DumpPageRequest, KeySelection

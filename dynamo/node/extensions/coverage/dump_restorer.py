@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.cluster.features import Feature
-from dynamo.core.cluster.ring import PreferenceList
+from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.datatypes.operations import MergeDumped, RestoreObject, Update
 from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.dumps.states import DumpedState

@@ -22,7 +22,7 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from typing import Final
 
-from dynamo.core.cluster.ring import PreferenceList
+from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId
 from dynamo.core.queries.query import Completeness, RangeQuery
 from dynamo.core.queries.rows import key_name_in_row

@@ -10,7 +10,7 @@ from bisect import bisect_right
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from dynamo.core.cluster.ring import Slot
+from dynamo.core.cluster.preference_list import Slot
 from dynamo.errors import DynamoError
 from dynamo.rpc.messages.coverage import KeysPage
 from dynamo.storage.hints.hint_format import hint_storage_key

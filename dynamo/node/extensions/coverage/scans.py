@@ -18,8 +18,8 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
 
+from dynamo.core.cluster.preference_list import PreferenceList, Slot
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, lookup_by_bucket_or_type
-from dynamo.core.cluster.ring import PreferenceList, Slot
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.quorums.requirements import (

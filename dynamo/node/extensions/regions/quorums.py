@@ -9,7 +9,7 @@ from collections import defaultdict
 from collections.abc import Sequence, Set
 from typing import NamedTuple
 
-from dynamo.core.cluster.ring import PreferenceList
+from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.ids import Bucket, NodeId, check_encoded_key, decode_key
 from dynamo.core.quorums.requirements import (
     QuorumRequirement,

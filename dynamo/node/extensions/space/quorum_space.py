@@ -24,7 +24,7 @@ from typing import Final
 
 from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.chunks.heads import content_bytes
-from dynamo.core.cluster.ring import PreferenceList
+from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId, check_encoded_key
 from dynamo.core.quorums.quorum import WriteQuorum

@@ -15,7 +15,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import dropwhile, takewhile
 
-from dynamo.core.cluster.ring import Route, Slot
+from dynamo.core.cluster.preference_list import Route, Slot
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.encoding.codec import encode_context
 from dynamo.core.ids import NodeId

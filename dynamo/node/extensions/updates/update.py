@@ -35,7 +35,7 @@ from typing import Final
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import WorkSliceExceeded
 from dynamo.core.cluster.features import Feature
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.preference_list import Route
 from dynamo.core.cluster.route_rules import ALL_SLOTS, BELOW_QUORUM
 from dynamo.core.datatypes.operations import (
     GroupUpdate,

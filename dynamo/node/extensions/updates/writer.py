@@ -16,7 +16,7 @@ from dynamo.core.chunks.heads import (
     root_chunk_ids_in_siblings,
 )
 from dynamo.core.chunks.workspace import WorkSliceExceeded
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.preference_list import Route
 from dynamo.core.datatypes.operations import Delete, GroupUpdate, Script, adds_no_data
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId

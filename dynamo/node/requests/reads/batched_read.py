@@ -4,7 +4,7 @@ import math
 
 from msgspec import Struct
 
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.preference_list import Route
 from dynamo.core.cluster.route_rules import BELOW_QUORUM, COMPLETE, LACKS_PRIMARIES, QuorumRule
 from dynamo.core.ids import NodeId
 from dynamo.core.receipts import QuorumTrace

@@ -6,7 +6,7 @@ only if that node has stopped responding altogether. A read that could lose data
 majority rule (`core/quorums/grace.py`).
 """
 
-from dynamo.core.cluster.ring import PreferenceList, Route
+from dynamo.core.cluster.preference_list import PreferenceList, Route
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.tally import QuorumVerdict
 from dynamo.core.quorums.timing import LAST_PRIMARY_SILENCE

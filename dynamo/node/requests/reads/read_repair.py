@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from dynamo.core.cluster.ring import Slot
+from dynamo.core.cluster.preference_list import Slot
 from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.versioning.siblings import Siblings

@@ -19,7 +19,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Any
 
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.preference_list import Route
 from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.objects.dead_keys import is_dead

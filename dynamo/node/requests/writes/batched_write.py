@@ -4,7 +4,7 @@ from collections.abc import Set
 
 from msgspec import Struct
 
-from dynamo.core.cluster.ring import Route, Slot
+from dynamo.core.cluster.preference_list import Route, Slot
 from dynamo.core.cluster.route_rules import COMPLETE, LACKS_PRIMARIES, QuorumRule, slots_in
 from dynamo.core.ids import NodeId
 from dynamo.core.receipts import QuorumTrace

@@ -33,7 +33,7 @@ one of the missing replicas returns.
 
 from collections.abc import Callable, Iterable
 
-from dynamo.core.cluster.ring import Slot
+from dynamo.core.cluster.preference_list import Slot
 from dynamo.core.encoding.codec import decode_clock
 from dynamo.core.ids import NodeId
 from dynamo.core.versioning.siblings import (

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from itertools import takewhile
 from typing import Final
 
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.preference_list import Route
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import majority
 from dynamo.core.quorums.timing import PROBE_FRACTION, TIMER_SLACK_S, early_bypass_s

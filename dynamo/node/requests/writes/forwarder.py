@@ -13,7 +13,7 @@ from itertools import takewhile
 from typing import Any
 
 from dynamo.core.cluster.features import Feature
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.preference_list import Route
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import N_MAX
 from dynamo.core.receipts import QuorumTrace

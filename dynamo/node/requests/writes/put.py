@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.preference_list import Route
 from dynamo.core.encoding.codec import (
     decode_context,
     decode_siblings,

@@ -23,7 +23,7 @@ from collections.abc import Callable, Mapping, Set
 from functools import partial
 from itertools import chain
 
-from dynamo.core.cluster.ring import Route
+from dynamo.core.cluster.preference_list import Route
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import WriteQuorum
