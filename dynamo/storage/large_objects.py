@@ -79,6 +79,7 @@ class LargeObjectSummaries:
         self._engine = engine
         self._index = index
         self._keys: set[bytes] = set()
+        self._durable_sizes: dict[bytes, int] = {}  # of `_keys`; admission cannot wait for a disk
         self._long_keys: dict[bytes, bytes] = {}  # by `_truncated` key
         self._has_all = True
         # A key counts as large until the commit that shrinks or removes its object is durable.
@@ -88,6 +89,7 @@ class LargeObjectSummaries:
             records, start = self._read_page(start, _LOADED_ROWS_AT_ONCE)
             for record in records:
                 self._add(record.key)
+                self._remember_size(record.key, record.size_bytes)
                 if record.has_old_format:
                     self.keys_to_rebuild[record.key] = None
 
@@ -120,8 +122,8 @@ class LargeObjectSummaries:
 
     def size_bytes(self, key: bytes) -> int:
         """The probable size of a large object; 0 for others."""
-        if self._has_all and key not in self._keys:
-            return 0
+        if self._has_all or key in self._durable_sizes:
+            return self._durable_sizes.get(key, 0)
         record = self._read(key)
         return 0 if record is None else record.size_bytes
 
@@ -182,7 +184,7 @@ class LargeObjectSummaries:
                 operation.value is None
                 or self._engine.get(_TABLE, operation.key) != operation.value
             ):
-                self._engine.commit([operation], self._queued({key: operation}))
+                self._engine.commit([operation], self._queued({key: operation}, {key: len(state)}))
 
     def add_derived_operations(
         self, changes: Sequence[ObjectChange], batch: list[Operation]
@@ -197,25 +199,39 @@ class LargeObjectSummaries:
         if not operations:
             return None
         batch += operations.values()
-        return partial(self._queued, operations)
+        sizes = {change.key: len(change.after) for change in changes if change.key in operations}
+        return partial(self._queued, operations, sizes)
 
-    def _queued(self, operations: dict[bytes, Operation]) -> OnCommit:
+    def _queued(self, operations: dict[bytes, Operation], sizes: dict[bytes, int]) -> OnCommit:
         for key, operation in operations.items():
             if operation.value is None:
                 self._shrinking[key] = operation
             else:
                 self._shrinking.pop(key, None)
                 self._add(key)
-        return partial(self._ended, operations)
+        return partial(self._ended, operations, sizes)
 
-    def _ended(self, operations: dict[bytes, Operation], error: StorageError | None) -> None:
+    def _ended(
+        self,
+        operations: dict[bytes, Operation],
+        sizes: dict[bytes, int],
+        error: StorageError | None,
+    ) -> None:
         for key, operation in operations.items():
+            if error is None:
+                self._remember_size(key, sizes[key])
             if self._shrinking.get(key) is operation:
                 del self._shrinking[key]
                 if error is None:
                     self._keys.discard(key)
                     self._long_keys.pop(_truncated(key), None)
         self.exist = bool(self._keys) or not self._has_all
+
+    def _remember_size(self, key: bytes, size_bytes: int) -> None:
+        if size_bytes >= SLOW_PATH_BYTES_MIN and key in self._keys:
+            self._durable_sizes[key] = size_bytes
+        else:
+            self._durable_sizes.pop(key, None)
 
     def _add(self, key: bytes) -> None:
         self.exist = True

@@ -4,6 +4,7 @@ import asyncio
 import math
 import random
 from contextlib import closing
+from unittest.mock import patch
 
 import lmdb
 import pytest
@@ -52,6 +53,21 @@ async def test_clock_does_not_read_large_object(opened):
     on_loop = objects_read_on_loop(opened.engine)
     assert not opened.store.fetcher.would_wait(KEY, clock_only=True)
     assert (opened.store.clock(KEY), on_loop) == (clock_of(LARGE), [])
+
+
+async def test_size_follows_commits_without_reading_the_disk(opened):
+    def size_bytes():
+        with patch.object(opened.engine, "get", side_effect=AssertionError):
+            return opened.store.large.size_bytes(KEY)
+
+    assert size_bytes() == len(LARGE)
+    await opened.merge(KEY, state(B, b"x"))
+    merged_bytes = len(opened.store.get(KEY))
+    opened.engine.fail_next_commit(CommitFault.FULL)
+    for expected_bytes in (merged_bytes, 0):
+        opened.store.drop_unread_objects({KEY: 1}, commit := CommitWaiter())
+        await commit.error()
+        assert size_bytes() == expected_bytes
 
 
 async def test_corrupt_or_stale_head_is_ignored(opened):

@@ -44,8 +44,6 @@ FROZEN_HOLDER_READS = 20
 CLIENTS_PER_CHECK = 2
 BACKLOG_BUCKET = "/types/siblings/buckets/backlog"
 BACKLOG_KEYS = 120
-SIZE_LOOKUP = "sizes.expected_bytes"
-"""Admission control reads the size of a large object on the event loop, with or without hints."""
 
 
 def run_plan(seed, plan, *, keep_all=False):
@@ -114,9 +112,8 @@ class _Trial:
         await self._finish_handoff()
         await asyncio.gather(*(client.check_after_handoff() for client in self._clients))
         found = [violation for client in self._clients for violation in client.violations]
-        stalls = [one for one in world.stalls.broken_rules() if SIZE_LOOKUP not in one.text]
         return Result(
-            violations=self._violations + found + stalls,
+            violations=self._violations + found + world.stalls.broken_rules(),
             digest=world.trace.digest(),
             trace=str(world.trace),
             seen=self._seen + world.sum_counters(),
