@@ -46,7 +46,10 @@ class KillableLoop(asyncio.SelectorEventLoop):
     def call_soon(
         self, callback: Callable[..., object], *args: object, context: Context | None = None
     ) -> asyncio.Handle:
-        if context and (death := context.get(_death)) and death.is_set():
+        # From Python 3.15, a transport runs in the context of the task that opened it. It must
+        # outlive that task, or the test could not close a shared connection pool.
+        is_transport = isinstance(getattr(callback, "__self__", None), asyncio.BaseTransport)
+        if context and (death := context.get(_death)) and death.is_set() and not is_transport:
             self.dropped.append(asyncio.Handle(callback, args, self, context))
             return self.dropped[-1]
         return super().call_soon(callback, *args, context=context)
