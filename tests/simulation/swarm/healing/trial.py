@@ -169,12 +169,16 @@ class _Trial:
                 world.retire(name)
         await fault.end()
         await self._wait_until_serving()
-        if self._plan.releases == "upgraded" and not self._may_use_new_messages:
+        needs_upgrade = self._plan.releases == "upgraded" and not self._may_use_new_messages
+        if needs_upgrade and planned.event != "remove":
             await self._raise_level()
         if planned.event:
             self._seen[f"healing: {planned.event}"] += 1
         if planned.event in MOVES:
             await self._move(planned, departing)
+            if needs_upgrade and planned.event == "remove":  # a dead member blocks the upgrade
+                await self._raise_level()
+                await asyncio.sleep(GUARANTEE_AFTER_S)
             return
         if planned.event in RESTARTS:
             await self._restart(planned.event, fault)
