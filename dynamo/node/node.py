@@ -328,6 +328,7 @@ class Node(NodeAssembly):
         await self.stores.hints.close()
         await self.tree_checkpointer.close()
         await self._actor_keeper.store_ticket()
+        self._probe_handler.close()
         await self.stores.engine.close()
 
     def _on_fact(self, fact: Fact) -> None:

@@ -144,6 +144,7 @@ class NodeAssembly(LowerLayers, ABC):
         self._build_requests()
         self._build_listings_and_dumps()
         self._build_regions(region_wire)
+        self._probe_handler = ProbeHandler(self.ctx, self.stores.engine)
         self._parts = self._all_parts()
         self._build_reports()
         self._serve()
@@ -436,7 +437,7 @@ class NodeAssembly(LowerLayers, ABC):
                 state_bytes_max=ctx.config.siblings_bytes_max,
                 on_backlog=stores.catch_up_tracker.note_hints,
             ),
-            ProbeHandler(ctx, stores.engine),
+            self._probe_handler,
             PutRelay(ctx, self.dispatch.send, stores.watch),
             ChunkRequestHandler(ctx, self.replica),
             self.chunks,

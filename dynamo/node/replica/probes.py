@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, NotReady
 from dynamo.node.calls import DONE
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.lag_monitor import DISK_PROBE_BATCH
@@ -19,6 +19,11 @@ class ProbeHandler(Part):
     def __init__(self, ctx: NodeContext, engine: Engine) -> None:
         self._loop = ctx.loop
         self._engine = engine
+        self._is_closed = False
+
+    def close(self) -> None:
+        """Stop using the disk. Delayed probes and this node's own can outlast its connections."""
+        self._is_closed = True
 
     def handlers(self) -> Handlers:
         return {Probe: self._wait_for_reads}
@@ -33,6 +38,9 @@ class ProbeHandler(Part):
     def _reply(self, probe: Probe, incoming: IncomingCall) -> None:
         if not probe.flushes:
             incoming.respond(DONE)
+            return
+        if self._is_closed:
+            incoming.respond(NotReady("this node is stopping"))
             return
         try:
             self._engine.commit(DISK_PROBE_BATCH, lambda error: incoming.respond(error or DONE))

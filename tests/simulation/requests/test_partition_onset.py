@@ -5,8 +5,10 @@ import random
 
 import pytest
 
+from dynamo.errors import NotReady
 from dynamo.node.peers.request_watcher import RequestWatcher
 from dynamo.node.peers.straggler_detector import StragglerDetector
+from dynamo.rpc.messages.replicas import Probe
 from tests.simulation.support.key_under_test import GRACE_S, with_key
 from tests.simulation.support.wakeups import WakeupAuditor
 
@@ -156,3 +158,16 @@ def test_no_request_misses_its_wakeup():
 def test_auditor_detects_a_lost_wakeup(monkeypatch, ignored):
     monkeypatch.setattr(RequestWatcher, ignored, lambda _watcher, _argument: None)
     assert audit_requests_during_a_partition()
+
+
+def test_stopped_node_rejects_its_own_disk_probe():
+    async def scenario(key):
+        node = key.world.node("n1")
+        await key.world.stop("n1")
+        replies = []
+        probe = Probe(flushes=True, epoch=node.ring.epoch)
+        node.dispatch.send("n1", probe, 1, lambda _, reply: replies.append(reply))
+        await asyncio.sleep(0.1)
+        assert list(map(type, replies)) == [NotReady]
+
+    with_key(scenario)
