@@ -3,10 +3,14 @@
 glibc shrinks its heap only from the top. One small allocation there, such as the buffer of a TLS
 connection, keeps hundreds of megabytes that large values once used. A busy process keeps that
 memory, because it would only have to ask for it again.
+
+Garbage is collected first. A node rarely reaches the threshold for a full collection, so the
+reference cycles of closed connections would otherwise keep their buffers.
 """
 
 import asyncio
 import ctypes
+import gc
 import sys
 import time
 from collections.abc import AsyncIterator, Callable
@@ -34,9 +38,12 @@ async def releasing_idle_memory() -> AsyncIterator[None]:
     if trim is None:
         yield
         return
-    task = asyncio.create_task(
-        release_when_idle(lambda: trim(ctypes.c_size_t(0)), time.process_time), name="idle memory"
-    )
+
+    def release() -> None:
+        gc.collect()
+        trim(ctypes.c_size_t(0))
+
+    task = asyncio.create_task(release_when_idle(release, time.process_time), name="idle memory")
     try:
         yield
     finally:

@@ -1,11 +1,13 @@
 """Free memory is released once after each spell of work, and never during it."""
 
 import asyncio
+import gc
+import weakref
 
 import pytest
 
 from chaos.simulation.loop import simulate
-from dynamo.process.idle_memory import PERIOD_S, release_when_idle
+from dynamo.process.idle_memory import PERIOD_S, release_when_idle, releasing_idle_memory
 
 
 @pytest.mark.parametrize(
@@ -35,3 +37,22 @@ def test_memory_is_released_in_the_first_idle_period_after_work(cpu_s_by_period,
 
     simulate(scenario)
     assert periods == expected_periods
+
+
+@pytest.mark.linux
+async def test_release_frees_reference_cycles(monkeypatch):
+    class Connection:
+        pass
+
+    async def release_at_once(release, _cpu_s):
+        release()
+
+    monkeypatch.setattr("dynamo.process.idle_memory.release_when_idle", release_at_once)
+    connection = Connection()
+    connection.cycle = connection
+    reference = weakref.ref(connection)
+    gc.collect()  # moves it to the oldest generation
+    del connection
+    async with releasing_idle_memory():
+        await asyncio.sleep(0)
+    assert reference() is None
