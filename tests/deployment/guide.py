@@ -5,6 +5,7 @@ import re
 import signal
 from contextlib import ExitStack, contextmanager
 from functools import partial
+from pathlib import Path
 
 from tests.deployment.hosts import ROOT, container, first_process, network, run, until
 
@@ -29,6 +30,15 @@ class Machine:
         entry = (address, "dev", "eth0", "lladdr", "02:00:00:00:00:01")
         run("ip", "-n", self.namespace, "neighbour", "replace", *entry)
 
+    def deliver_packets_to(self, address):
+        run("ip", "-n", self.namespace, "neighbour", "delete", address, "dev", "eth0")
+
+    def find_listener(self, port):
+        """The id, within the machine, of the process that listens on a port."""
+        listed = run("ss", "-N", self.namespace, "-Hltnp", f"sport = :{port}")
+        status = Path("/proc", re.search(r"pid=(\d+)", listed)[1], "status").read_text()
+        return re.search(r"(?m)^NSpid:.*\s(\d+)$", status)[1]
+
     def destroy(self):
         """Disconnect the machine and kill it. Its disk is in memory, and is lost too."""
         run("ip", "-n", self.namespace, "link", "set", "eth0", "down")
@@ -50,10 +60,10 @@ def run_section(machines, page, heading):
     return "".join(machines[FRONTS[front]].do(commands) for front, commands in steps)
 
 
-def install(debian, software, logs):
+def install(debian, software, logs, source=ROOT):
     """Follow the manual's installation step on a machine whose /opt/dynamo is `software`."""
     ((_, commands),) = blocks("operate/deployment.md", "Three machines", "installs packages")
-    mounts = (f"--bind-ro={ROOT}:/root/dynamo", f"--bind={software}:/opt/dynamo")
+    mounts = (f"--bind-ro={source}:/root/dynamo", f"--bind={software}:/opt/dynamo")
     with _booted([FRONTS["front"]], debian, mounts, logs) as machines:
         (machine,) = machines.values()
         machine.do(commands)
@@ -65,6 +75,23 @@ def booted(addresses, debian, software, logs):
     """Machines by address. They share one installation, because installing is slow."""
     with _booted(addresses, debian, [f"--bind-ro={software}:/opt/dynamo"], logs) as machines:
         for machine in machines.values():
+            machine.do("ln -s /opt/dynamo/bin/dynamo /usr/local/bin/")
+        yield machines
+
+
+@contextmanager
+def booted_for_upgrade(addresses, debian, release, directory):
+    """Machines that each have their own installation of a release, and a clone of this version."""
+    source = directory / "source"
+    software = directory / "software"
+    run("git", "clone", "--quiet", "--no-checkout", ROOT, source)
+    run("git", "-C", source, "checkout", "--quiet", release.commit)
+    software.mkdir(mode=0o755)
+    install(debian, software, directory, source)
+    mounts = (f"--bind-ro={ROOT}:/root/dynamo", f"--bind-ro={software}:/opt/previous")
+    with _booted(addresses, debian, mounts, directory) as machines:
+        for machine in machines.values():
+            machine.do("cp -aT /opt/previous /opt/dynamo")
             machine.do("ln -s /opt/dynamo/bin/dynamo /usr/local/bin/")
         yield machines
 

@@ -4,6 +4,7 @@ Erlang's runtime counts memory by purpose. Here all of it counts as that of the 
 that the operating system does not give is 0.
 """
 
+import asyncio
 import os
 import threading
 import time
@@ -45,7 +46,7 @@ def machine_metrics(data_dir: Path) -> MachineStats:
 
 
 def process_metrics() -> list[Metric]:
-    """Metrics of CPU time since this call, and of memory. Simulations omit them, as they vary."""
+    """Metrics of memory, tasks and CPU time since this call. Simulations omit them."""
     before_s = time.process_time()
     return [
         CounterMetric(
@@ -56,6 +57,11 @@ def process_metrics() -> list[Metric]:
             "memory_own_bytes",
             "resident memory of the process, without the cached pages of files",
             _own_bytes,
+        ),
+        Gauge(
+            "event_loop_tasks",
+            "unfinished asyncio tasks of the process, for requests and background jobs",
+            lambda: len(asyncio.all_tasks()),
         ),
     ]
 

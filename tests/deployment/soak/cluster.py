@@ -1,0 +1,93 @@
+"""The faults of the soak test, and its measurements of the nodes."""
+
+import json
+import ssl
+import time
+from base64 import b64encode
+from contextlib import closing, contextmanager
+from http.client import HTTPException, HTTPSConnection
+from itertools import cycle, product
+
+from tests.deployment.guide import FRONTS
+from tests.deployment.hosts import entered, until
+
+ADDRESSES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
+PORTS = (8098, 8099)
+NODES = list(product(ADDRESSES, PORTS))
+RESOURCES = ("memory_own_bytes", "open_files", "event_loop_tasks")
+
+
+class Cluster:
+    """The manual's three machines, with two nodes each."""
+
+    def __init__(self, machines):
+        self._machines = machines
+        self._front = machines[FRONTS["front"]]
+        self._tls = ssl.create_default_context(cadata=self._front.do("cat shop/ca.pem"))
+        login = self._front.do("cat shop/logins/admin.login").strip()
+        self._headers = {"Authorization": f"Basic {b64encode(login.encode()).decode()}"}
+
+    def faults(self):
+        """Endless faults. Only the last machine restarts, so a leak adds up on the other two."""
+        for address in cycle(ADDRESSES):
+            others = [other for other in ADDRESSES if other != address]
+            yield self._partitioned(address, others)
+            yield self._frozen(address)
+            yield self._stopped(ADDRESSES[-1], is_crash=True)
+            yield self._partitioned(address, others[:1])
+            yield self._stopped(ADDRESSES[-1], is_crash=False)
+
+    @contextmanager
+    def _partitioned(self, address, others):
+        links = [*product([address], others), *product(others, [address])]
+        for source, target in links:
+            self._machines[source].drop_packets_to(target)
+        yield
+        for source, target in links:
+            self._machines[source].deliver_packets_to(target)
+
+    @contextmanager
+    def _frozen(self, address):
+        pid = self._machines[address].find_listener(PORTS[0])
+        self._machines[address].do(f"kill -STOP {pid}")
+        yield
+        self._machines[address].do(f"kill -CONT {pid}")
+
+    @contextmanager
+    def _stopped(self, address, *, is_crash):
+        machine = self._machines[address]
+        if is_crash:
+            machine.do("systemctl kill --signal=KILL dynamo")
+        machine.do("systemctl stop dynamo")
+        yield
+        machine.do("systemctl start dynamo")
+
+    def read_statistics(self, node):
+        """The node's `/stats`, which are empty if it does not respond."""
+        connection = HTTPSConnection(*node, context=self._tls, timeout=3)
+        with entered(self._front.namespace), closing(connection):
+            try:
+                connection.request("GET", "/stats", headers=self._headers)
+                with connection.getresponse() as response:
+                    return json.load(response) if response.status == 200 else {}
+            except (OSError, HTTPException):
+                return {}
+
+    def is_connected(self):
+        peer_lists = (self.read_statistics(node).get("connected_nodes", []) for node in NODES)
+        return all(len(peers) == len(NODES) - 1 for peers in peer_lists)
+
+    def measure_idle_resources(self):
+        """Each node's lowest use of each resource in half a minute, once handoff has ended."""
+        until(lambda: all(self.read_statistics(node).get("hints_held") == 0 for node in NODES))
+        lowest = {}
+        for _ in range(6):
+            time.sleep(5)
+            for address, port in NODES:
+                machine = self._machines[address]
+                files = machine.do(f"ls /proc/{machine.find_listener(port)}/fd").split()
+                used = self.read_statistics((address, port)) | {"open_files": len(files)}
+                for resource in RESOURCES:
+                    subject = (f"{address}:{port}", resource)
+                    lowest[subject] = min(used[resource], lowest.get(subject, used[resource]))
+        return lowest

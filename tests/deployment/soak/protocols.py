@@ -1,0 +1,151 @@
+"""Minimal clients with TLS and a login. They never retry, and can give up at any point."""
+
+import json
+import socket
+import ssl
+from base64 import b64encode
+from contextlib import closing
+from http.client import HTTPResponse
+
+from tests.deployment.guide import FRONTS
+from tests.deployment.soak.checker import check_register, check_siblings
+
+PATIENT_S = 15
+
+
+class Unavailable(OSError):
+    """The store answered with a temporary error."""
+
+
+class Connection:
+    """A connection through HAProxy, which is opened on demand.
+
+    Attributes:
+        timeout_s: how long a send or receive may block.
+    """
+
+    def __init__(self, authority, login):
+        self.timeout_s = PATIENT_S
+        self._tls = ssl.create_default_context(cadata=authority)
+        self._login = login
+        self._socket = None
+
+    def close(self):
+        if self._socket is not None:
+            self._socket.close()
+            self._socket = None
+
+    def _send(self, data):
+        if self._socket is None:
+            plain = socket.create_connection((FRONTS["front"], self.port), PATIENT_S)
+            plain.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            with plain:
+                self._socket = self._tls.wrap_socket(plain, server_hostname=FRONTS["front"])
+            self._log_in()
+        self._socket.settimeout(self.timeout_s)
+        self._socket.sendall(data)
+
+    def _log_in(self):
+        pass
+
+
+class HttpConnection(Connection):
+    port = 8098
+
+    def _request(self, method, path, body, statuses, headers=""):
+        head = (
+            f"{method} {path}?timeout=4000 HTTP/1.1\r\nHost: {FRONTS['front']}\r\n{headers}"
+            f"Authorization: Basic {b64encode(self._login.encode()).decode()}\r\n"
+            f"Content-Type: {self.content_type}\r\nContent-Length: {len(body)}\r\n\r\n"
+        )
+        self._send(head.encode() + body)
+        with closing(HTTPResponse(self._socket)) as response:
+            response.begin()
+            content = response.read()
+        if response.will_close:
+            self.close()
+        if response.status == 503:
+            raise Unavailable(content)
+        assert response.status in statuses, (method, path, response.status, content[:500])
+        return response.status, content
+
+
+class HttpRegister(HttpConnection):
+    """A default bucket."""
+
+    content_type = "application/octet-stream"
+    check = staticmethod(check_register)
+
+    def read(self, key):
+        status, content = self._request("GET", f"/buckets/files/keys/{key}", b"", (200, 404))
+        return [content] if status == 200 else []
+
+    def put(self, key, value):
+        self._request("PUT", f"/buckets/files/keys/{key}", value, (204,))
+
+    def delete(self, key):
+        self._request("DELETE", f"/buckets/files/keys/{key}", b"", (204, 404))
+
+
+class HttpSiblings(HttpConnection):
+    """A bucket with siblings. A write sends the context of the preceding read."""
+
+    content_type = "application/json"
+    check = staticmethod(check_siblings)
+
+    def read(self, key):
+        document = self._request_versions("GET", key, None, (200, 404))
+        self._context = document.get("context")
+        return [entry["value"].encode() for entry in document["values"] if "value" in entry]
+
+    def put(self, key, value):
+        entry = {"value": value.decode(), "context": self._context}
+        self._request_versions("PUT", key, entry, (200,))
+
+    def delete(self, key):
+        header = f"X-Riak-Vclock: {self._context}\r\n"
+        self._request("DELETE", f"/buckets/baskets/keys/{key}", b"", (204, 404), header)
+
+    def _request_versions(self, method, key, entry, statuses):
+        body = json.dumps(entry).encode() if entry else b""
+        _, content = self._request(method, f"/buckets/baskets/keys/{key}/versions", body, statuses)
+        return json.loads(content)
+
+
+class RedisRegister(Connection):
+    """The default Redis database."""
+
+    port = 6379
+    check = staticmethod(check_register)
+
+    def read(self, key):
+        value = self._command(b"GET", key.encode())
+        return [] if value is None else [value]
+
+    def put(self, key, value):
+        assert self._command(b"SET", key.encode(), value) == b"+OK"
+
+    def delete(self, key):
+        assert self._command(b"DEL", key.encode()) in (b":0", b":1")
+
+    def _log_in(self):
+        assert self._command(b"AUTH", *self._login.encode().split(b":")) == b"+OK"
+
+    def _command(self, *words):
+        arguments = b"".join(b"$%d\r\n%b\r\n" % (len(word), word) for word in words)
+        self._send(b"*%d\r\n%b" % (len(words), arguments))
+        with self._socket.makefile("rb") as reply:
+            line = _without_terminator(reply.readline())
+            if line.startswith(b"-"):
+                raise Unavailable(line)
+            if line == b"$-1":
+                return None
+            if line.startswith(b"$"):
+                return _without_terminator(reply.read(int(line[1:]) + 2))
+            return line
+
+
+def _without_terminator(data):
+    if not data.endswith(b"\r\n"):
+        raise ConnectionError("the connection was closed before the end of the reply")
+    return data[:-2]

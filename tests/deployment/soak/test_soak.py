@@ -1,0 +1,93 @@
+"""Upgrades the manual's deployment under load, and then keeps it busy through repeated faults.
+
+It takes about 25 minutes. Add `-rP` to see the measurements.
+"""
+
+import math
+import time
+from itertools import cycle
+
+import pytest
+
+from dynamo.version import VERSION
+from tests.benchmarks.figures import tell
+from tests.deployment.guide import FRONTS, blocks, booted_for_upgrade, run_section
+from tests.deployment.hosts import until
+from tests.deployment.soak.cluster import ADDRESSES, NODES, Cluster
+from tests.deployment.soak.load import Load
+from tests.support.releases import BAD_LOG, RELEASES
+
+SOAK_S = 20 * 60
+WARM_UP_S = 45
+FAULT_DURATIONS_S = (20, 3, 12)
+SETTLE_S = 2
+HEALTHY_S = 15
+GROWTH_MAX = {"memory_own_bytes": 32e6, "open_files": 5, "event_loop_tasks": 5}
+PREVIOUS = [release for release in RELEASES.values() if release.version != VERSION][-1]
+
+pytestmark = [pytest.mark.thorough, pytest.mark.linux, pytest.mark.timeout(SOAK_S + 1800)]
+
+
+def upgrade(machines):
+    ((_, restart),) = blocks("operate/upgrades.md", "Rolling restart", "needs systemd")
+    for address, machine in machines.items():
+        machine.do("/opt/dynamo/bin/pip install -q ./dynamo")
+        if address in ADDRESSES:
+            machine.do(f"{restart.strip()} || exit")
+    machines[FRONTS["front"]].do("dynamo status --wait-s 120; dynamo cluster upgrade --yes")
+
+
+def inject_faults(cluster, load):
+    until_s = time.monotonic() + SOAK_S
+    for fault, duration_s in zip(cluster.faults(), cycle(FAULT_DURATIONS_S)):
+        load.healthy_since_s = math.inf
+        with fault:
+            time.sleep(duration_s)
+            if duration_s == max(FAULT_DURATIONS_S):
+                assert not cluster.is_connected(), "the fault had no effect"
+        until(cluster.is_connected)
+        load.healthy_since_s = time.monotonic() + SETTLE_S
+        time.sleep(HEALTHY_S)
+        if time.monotonic() > until_s:
+            return
+
+
+def test_upgraded_deployment_keeps_its_data_and_releases_its_resources(debian, tmp_path):
+    with booted_for_upgrade([FRONTS["front"], *ADDRESSES], debian, PREVIOUS, tmp_path) as machines:
+        run_section(machines, "operate/deployment.md", "Three machines")
+        assert PREVIOUS.version in machines[ADDRESSES[0]].do("dynamo --version")
+        cluster = Cluster(machines)
+        load = Load(machines[FRONTS["front"]])
+
+        with load.running():
+            upgrade(machines)
+            load.healthy_since_s = time.monotonic() + SETTLE_S
+            time.sleep(WARM_UP_S)
+        before = cluster.measure_idle_resources()
+        warm_up_counts = {client: client.counts.copy() for client in load.clients}
+
+        with load.running():
+            inject_faults(cluster, load)
+        counts = {client: client.counts - warm_up_counts[client] for client in load.clients}
+        after = cluster.measure_idle_resources()
+        violations = load.find_violations()
+        task_failures = [cluster.read_statistics(node)["task_failures_total"] for node in NODES]
+        logs = "".join(machines[address].do("journalctl -u dynamo") for address in ADDRESSES)
+
+    (tmp_path / "nodes.log").write_text(logs)
+    for client in load.clients:
+        tell(f"{client.name}: {dict(warm_up_counts[client])}, then {dict(counts[client])}")
+    for subject, used in after.items():
+        tell(f"{subject}: {before[subject]} after the warm-up, {used} at the end")
+    for key, violation, history in violations:
+        tell(f"{key}: {violation} in {history}")
+
+    assert len(violations) == 0
+    for client, count in counts.items():
+        assert min(count["puts"], count["deletes"], count["fresh reads"]) > 0, client.name
+        assert count["errors"] < count["reads"] / 4, client.name
+        assert count["timeouts"] > 0 or not client.impatient_share, client.name
+    for (node, resource), used in after.items():
+        assert used <= before[node, resource] + GROWTH_MAX[resource], (node, resource)
+    assert not any(task_failures)
+    assert [line for line in logs.splitlines() if BAD_LOG.search(line)] == []
