@@ -60,7 +60,7 @@ async def test_documented_methods_match_handled_methods(
     async with running() as node, serving_client(node) as client:
         for method in ("get", "head", "put", "post", "delete"):
             response = await client.ask(
-                method.upper(), path.replace("{", "").replace("}", ""), body=b""
+                method.upper(), path.replace("{", "").replace("}", ""), body=b"{}"
             )
             if response.status != 405:
                 handled.add(method)

@@ -66,10 +66,11 @@ class _DeleteBody(Struct, forbid_unknown_fields=True):
 
 _PUT_DECODER: Final = Decoder(PutItem)
 _DELETE_DECODER: Final = Decoder(_DeleteBody)
+_DELETE_EXAMPLE: Final = '{"context":"..."}'
 _NOTHING_WAS_READ: Final = coded_reply(
     ErrorCode.CONDITION_FAILED,
     "the key has a value, but the request's context is empty: read the key and send its context,"
-    " or omit the body to delete all values",
+    " or omit /versions to delete all values",
 )
 _MISSING: Final = {"code": ErrorCode.NOT_FOUND.value, "error": "not found", "definite": True}
 _VALUES_OMITTED: Final = (
@@ -96,7 +97,7 @@ class VersionHandlers:
         return self._objects.run_handler(self._store, request, target, query)
 
     def delete(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
-        """DELETE of the values that the body's context covers, or of all if there is no body."""
+        """DELETE of the values that the body's context covers."""
         _reject_context_header(request)
         _reject_context_parameter(query)
         return self._objects.run_handler(self._delete, request, target, query, takes_ttl=False)
@@ -197,19 +198,19 @@ class VersionHandlers:
         body, left_s = await read_write_body(self._bodies, request, target, parameters, timeout_s)
         if isinstance(body, HttpReply):
             return body
+        if not body:  # some clients and proxies drop the body of a DELETE
+            return _missing_body_reply(target)
         deadline_s = api.stopwatch_s() + left_s
         scope = RequestScope(left_s, trace, parameters.session)
-        context = None
-        if body:
-            encoded = _parse_body(body, _DELETE_DECODER, '{"context":"..."}').context
-            if not encoded:  # the client has read nothing, so it must not delete anything
-                if condition is not None:
-                    left_s = await api.objects.require_condition(key, condition, options, scope)
-                found = await api.objects.get(key, options, scope.with_timeout(left_s))
-                if found.exists:
-                    return _NOTHING_WAS_READ
-                return self._stored_reply(request, found, NORMAL_REPLICATION)
-            context = decode_json_context(encoded)
+        encoded = _parse_body(body, _DELETE_DECODER, _DELETE_EXAMPLE).context
+        if not encoded:  # the client has read nothing, so it must not delete anything
+            if condition is not None:
+                left_s = await api.objects.require_condition(key, condition, options, scope)
+            found = await api.objects.get(key, options, scope.with_timeout(left_s))
+            if found.exists:
+                return _NOTHING_WAS_READ
+            return self._stored_reply(request, found, NORMAL_REPLICATION)
+        context = decode_json_context(encoded)
         if is_context_of_other_key(context, key):
             request.warnings += (FOREIGN_CONTEXT,)
 
@@ -311,6 +312,16 @@ def _fits_in_json(view: ObjectView) -> bool:
     if view.content is not None and is_chunked(view.content.root):
         return False  # only a summary was read, but the context would cover every member
     return sum(value_bytes(value) for _, value in view.values) <= BYTES_MAX
+
+
+def _missing_body_reply(target: PathNames) -> HttpReply:
+    """Release 0.11.0 answered every DELETE with 405, so only a request with a body deletes."""
+    reply = coded_reply(
+        ErrorCode.METHOD_NOT_ALLOWED,
+        f"a DELETE without a body is not supported: send {_DELETE_EXAMPLE},"
+        f" or use DELETE {object_path(target)} to delete all values",
+    )
+    return reply._replace(head=f"{reply.head}Allow: GET, HEAD, PUT, POST, DELETE\r\n")
 
 
 def _too_large_reply(subject: str, method: str, target: PathNames) -> HttpReply:

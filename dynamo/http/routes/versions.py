@@ -73,6 +73,7 @@ _DELETED: Final[Answers] = {
         "Versions",
         *_HEADERS,
     ),
+    "405": response_object("The request has no body.", json_content("JsonError"), ()),
 }
 
 
@@ -122,15 +123,14 @@ def routes() -> Iterator[HttpRoute]:
             path,
             lambda on: on.versions.delete,
             f"delete{style}Versions",
-            "Delete the values that a context covers. Without a body, all values are deleted."
-            " Returns the same document as a read.",
+            "Delete the values that a context covers. Returns the same document as a read.",
             _DELETED,
             (*READING, *WRITING, "rw", *ANY_OBJECT, *PRECONDITIONS, *RETRYING),
             needs=(Permission.DELETE, Permission.GET),
             tag=OBJECTS,
             body={
                 "description": "The context. The body is parsed as JSON, whatever its media type.",
-                "required": False,
+                "required": True,
                 "content": json_content("DeletedVersions"),
             },
         )

@@ -379,8 +379,14 @@ async def test_delete_keeps_and_returns_a_value_that_was_not_read(client):
     context = document_of(await put(client, value="milk"))["context"]
     await put(client, value="tea")
     assert values_of(await delete(client, context=context)) == [b"tea"]
-    assert values_of(await client.ask("DELETE", VERSIONS)) == []
-    assert (await client.get(KEY)).status == 404
+
+
+async def test_delete_without_a_body_deletes_nothing_and_names_the_remedy(client):
+    await put(client, value="milk")
+    response = await client.ask("DELETE", VERSIONS)
+    assert error_of(response) == (405, "method-not-allowed")
+    assert f"DELETE {KEY} " in document_of(response)["error"]
+    assert values_of(await client.get(VERSIONS)) == [b"milk"]
 
 
 @pytest.mark.usefixtures("consistent_type")
