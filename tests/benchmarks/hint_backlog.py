@@ -40,7 +40,7 @@ READERS_PER_NODE = 4
 async def read_statistic(ports, name):
     with closing(ConnectionPool(ports)) as pool:
         replies = [await pool.request(node, "GET", "/stats") for node in NODES]
-    return [json.loads(body)[name] for _, body in replies]
+    return [json.loads(body).get(name) for _, body in replies]
 
 
 async def build_backlog(relayed, hint_count):
@@ -69,15 +69,22 @@ async def read_newest(ports, keys):
             key = keys.pop()
             status, value = await pool.request(node, "GET", f"/buckets/b/keys/{key}")
             latencies_s.append(time.monotonic() - began_s)
-            if status in (200, 404):
-                outcomes["fresh" if value == key else "stale"] += 1
-            else:
+            if status not in (200, 404):
                 outcomes["failed"] += 1
+            elif value == key:
+                outcomes["fresh"] += 1
+            else:
+                outcomes["stale"] += 1
+                healed_s = began_s - (until_s - READ_S - SETTLE_S)
+                took_ms = 1e3 * latencies_s[-1]
+                tell(f"stale read via {node}, {healed_s:.1f} s after healing, in {took_ms:.0f} ms")
 
     with closing(ConnectionPool(ports)) as pool:
         await asyncio.gather(*map(run_reader, NODES * READERS_PER_NODE))
     p50_ms, p99_ms = (1e3 * percentile(latencies_s, rank) for rank in (50, 99))
     tell(f"reads: {dict(outcomes)}; p50 {p50_ms:.0f} ms, p99 {p99_ms:.0f} ms")
+    abandoned = await read_statistic(ports, "hint_waits_failed_total")
+    tell(f"waits for hints that each node has given up: {abandoned}")
     return outcomes
 
 
