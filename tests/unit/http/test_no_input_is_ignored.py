@@ -172,8 +172,11 @@ class Scenario:
             if "/bulk/" in template:
                 item = {"key": "k", "value": "x"} if template.endswith("put") else "k"
                 body = json.dumps({"keys": [item]}).encode()
+            elif template.endswith("/versions") and route.deletes:
+                stored = await client.get(f"/buckets/b{number}/keys/k/versions")
+                body = json.dumps({"context": json.loads(stored.body)["context"]}).encode()
             elif template.endswith("/versions") and route.body is not None:
-                body = b"" if route.deletes else b'{"value":"x"}'
+                body = b'{"value":"x"}'
             elif template.endswith("/touch"):
                 usual["ttl_s"] = "0"
             elif route.body is not None:
