@@ -7,7 +7,7 @@ increments  the key then has the winner's value, whatever the clocks say, and no
             read may miss it while its hints wait, and then a read in the calm must show it.
 
 In any split that has lasted, a sloppy bucket with siblings takes them (`support/service.py`),
-unless they need a hint for which there is no space.
+unless they need a hint for which there is no space, or no node on their side has ring partitions.
 """
 
 import asyncio
@@ -115,9 +115,24 @@ class RaceClients(FeatureClients):
         )
         self.failed_writes += bool(reply.failure)
         if key.bucket_type.decode() == ALWAYS_WRITABLE:
-            spare = 1 if self._names_full_hints(reply) else ANY
+            can_store = self._reaches_a_storing_member(node) and not self._names_full_hints(reply)
+            spare = ANY if can_store else 1
             self.world.service.note("conditional write", node, began_s, reply.failure, spare=spare)
         return reply
+
+    def _reaches_a_storing_member(self, name):
+        """Whether a node, or one that it can reach, may act as a stand-in."""
+        world = self.world
+        node = world.machines[name].node
+        if node is None or node.view.ring.placement is None:
+            return False
+        links = world.network.links_among(world.machines)
+        cut = {frozenset((link.source, link.target)) for link in links if link.cut}
+        return any(
+            other.view.me in node.view.placement.staying_members
+            and {name, other.view.me} not in cut
+            for other in world.running_nodes()
+        )
 
     def _names_full_hints(self, reply):
         """Whether a refusal blames the hints of a node, and these are indeed nearly full."""

@@ -2,6 +2,7 @@
 
 import asyncio
 from dataclasses import replace
+from itertools import permutations
 from unittest.mock import AsyncMock
 
 import pytest
@@ -19,7 +20,7 @@ from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
 from tests.simulation.swarm.conditions.clients import with_bucket_types
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
-from tests.simulation.swarm.conditions.races import RACE_TYPES, RaceClients
+from tests.simulation.swarm.conditions.races import ALWAYS_WRITABLE, RACE_TYPES, RaceClients
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -63,6 +64,27 @@ def test_each_race_has_one_winner_whose_value_persists(seed, trouble):
     clients = race(seed, **trouble)
     assert not clients.violations, "\n".join(map(str, clients.violations))
     assert clients.counts.total() > 40
+
+
+@pytest.mark.parametrize(("companions", "is_promised"), [([], False), (["n1"], True)])
+def test_node_without_partitions_is_promised_writes_only_beside_a_member(companions, is_promised):
+    async def scenario(world):
+        await world.start_all()
+        await world.start(newcomer := world.add_machine(join="ask"))
+        await asyncio.sleep(1)
+        side = {newcomer, *companions}
+        for source, target in permutations(world.names, 2):
+            if (source in side) != (target in side):
+                world.network.cut(source, target, Cut.DROP)
+        await asyncio.sleep(SETTLED_S + 1)
+        clients = RaceClients(world, None)
+        clients._any_node = lambda: newcomer
+        while sum(key.bucket_type.decode() == ALWAYS_WRITABLE for key in clients.keys) < 3:
+            await clients.race_for_a_key()
+        assert not world.service.broken_rules()
+        assert bool(world.service.counts) == is_promised
+
+    in_world(0, OPTIONS, scenario)
 
 
 def race_through_moves(seed):
