@@ -23,6 +23,13 @@ class Write(NamedTuple):
 class Read(NamedTuple):
     names: frozenset[str]
     is_fresh: bool = True
+    began_s: float = 0
+
+
+def ends_with_stale_read(history, check):
+    """Whether the last read would be a violation if it had run on a healthy network."""
+    *earlier, read = history
+    return any(check([*earlier, read._replace(is_fresh=True)]))
 
 
 def check_siblings(history):
@@ -53,21 +60,30 @@ def check_register(history):
     """Yield the violations of a key whose last write wins."""
     written = {None}
     latest = None
-    uncertain = []
+    recent = []  # the uncertain writes since the last acknowledged put
+    overtaken = []  # the earlier ones, which can only win by being late
     for event in history:
         if isinstance(event, Write):
             written.add(event.name)
             if not event.is_acknowledged:
-                uncertain.append(event)
+                recent.append(event)
                 continue
             latest = event.name
-            uncertain = [old for old in uncertain if old.name not in event.seen]
+            recent = [old for old in recent if old.name not in event.seen]
+            overtaken = [old for old in overtaken if old.name not in event.seen]
             # A delete that finds no value stores nothing, so it may not replace an unseen write.
             if event.name is not None:
-                uncertain = [old for old in uncertain if old.ended_s + LATE_S_MAX > event.began_s]
+                overtaken = [old for old in overtaken + recent if _may_still_run(old, event)]
+                recent = []
             continue
         (name,) = event.names or {None}
         if name not in written:
             yield f"never written: {name}"
-        elif event.is_fresh and name not in {latest, *(write.name for write in uncertain)}:
-            yield f"resurrected: {name}" if latest is None else f"lost: {latest}"
+        elif event.is_fresh:
+            if name not in {latest, *(old.name for old in overtaken + recent)}:
+                yield f"resurrected: {name}" if latest is None else f"lost: {latest}"
+            overtaken = [old for old in overtaken if old.name == name or _may_still_run(old, event)]
+
+
+def _may_still_run(abandoned, event):
+    return abandoned.ended_s + LATE_S_MAX > event.began_s

@@ -13,7 +13,7 @@ from random import Random
 from typing import NamedTuple
 
 from tests.deployment.hosts import entered, until
-from tests.deployment.soak.checker import Read, Write
+from tests.deployment.soak.checker import Read, Write, ends_with_stale_read
 from tests.deployment.soak.protocols import PATIENT_S, HttpRegister, HttpSiblings, RedisRegister
 
 
@@ -66,7 +66,9 @@ class Client:
                 # Some keys are used again within a fault, and others only after several.
                 number = int(self._profile.key_count * self._random.random() ** 3)
                 key = f"{self.name}-{number}"
-                if read := self._read(key):
+                read = self._read(key)
+                # A write would hide a loss, so half of the keys wait until a stale read is judged.
+                if read and (read.is_fresh or number % 2 or not self._has_read_stale(key)):
                     self._write(key, read.names)
 
     def find_violations(self):
@@ -82,12 +84,15 @@ class Client:
         began_s = time.monotonic()
         with self._attempt("reads", is_patient=is_patient):
             names = frozenset(map(name_of, self._connection.read(key)))
-            read = Read(names, is_fresh=began_s >= self._load.healthy_since_s)
+            read = Read(names, began_s >= self._load.healthy_since_s, began_s)
             self._histories[key].append(read)
             if read.is_fresh:
                 self.counts["fresh reads"] += 1
             return read
         return None
+
+    def _has_read_stale(self, key):
+        return ends_with_stale_read(self._histories[key], self._connection.check)
 
     def _write(self, key, seen):
         name = None
