@@ -15,7 +15,7 @@ from dynamo.api.objects import DeleteResult, ObjectService, PutResult
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.bulk.bulk import BYTES_MAX
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER
-from dynamo.core.expiry.ttl import lifetime_errors
+from dynamo.core.expiry.ttl import JITTERED_TTL_S_MAX, TTL_S_MAX, lifetime_errors
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.values import Value
@@ -29,19 +29,34 @@ _ANSWER_SLACK_BYTES: Final = 2**22
 
 
 class ObjectPut(NamedTuple):
-    """One write of a bulk request. Its `ttl_s`, if given, overrides the request's."""
+    """One write of a bulk request.
+
+    Attributes:
+        ttl_s: if given, it overrides the request's.
+        is_sent_back: the value is an entry of an earlier read, and `ttl_s` is the time it had left.
+    """
 
     key: bytes
     value: Value
     context: Context | None = None
     ttl_s: float | None = None
+    is_sent_back: bool = False
 
-    def options_with_ttl(self, options: RequestOptions) -> RequestOptions:
-        """The request's options with this write's TTL. Raises `BadRequest` if that is invalid."""
+    def options_with_ttl(self, options: RequestOptions, properties: Properties) -> RequestOptions:
+        """The request's options with this write's TTL. Raises `BadRequest` if that is invalid.
+
+        An entry that is sent back keeps its expiry, including none: the request's own TTL and
+        jitter apply to it, but the bucket's do not.
+        """
         if self.ttl_s is None:
+            if self.is_sent_back and options.ttl_s is None and properties.default_lifetime.ttl_s:
+                return structs.replace(options, ttl_s=0)
             return options
-        if wrong := lifetime_errors({"ttl_s": self.ttl_s}):
+        is_lengthened_by_jitter = self.is_sent_back and TTL_S_MAX < self.ttl_s <= JITTERED_TTL_S_MAX
+        if not is_lengthened_by_jitter and (wrong := lifetime_errors({"ttl_s": self.ttl_s})):
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
+        if self.is_sent_back and options.ttl_jitter is None:
+            return structs.replace(options, ttl_s=self.ttl_s, ttl_jitter=0)
         return structs.replace(options, ttl_s=self.ttl_s)
 
 
@@ -112,12 +127,20 @@ class BulkRequests:
         self, bucket: Bucket, puts: Sequence[ObjectPut], options: RequestOptions, timeout_s: float
     ) -> list[PutResult | DynamoError]:
         """Store values, each of which replaces what its context covers."""
-        self._checked_properties(bucket).write_quorum(options)
+        properties = self._checked_properties(bucket)
+        properties.write_quorum(options)
 
         def put(at: int, left_s: float) -> Work[PutResult]:
-            name, value, context, _ = puts[at]
-            own = puts[at].options_with_ttl(options)
-            return self._objects.put(Key(*bucket, name), value, context, own, RequestScope(left_s))
+            name, value, context, _, is_sent_back = puts[at]
+            own = puts[at].options_with_ttl(options, properties)
+            return self._objects.put(
+                Key(*bucket, name),
+                value,
+                context,
+                own,
+                RequestScope(left_s),
+                is_sent_back=is_sent_back,
+            )
 
         names = [object_put.key for object_put in puts]
         return await self._keys.run_requests(names, put, timeout_s, at_once=BATCH_KEYS_MAX)

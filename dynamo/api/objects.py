@@ -27,6 +27,7 @@ from dynamo.api.large_reads import VALUE_BYTES, decode_view_in_steps
 from dynamo.api.memory.budget import MemoryBudget
 from dynamo.api.memory.gate import MemoryGate, group_of
 from dynamo.api.memory.sizes import ValueSizes
+from dynamo.api.rendered_datatypes import RENDERED_TYPES, may_be_redis_string, require_no_datatype
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Content
@@ -45,7 +46,13 @@ from dynamo.core.retries.cancellations import earlier_attempts, may_have_taken_e
 from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import Value, value_bytes
-from dynamo.core.versioning.conditions import ALWAYS, Condition, find_mismatch, require_match
+from dynamo.core.versioning.conditions import (
+    ALWAYS,
+    ONLY_CREATES,
+    Condition,
+    find_mismatch,
+    require_match,
+)
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import (
     AttemptRejected,
@@ -296,14 +303,7 @@ class ObjectService:
         """
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + scope.timeout_s
-        view = await self.read(
-            key,
-            options,
-            scope,
-            self.view_of_finished_read,
-            self._read_uncounted,
-            returns_value=False,
-        )
+        view = await self._read_before_write(key, options, scope)
         remaining_s = deadline_s - clock_s()
         if remaining_s <= 0:
             raise DeadlineExceeded(definite=True)
@@ -331,22 +331,33 @@ class ObjectService:
         may_omit_object: bool = False,
         condition: Condition | None = None,
         attempt: Attempt | None = None,
+        is_sent_back: bool = False,
+        is_key_checked: bool = False,
     ) -> Work[PutResult]:
         """Store a value, which replaces what `context` covers.
 
         It expires after the TTL of the request, or else of the bucket. With `may_omit_object`, the
-        write succeeds even if the key is too large for `return_object`.
+        write succeeds even if the key is too large for `return_object`. `is_sent_back` marks an
+        entry of an earlier read, and `is_key_checked` skips the check for a data type.
 
         Raises:
             ConditionFailed: `condition` does not hold. In a consistent bucket also if `context` is
                 not the current one, or the key exists and neither `context` nor `condition` names
                 its version.
-            BadRequest, LevelTooLow: as for `expires_at_ms`.
+            BadRequest, LevelTooLow: as for `expires_at_ms` and `require_no_datatype`.
             ObjectTooLarge: the value with its metadata exceeds `object_bytes_max`.
         """
         properties = self._properties(key.bucket_type, key.bucket)
         quorum = properties.write_quorum(options)
-        if attempt is not None and self._needs_record(attempt, properties):
+        needs_key_check = (
+            (
+                value.content_type in RENDERED_TYPES
+                or (is_sent_back and may_be_redis_string(key, value))
+            )
+            and (context is not None or condition not in (None, ONLY_CREATES))
+            and not is_key_checked
+        )
+        if needs_key_check or (attempt is not None and self._needs_record(attempt, properties)):
             put = partial(
                 self.put,
                 key,
@@ -356,8 +367,11 @@ class ObjectService:
                 return_object=return_object,
                 may_omit_object=may_omit_object,
                 condition=condition,
+                is_key_checked=True,
             )
-            return self._retry_if_recorded(put, key, attempt, options, scope)
+            if attempt is not None and not needs_key_check:
+                return self._retry_if_recorded(put, key, attempt, options, scope)
+            return self._put_unless_datatype(partial(put, attempt=attempt), key, options, scope)
         if (size_bytes := value_bytes(value)) > self._bytes_max:
             raise ObjectTooLarge(
                 f"object size must be at most {self._bytes_max} bytes, got {size_bytes}"
@@ -406,6 +420,35 @@ class ObjectService:
             return request.with_result(_empty_put_result)
         return request.with_result(partial(self._put_result, at_ms, return_object))
 
+    async def _put_unless_datatype(
+        self,
+        put: Callable[[RequestScope], Work[PutResult]],
+        key: Key,
+        options: RequestOptions,
+        scope: RequestScope,
+    ) -> PutResult:
+        """Run a write whose value looks like a rendered data type, unless the key holds one."""
+        clock_s = asyncio.get_running_loop().time
+        deadline_s = clock_s() + scope.timeout_s
+        view = await self._read_before_write(key, options, RequestScope(scope.timeout_s))
+        require_no_datatype(key, view)
+        remaining_s = deadline_s - clock_s()
+        if remaining_s <= 0:
+            raise DeadlineExceeded(definite=True)
+        return await put(scope.with_timeout(remaining_s))
+
+    def _read_before_write(
+        self, key: Key, options: RequestOptions, scope: RequestScope
+    ) -> Work[ObjectView]:
+        return self.read(
+            key,
+            options,
+            scope,
+            self.view_of_finished_read,
+            self._read_uncounted,
+            returns_value=False,
+        )
+
     def _needs_record(self, attempt: Attempt, properties: Properties) -> bool:
         return not properties.consistent and self._coordinator.late_attempts.needs_record(attempt)
 
@@ -420,14 +463,7 @@ class ObjectService:
         """Run a retry after its window has ended, if the key still shows an earlier attempt."""
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + scope.timeout_s
-        view = await self.read(
-            key,
-            options,
-            RequestScope(scope.timeout_s),
-            self.view_of_finished_read,
-            self._read_uncounted,
-            returns_value=False,
-        )
+        view = await self._read_before_write(key, options, RequestScope(scope.timeout_s))
         if earlier_attempts(view.state, attempt.alias).isdisjoint(dict(view.values)):
             raise AttemptRejected(
                 "the idempotency key is outside the retry window, and no earlier attempt is visible"

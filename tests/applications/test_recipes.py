@@ -195,14 +195,18 @@ def test_go_loop_creates_merges_and_deletes_a_cart(tmp_path):
             assert change("-milk", "+milk", "+eggs", "-eggs") == ""
             read = carts.get("ann")
             assert read.value == "milk"
-            for item in ("tea", "jam"):
-                carts.put("ann", item, indexes={"owner_bin": "ann"}, ttl_s=3600)
+            for item, ttl_s in (("tea", 600), ("jam", 3600), ("tea", 900)):
+                carts.put("ann", item, indexes={"owner_bin": "ann"}, ttl_s=ttl_s)
             carts.delete("ann", context=read.context)
             assert change("+rice") == ""
             merged = carts.get("ann")
             assert merged.value == "jam rice tea"
             assert merged.siblings[0].indexes == (("owner_bin", "ann"),)
             assert 3000 < merged.ttl_s <= 3600
+            for ttl_s in (0, 600):
+                carts.put("ann", "tea", ttl_s=ttl_s)
+            assert change("+rice") == ""
+            assert carts.get("ann").ttl_s is None
             assert change("-jam", "-rice", "-tea") == ""
             assert carts.get("ann").value is None
             assert change("+milk") == ""

@@ -280,6 +280,19 @@ async def test_set_is_shown_merged_and_can_be_deleted(tab, client):
     await tab.shows("was deleted", "h1")
 
 
+async def test_edit_does_not_give_a_permanent_value_the_default_ttl(tab, client):
+    cache = client.bucket("cache", bucket_type="shop")
+    await cache.set_properties({"ttl_s": 600})
+    await cache.put("kept", b"one", content_type="text/plain", ttl_s=0)
+    await tab.open("keys/shop/cache/kept")
+    await tab.page.get_by_text("Edit or delete").click()
+    await tab.page.get_by_label("New value").fill("two")
+    await tab.click("Replace value…")
+    await tab.confirm("Store")
+    await tab.shows("two", "article.value")
+    assert (await cache.get("kept")).ttl_s is None
+
+
 async def test_ttl_is_shown_and_kept_on_edit(tab, carts):
     await carts.put("timed", b"one", content_type="text/plain", ttl_s=60)
     await carts.touch("timed", ttl_s=7000)

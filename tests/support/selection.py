@@ -38,6 +38,7 @@ CORE_PATHS = (
     "unit/core/versioning",
     "unit/http/resources/test_contexts.py",
     "unit/http/resources/test_objects.py",
+    "unit/http/resources/test_round_trips.py",
     "unit/http/resources/test_stand_ins.py",
     "unit/http/resources/test_versions.py",
     "unit/node",

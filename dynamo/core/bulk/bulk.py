@@ -98,10 +98,11 @@ class PutItem(ValueItem):
     """A value to store, with the causal context from the client's last read.
 
     It has the read-only fields of `BulkSibling` too, so that a client can send back what it read.
+    `modified_at_ms` marks such an entry. Some JSON libraries write it in floating-point notation.
     """
 
     context: bytes | None = None
-    modified_at_ms: int | None = None
+    modified_at_ms: float | None = None
     deleted: bool | None = None
 
 

@@ -17,6 +17,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import Siblings
 
 SUMMARY_TYPE = "application/riak_summary"
+STRING_TYPE = "application/octet-stream"
 
 _encode = json.JSONEncoder(separators=(",", ":")).encode
 
@@ -64,9 +65,15 @@ def render_value(value: Value, content: Content) -> Value:
         body = to_json({"type": content.kind, "count": len(content.root.children)})
         return replace(value, body=body, content_type=SUMMARY_TYPE)
     if content.kind is Kind.STRING:
-        return replace(value, body=content.root.text, content_type="application/octet-stream")
-    body = to_json(as_json_value(content.value))
-    return replace(value, body=body, content_type=f"application/riak_{content.kind}")
+        body = content.root.text
+    else:
+        body = to_json(as_json_value(content.value))
+    return replace(value, body=body, content_type=content_type_of(content.kind))
+
+
+def content_type_of(kind: Kind) -> str:
+    """The content type with which `render_value` shows a data type."""
+    return STRING_TYPE if kind is Kind.STRING else f"application/riak_{kind}"
 
 
 def to_json(document: object) -> bytes:

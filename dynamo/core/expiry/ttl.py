@@ -7,6 +7,9 @@ TTL_S_MIN: Final = 0.001
 TTL_S_MAX: Final = 10 * 365 * 86_400
 """Ten years. A Unix timestamp sent by mistake is larger, and so is refused."""
 
+JITTERED_TTL_S_MAX: Final = 2 * TTL_S_MAX
+"""The longest time that a value can have left, since jitter can almost double its TTL."""
+
 
 class Lifetime(NamedTuple):
     """How long a value lives.

@@ -169,12 +169,13 @@ class VersionHandlers:
             key,
             put.value,
             put.context,
-            put.options_with_ttl(parameters.options),
+            put.options_with_ttl(parameters.options, properties),
             RequestScope(left_s, trace, parameters.session),
             return_object=True,
             may_omit_object=True,
             condition=condition,
             attempt=attempt,
+            is_sent_back=put.is_sent_back,
         )
         return self._stored_reply(request, stored.view, stored.replication)
 

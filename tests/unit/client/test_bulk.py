@@ -53,6 +53,15 @@ def pages_of_two(monkeypatch):
     monkeypatch.setattr(pages, "KEYS_MAX", 2)
 
 
+@pytest.mark.filterwarnings("error")
+@pytest.mark.parametrize(("text", "charset"), [("привет", "utf-16le"), ("Ã©", "latin-1")])
+async def test_put_many_does_not_warn_about_a_correct_charset(text, charset):
+    value = Value(body=text.encode(charset), content_type=f"text/plain; charset={charset}")
+    async with real() as client:
+        await client.bucket("b").put_many({"k": value})
+        assert (await client.bucket("b").get("k")).value.body == value.body
+
+
 async def test_put_get_and_delete_many(pages_of_two):
     async with real() as client:
         bucket = client.bucket("b", codec=JSON)

@@ -64,7 +64,8 @@ export function confirmStore(target, { body, type, base, isOutdated }) {
     .filter(([id, line]) => line && !kept.has(id));
   const lost = [...lostValues, ...new Map(lostLines).values()];
   const leftS = base?.expiresAtMs && Math.max(Math.ceil((base.expiresAtMs - Date.now()) / 1000), 1);
-  const expiry = leftS ? `&ttl_s=${leftS}&ttl_jitter=0` : "";
+  // An edited value keeps its expiry, including none. Only a new one gets the bucket's default.
+  const expiry = base ? `&ttl_s=${leftS || 0}&ttl_jitter=0` : "";
   confirmChange({
     title: `${storeLabel(values)}?`,
     explanation: [

@@ -50,6 +50,15 @@ async def test_response_reports_zero_primaries(client, request_, status):
     assert (response.status, response.headers.get("x-dynamo-primaries")) == (status, "0")
 
 
+async def test_rendered_datatype_is_not_stored_unless_a_primary_can_be_asked(client):
+    other = await client.ask("PUT", "/buckets/b/keys/other/versions", JSON, b'{"value":""}')
+    context = json.loads(other.body)["context"]
+    entry = {"value": '["a"]', "content_type": "application/riak_set", "context": context}
+    path = "/types/sets/buckets/b/keys/k/versions"
+    assert (await client.ask("PUT", path, JSON, json.dumps(entry).encode())).status == 503
+    assert (await client.get(path)).status == 404
+
+
 async def test_stream_reports_zero_primaries_at_end(client):
     response = await client.get("/buckets/b/keys?keys=stream")
     assert json.loads(response.body) == {"keys": [], "primaries": 0}

@@ -321,38 +321,6 @@ async def test_context_is_withheld_if_a_collection_is_only_summarized(client, mo
     assert error_of(await client.get(f"{bucket}/keys/k/versions")) == (413, "too-large")
 
 
-def random_entry(rng):
-    optional = {
-        "content_type": rng.choice(["application/json", "text/plain; charset=ISO-8859-1"]),
-        "content_encoding": "br",
-        "meta": {f"name{number}": rng.choice(["ann", "é", "\udcff"]) for number in range(2)},
-        "indexes": [["age_int", str(rng.randrange(99))], ["tag_bin", "a"], ["tag_bin", "é"]],
-        "links": [["people", "a/b", "friend"]],
-        "ttl_s": rng.randrange(1000, 10**6),
-    }
-    return random_value(rng)[1] | dict(rng.sample(list(optional.items()), rng.randrange(7)))
-
-
-@pytest.mark.usefixtures("consistent_type")
-@pytest.mark.parametrize("seed", range(sized(2, thorough=30)))
-@pytest.mark.parametrize("bucket", BUCKETS)
-async def test_entry_that_is_written_back_is_unchanged(client, bucket, seed):
-    rng = random.Random(seed)
-    for number in range(20):
-        path = f"{bucket}/keys/{number}/versions"
-        given = random_entry(rng)
-        assert (await put(client, path, context="", **given)).status == 200
-        read = document_of(await client.get(path))
-        [before] = read["values"]
-        assert (await put(client, path, context=read["context"], **before)).status == 200
-        [after] = document_of(await client.get(path))["values"]
-        assert ("ttl_s" in after) == ("ttl_s" in given)
-        elapsed_s = (after.pop("modified_at_ms") - before.pop("modified_at_ms")) / 1000
-        assert after.pop("ttl_s", 0) == pytest.approx(before.pop("ttl_s", 0), abs=elapsed_s + 60)
-        assert after == before
-        assert given.keys() - after.keys() <= {"value", "value_base64", "ttl_s"}
-
-
 async def test_bulk_write_accepts_an_empty_context_and_read_only_fields(client):
     item = {"key": "k", "value": "x", "context": "", "modified_at_ms": 1, "deleted": False}
     await client.ask("POST", f"{BUCKETS[1]}/bulk/put", {}, json.dumps({"keys": [item]}).encode())

@@ -1,0 +1,253 @@
+"""An entry that is read and sent back changes nothing, whatever the properties of its bucket."""
+
+import json
+import random
+from base64 import b64encode
+from uuid import UUID
+
+import pytest
+from msgspec import Raw
+
+from dynamo.core.buckets.eviction import EvictionPolicy
+from dynamo.core.bulk.transfers import RedisWrite, RedisWriteBatch
+from dynamo.core.dumps.contents import encode
+from dynamo.core.expiry.ttl import TTL_S_MAX
+from tests.search import sized
+from tests.support.http_client import serving_client
+from tests.unit.http.nodes import STARTED_AT_MS, running
+
+ROUND_TRIPS = 100
+JSON = {"Content-Type": "application/json"}
+CACHE = "/types/multi/buckets/cache"
+REDIS = "/types/redis/buckets/0"
+
+OBJECT_TYPES = {
+    "siblings": {},
+    "latest": {"allow_mult": False},
+    "lww": {"last_write_wins": True, "allow_mult": False, "dvv_enabled": False},
+    "consistent": {"consistent": True},
+}
+DATATYPE_UPDATES = {
+    "counter": 5,
+    "set": {"add_all": ["a", "b"]},
+    "gset": {"add": "a"},
+    "hll": {"add": "a"},
+    "map": {"update": {"name_register": "ann"}},
+}
+
+
+class Clock:
+    """A wall clock that only the test advances."""
+
+    def __init__(self):
+        self.now_ms = STARTED_AT_MS
+
+    def __call__(self):
+        return self.now_ms
+
+
+async def send(client, method, path, document, headers=()):
+    return await client.ask(method, path, JSON | dict(headers), json.dumps(document).encode())
+
+
+async def read(client, bucket):
+    """The only entry of the key `k`, and its context."""
+    document = json.loads((await client.get(f"{bucket}/keys/k/versions")).body)
+    [entry] = document["values"]
+    return entry, document["context"]
+
+
+async def put_version(client, bucket, entry, query=""):
+    """Returns the error's text, or None if the entry was stored."""
+    response = await send(client, "PUT", f"{bucket}/keys/k/versions{query}", entry)
+    assert response.status in (200, 400), response.text
+    return json.loads(response.body).get("error")
+
+
+async def put_in_bulk(client, bucket, entry, query=""):
+    """Like `put_version`, but with a bulk request."""
+    body = {"keys": [entry | {"key": "k"}]}
+    response = await send(client, "POST", f"{bucket}/bulk/put{query}", body)
+    [result] = json.loads(response.body)["results"]
+    assert result["status"] in (204, 400), result
+    return result.get("error")
+
+
+WRITERS = [put_version, put_in_bulk]
+
+
+def random_entry(rng):
+    text = "".join(rng.choices('a"\\\n\0é😀', k=rng.randrange(6)))
+    binary = b64encode(rng.randbytes(rng.randrange(6))).decode()
+    content_types = ["application/json", "text/plain; charset=ISO-8859-1", "application/riak_set"]
+    optional = {
+        "content_type": rng.choice(content_types),
+        "content_encoding": "br",
+        "meta": {f"name{number}": rng.choice(["ann", "é", "\udcff"]) for number in range(2)},
+        "indexes": [["age_int", str(rng.randrange(99))], ["tag_bin", "a"], ["tag_bin", "é"]],
+        "links": [["people", "a/b", "friend"]],
+    }
+    entry = rng.choice([{"value": text}, {"value_base64": binary}])
+    entry |= dict(rng.sample(list(optional.items()), rng.randrange(len(optional) + 1)))
+    return entry | rng.choice([{}, {"ttl_s": 0}, {"ttl_s": random_ttl_s(rng)}])
+
+
+def random_ttl_s(rng):
+    return rng.choice([rng.randrange(10**4, 10**6), TTL_S_MAX])
+
+
+def random_properties(rng, kind):
+    properties = {"n_val": 1}
+    properties |= OBJECT_TYPES.get(kind, {"datatype": kind})
+    if rng.random() < 0.8:
+        properties["ttl_s"] = random_ttl_s(rng)
+    if rng.random() < 0.7:
+        properties["ttl_jitter"] = rng.uniform(0, 0.9)
+    if kind != "consistent":
+        properties["eviction"] = rng.choice(list(EvictionPolicy)).value
+    return properties
+
+
+async def observe(client, bucket, clock):
+    """What reads of the key return, with the instant of expiry instead of the time that is left."""
+    entry, _ = await read(client, bucket)
+    del entry["modified_at_ms"]
+    if "ttl_s" in entry:
+        entry["expires_at_ms"] = clock.now_ms + round(1000 * entry.pop("ttl_s"))
+    as_datatype = await client.get(f"{bucket}/datatypes/k")
+    if as_datatype.status == 200:
+        entry["datatype"] = json.loads(as_datatype.body)["value"]
+    return entry
+
+
+@pytest.mark.parametrize("seed", range(sized(1, thorough=10)))
+@pytest.mark.parametrize("kind", [*OBJECT_TYPES, *DATATYPE_UPDATES])
+async def test_round_trips_never_change_what_a_read_returns(kind, seed):
+    rng = random.Random(f"{kind} {seed}")
+    clock = Clock()
+    async with running(wall_ms=clock) as node, serving_client(node) as client:
+        for number in range(12 if kind in OBJECT_TYPES else 2):
+            name = f"type{number}"
+            await node.bucket_types.create(name.encode(), random_properties(rng, kind))
+            await node.bucket_types.activate(name.encode())
+            bucket = f"/types/{name}/buckets/b"
+            given = {}
+            if kind in OBJECT_TYPES:
+                given = random_entry(rng)
+                assert await put_version(client, bucket, given | {"context": ""}) is None
+            else:
+                path = f"{bucket}/datatypes/k{rng.choice(['', '?ttl_s=0'])}"
+                assert (await send(client, "POST", path, DATATYPE_UPDATES[kind])).status == 204
+            before = await observe(client, bucket, clock)
+            assert given.keys() - before.keys() <= {"value", "value_base64", "ttl_s"}
+            # One bucket shows that errors do not add up, and the others add variety.
+            for _ in range(ROUND_TRIPS if number == 0 else sized(2, thorough=ROUND_TRIPS)):
+                clock.now_ms += rng.randrange(1, 50)
+                entry, context = await read(client, bucket)
+                error = await rng.choice(WRITERS)(client, bucket, entry | {"context": context})
+                assert await observe(client, bucket, clock) == before
+                if kind in OBJECT_TYPES:
+                    assert error is None
+                else:
+                    assert "/datatypes" in error
+
+
+@pytest.fixture
+async def cache(client):
+    """A bucket in which a new value expires after 500 to 1,500 s."""
+    props = {"props": {"ttl_s": 1000, "ttl_jitter": 0.5}}
+    assert (await send(client, "PUT", f"{CACHE}/props", props)).status == 204
+
+
+@pytest.mark.usefixtures("cache")
+@pytest.mark.parametrize("write", WRITERS)
+@pytest.mark.parametrize(
+    ("fields", "query", "expected_s", "has_jitter"),
+    [
+        ({}, "", 1000, True),
+        ({"modified_at_ms": 0}, "", 1000, True),  # the zero value of a typed client
+        ({"ttl_s": 60}, "", 60, True),
+        ({"modified_at_ms": 1}, "", None, False),
+        ({"modified_at_ms": 1}, "?ttl_jitter=0", None, False),
+        ({"modified_at_ms": 1}, "?ttl_s=60", 60, True),
+        ({"modified_at_ms": 1, "ttl_s": 60}, "", 60, False),
+        ({"modified_at_ms": 1, "ttl_s": 60}, "?ttl_s=9000", 60, False),
+        ({"modified_at_ms": 1, "ttl_s": 60}, "?ttl_jitter=0.5", 60, True),
+        ({"modified_at_ms": 1.795e21}, "", None, False),
+        ({"modified_at_ms": 1795000000000.0}, "", None, False),
+    ],
+)
+async def test_bucket_defaults_apply_only_to_new_entries(
+    client, write, fields, query, expected_s, has_jitter
+):
+    assert await write(client, CACHE, {"value": "x"} | fields, query) is None
+    entry, _ = await read(client, CACHE)
+    if has_jitter:
+        assert 0 < abs(entry["ttl_s"] - expected_s) <= expected_s / 2
+    else:
+        assert entry.get("ttl_s") == expected_s
+
+
+@pytest.mark.parametrize("write", WRITERS)
+@pytest.mark.parametrize("ttl_s", [-1, 0.0001, STARTED_AT_MS // 1000])
+async def test_entry_that_is_sent_back_needs_a_valid_ttl(client, write, ttl_s):
+    assert "ttl_s" in await write(client, CACHE, {"value": "", "modified_at_ms": 1, "ttl_s": ttl_s})
+
+
+async def test_entry_keeps_its_retry_fingerprint_without_a_default_ttl(node, client):
+    """A retry can reach a node of 0.12.0, for which `modified_at_ms` means nothing."""
+    await node.bucket_types.create(b"one", {"consistent": True, "n_val": 1})
+    await node.bucket_types.activate(b"one")
+    key = str(UUID(int=node.cluster_ms() << 80 | 7 << 76 | 2 << 62))
+    for attempt, fields in (("1", {}), ("2", {"modified_at_ms": 1})):
+        headers = {"Idempotency-Key": key, "X-Dynamo-Attempt": attempt}
+        path = "/types/one/buckets/b/keys/k/versions"
+        assert (await send(client, "PUT", path, {"value": "x"} | fields, headers)).status == 200
+
+
+@pytest.mark.parametrize("write", WRITERS)
+@pytest.mark.parametrize("value", [b"text", [b"a"]], ids=["string", "set"])
+async def test_redis_value_is_not_replaced_by_its_entry(client, write, value):
+    batch = RedisWriteBatch([(b"k", Raw(encode(RedisWrite(value))))])
+    stored = await client.ask("POST", f"{REDIS}/redis", {}, encode(batch))
+    assert json.loads(stored.body)["failed"] == 0
+    entry, context = await read(client, REDIS)
+    assert "Redis" in await write(client, REDIS, entry | {"context": context})
+    assert await read(client, REDIS) == (entry, context)
+
+
+async def test_object_in_a_redis_database_can_be_sent_back(client):
+    assert await put_version(client, REDIS, {"value_base64": "/w=="}) is None
+    entry, context = await read(client, REDIS)
+    assert await put_version(client, REDIS, entry | {"context": context}) is None
+
+
+@pytest.fixture
+async def counter(client):
+    """The path of a counter with the value 5, and the response to reading it as an object."""
+    await send(client, "POST", "/types/counters/buckets/b/datatypes/k", 5)
+    path = "/types/counters/buckets/b/keys/k"
+    return path, await client.get(path)
+
+
+async def counter_value(client):
+    return json.loads((await client.get("/types/counters/buckets/b/datatypes/k")).body)["value"]
+
+
+@pytest.mark.parametrize(
+    ("sent", "received"), [("X-Riak-Vclock", "x-riak-vclock"), ("If-Match", "etag")]
+)
+async def test_plain_put_does_not_store_a_rendered_datatype(client, counter, sent, received):
+    path, found = counter
+    headers = {"Content-Type": found.headers["content-type"], sent: found.headers[received]}
+    response = await client.ask("PUT", path, headers, found.body)
+    assert await counter_value(client) == 5
+    assert response.status == 400
+    assert "/datatypes" in response.text
+
+
+async def test_other_value_can_still_replace_a_datatype(client, counter):
+    path, found = counter
+    headers = {"Content-Type": "text/plain", "X-Riak-Vclock": found.headers["x-riak-vclock"]}
+    assert (await client.ask("PUT", path, headers, b"plain")).status == 204
+    assert (await client.get(path)).body == b"plain"
