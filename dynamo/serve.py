@@ -40,7 +40,7 @@ from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.reports.machine import process_metrics
 from dynamo.node.reports.pauses import pause_metrics
 from dynamo.process import limits
-from dynamo.process.idle_memory import releasing_idle_memory
+from dynamo.process.idle_memory import RequestActivity, releasing_idle_memory
 from dynamo.process.logs import log_to_stderr
 from dynamo.process.signals import STOP_SIGNALS, install_signal_handlers
 from dynamo.process.standard_streams import (
@@ -252,10 +252,7 @@ async def _run(
     if stop_on_eof:
         call_at_end_of_input(orphaned)
     try:
-        async with (
-            _serving(settings, directory, certificates, repairs) as node,
-            releasing_idle_memory(),
-        ):
+        async with _serving(settings, directory, certificates, repairs) as node:
             config = settings.node
             scheme = "https" if certificates else "http"
             print_line(
@@ -343,7 +340,15 @@ async def _serving(
         put_away.enter_context(restarts.mark_serving())
         _warn_of_size(node)
         reserve.write_reserve_file(directory.engine_path, settings.cluster.partitions)
-        yield node
+        async with releasing_idle_memory(lambda: _request_activity(node, api)):
+            yield node
+
+
+def _request_activity(node: Node, api: Api) -> RequestActivity:
+    counters = node.ctx.counters
+    coordinated = counters.node_gets + counters.node_puts + counters.coord_redirs
+    served_as_replica = counters.vnode_gets + counters.vnode_puts
+    return RequestActivity(coordinated + served_as_replica, api.admission.in_flight)
 
 
 @contextmanager
