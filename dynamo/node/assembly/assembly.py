@@ -244,6 +244,8 @@ class NodeAssembly(LowerLayers, ABC):
             seeds=frozenset(links.seeds),
             callers=links.instances.nodes,
             may_have_moved=self.gate.may_have_moved,
+            possible_member=self.gate.possible_member,
+            discovered_seeds=lambda: links.discovery.seeds.keys(),
             found=self.rebalancing.try_found_cluster,
         )
 

@@ -11,6 +11,8 @@ retrying for as long as any node responds.
 
 While there is no placement, only the seed with the lowest id may create one, and all other nodes
 wait for it. This ensures that only one node can found a cluster, even during a network partition.
+That seed may also be a member that has lost its disk. It therefore does not found a cluster while
+nodes that may be its former peers are calling, unless another seed shows that the cluster is new.
 """
 
 import asyncio
@@ -72,16 +74,22 @@ class ClusterJoiner:
         seeds: frozenset[NodeId],
         callers: Callable[[], Set[NodeId]],
         may_have_moved: Callable[[NodeId], bool],
+        possible_member: Callable[[], str | None],
+        discovered_seeds: Callable[[], Set[NodeId]],
         found: Callable[[], Awaitable[None]],
     ) -> None:
         """Prepare to join.
 
         `callers` returns the nodes that have a connection to or from this one, and `found` tries to
         create the first placement of a cluster. If `may_have_moved` is true for a peer, an
-        unrelated node may be responding in its place.
+        unrelated node may be responding in its place. `possible_member` returns a rejected caller
+        that may belong to this node's cluster, and `discovered_seeds` the nodes that were found at
+        the seeds without an ID.
         """
         self._callers = callers
         self._may_have_moved = may_have_moved
+        self._possible_member = possible_member
+        self._discovered_seeds = discovered_seeds
         self._view = view
         self._own = own
         self._gossip = gossip
@@ -114,6 +122,7 @@ class ClusterJoiner:
         """Wait until the cluster has a placement, or found it by creating the first one."""
         started_s = quiet_since_s = self._clock_s()
         known: Set[NodeId] = frozenset()
+        warn_at_s = math.inf
         while not self._knows_cluster():
             await self._ask_seeds()
             self._check_accepted()
@@ -121,7 +130,18 @@ class ClusterJoiner:
             if there != known:
                 known = there
                 quiet_since_s = self._clock_s()
-            if self._may_found(self._clock_s() - started_s):
+            if caller := self._caller_that_prevents_founding():
+                # Most callers are verified and accepted before the first warning is due.
+                warn_at_s = min(warn_at_s, self._clock_s() + LOG_PAUSE_S)
+                if self._clock_s() >= warn_at_s:
+                    warn_at_s = math.inf
+                    log.warning(
+                        "not creating a cluster, because this empty node may be a member of one"
+                        " that is calling it; to rejoin that cluster, add the caller to [node]"
+                        " seeds, and to create a new one, start another seed node",
+                        extra={"caller": caller},
+                    )
+            elif self._may_found(self._clock_s() - started_s):
                 is_complete = known == self._seeds - {self._view.me} <= self._peers.connected_peers
                 if is_complete or self._clock_s() - quiet_since_s >= QUIET_S:
                     await self._found()
@@ -169,6 +189,16 @@ class ClusterJoiner:
             )
         if self._own.why_node_refused:
             raise StartupError(self._own.why_node_refused)
+
+    def _caller_that_prevents_founding(self) -> str | None:
+        """A caller that may belong to this founder's cluster, as long as no other seed responds.
+
+        A seed that responds at its configured address either knows the cluster, or is new too.
+        """
+        seeds = (self._seeds | self._discovered_seeds()) - {self._view.me}
+        if not self._is_founder or not seeds.isdisjoint(self._peers.connected_peers):
+            return None
+        return self._possible_member()
 
     def _may_found(self, waited_s: float) -> bool:
         """Whether this node may create the first placement now."""

@@ -286,6 +286,10 @@ class MembershipGate(Part):
         are_seeds_current = self._seeds.get(self._view.me) == self._address
         return are_seeds_current and self._seeds.get(peer, record.rpc) != record.rpc
 
+    def possible_member(self) -> str | None:
+        """A caller that this empty node has rejected, but that may belong to its own cluster."""
+        return self._seed_check.possible_member()
+
     def why_unverified(
         self, peer: NodeId, theirs: MembershipStatement | None, address: str, *, is_answer: bool
     ) -> str:

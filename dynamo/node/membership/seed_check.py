@@ -7,6 +7,10 @@ Only its seeds tell these cases apart, and they may all be down.
 The empty node therefore rejects an unknown caller, dials it back, and reads its member records
 without adopting them. If the caller's cluster has a member at the address of one of the seeds, its
 next attempt is accepted. Every release answers these requests.
+
+If that cluster has never had a member with the ID of another seed, it is unrelated. In every other
+case, it may be this node's own cluster, whose seeds have moved. The node must not found a cluster
+alone while such a cluster is calling (`possible_member`).
 """
 
 import asyncio
@@ -38,6 +42,21 @@ CHECK_S_MAX: Final = 10.0
 
 PAUSE_S: Final = 2.0
 """How long after a failed check the same caller is not checked again."""
+
+CALLING_S: Final = 10.0
+"""A cluster counts as calling for this long after a call. Members redial about once a second."""
+
+CLUSTERS_MAX: Final = 16
+"""How many calling clusters are remembered."""
+
+
+@dataclass(slots=True)
+class _CallingCluster:
+    """A cluster whose members have been rejected."""
+
+    caller: str = ""  # the latest, written as a seed
+    called_s: float = -math.inf
+    is_unrelated: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,6 +92,7 @@ class SeedCheck:
         self._other_seeds = [seed for seed in ctx.config.seeds if seed.node_id != ctx.me]
         self._confirmed_born_ms: int | None = None
         self._checking: set[tuple[NodeId, str]] = set()
+        self._calling: dict[int, _CallingCluster] = {}  # by founding time, the latest caller last
 
     def admits(self, caller: NodeId, address: str, born_ms: int) -> bool:
         """Whether a caller's cluster is known to be that of the seeds. If not, starts a check.
@@ -87,16 +107,31 @@ class SeedCheck:
             for seed in self._other_seeds
         ):
             return True
+        cluster = self._calling.pop(born_ms, None) or _CallingCluster()
+        cluster.caller = f"{caller}@{address}"
+        cluster.called_s = self._ctx.clock_s()
+        self._calling[born_ms] = cluster
+        if len(self._calling) > CLUSTERS_MAX:
+            del self._calling[next(iter(self._calling))]
         if (caller, address) not in self._checking and len(self._checking) < CHECKS_AT_ONCE:
             self._checking.add((caller, address))
             self._ctx.tasks.spawn(self._check(caller, address, born_ms), "seed check")
         return False
+
+    def possible_member(self) -> str | None:
+        """A recently rejected caller that may belong to this node's cluster, written as a seed."""
+        for cluster in self._calling.values():
+            if not cluster.is_unrelated and self._ctx.clock_s() - cluster.called_s < CALLING_S:
+                return cluster.caller
+        return None
 
     async def _check(self, caller: NodeId, address: str, born_ms: int) -> None:
         try:
             try:
                 async with asyncio.timeout(CHECK_S_MAX):
                     members = await self._fetch_members(caller, parse_address(address), born_ms)
+                    if born_ms in self._calling:
+                        self._calling[born_ms].is_unrelated = not members
                     if await self._include_a_seed(members):
                         self._confirmed_born_ms = born_ms
                         return

@@ -9,8 +9,9 @@ from chaos.simulation.network import HostWire
 from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.errors import QuorumError
+from dynamo.errors import PeerUnreachable, QuorumError
 from dynamo.node.assembly import rebalancing
+from dynamo.node.membership.seed_check import CALLING_S, SeedCheck
 from dynamo.rpc import handshake
 from tests.planted.replacing import replaced
 from tests.simulation.support.accidents import other_cluster, restore, snapshot_of
@@ -200,6 +201,86 @@ def test_wiped_member_rejoins_while_its_seeds_are_down(monkeypatch, seeds):
         assert seen_in(await get(world, "n3", KEY, ReadQuorum(n=3, r=1))).values == {"live"}
 
     monkeypatch.setattr(HostWire, "resolve", resolve)
+    in_world(1, SMALL, scenario)
+
+
+async def restart_first_node_empty(world, seeds):
+    """Start a cluster, and replace n1 with an empty node that the other members keep dialling."""
+    await world.start_all()
+    await put(world, "n1", KEY, "live", W3)
+    world.crash("n1")
+    world.wipe("n1")
+    world.machines["n1"].seeds = seeds
+    await world.start("n1")
+
+
+@pytest.mark.parametrize("other_seed", ["n2", ""], ids=["named", "unnamed"])
+@pytest.mark.parametrize("has_newcomer", [False, True])
+def test_wiped_founder_with_outdated_seeds_waits_and_names_a_seed(caplog, other_seed, has_newcomer):
+    async def scenario(world):
+        await restart_first_node_empty(world, {"n1": "n1", other_seed: "elsewhere"})
+        if has_newcomer:
+            world.machines[world.add_machine()].seeds = {"n1": "n1"}
+            await world.start("n4")
+        await asyncio.sleep(30)
+        assert world.node("n1").ring.placement is None
+        assert not world.machines["n1"].is_serving
+        [caller, *_] = [record.caller for record in caplog.records if hasattr(record, "caller")]
+        name, address = caller.split("@")
+        world.crash("n1")
+        world.machines["n1"].seeds = {"n1": "n1", name: address.split(":")[0]}
+        await world.start("n1")
+        await until(lambda: world.machines["n1"].is_serving, within_s=10)
+        assert seen_in(await get(world, "n1", KEY, R2)).values == {"live"}
+
+    in_world(1, SMALL, scenario)
+
+
+def test_wiped_founder_waits_while_it_cannot_check_its_callers(monkeypatch):
+    async def fail(*_arguments):
+        raise PeerUnreachable("cannot connect")
+
+    async def scenario(world):
+        await restart_first_node_empty(world, {"n1": "n1", "n9": "elsewhere"})
+        await asyncio.sleep(30)
+        assert world.node("n1").ring.placement is None
+
+    monkeypatch.setattr(SeedCheck, "_fetch_members", fail)
+    in_world(1, SMALL, scenario)
+
+
+@pytest.mark.parametrize("evidence", ["other seed IDs", "the calls end"])
+def test_founder_at_a_former_address_starts_alone(evidence):
+    async def scenario(world):
+        other_seed = "n9" if evidence == "other seed IDs" else "n2"
+        await restart_first_node_empty(world, {"n1": "n1", other_seed: "elsewhere"})
+        if evidence == "the calls end":
+            await asyncio.sleep(5)
+            world.crash("n2")
+            world.crash("n3")
+            await asyncio.sleep(CALLING_S)
+        await until(lambda: world.machines["n1"].is_serving, within_s=6)
+        assert not world.node("n1").view.peers()
+
+    in_world(1, SMALL, scenario)
+
+
+@pytest.mark.parametrize("other_seed", ["n2", ""], ids=["named", "unnamed"])
+def test_new_cluster_with_the_same_node_ids_starts_at_a_former_address(other_seed):
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "live", W3)
+        host = world.add_duplicate_node("n2", copied=False)
+        world.crash("n1")
+        world.wipe("n1")
+        for name in ("n1", host):
+            world.machines[name].seeds = {"n1": "n1", other_seed: host}
+            await world.start(name)
+            await asyncio.sleep(5)
+        await until(lambda: world.machines[host].is_serving, within_s=10)
+        assert set(world.node("n1").ring.nodes) == {"n1", "n2"}
+        assert world.node("n1").view.membership.get("n2").rpc.host == host
+
     in_world(1, SMALL, scenario)
 
 
