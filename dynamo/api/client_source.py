@@ -1,6 +1,7 @@
 """A client connection as the protocol-independent code sees it: its user, socket and request."""
 
 import asyncio
+import math
 from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import cast
@@ -24,7 +25,10 @@ class ClientSource:
         transport: None if the client has no connection that could close.
         descriptor: of the transport's socket; negative if there is none.
         has_more_input: whether the client has sent anything after its current request.
+        is_body_arriving: whether the current request has been received only in part.
         has_read_end_of_input: the event loop has reported that the client closed its side.
+        resumed_reading_s: when the front end last resumed reading after a pause.
+        progressed_s: when a command of a Redis batch last finished while others were still to run.
         wait: the delay of the input that is not answered yet; None if nothing has had to wait.
         check_write: the front end's part of `RequestWait.late_write_error`. It raises an error if
             the node was frozen, or if the request's deadline has passed.
@@ -46,8 +50,11 @@ class ClientSource:
         "has_command_started",
         "has_more_input",
         "has_read_end_of_input",
+        "is_body_arriving",
         "link",
+        "progressed_s",
         "reservation",
+        "resumed_reading_s",
         "ticket",
         "transport",
         "wait",
@@ -65,8 +72,11 @@ class ClientSource:
         self.ticket: Ticket | None = None
         self.transport: asyncio.Transport | None = None
         self.descriptor = -1
-        self.has_more_input: Callable[[], bool] = bool
+        self.has_more_input: Callable[[], bool] = _never
+        self.is_body_arriving: Callable[[], bool] = _never
         self.has_read_end_of_input = False
+        self.resumed_reading_s = -math.inf
+        self.progressed_s = -math.inf
         self.wait: RequestWait | None = None
         self.has_command_started: Callable[[object], bool] | None = None
         self.check_write: Callable[[], None] | None = None
@@ -95,7 +105,8 @@ class ClientSource:
     def disconnect(self) -> None:
         """Release the memory of a closed connection, and break the reference cycles with it."""
         self.check_write = None
-        self.has_more_input = bool
+        self.has_more_input = _never
+        self.is_body_arriving = _never
         self.wait = None
         self.link = None
         self.end_request()
@@ -136,6 +147,10 @@ class ClientSource:
     def record_failure(self, code: str) -> None:
         """Count an error response to this client."""
         self._traffic.record_failure(self._protocol, code, self.identify())
+
+
+def _never() -> bool:
+    return False
 
 
 def current_client() -> ClientSource | None:

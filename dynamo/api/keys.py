@@ -15,10 +15,11 @@ from collections.abc import Callable, Coroutine, Hashable, Iterator, Sequence
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
 from dynamo.api.client_source import ClientSource, current_client
+from dynamo.api.fairness.delayed_writes import NOTICEABLE_DELAY_S
 from dynamo.api.fairness.gate import AdmissionGate
 from dynamo.api.fairness.key_windows import KeyWindow
 from dynamo.api.fairness.scheduler import SEAT_S
-from dynamo.api.fairness.waits import NOTICEABLE_DELAY_S, RequestWait, record_wait_behind_request
+from dynamo.api.fairness.waits import RequestWait, wait_of
 from dynamo.api.fairness.workloads import Ticket
 from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
 from dynamo.core.quorums.grace import latest_grace_start_s
@@ -129,16 +130,24 @@ class MultiKeyRunner:
         )
         if client is not None and commands is not None:
             client.has_command_started = run.has_command_started
-        began_s = self._clock_s()
+        progressed_s = self._clock_s()
+        earlier_stall_s = 0.0
+        if client is not None and client.wait is not None:
+            earlier_stall_s = client.wait.stalled_s
         left = len(keys)
         ended = 0
         try:
             while left:
                 allowed = wanted = min(left, at_once)
                 stall_s = None
-                took_s = self._clock_s() - began_s
-                if is_pipeline and client is not None and took_s > NOTICEABLE_DELAY_S:
-                    record_wait_behind_request(client, took_s)
+                if client is not None and is_pipeline:
+                    now_s = self._clock_s()
+                    _record_pipeline_delay(client, now_s - progressed_s, earlier_stall_s)
+                    if ended:
+                        progressed_s = now_s
+                        client.progressed_s = now_s
+                elif ended and client is not None and client.wait is not None:
+                    client.wait.record_progress()
                 if window is not None:
                     allowed = window.keys_at_once(wanted, run.wake)
                     if allowed < wanted:
@@ -275,16 +284,10 @@ class _MultiKeyRun(Generic[_T]):
             self._running[task] = lane
 
     def _require_write_is_wanted(self, wait: RequestWait, at: int) -> None:
-        has_client_left = False
-
-        def has_command_started() -> bool:
-            nonlocal has_client_left
-            has_client_left = True
-            return self._has_command_started_at(at)
-
-        if error := wait.late_write_error(has_command_started):
+        has_started = self._has_command_started_at(at)
+        if error := wait.late_write_error(has_command_started=has_started):
             raise error
-        if has_client_left:
+        if has_started and not wait.is_write_wanted():
             self._join = None  # a group would include the updates of later commands
         else:
             self._unchecked_wait = None
@@ -384,6 +387,14 @@ class _MultiKeyRun(Generic[_T]):
         """Cancel the requests that are still running."""
         for request in self._running:
             request.cancel()
+
+
+def _record_pipeline_delay(client: ClientSource, waited_s: float, earlier_stall_s: float) -> None:
+    """Record the time since a command of the batch last finished, or since the batch began."""
+    if waited_s > NOTICEABLE_DELAY_S:
+        wait = wait_of(client)
+        wait.record_slow_request(waited_s)
+        wait.record_stall(earlier_stall_s + waited_s)
 
 
 def _had_no_effect(result: object) -> bool:

@@ -12,7 +12,12 @@ from functools import partial
 from typing import Final, Protocol, cast
 
 from dynamo.api.api import Api
-from dynamo.api.fairness.waits import has_input_ended, record_wait_behind_request, wait_of
+from dynamo.api.fairness.waits import (
+    has_input_ended,
+    record_stall_before_response,
+    record_wait_behind_request,
+    wait_of,
+)
 from dynamo.api.freezes import DELIVERY_S
 from dynamo.api.logins import origin_of
 from dynamo.api.memory.buffers import READ_PROGRESS_BYTES_MIN
@@ -319,12 +324,15 @@ class RedisConnection(asyncio.Protocol):
     async def _answer_batch(self, session: RedisSession) -> None:
         """Run one batch of commands, and wait until the socket has accepted the replies."""
         if not session.has_unanswered_commands and self._pipelined_s is not None:
-            record_wait_behind_request(session.source, self._loop.time() - self._pipelined_s)
+            record_wait_behind_request(session.source, self._held_up_s(session, self._pipelined_s))
             self._pipelined_s = None
         began_s = self._loop.time()
         before = session.commands
         replies = await session.answer_next_batch()
         self._totals.commands += session.commands - before
+        if session.has_input:
+            held_up_s = self._held_up_s(session, self._pipelined_s or began_s)
+            record_stall_before_response(session.source, held_up_s)
         if session.commands > before and not (session.is_in_multi or session.awaits_login):
             self._set_timer(None)
         if mailbox := self.client.mailbox:
@@ -350,6 +358,10 @@ class RedisConnection(asyncio.Protocol):
             self._apply_backpressure(session)
             # Let other clients run, since commands without keys never await anything.
             await asyncio.sleep(0)
+
+    def _held_up_s(self, session: RedisSession, since_s: float) -> float:
+        """How long input has waited behind a batch. A batch's progress restarts that time."""
+        return self._loop.time() - max(since_s, session.source.progressed_s)
 
     async def _wait(self, session: RedisSession) -> None:
         """Wait until the client sends input or reads its replies.
@@ -432,7 +444,10 @@ class RedisConnection(asyncio.Protocol):
         waits = self._writer.is_blocked or self.client.waiter is not None
         takes_more = waits and held_bytes < self._api.config.object_bytes_max
         pauses = self._is_over_limit or (is_large and session.has_input and not takes_more)
-        self._read(not pauses and self._input.waiting is None)
+        if self._input.waiting is not None and not pauses:
+            # A command that has arrived completely runs anyway, and needs to see a disconnect.
+            pauses = session.has_more_input() or not session.has_unanswered_commands
+        self._read(not pauses)
 
     def _count(self, size_bytes: int) -> None:
         self._totals.input_bytes += size_bytes - self._counted_bytes
@@ -449,6 +464,8 @@ class RedisConnection(asyncio.Protocol):
     def _read(self, is_wanted: bool) -> None:
         if self._is_paused == is_wanted and not (self._has_ended or self._transport.is_closing()):
             self._is_paused = not is_wanted
+            if is_wanted and self._session is not None:
+                self._session.source.resumed_reading_s = self._loop.time()
             (self._transport.resume_reading if is_wanted else self._transport.pause_reading)()
 
     def _set_timer(self, delay_s: float | None) -> None:

@@ -145,10 +145,11 @@ class RedisSession:
 
     def attach(self, transport: asyncio.Transport) -> None:
         """Let admission control watch the connection while it delays a command."""
-        self.source.attach(transport, self._has_more_input)
+        self.source.attach(transport, self.has_more_input)
         self.source.check_write = self._require_fresh_input
 
-    def _has_more_input(self) -> bool:
+    def has_more_input(self) -> bool:
+        """Whether any part of a command has arrived after those of the current batch."""
         return self._put_back_words is not None or self._parser.has_unparsed_input
 
     def _require_fresh_input(self) -> None:
@@ -230,7 +231,7 @@ class RedisSession:
         if not replies and self._is_stale():
             self._reject_stale_writes()
         if not replies and self._batch_bytes > SEPARATE_WORKLOAD_BYTES_MIN:
-            client.on_wait()  # resumes reading, so that a disconnect is noticed in the queue
+            await self._resume_reading()
         encoded = await output.encode_replies(
             client,
             batch,
@@ -242,6 +243,12 @@ class RedisSession:
         self.commands += len(batch)
         self._end_batch()
         return encoded
+
+    async def _resume_reading(self) -> None:
+        """End the pause that a large command has caused, so that a disconnect is noticed."""
+        self._client.on_wait()
+        if self.source.wait is not None:
+            await asyncio.sleep(0)  # lets a TLS transport report a close that it has buffered
 
     def _reject_stale_writes(self) -> None:
         """Replace the writes and messages in the batch with errors. Other commands still run."""
@@ -266,11 +273,13 @@ class RedisSession:
             if self._activity.count(calls, took_s, self._began_s + took_s):
                 slowlog.add(client, calls, took_s)
             calls.clear()
+        if self.source.wait is not None:
+            if self._batch:  # it is empty if only a part of a command has arrived
+                self.source.wait.on_response()
+            self.source.wait.forget_if_drained()
         self._batch.clear()
         self._batch_bytes = 0
         self._refused = {}
-        if self.source.wait is not None:
-            self.source.wait.forget_if_drained()
         if not self._parser.has_input:
             client.work_counter.restart()
 
@@ -384,8 +393,11 @@ class RedisSession:
         assert command.run is not None
         if not _WRITES.isdisjoint(command.needs or ()):
             self._require_fresh_input()
-            if self.source.wait is not None and (late := self.source.wait.late_write_error()):
-                raise late
+            if self.source.wait is not None:
+                if self._batch_bytes > SEPARATE_WORKLOAD_BYTES_MIN:
+                    await self._resume_reading()
+                if late := self.source.wait.late_write_error():
+                    raise late
         self._count(1 if command.needs else 0)
         self._calls.append((command, words, None))
         try:

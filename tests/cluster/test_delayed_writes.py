@@ -3,6 +3,9 @@
 In each case, a client sends an old value, which has to wait. The client then ends its request in
 some way, another client writes a newer value, and the wait ends. The newer value must survive.
 
+A close is not always visible. It can be behind megabytes of further requests (a *backlog*), and a
+TLS client can announce it without closing its socket.
+
 The nodes run in this process, so that the test can withhold their resources, but they use real
 sockets, real time and the event loop of production.
 """
@@ -22,6 +25,7 @@ import pytest
 import uvloop
 
 from dynamo.api.api import Api
+from dynamo.api.fairness import delayed_writes, waits
 from dynamo.api.fairness.workloads import LARGE, MULTI_KEY, SMALL
 from dynamo.api.memory.buffers import Reservation
 from dynamo.commands.samples import read_sample
@@ -45,6 +49,7 @@ PATIENCE_S = 0.2
 STEP_S_MAX = 20.0
 
 ENDINGS = ("none", "close", "half-close", "reset", "freeze")
+DISCONNECTS = ("close", "orderly close", "half-close", "reset")
 
 each_route = pytest.mark.parametrize(
     "route", ["direct", "haproxy", pytest.param("tls", marks=pytest.mark.thorough)]
@@ -60,6 +65,7 @@ class Wait(NamedTuple):
     follows_read: bool = False
     other_keys: int = 0
     patience_s: float = PATIENCE_S
+    has_backlog: bool = False
 
 
 WAITS = {
@@ -72,6 +78,9 @@ WAITS = {
     "upload behind such a read": Wait("output", old_bytes=300_000, follows_read=True),
     "read that waits for replicas": Wait("replicas", follows_read=True, patience_s=1.2),
 }
+
+
+BACKLOG_VALUES = [bytes(500_000)] * 8
 
 
 class Http:
@@ -96,6 +105,13 @@ class Http:
         )
         read = f"GET {self._PATH} HTTP/1.1\r\nHost: x\r\n\r\n" if wait.follows_read else ""
         return (read + head).encode() + value
+
+    def encode_backlog(self):
+        head = b"PUT /buckets/job/keys/later HTTP/1.1\r\nHost: x\r\nContent-Type: a/b\r\n"
+        return b"".join(
+            b"%bContent-Length: %d\r\n\r\n%b" % (head, len(value), value)
+            for value in BACKLOG_VALUES
+        )
 
     async def read_outcome(self, wait, reader, writer):
         client = http_client.HttpClient(reader, writer)
@@ -134,6 +150,11 @@ class Redis:
             commands.append(("GET", "k"))
         commands.append(("SET", "k", value))
         return b"".join(redis_client.encode_command(*words) for words in commands)
+
+    def encode_backlog(self):
+        return b"".join(
+            redis_client.encode_command("SET", "later", value) for value in BACKLOG_VALUES
+        )
 
     async def read_outcome(self, wait, reader, writer):
         client = redis_client.RespClient(reader, writer)
@@ -249,6 +270,8 @@ async def end_request(ending, protocol_name, writer, clocks):
         clocks.wall_ms += 60_000
         if protocol_name == "redis":
             await asyncio.sleep(TIMEOUT_S)
+    elif ending == "orderly close":
+        writer.close()  # sends the buffered data first, and then a TLS client's `close_notify`
     elif ending != "none":
         with writer.get_extra_info("socket").dup() as own:
             if ending == "half-close":
@@ -286,10 +309,12 @@ async def run_case(wait, route, protocol_name, ending, home, certificates):
 
         async with withholding(wait.resource, node, api, protocol.bucket) as is_waiting:
             writer.write(protocol.encode(wait, b"old".ljust(wait.old_bytes)))
+            if wait.has_backlog:
+                writer.write(protocol.encode_backlog())
             await eventually(is_waiting, within_s=STEP_S_MAX, what="the request waits")
             await asyncio.sleep(wait.patience_s)
             await end_request(ending, protocol_name, writer, clocks)
-            if route == "haproxy" and ending in ("close", "half-close", "reset"):
+            if route == "haproxy" and ending in DISCONNECTS and not wait.has_backlog:
                 await eventually(
                     lambda: have_all_clients_left(api),
                     within_s=STEP_S_MAX,
@@ -304,7 +329,11 @@ async def run_case(wait, route, protocol_name, ending, home, certificates):
             clocks.wall_ms += 1
 
         outcome = "no response"
-        if ending not in ("close", "reset"):
+        if ending == "orderly close":
+            with suppress(OSError):
+                async with asyncio.timeout(STEP_S_MAX):
+                    await writer.wait_closed()
+        elif ending not in ("close", "reset"):
             with suppress(asyncio.IncompleteReadError, ConnectionError, ssl.SSLError):
                 async with asyncio.timeout(STEP_S_MAX):
                     outcome = await protocol.read_outcome(wait, reader, writer)
@@ -318,19 +347,25 @@ async def run_case(wait, route, protocol_name, ending, home, certificates):
 def expected_result(route, name, protocol_name, ending):
     if ending == "none":
         return "stored", "old"  # the writes are concurrent; this shows that the old one waited
-    if ending in ("close", "reset") or (ending == "half-close" and route != "direct"):
+    if ending in DISCONNECTS and (ending != "half-close" or route != "direct"):
         return "no response", "new"  # neither TLS nor the sample HAProxy supports a half-close
     if ending == "freeze" and protocol_name == "http" and name in ("key window", "work queue"):
         return "unknown", "new"  # the request's handler was already running
     return "rejected", "new"
 
 
-def check_cases(home, route, cases):
-    """Run cases of the form (name of the wait, protocol, ending) concurrently."""
+def check_cases(home, route, cases, **changes):
+    """Run cases of the form (name of the wait, protocol, ending) concurrently.
+
+    `changes` replaces fields of each `Wait`.
+    """
     certificates = loaded(issued(home, "n1"))
 
     async def run_all():
-        runs = [run_case(WAITS[name], route, *rest, home, certificates) for name, *rest in cases]
+        runs = [
+            run_case(WAITS[name]._replace(**changes), route, *rest, home, certificates)
+            for name, *rest in cases
+        ]
         return await asyncio.gather(*runs, return_exceptions=True)
 
     wrong = [
@@ -341,9 +376,7 @@ def check_cases(home, route, cases):
     assert not wrong, "\n".join(wrong)
 
 
-@pytest.mark.parametrize("name", WAITS)
-@each_route
-def test_newer_write_survives_a_delayed_one(tmp_path, monkeypatch, name, route):
+def extend_timeouts(monkeypatch, name):
     for module in (plans, session):
         monkeypatch.setattr(module, "TIMEOUT_S", 60.0)  # it must not expire on a busy machine
     if name == "key window":
@@ -351,9 +384,37 @@ def test_newer_write_survives_a_delayed_one(tmp_path, monkeypatch, name, route):
         monkeypatch.setattr("dynamo.api.keys.SEAT_S", 60.0)
         # The first keys have started, and would be cancelled.
         monkeypatch.setattr("dynamo.http.server.connection.HALF_CLOSED_S_MAX", 60.0)
+
+
+@pytest.mark.parametrize("name", WAITS)
+@each_route
+def test_newer_write_survives_a_delayed_one(tmp_path, monkeypatch, name, route):
+    extend_timeouts(monkeypatch, name)
     cases = [(name, "http", ending) for ending in (*ENDINGS, "deadline")]
     cases += [(name, "redis", ending) for ending in ENDINGS]
     check_cases(tmp_path, route, cases)
+
+
+@pytest.mark.parametrize("name", WAITS)
+@pytest.mark.parametrize("has_backlog", [False, True], ids=["alone", "backlog"])
+@pytest.mark.parametrize("route", ["direct", "tls"])
+def test_newer_write_survives_a_hidden_close(tmp_path, monkeypatch, name, has_backlog, route):
+    """The client waits for longer than the manual asks, which is shortened here."""
+    extend_timeouts(monkeypatch, name)
+    for module in (delayed_writes, waits):
+        monkeypatch.setattr(module, "CLIENT_PATIENCE_S", PATIENCE_S / 2)
+    endings = ("close", "orderly close") if has_backlog else ("none", "orderly close")
+    cases = [(name, protocol, ending) for protocol in ("http", "redis") for ending in endings]
+    check_cases(tmp_path, route, cases, has_backlog=has_backlog)
+
+
+@pytest.mark.parametrize("old_bytes", [100_000, 200_000, 1_000_000])
+def test_tls_close_is_seen_after_reading_was_paused(tmp_path, monkeypatch, old_bytes):
+    """The transport may still hold the close when the last byte of the upload has been parsed."""
+    name = "upload behind such a read"
+    extend_timeouts(monkeypatch, name)
+    cases = [(name, protocol, "orderly close") for protocol in ("http", "redis")]
+    check_cases(tmp_path, "tls", cases, old_bytes=old_bytes)
 
 
 @each_route

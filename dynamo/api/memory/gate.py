@@ -160,10 +160,9 @@ class MemoryGate:
             return
         async with wait.for_memory(request, partial(self._budget.work.end_patience, request)):
             await self._reserve(request, size_bytes, 0.0 if has_input_ended(client) else patience_s)
-            has_started = client.has_command_started
-            if error := wait.late_write_error(
-                partial(has_started, request) if has_started else bool
-            ):
+            check = client.has_command_started
+            has_started = check is not None and check(request)
+            if error := wait.late_write_error(has_command_started=has_started):
                 raise error
 
     async def _reserve(self, request: AnyKeyRequest, size_bytes: int, patience_s: float) -> None:

@@ -69,7 +69,7 @@ class BodyReader:
             else:
                 await request.on_body(request, len(body), until_s)
         if isinstance(body, bytes):
-            _require_write_is_wanted(request)
+            await _require_write_is_wanted(request)
         return body
 
     async def _wait_for_body(
@@ -127,15 +127,18 @@ class BodyReader:
         return text_reply(413, sentence)._replace(close=True)
 
 
-def _require_write_is_wanted(request: HttpRequest) -> None:
+async def _require_write_is_wanted(request: HttpRequest) -> None:
     """Check a write whose last byte has been read, so that a close behind it is visible."""
     if request.deadline is not None:
         request.deadline.check()
     client = current_client()
     if client is None or client.wait is None or client.ticket is None:
         return
-    if client.ticket.is_write and (error := client.wait.late_write_error()):
-        raise error
+    wait = client.wait
+    if client.ticket.is_write:
+        await asyncio.sleep(0)  # lets a TLS transport report a close that it buffered in a pause
+        if error := wait.late_write_error():
+            raise error
 
 
 def _is_complete(request: HttpRequest) -> bool:

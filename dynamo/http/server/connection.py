@@ -17,7 +17,7 @@ from contextlib import suppress
 from typing import Final, cast
 
 from dynamo.api.client_source import ClientSource
-from dynamo.api.fairness.waits import record_wait_behind_request
+from dynamo.api.fairness.waits import record_stall_before_response, record_wait_behind_request
 from dynamo.api.logins import ConnectionOrigin, origin_of
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import DeadlineExceeded, NotReady, OutcomeUnknown, RequestError
@@ -116,6 +116,7 @@ class HttpConnection(asyncio.Protocol):
         self._origin = origin_of(transport)
         self._source = self._dispatcher.new_client_source("http", self._origin.host)
         self._source.check_write = self._check_delayed_write
+        self._source.is_body_arriving = self._is_body_arriving
         self._source.attach(self._transport, self._reader.has_unprocessed_input)
         self._sender = ReplySender(self._transport, self._source.record_failure, self.advance)
         self._source.link = self._sender
@@ -268,6 +269,7 @@ class HttpConnection(asyncio.Protocol):
         if has_room != self._is_reading and not self._transport.is_closing():
             self._is_reading = has_room
             if has_room:
+                self._source.resumed_reading_s = self._loop.time()
                 self._transport.resume_reading()
             else:
                 self._transport.pause_reading()
@@ -338,6 +340,10 @@ class HttpConnection(asyncio.Protocol):
             raise self._freezes.reject_write()
         if request.deadline is not None:
             request.deadline.check()
+
+    def _is_body_arriving(self) -> bool:
+        request = self._unanswered_request
+        return request is not None and not request.content.is_eof()
 
     def _on_done(self, _key_request: object) -> None:
         request = self._admitted_request
@@ -419,7 +425,10 @@ class HttpConnection(asyncio.Protocol):
         reader = self._reader
         body = cast("ArrivingBody", request.content)
         self._unanswered_request = None
+        if self._pipelined_s is not None:
+            record_stall_before_response(self._source, self._loop.time() - self._pipelined_s)
         if self._source.wait is not None:
+            self._source.wait.on_response()
             self._source.wait.forget_if_drained()
         if self in self._freezes.stale:
             self._freezes.clear_if_drained(self)

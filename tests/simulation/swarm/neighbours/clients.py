@@ -10,7 +10,7 @@ import itertools
 import re
 
 from chaos.simulation.world import until
-from dynamo.api.fairness.waits import NOTICEABLE_DELAY_S
+from dynamo.api.fairness.delayed_writes import NOTICEABLE_DELAY_S
 from dynamo.core.sizes import UNCHARGED_BYTES_MAX
 from tests.simulation.support.checks import Violation
 from tests.simulation.swarm.neighbours.protocols import PROTOCOL_CLASSES, Outcome

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo.api.api import Api
-from dynamo.api.fairness.waits import NOTICEABLE_DELAY_S
+from dynamo.api.fairness.delayed_writes import NOTICEABLE_DELAY_S
 from dynamo.api.fairness.workloads import LARGE, MULTI_KEY, SMALL
 from dynamo.api.memory.buffers import Reservation
 from dynamo.http.server.body import ArrivingBody
@@ -538,6 +538,201 @@ async def test_upload_that_was_abandoned_while_waiting_for_memory_never_starts(w
             await asyncio.sleep(20)
         await until(lambda: not node.http.connections.open)
     assert not node.writes.keys
+
+
+async def read_successes(node, write, count):
+    """For each of the next responses, whether it reports a success."""
+    if write.startswith("http"):
+        return [(await node.client.hear()).status < 300 for _ in range(count)]
+    return [not (await node.client.reader.readline()).startswith(b"-") for _ in range(count)]
+
+
+@asynccontextmanager
+async def repeating(action, period_s):
+    async def repeat():
+        while True:
+            await asyncio.sleep(period_s)
+            action()
+
+    task = asyncio.create_task(repeat())
+    try:
+        yield
+    finally:
+        task.cancel()
+
+
+each_upload = pytest.mark.parametrize("write", ["http upload", "redis upload"])
+
+
+@each_upload
+@pytest.mark.parametrize(("wait_s", "is_served"), [(3.5, True), (4.5, False)])
+async def test_pipeline_with_unread_input_is_rejected_after_a_long_stall(write, wait_s, is_served):
+    request = WRITES[write][0]
+    async with crowded(write) as node:
+        async with waiting_for_memory(node, 8 * request):
+            await asyncio.sleep(wait_s)
+        *suspect, last = await read_successes(node, write, 8)
+        assert suspect[:6] == [is_served] * 6
+        assert last, "nothing is unread behind it"
+        node.client.writer.write(8 * request)
+        assert all(await read_successes(node, write, 8))
+
+
+@each_upload
+async def test_pipeline_resumes_once_a_closed_client_would_have_sent_a_reset(write):
+    request = WRITES[write][0]
+    async with crowded(write) as node:
+        async with waiting_for_memory(node, 3 * request + request[:100]):
+            await asyncio.sleep(5)
+        assert not any(await read_successes(node, write, 2))
+        await read_successes(node, write, 1)
+        await asyncio.sleep(1.1)
+        node.client.writer.write(request[100:] + 7 * request)
+        assert all(await read_successes(node, write, 8))
+
+
+async def test_arrival_of_a_part_of_a_command_does_not_end_a_stall():
+    first = encode_command("MSET", "a", VALUE, "b", VALUE, "c", VALUE)
+    async with crowded("redis") as node:
+        async with waiting_for_memory(node, first[:900_000]):
+            await asyncio.sleep(5)
+        await asyncio.sleep(1.5)
+        node.client.writer.write(first[900_000:] + 4 * WRITES["redis upload"][0])
+        assert await read_successes(node, "redis", 1) == [False]
+
+
+@each_upload
+@pytest.mark.parametrize("size_bytes", [100_000, 400_000, 5_000_000])
+async def test_upload_whose_own_body_is_unread_may_wait_for_long(write, size_bytes):
+    value = bytes(size_bytes)
+    request = put(value) if write == "http upload" else encode_command("SET", "k", value)
+    async with crowded(write) as node:
+        async with waiting_for_memory(node, request):
+            await asyncio.sleep(20)
+        assert await read_successes(node, write, 1) == [True]
+
+
+async def test_command_that_arrives_completely_during_a_second_wait_for_memory_is_served():
+    request = WRITES["redis upload"][0]
+    async with crowded("redis") as node:
+        async with waiting_for_memory(node, request[:200_000]):
+            await asyncio.sleep(5)
+        await asyncio.sleep(0.01)
+        others = Reservation(node.api.memory.buffers)
+        others.resize_output(2**40)
+        node.client.writer.write(request[200_000:])
+        await asyncio.sleep(0.1)
+        others.release()
+        assert await read_successes(node, "redis", 1) == [True]
+
+
+@pytest.mark.parametrize(
+    ("behind", "expected"),
+    [
+        ([put(bytes(5_000_000))], [True]),
+        ([put()] * 3, [True] * 3),
+        ([put(), put(bytes(5_000_000))], [False, True]),
+    ],
+    ids=["its own body", "input that was read", "unread input"],
+)
+async def test_write_behind_a_long_request_is_rejected_only_for_unread_input(behind, expected):
+    async with crowded() as node:
+        node.free_seats()
+        node.writes.let_go.clear()
+        node.client.writer.write(put() + b"".join(behind))
+        await asyncio.sleep(5)
+        node.writes.let_go.set()
+        assert await read_successes(node, "http", 1 + len(behind)) == [True, *expected]
+
+
+@pytest.mark.parametrize(("behind", "is_served"), [(b"DBSIZE\r\n", True), (None, False)])
+async def test_write_behind_a_long_pop_is_rejected_only_for_unread_input(behind, is_served):
+    async with crowded("redis") as node:
+        node.free_seats()
+        [connection] = node.http.connections.open
+        node.client.writer.write(b"BLPOP list 5\r\nSET k x\r\n" + (behind or b""))
+        await asyncio.sleep(1)
+        if behind is None:
+            connection._transport.pause_reading()
+            node.client.writer.write(b"PING\r\n")
+        assert await read_successes(node, "redis", 2) == [True, is_served]
+        connection._transport.resume_reading()
+
+
+@each_upload
+async def test_open_pipeline_that_makes_progress_may_wait_for_long_in_total(write):
+    async with crowded(write) as node:
+        node.free_seats()
+        work = node.api.memory.work
+        leases = [work.charge("others", 2**30)]
+
+        def admit_the_waiting_writes():
+            work.release(leases.pop())
+            leases.append(work.charge("others", 2**30))
+
+        began_s = asyncio.get_running_loop().time()
+        async with repeating(admit_the_waiting_writes, 0.7):
+            node.client.writer.write(20 * WRITES[write][0])
+            assert all(await read_successes(node, write, 20))
+        assert asyncio.get_running_loop().time() - began_s > 8
+        work.release(leases.pop())
+
+
+@each_upload
+async def test_client_that_reads_slowly_does_not_stall_its_pipeline(write):
+    value = bytes(8_000_000)
+    if write == "http upload":
+        store = put(value)
+        read = f"GET {KEY} HTTP/1.1\r\nHost: x\r\n\r\n".encode()
+    else:
+        store = encode_command("SET", "k", value)
+        read = b"GET k\r\n"
+    async with crowded(write) as node:
+        node.free_seats()
+        node.client.writer.write(store)
+        assert await read_successes(node, write, 1) == [True]
+        node.client.writer.write(read + 8 * WRITES[write][0])
+        await asyncio.sleep(10)
+        assert await read_successes(node, write, 1) == [True]
+        if write == "redis upload":
+            await node.client.reader.readexactly(len(value) + 2)
+        assert all(await read_successes(node, write, 8))
+
+
+async def test_half_closed_pipeline_of_fast_commands_runs_to_its_end():
+    async with crowded("redis") as node:
+        node.free_seats()
+        node.writes.let_go.clear()
+
+        def finish_the_running_writes():
+            node.writes.let_go.set()
+            node.writes.let_go.clear()
+
+        async with repeating(finish_the_running_writes, 0.025):
+            for number in range(150):
+                node.client.writer.write(b"RPUSH list%d job\r\n" % (number % 4))
+            node.client.writer.write_eof()
+            assert all(await read_successes(node, "redis", 150))
+    assert len(node.writes.keys) >= 150
+
+
+async def test_bulk_request_that_makes_progress_finishes_in_front_of_unread_input():
+    async with crowded() as node:
+        node.writes.let_go.clear()
+
+        def finish_the_running_writes():
+            node.writes.let_go.set()
+            node.writes.let_go.clear()
+
+        body = json.dumps({"keys": [{"key": f"k{number}", "value": "x"} for number in range(200)]})
+        head = f"POST /buckets/job/bulk/put HTTP/1.1\r\nHost: x\r\nContent-Length: {len(body)}"
+        began_s = asyncio.get_running_loop().time()
+        async with repeating(finish_the_running_writes, 0.2):
+            node.client.writer.write(f"{head}\r\n\r\n{body}".encode() + put(VALUE))
+            results = json.loads((await node.client.hear()).body)["results"]
+        assert asyncio.get_running_loop().time() - began_s > 6
+        assert {result["status"] for result in results} == {204}
+        node.writes.let_go.set()
 
 
 async def test_lag_after_upload_does_not_count_as_a_wait(monkeypatch):
