@@ -612,18 +612,36 @@ async def test_upload_whose_own_body_is_unread_may_wait_for_long(write, size_byt
         assert await read_successes(node, write, 1) == [True]
 
 
-async def test_command_that_arrives_completely_during_a_second_wait_for_memory_is_served():
+async def test_command_that_arrives_completely_during_a_second_wait_is_served(monkeypatch):
     request = WRITES["redis upload"][0]
     async with crowded("redis") as node:
-        async with waiting_for_memory(node, request[:200_000]):
+        async with waiting_for_memory(node, request[:-100]):
             await asyncio.sleep(5)
         await asyncio.sleep(0.01)
-        others = Reservation(node.api.memory.buffers)
-        others.resize_output(2**40)
-        node.client.writer.write(request[200_000:])
-        await asyncio.sleep(0.1)
-        others.release()
+        monkeypatch.setattr(Reservation, "try_input", lambda *_, **__: False)
+        monkeypatch.setattr(Reservation, "wait_for_input", lambda *_, **__: asyncio.sleep(10))
+        node.client.writer.write(request[-100:])
         assert await read_successes(node, "redis", 1) == [True]
+
+
+@each_upload
+async def test_stalled_write_is_rejected_while_held_back_input_is_still_on_its_way(write):
+    request = WRITES[write][0]
+    async with crowded(write) as node:
+        async with waiting_for_memory(node, request + request[:100]):
+            await asyncio.sleep(5)
+        assert await read_successes(node, write, 1) == [False]
+
+
+async def test_wait_for_memory_and_a_slow_command_add_up_to_a_stall():
+    upload = WRITES["redis upload"][0]
+    async with crowded("redis") as node:
+        node.writes.let_go.clear()
+        async with waiting_for_memory(node, upload + b"STRLEN k\r\nSET k y\r\n" + 4 * upload):
+            await asyncio.sleep(3)
+        await asyncio.sleep(2)
+        node.writes.let_go.set()
+        assert await read_successes(node, "redis", 3) == [True, True, False]
 
 
 @pytest.mark.parametrize(
