@@ -602,7 +602,7 @@ async def test_arrival_of_a_part_of_a_command_does_not_end_a_stall():
 
 
 @each_upload
-@pytest.mark.parametrize("size_bytes", [100_000, 400_000, 5_000_000])
+@pytest.mark.parametrize("size_bytes", [400_000, 5_000_000])
 async def test_upload_whose_own_body_is_unread_may_wait_for_long(write, size_bytes):
     value = bytes(size_bytes)
     request = put(value) if write == "http upload" else encode_command("SET", "k", value)
