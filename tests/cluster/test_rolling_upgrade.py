@@ -84,7 +84,7 @@ async def test_rolling_upgrade_and_rollback_succeed_under_load(release, old, nod
         await n1.stop()
         await n1.start(old)
         assert await n1.ends() == 1
-        assert "format 16" in n1.log.read_text()
+        assert "format 17" in n1.log.read_text()
         await restart(n1, NEW)
     await clients.read_all(urls)
     assert (clients.failures, clients.wrong) == ([], [])

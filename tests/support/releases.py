@@ -40,6 +40,7 @@ RELEASES = {
         Release("7d60e12", "0.9.0", level_max=9),
         Release("25a1e5e", "0.10.0", level_max=10),
         Release("eb677b0", "0.11.0", level_max=10),
+        Release("812c009", "0.12.0", level_max=11),
     )
 }
 

@@ -16,7 +16,7 @@ from dynamo.version import VERSION
 
 NAME: Final = LEVEL + b"cluster"
 
-LEVEL_MAX: Final = 11
+LEVEL_MAX: Final = 12
 """The highest cluster feature level that this release supports."""
 
 _NAMED_MAX: Final = 10

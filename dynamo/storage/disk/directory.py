@@ -36,7 +36,7 @@ from dynamo.system.files import sync_directory
 
 log = logging.getLogger(__name__)
 
-FORMAT_OF_LEVEL: Final = {1: 6, 2: 7, 3: 8, 4: 9, 5: 10, 6: 11, 7: 12, 8: 13, 9: 14, 10: 15, 11: 16}
+FORMAT_OF_LEVEL: Final = {level: level + 5 for level in range(1, 13)}
 """The disk format of each feature level (`docs/reference/formats.md`).
 
 A directory keeps the format of level 1 until the cluster is upgraded.
