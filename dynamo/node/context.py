@@ -16,6 +16,8 @@ from dynamo.node.freezes import FreezeFence
 from dynamo.node.pacing import Pacer
 from dynamo.node.stats import Counters, Stats
 from dynamo.node.tasks import Tasks
+from dynamo.node.transfers.slow_links import SlowLinks
+from dynamo.node.transfers.staging import StagingArea
 from dynamo.node.work_budget import WorkBudget
 from dynamo.settings.repair_switches import RepairSwitches
 from dynamo.settings.schema import ClusterConfig, NodeConfig
@@ -37,6 +39,7 @@ class NodeContext:
         clock_s: the loop's clock, for deadlines and ages.
         tasks: owns the background tasks.
         pacer: limits the rate of background work.
+        slow_links: limits the size of repair traffic on slow links.
         work_budget: limits the long computations of each event loop iteration.
     """
 
@@ -56,6 +59,7 @@ class NodeContext:
     deadlines: Deadlines
     freezes: FreezeFence
     pacer: Pacer
+    slow_links: SlowLinks
     work_budget: WorkBudget
 
     stats: Stats
@@ -99,6 +103,7 @@ def new_context(
             p99_s_max=config.foreground_p99_ms_max / 1000,
             wall_ms=wall_ms,
         ),
+        slow_links=SlowLinks(StagingArea(loop, stalled_after_s=cluster.stragglers_s_max)),
         work_budget=WorkBudget(loop, is_fair=config.fair_admission),
         stats=stats,
         counters=stats.counters,

@@ -27,7 +27,7 @@ from dynamo.errors import (
     ProtocolError,
     RequestError,
 )
-from dynamo.rpc.connection import PeerConnection, PeerConnections
+from dynamo.rpc.connection import BULK_BYTES_MIN, PeerConnection, PeerConnections
 from dynamo.rpc.failures import to_error
 from dynamo.rpc.frames import FRAME_BYTES_MAX, Body, FrameEncoder, parse_reply
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX, HandshakeParty, PeerProcess
@@ -43,6 +43,9 @@ a `PeerError` if it was lost or never sent, `Overloaded` at a limit of the conne
 
 SWEEP_PAUSE_S = 0.02
 """Calls time out at most this long after their deadlines."""
+
+BULK_RECENT_S = 10.0
+"""For this long after bulk data has moved on a connection, it may be the cause of a delay."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -86,6 +89,7 @@ class OutgoingConnections(PeerConnections):
     Attributes:
         requests_out: number of calls sent.
         replies_late: number of replies that came after the call had timed out.
+        on_bulk_delayed: called with a peer whose reply was late while bulk data was moving.
     """
 
     def __init__(
@@ -103,6 +107,7 @@ class OutgoingConnections(PeerConnections):
         self.encoder = FrameEncoder(limits.frame_bytes_max)
         self.requests_out = 0
         self.replies_late = 0
+        self.on_bulk_delayed: Callable[[NodeId], None] = lambda _node: None
 
     def on_connection_lost(self, caller: "OutgoingConnection") -> None:
         """The connection of `caller` has ended. Its open calls fail after this."""
@@ -222,11 +227,11 @@ class OutgoingConnection(PeerConnection):
         before_bytes = self._unsent_bytes
         self.write(frame)
         bytes_max = self._unsent_bytes_max
-        if (
-            self._unsent_bytes - before_bytes > SPARE_ROOM_FRAME_BYTES_MAX
-            and before_bytes < bytes_max
-        ):
-            self._small_unsent_bytes_max = max(self._unsent_bytes, bytes_max) + bytes_max // 4
+        frame_bytes = self._unsent_bytes - before_bytes
+        if frame_bytes >= BULK_BYTES_MIN:
+            self._bulk_moved_s = now_s
+            if frame_bytes > SPARE_ROOM_FRAME_BYTES_MAX and before_bytes < bytes_max:
+                self._small_unsent_bytes_max = max(self._unsent_bytes, bytes_max) + bytes_max // 4
         if deadline_s < self._sweep_at_s:
             self._sweep_by(deadline_s)
 
@@ -240,6 +245,11 @@ class OutgoingConnection(PeerConnection):
             max(self._bulk_sent_s - now_s, 0.0),
             now_s - self._bulk_sent_s,
         )
+
+    def report_delay(self) -> None:
+        """Note that a reply is late. If bulk data has been moving, the link may be slow."""
+        if self._loop.time() - self._bulk_moved_s <= BULK_RECENT_S:
+            self._caller_owner.on_bulk_delayed(self.node)
 
     @property
     def _written_id(self) -> int:
@@ -336,6 +346,7 @@ class OutgoingConnection(PeerConnection):
         if self._calls:
             self._sweep_by(min(until_s for _, until_s, _ in self._calls.values()))
         if given_up:
+            self.report_delay()
             self._caller_owner.on_outcome(self.node, False)
         for on_reply in given_up:
             self._deliver(on_reply, PeerLost(f"{self.node} did not reply in time"))

@@ -7,8 +7,9 @@ end the connection. This is an `asyncio.Protocol` because streams cost 18 us per
 Frames are sent whole and in order, so a large one delays those behind it. The following rely on
 that order, and would have to change before frames could be interleaved or use a second connection:
 
-* The majority rule takes the reply to a later probe as proof that a peer has received a write
-  (`node/requests/primary_wait.py`).
+* The majority rule takes the reply to a later probe as proof that a peer has received a write,
+  unless the write travels in pieces (`node/requests/primary_wait.py`).
+* A ping that follows data measures the delay of that data (`node/transfers/measured_link.py`).
 * `GoAway` names the last call that was handled, so that all later ones can safely be retried.
 * `OutgoingConnection._written_id` separates the calls that may have been sent from the others.
 * `RpcServer.on_first_request` closes a peer's previous connection, assuming that it has only one.
@@ -33,7 +34,10 @@ CLOSE_GRACE_S = 1.0
 """How long a closing connection may take to send what was written."""
 
 BYTES_PER_S_MIN = 10 * 2**20
-"""The lowest speed expected between nodes. Timeouts for large states are extended accordingly."""
+"""The speed by which timeouts for large states are extended. Repair also works on slower links."""
+
+BULK_BYTES_MIN = 2**10
+"""If reads and writes of this size precede a delay, the cause may be a slow link."""
 
 _BULK_READ_BYTES_MIN = 8 * 2**10
 _BULK_WRITE_BYTES_MIN = 256 * 2**10
@@ -144,6 +148,7 @@ class PeerConnection(asyncio.Protocol):
         # Large frames delay the calls behind them: when a part of one last arrived, and by when
         # those that were written should have been transmitted.
         self._bulk_received_s = self._bulk_sent_s = -math.inf
+        self._bulk_moved_s = -math.inf
         self.address = "?"
         self.proven: str | None = None
 
@@ -181,11 +186,14 @@ class PeerConnection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         if self._ended:
             return
-        self._owner.bytes_in += len(data)
+        size_bytes = len(data)
+        self._owner.bytes_in += size_bytes
         try:
             bodies = self._decoder.feed(data)
-            if not bodies and len(data) >= _BULK_READ_BYTES_MIN:
-                self._bulk_received_s = self._loop.time()
+            if not bodies and size_bytes >= BULK_BYTES_MIN:
+                self._bulk_moved_s = self._loop.time()
+                if size_bytes >= _BULK_READ_BYTES_MIN:
+                    self._bulk_received_s = self._bulk_moved_s
             if bodies and not self._greeted:
                 self.handle_hello(bodies.pop(0))
                 self._greeted = True

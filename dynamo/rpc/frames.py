@@ -233,5 +233,36 @@ def parse_reply(body: Body) -> tuple[int, Reply | None]:
         raise _malformed_error(error) from error
 
 
+def encode_enclosed(message: Message) -> bytes:
+    """Encode a request or reply that travels inside other messages. Its size is not limited."""
+    return _encode((0, message.wire_number, message))
+
+
+def parse_enclosed_request(data: Body) -> Request[Any]:
+    """The inverse of `encode_enclosed`, for a request.
+
+    Raises:
+        ProtocolError: `data` is not a request that this release knows.
+    """
+    try:
+        enclosed = _decode_reply(data)
+        request: Request[Any] = _REQUESTS[enclosed.number](enclosed.fields)
+    except Exception as error:
+        raise _malformed_error(error) from error
+    return request
+
+
+def parse_enclosed_reply(data: Body, request: Request[Any]) -> Reply:
+    """The inverse of `encode_enclosed`, for the reply to `request`.
+
+    Raises:
+        ProtocolError: `data` is not a valid reply to that request.
+    """
+    _, reply = parse_reply(data)
+    if reply is None or type(reply) not in request.replies:
+        raise ProtocolError(f"enclosed reply does not match a {type(request).__name__} request")
+    return reply
+
+
 def _malformed_error(error: Exception) -> ProtocolError:
     return ProtocolError(f"malformed message: {type(error).__name__} {error!s:.100}")

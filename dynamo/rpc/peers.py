@@ -10,9 +10,10 @@ import asyncio
 import logging
 import random
 import ssl
-from collections.abc import Callable, Iterable, Set
+from collections.abc import Callable, Container, Iterable, Set
 from copy import copy
 from functools import partial
+from typing import Any
 
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError, HandshakeRefused, PeerError, PeerUnreachable
@@ -32,6 +33,8 @@ from dynamo.rpc.wire import Wire
 log = logging.getLogger(__name__)
 
 DEFAULT_LIMITS = PeersLimits()
+
+_Send = Callable[[NodeId, Request[Any], float, OnReply[Any]], None]
 
 
 class Peers(OutgoingConnections):
@@ -80,6 +83,8 @@ class Peers(OutgoingConnections):
         self._rng = rng
         self._on_connected = on_connected
         self._on_lost = on_lost
+        self._diverted_peers: Container[NodeId] = ()
+        self._send_diverted: _Send = self.send_whole
         self._wanted_peers: set[NodeId] = set()
         self._dialled_addresses: dict[NodeId, Address] = {}
         self._callers: dict[NodeId, OutgoingConnection] = {}
@@ -102,6 +107,22 @@ class Peers(OutgoingConnections):
         out after sending. If nothing was sent, it gets `PeerUnreachable` (at once if there is no
         connection), `HandshakeRefused`, `Overloaded`, or `BadRequest` if the request is too large.
         """
+        if node in self._diverted_peers:
+            self._send_diverted(node, request, timeout_s, on_reply)
+        elif (caller := self._callers.get(node)) is not None:
+            caller.send(request, timeout_s, on_reply)  # as `send_whole` does, but saves a call
+        else:
+            self.send_whole(node, request, timeout_s, on_reply)
+
+    def divert(self, nodes: Container[NodeId], send: _Send) -> None:
+        """Let `send` handle the requests to whichever peers `nodes` contains at the time."""
+        self._diverted_peers = nodes
+        self._send_diverted = send
+
+    def send_whole(
+        self, node: NodeId, request: Request[R], timeout_s: float, on_reply: OnReply[R]
+    ) -> None:
+        """Like `send`, but always as one message that is sent immediately."""
         caller = self._callers.get(node)
         if caller is not None:
             caller.send(request, timeout_s, on_reply)
@@ -118,11 +139,12 @@ class Peers(OutgoingConnections):
             DynamoError: the peer's handler failed with it.
         """
         loop = asyncio.get_running_loop()
-        deadline_s = loop.time() + timeout_s
         if node not in self._callers:
+            deadline_s = loop.time() + timeout_s
             await self.wait_for_dial(node, timeout_s)
+            timeout_s = deadline_s - loop.time()
         answer: asyncio.Future[R] = loop.create_future()
-        self.send(node, request, deadline_s - loop.time(), partial(_resolve_future, answer))
+        self.send(node, request, timeout_s, partial(_resolve_future, answer))
         try:
             return await answer
         finally:
@@ -134,6 +156,11 @@ class Peers(OutgoingConnections):
         """The recent traffic on the connection to a peer; none if there is no connection."""
         caller = self._callers.get(node)
         return LinkActivity() if caller is None else caller.activity()
+
+    def report_delay(self, node: NodeId) -> None:
+        """Note that a peer's heartbeat is late, which may call `on_bulk_delayed`."""
+        if (caller := self._callers.get(node)) is not None:
+            caller.report_delay()
 
     async def wait_for_dial(self, node: NodeId, timeout_s: float | None = None) -> None:
         """Wait until the dial to a peer has ended, if one is in progress."""

@@ -17,7 +17,6 @@ from dynamo.node.extensions.regions.rollback_guard import RollbackGuard
 from dynamo.node.extensions.regions.sending.anti_entropy import RegionAntiEntropy
 from dynamo.node.extensions.regions.sending.outbox import Outbox
 from dynamo.node.extensions.regions.sending.pieces import RegionStateTransfer
-from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.extensions.regions.tombstone_collection import (
     CrossRegionClockPoller,
     CrossRegionTombstoneCheck,
@@ -25,6 +24,7 @@ from dynamo.node.extensions.regions.tombstone_collection import (
 from dynamo.node.stores.removal_tracker import RemovalTracker
 from dynamo.node.tombstones import answers
 from dynamo.node.tombstones.answers import state_clock_digest
+from dynamo.node.transfers.window import TrafficLane
 from dynamo.rpc.messages.regions import CollectionBlockers
 from dynamo.rpc.messages.tombstones import TombstoneClockPoll, TombstoneCollect
 from tests.planted.replacing import replaced

@@ -305,16 +305,18 @@ class FactExchange:
         self._sent_count = 0
         self._asked_names: list[bytes] = []
 
-    def next_batch(self) -> tuple[list[bytes], list[bytes]]:
+    def next_batch(self, link_bytes: int = PIECE_BYTES_MAX) -> tuple[list[bytes], list[bytes]]:
         """The next encoded facts to send and the names to ask for; both empty at the end.
 
-        Skips facts that have since been received from other nodes.
+        Skips facts that have since been received from other nodes. A `link_bytes` below
+        `PIECE_BYTES_MAX` reduces both lists in proportion.
         """
-        self._asked_names = list(islice(self._missing_names(), PIECE_FACTS_MAX))
+        names_max = max(PIECE_FACTS_MAX * link_bytes // PIECE_BYTES_MAX, 1)
+        self._asked_names = list(islice(self._missing_names(), names_max))
         start = self._sent_count
         rest = map(self._registry.get, self._offered_names[start : start + PIECE_FACTS_MAX])
         piece = encode_one_gossip_batch(
-            (fact for fact in rest if fact is not None), self._bytes_max
+            (fact for fact in rest if fact is not None), min(self._bytes_max, link_bytes)
         )
         self._sent_count += len(piece)
         return piece, self._asked_names

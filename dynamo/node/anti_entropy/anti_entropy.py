@@ -7,7 +7,8 @@ that hints and read repair have missed, and restores keys whose records are dama
 is skipped while it is receiving its missing data in bulk (`stores/catch_up.py`).
 
 A key's state is sent in the event loop iteration in which it is read, and merged in the iteration
-in which it arrives. Tombstone collection relies on this: no old state may be kept in memory.
+in which it arrives. Tombstone collection relies on this: no old state may be kept in memory,
+except by the rules for slow links (`peers/slow_links/`).
 """
 
 import asyncio
@@ -29,6 +30,7 @@ from dynamo.errors import (
 )
 from dynamo.node.anti_entropy.comparison import (
     ANY_N,
+    KEYS_PAGE_BYTES_MAX,
     Ask,
     Difference,
     HashTreeRequestHandler,
@@ -43,6 +45,7 @@ from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.large_transfers import LargeTransferQueue
 from dynamo.node.streaming.state_puller import StatePuller
 from dynamo.node.tasks import wait_for_event
+from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.messages.anti_entropy import ListTreeKeys, ReadTrees, TreeDigests
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import ReplicaGet
@@ -84,7 +87,8 @@ class AntiEntropy(Part):
         self._switches = ctx.repairs
         self._is_serving = is_serving
         self._interval_s = ctx.config.anti_entropy_interval_s
-        self._call_timeout_s = ctx.config.replica_timeout_s
+        self._call_timeout_s = RepairTimeout(ctx.config.replica_timeout_s)
+        self._slow_links = ctx.slow_links
         self._wake = asyncio.Event()
         self._reachable: set[NodeId] = set()
         self._due: list[NodeId] = []
@@ -201,6 +205,7 @@ class AntiEntropy(Part):
             turn=self._rng.randrange(2**32),
             admit=self._pacer.admit,
             epoch=self._view.ring.epoch,
+            page_bytes=partial(self._slow_links.message_bytes, peer, KEYS_PAGE_BYTES_MAX),
         )
 
     async def _ask_myself(self, request: ReadTrees | ListTreeKeys) -> Reply:
@@ -302,6 +307,11 @@ class AntiEntropy(Part):
             return DottedVersionVector(entries={})
         return decode_clock_reply(held.data)
 
+    async def _has_state(self, peer: NodeId, key: bytes) -> bool:
+        """Whether a peer has all that this node has of a key."""
+        theirs = await self._clock_at(peer, key)
+        return theirs.covers(await self._objects.steps.run(self._clock, key))
+
     async def _pull(
         self, peer: NodeId, keys: Sequence[bytes], large_transfers: LargeTransferQueue
     ) -> None:
@@ -315,6 +325,9 @@ class AntiEntropy(Part):
             await self._read_and_send(peer, key)
 
     async def _read_and_send(self, peer: NodeId, key: bytes) -> None:
+        # On a slow link, the peer or a third node has often been quicker than this exchange.
+        if self._slow_links.link_to(peer) and await self._has_state(peer, key):
+            return
         fetcher = self._objects.fetcher
         now_s = asyncio.get_running_loop().time()
         if fetcher.would_wait(key) and not await fetcher.fetch_for_write(

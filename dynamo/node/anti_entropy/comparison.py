@@ -39,6 +39,7 @@ BREADTH_MAX = 4096
 """The maximum number of tree nodes compared per level. Later comparisons find other differences."""
 
 _TRIES = 3
+_LISTED_KEY_BYTES = 64  # a typical key with its digest
 
 ANY_N = 3
 """The `n_val` to ask a peer about while none is known. Its reply lists the `n_val`s that it has."""
@@ -254,6 +255,7 @@ class TreeComparison:
         turn: int,
         admit: Callable[[int], Awaitable[None]],
         epoch: int = ANY_EPOCH,
+        page_bytes: Callable[[], int] = lambda: KEYS_PAGE_BYTES_MAX,
     ) -> None:
         """Prepare the comparison; `find_differences` runs it.
 
@@ -268,6 +270,7 @@ class TreeComparison:
                 there are very many.
             admit: the rate limiter. It is awaited before messages, with their cost in keys.
             epoch: the epoch of the placement that both sides have to know.
+            page_bytes: returns the size that the next page of keys should have.
         """
         self.partitions = list(partitions)
         self.ns: set[int] = set()
@@ -279,6 +282,7 @@ class TreeComparison:
         self._turn = turn
         self._admit = admit
         self._epoch = epoch
+        self._page_bytes = page_bytes
 
     async def find_differences(self) -> AsyncGenerator[list[Difference], None]:
         """The keys that differ, in pages. Keys that are being written may be among them.
@@ -345,7 +349,8 @@ class TreeComparison:
         after = b""
         while True:
             await self._admit(1)
-            request = ListTreeKeys(self._n, self._bits, nodes, after, KEYS_PAGE_MAX, self._epoch)
+            limit = min(max(self._page_bytes() // _LISTED_KEY_BYTES, 1), KEYS_PAGE_MAX)
+            request = ListTreeKeys(self._n, self._bits, nodes, after, limit, self._epoch)
             pages = [_checked(await ask(request)) for ask in self._sides]
             lasts = [(self._storage_key(page.last), page.last) for page in pages if page.last]
             # The pages of both sides are complete up to this storage key.

@@ -65,6 +65,7 @@ from dynamo.node.part import Part, merge_handlers
 from dynamo.node.peers.inbound import InboundRequestGate
 from dynamo.node.peers.large_states import LargeStateRequestHandler
 from dynamo.node.peers.senders import Senders
+from dynamo.node.peers.slow_links.handler import SlowLinkRequestHandler
 from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.placement.voter import Voter
 from dynamo.node.repair.tree_checkpointer import TreeCheckpointer
@@ -531,9 +532,15 @@ class NodeAssembly(LowerLayers, ABC):
         """Register all parts' message handlers. Only peers get large states in several parts."""
         self._handlers |= merge_handlers(self._parts)
         large = LargeStateRequestHandler(
-            self.replica.get, self.replica.put, part_bytes_max=self.config.siblings_bytes_max
+            self.replica.get,
+            self.replica.put,
+            self.ctx.slow_links.staging,
+            part_bytes_max=self.config.siblings_bytes_max,
         )
-        for_peers = {**self._handlers, **large.handlers()}
+        pieces = SlowLinkRequestHandler(
+            self.ctx, self.links.served, self.stores.watch, self._slow_link_sender.suspect_link
+        )
+        for_peers = {**self._handlers, **large.handlers(), **pieces.handlers()}
         inbound = InboundRequestGate(
             self.view,
             self.stores.objects,

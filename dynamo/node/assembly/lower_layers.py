@@ -35,6 +35,7 @@ from dynamo.node.peers.large_states import LargeStateTransfer
 from dynamo.node.peers.links import PeerLinks
 from dynamo.node.peers.put_batches import ReplicaPutBatcher
 from dynamo.node.peers.senders import Senders
+from dynamo.node.peers.slow_links.sender import SlowLinkSender
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.placement.voter import VoteRecord
 from dynamo.node.repair.awaited_hints import AwaitedHints
@@ -168,8 +169,14 @@ class LowerLayers:
         objects = self.stores.objects
         state_bytes_max = ctx.config.siblings_bytes_max
         epochs = EpochSynchroniser(view, self._facts, self.links.peers)
+        self._slow_link_sender = SlowLinkSender(
+            ctx, view, self.links.peers, self.stores.watch, self.links.heartbeats.usual_round_trip_s
+        )
         large = LargeStateTransfer(
-            epochs.send, part_bytes_max=state_bytes_max, timeout_s_max=ctx.cluster.stragglers_s_max
+            epochs.send,
+            part_bytes_max=state_bytes_max,
+            timeout_s_max=ctx.cluster.stragglers_s_max,
+            can_split_repairs=self._slow_link_sender.can_split_repairs,
         )
         self._handlers: HandlerTable = {}
         self.dispatch = RequestDispatcher(

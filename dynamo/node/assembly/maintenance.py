@@ -166,6 +166,7 @@ class MaintenanceJobs:
         replacing = Evictor(ctx, view, time, stores, send, victims, survey)
         self.parts: list[Part] = [
             self.pacer,
+            ctx.slow_links,
             self.handoff,
             self.hint_announcer,
             EarlyHandoff(ctx, stores.hints, self.handoff),

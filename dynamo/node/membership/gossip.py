@@ -35,6 +35,7 @@ from dynamo.errors import BadRequest, CodecError, DynamoError, Overloaded, Proto
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.connection import PeerWarnings
 from dynamo.rpc.messages.base import LIST_LEN_MAX, R, Reply, Request
 from dynamo.rpc.messages.membership import (
@@ -59,7 +60,7 @@ EXCHANGE_S_MAX = 10.0
 """Time limit for a whole gossip exchange. After a timeout, the next exchange sends the rest."""
 
 PIECE_S_MAX = 5.0
-"""Time limit for one message of gossiped facts and its reply. It is enough at 2 Mbit/s."""
+"""Time limit for one message of gossiped facts and its reply."""
 
 COMPARED_GROUPS_MAX = 32
 """The most groups of facts in one request."""
@@ -87,6 +88,7 @@ class Gossip(Part):
         self._view = view
         self._peers = peers
         self._rng = ctx.rng
+        self._slow_links = ctx.slow_links
         self._interval_s = ctx.config.gossip_interval_s
         self._candidates = candidates
         self._has_new_facts = asyncio.Event()
@@ -129,7 +131,8 @@ class Gossip(Part):
     async def exchange(self, node: NodeId, timeout_s: float = EXCHANGE_S_MAX) -> None:
         """Exchange facts with `node` until each side has all of the other's facts.
 
-        Facts that arrived before an error are kept.
+        Facts that arrived before an error are kept. On a slow link, the last message may outlast
+        `timeout_s`, since a large fact would otherwise never arrive.
 
         Raises:
             PeerError: `node` did not reply to every message in time.
@@ -155,7 +158,9 @@ class Gossip(Part):
         The loop ends because each message either delivers facts or fetches some that are missing.
         """
         overflow: Overloaded | None = None
-        while any(piece := exchange.next_batch()):
+        while any(
+            piece := exchange.next_batch(self._slow_links.message_bytes(node, PIECE_BYTES_MAX))
+        ):
             reply = await self._ask(node, GossipExchange(*piece), PIECE_S_MAX, deadline_s)
             if not fits_one_gossip_batch(reply.facts):
                 raise _unexpected(node, reply)
@@ -169,7 +174,7 @@ class Gossip(Part):
         self, node: NodeId, request: Request[R], timeout_s: float, deadline_s: float
     ) -> R:
         left_s = deadline_s - asyncio.get_running_loop().time()
-        return await self._peers.call(node, request, min(timeout_s, left_s))
+        return await self._peers.call(node, request, RepairTimeout(min(timeout_s, left_s)))
 
     @property
     def _timeout_s(self) -> float:

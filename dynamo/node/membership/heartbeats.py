@@ -37,6 +37,9 @@ CHECKS_PER_INTERVAL = 5
 
 ROUND_TRIPS_KEPT = 4
 
+LATE_S = 0.5
+"""A heartbeat that takes this long may have waited behind data on a slow link."""
+
 PEERS_PER_INTERVAL = 16
 TURN_INTERVALS_MAX = 8
 """The maximum number of intervals between heartbeats to a peer. Overrides `PEERS_PER_INTERVAL`."""
@@ -173,6 +176,8 @@ class Heartbeats(Part):
         if not isinstance(reply, DynamoError):
             recent_s = self._answered_in_s.setdefault(node, deque(maxlen=ROUND_TRIPS_KEPT))
             recent_s.append(self._round_trips_s[node])
+            if self._round_trips_s[node] > LATE_S:
+                self._peers.report_delay(node)
             self._usual[node].record(self._round_trips_s[node], self._clock_s())
             peers = self._view.ring.units.outside_unit_of(self._view.me, self._view.reachable)
             of_peers = filter(None, map(self._answered_in_s.get, peers))
@@ -245,6 +250,7 @@ class Heartbeats(Part):
         else:
             self._view.reachable.discard(node)
             if node in self._peers.connected_peers:
+                self._peers.report_delay(node)
                 self._peers.reset_connection(node)
         if opinion is not before:
             self.changes += 1

@@ -9,6 +9,7 @@ handle:
     large_states.py     splits a large state into parts
     epochs.py           sends the current placement to an outdated peer, and retries
     rpc/peers.py        finds the connection
+    slow_links/         only on a slow link: waits for room on it, and sends a large call in pieces
     rpc/caller.py       frames the request, and turns what comes back into its reply or an error
 """
 

@@ -37,6 +37,7 @@ from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
+from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import ANY_EPOCH, EpochCheck, R, Reply, Request
 from dynamo.rpc.messages.placement import LearnPlacement, PlacementReply, ReadPlacement
@@ -305,7 +306,7 @@ class EpochSynchroniser(Part):
                 told(error)
 
         request = LearnPlacement(encode_fact(placement.to_fact()))
-        self._peers.send(node, request, LEARN_S_MAX, learnt)
+        self._peers.send(node, request, RepairTimeout(LEARN_S_MAX), learnt)
 
     def _catch_up(self, node: NodeId, refused: Request[Any]) -> None:
         """Fetch the newer placement from a node that rejected a request, unless it has arrived."""
@@ -326,4 +327,4 @@ class EpochSynchroniser(Part):
             except (CodecError, Overloaded) as error:
                 log.error("placement rejected", extra={"peer": node, "reason": str(error)})
 
-        self._peers.send(node, ReadPlacement(), LEARN_S_MAX, read)
+        self._peers.send(node, ReadPlacement(), RepairTimeout(LEARN_S_MAX), read)

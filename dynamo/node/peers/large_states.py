@@ -13,7 +13,8 @@ while another carried the new value. A replica that received only the first woul
 value.
 
 Even the largest state is sent within the time limit for messages, `timeout_s_max`
-(`tombstones/collector.py` relies on this).
+(`tombstones/collector.py` relies on this). Only a repair over a slow link may take longer
+(`slow_links/`).
 """
 
 import asyncio
@@ -31,9 +32,11 @@ from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 from dynamo.errors import BadRequest, DynamoError, Overloaded, PeerLost
 from dynamo.node.calls import DONE, Send
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
+from dynamo.node.transfers.slow_links import RepairTimeout
+from dynamo.node.transfers.staging import TRANSFER_BYTES_MAX, StagingArea
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.connection import BYTES_PER_S_MIN as BYTES_PER_S_MIN
-from dynamo.rpc.messages.base import Done, Reply, Request
+from dynamo.rpc.messages.base import ANY_EPOCH, Done, Reply, Request
 from dynamo.rpc.messages.replicas import (
     CopyAfterHintWait,
     CopyPartReply,
@@ -47,10 +50,7 @@ from dynamo.rpc.messages.replicas import (
 )
 from dynamo.rpc.server import Respond
 
-INCOMING_BYTES_MAX = 256 * 2**20
-"""Memory for states that are still arriving in parts. A single state may exceed it."""
-
-STATE_BYTES_MAX = 2**30
+STATE_BYTES_MAX = TRANSFER_BYTES_MAX
 """The largest state that is received in parts."""
 
 READS_MAX = 4
@@ -68,15 +68,24 @@ class SizeCheckedCallback(partial[None]):
 class LargeStateTransfer:
     """Sends requests to peers, and splits states that are too large for one message."""
 
-    def __init__(self, send: Send, *, part_bytes_max: int, timeout_s_max: float) -> None:
+    def __init__(
+        self,
+        send: Send,
+        *,
+        part_bytes_max: int,
+        timeout_s_max: float,
+        can_split_repairs: Callable[[NodeId], bool] = lambda _node: False,
+    ) -> None:
         """Wrap `send`.
 
         Args:
             send: sends a request to a peer.
             part_bytes_max: maximum size of a state that is sent in one part.
             timeout_s_max: time limit for any message.
+            can_split_repairs: whether `send` itself splits the repairs that it sends to a peer.
         """
         self._send = send
+        self._can_split_repairs = can_split_repairs
         self._part_bytes_max = part_bytes_max
         self._plain_bytes_max = min(part_bytes_max, USUAL_TIMEOUT_BYTES_MAX)
         self._timeout_s_max = timeout_s_max
@@ -103,7 +112,7 @@ class LargeStateTransfer:
         return max(timeout_s, min(timeout_s + size_bytes / BYTES_PER_S_MIN, self._timeout_s_max))
 
     def _send_until(
-        self, node: NodeId, request: Request[Any], until_s: float, on_reply: OnReply[Any]
+        self, node: NodeId, until_s: float, request: Request[Any], on_reply: OnReply[Any]
     ) -> None:
         remaining_s = until_s - _now_s()
         if remaining_s > 0:
@@ -113,6 +122,11 @@ class LargeStateTransfer:
                 node, PeerLost(f"timed out before all parts of a key state were sent to {node}")
             )
 
+    def _send_repair(
+        self, node: NodeId, timeout_s: RepairTimeout, request: Request[Any], on_reply: OnReply[Any]
+    ) -> None:
+        self._send(node, request, timeout_s, on_reply)
+
     # -- writing ---------------------------------------------------------------------------------
 
     def _put(
@@ -120,7 +134,7 @@ class LargeStateTransfer:
     ) -> None:
         key, state, stands_in_for, epoch, stamp = astuple(request)
         timeout_s = self._timeout_s(timeout_s, len(state))
-        if self.fits_one_message(state):
+        if self.fits_one_message(state) or (epoch == ANY_EPOCH and self._can_split_repairs(node)):
             self._send(node, request, timeout_s, on_reply)
             return
         until_s = _now_s() + timeout_s
@@ -139,7 +153,7 @@ class LargeStateTransfer:
             part = ReplicaPutPart(
                 key, stands_in_for, number, offset, len(state), data, epoch, stamp
             )
-            self._send_until(node, part, until_s, stored)
+            self._send_until(node, until_s, part, stored)
 
         send_part(0)
 
@@ -159,19 +173,23 @@ class LargeStateTransfer:
             ):
                 on_reply(node, Overloaded("the read has to wait for memory"))
                 return
-            until_s = _now_s() + self._timeout_s(timeout_s, reply.size_bytes)
+            fetch_s = self._timeout_s(timeout_s, reply.size_bytes)
+            # The last part confirms the earlier ones, so a repair needs only a limit for each part.
+            if isinstance(timeout_s, RepairTimeout):
+                send_part = partial(self._send_repair, node, RepairTimeout(fetch_s))
+            else:
+                send_part = partial(self._send_until, node, _now_s() + fetch_s)
             on_fetched = on_reply
             if type(reply) is LargeCopyAfterHintWait:
                 on_fetched = partial(_add_awaited_hints, reply.awaited_hints, on_reply)
-            self._fetch(node, request, until_s, READS_MAX, on_fetched)
+            self._fetch(send_part, request, READS_MAX, on_fetched)
 
         return received
 
     def _fetch(
         self,
-        node: NodeId,
+        send_part: Callable[[ReplicaGetPart, OnReply[CopyPartReply]], None],
         request: ReplicaGet,
-        until_s: float,
         reads: int,
         on_reply: OnReply[Any],
         parts: tuple[CopyPartReply, ...] = (),
@@ -192,9 +210,9 @@ class LargeStateTransfer:
             if is_unchanged and fetched_bytes == reply.size_bytes:
                 on_reply(node, CopyReply(b"".join(part.data for part in fetched), reply.may_lack))
             elif is_unchanged and reply.data and fetched_bytes < STATE_BYTES_MAX:
-                self._fetch(node, request, until_s, reads, on_reply, fetched)
+                self._fetch(send_part, request, reads, on_reply, fetched)
             elif reads > 1:
-                self._fetch(node, request, until_s, reads - 1, on_reply)
+                self._fetch(send_part, request, reads - 1, on_reply)
             else:
                 on_reply(
                     node,
@@ -204,7 +222,7 @@ class LargeStateTransfer:
         message = ReplicaGetPart(
             request.key, request.stands_in_for, offset, request.epoch, request.ballot
         )
-        self._send_until(node, message, until_s, received)
+        send_part(message, received)
 
 
 def _add_awaited_hints(
@@ -222,6 +240,7 @@ class LargeStateRequestHandler(Part):
         self,
         held: Callable[[ReplicaGet], CopyReply],
         store: Callable[[ReplicaPut, Respond], None],
+        staging: StagingArea,
         *,
         part_bytes_max: int,
     ) -> None:
@@ -230,7 +249,7 @@ class LargeStateRequestHandler(Part):
         self._store = store
         self._part_bytes_max = part_bytes_max
         self._plain_bytes_max = min(part_bytes_max, USUAL_TIMEOUT_BYTES_MAX)
-        self._incoming_states = _PartialStates()
+        self._staging = staging
 
     def handlers(self) -> Handlers:
         return {
@@ -240,12 +259,31 @@ class LargeStateRequestHandler(Part):
         }
 
     def _put_part(self, part: ReplicaPutPart, incoming: IncomingCall) -> None:
-        state = self._incoming_states.add(part, incoming)
+        state = self._add_part(part, incoming)
         if state is None:
             incoming.respond(DONE)
         else:
             whole = ReplicaPut(part.key, state, part.stands_in_for, stamp=part.stamp)
             self._store(whole, incoming.respond)
+
+    def _add_part(self, part: ReplicaPutPart, incoming: IncomingCall) -> bytes | None:
+        """Add a part. Returns the state when it is complete.
+
+        Raises:
+            BadRequest: the state is too large, or earlier parts are missing.
+            Overloaded: there is not enough memory for another state.
+        """
+        name = (incoming.node, part.transfer)
+        if part.offset == 0:  # a restarted peer numbers its transfers from 1 again
+            self._staging.reserve(name, part.size_bytes, incoming.deadline_s - _now_s())
+        staged = self._staging.get(name)
+        if staged is None or len(staged.data) != part.offset or not part.data:
+            raise BadRequest(f"key state is missing the parts before offset {part.offset}")
+        staged.data += part.data
+        if len(staged.data) < staged.size_bytes:
+            return None
+        self._staging.drop(name)
+        return bytes(staged.data)
 
     def _get(self, request: ReplicaGet) -> CopyReply | LargeCopyReply:
         held = self._read_state(request)
@@ -268,61 +306,6 @@ class LargeStateRequestHandler(Part):
         data = state[offset : offset + self._part_bytes_max]
         digest = hashlib.blake2b(clock_of(state) if state else b"", digest_size=_VERSION_BYTES)
         return CopyPartReply(data, len(state), digest.digest(), held.may_lack)
-
-
-class _IncomingState:
-    """A partially received state."""
-
-    def __init__(self, size_bytes: int, timer: asyncio.TimerHandle) -> None:
-        self.size_bytes = size_bytes
-        self.data = bytearray()
-        self.timer = timer
-
-
-class _PartialStates:
-    """Reassembles states from their parts. A state that misses its deadline is dropped."""
-
-    def __init__(self) -> None:
-        self._states: dict[tuple[NodeId, int], _IncomingState] = {}
-
-    def add(self, part: ReplicaPutPart, incoming: IncomingCall) -> bytes | None:
-        """Add a part. Returns the state when it is complete.
-
-        Raises:
-            BadRequest: the state is too large, or earlier parts are missing.
-            Overloaded: there is not enough memory for another state.
-        """
-        name = (incoming.node, part.transfer)
-        if part.offset == 0:
-            self._begin(name, part.size_bytes, incoming.deadline_s)
-        state = self._states.get(name)
-        if state is None or len(state.data) != part.offset or not part.data:
-            raise BadRequest(f"key state is missing the parts before offset {part.offset}")
-        state.data += part.data
-        if len(state.data) < state.size_bytes:
-            return None
-        self._drop(name)
-        return bytes(state.data)
-
-    def _begin(self, name: tuple[NodeId, int], size_bytes: int, deadline_s: float) -> None:
-        if size_bytes > STATE_BYTES_MAX:
-            raise BadRequest(
-                f"key state is too large: {size_bytes} bytes, the limit is {STATE_BYTES_MAX}"
-            )
-        self._drop(name)  # a restarted peer numbers its transfers from 1 again
-        taken_bytes = sum(state.size_bytes for state in self._states.values())
-        if taken_bytes and taken_bytes + size_bytes > INCOMING_BYTES_MAX:
-            raise Overloaded(
-                f"cannot receive a key state of {size_bytes} bytes: partially received states"
-                f" already use {taken_bytes} of {INCOMING_BYTES_MAX} bytes"
-            )
-        timer = asyncio.get_running_loop().call_at(deadline_s, self._drop, name)
-        self._states[name] = _IncomingState(size_bytes, timer)
-
-    def _drop(self, name: tuple[NodeId, int]) -> None:
-        state = self._states.pop(name, None)
-        if state is not None:
-            state.timer.cancel()
 
 
 def _now_s() -> float:

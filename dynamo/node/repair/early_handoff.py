@@ -95,7 +95,7 @@ class EarlyHandoff(Part):
         futures = {row: self._in_flight[row] for row in rows}
         try:
             while own and await self._wait_for_room(until_s):
-                batch = first_rows_within(own, BATCH_BYTES)
+                batch = first_rows_within(own, self._handoff.batch_bytes(own[0].target))
                 for row, outcome in zip(batch, await self._deliver(batch), strict=True):
                     self._in_flight.pop(row).set_result(outcome)
                 own = own[len(batch) :]

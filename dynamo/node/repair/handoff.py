@@ -10,7 +10,7 @@ A hint is dropped only after its target has confirmed that the write is on disk,
 hint has not changed since it was sent. A rejected hint is resent, unless the target already has its
 write (the key may have been overwritten or deleted since). Each hint is read immediately before it
 is sent: deleted keys are collected once no node has a hint for them, so a hint that is no longer
-stored must not be sent.
+stored must not be sent. On a slow link it may then wait in memory (`peers/slow_links/`).
 
 If the target was removed, or the key has moved away from it, a hint is sent to the current
 primaries of the key, and dropped after all of them have confirmed.
@@ -54,7 +54,7 @@ IDLE_BATCH = 256
 """Replaces `BATCH` while client load is light, so that more hints share a commit."""
 
 BATCH_BYTES = 2**20
-"""Maximum total size of the hints in flight to one target, unless a single hint is larger."""
+"""Bounds the memory of the hints in flight to one target, unless a single hint is larger."""
 
 OVERSIZED_HINTS_AT_ONCE = 2
 """Maximum number of hints above `BATCH_BYTES` in flight, to all targets together."""
@@ -138,6 +138,7 @@ class Handoff(Part):
         self._send = send
         self._deliver_collection_hint = deliver_collection_hint
         self._pacer = ctx.pacer
+        self._slow_links = ctx.slow_links
         self._tasks = ctx.tasks
         self._counters = ctx.counters
         self._serving = is_serving
@@ -214,16 +215,28 @@ class Handoff(Part):
                 log.info("hints delivered", extra={"target": target, "hints": delivered})
 
     async def _deliver_some(self, rows: Sequence[HintRow]) -> list[DeliveryOutcome]:
-        """Send as many of `rows` as fit in `BATCH_BYTES`, at least one, and await the results."""
-        rows = first_rows_within(rows, BATCH_BYTES)
+        """Send as many of `rows` as fit into a batch, at least one, and await the results."""
+        target = rows[0].target
+        rows = first_rows_within(rows, self.batch_bytes(target))
         count = len(rows)
         size_bytes = sum(row.size_bytes for row in rows)
         await self._pacer.admit(min(max(count / UNIT_HINTS, size_bytes / UNIT_BYTES), count))
-        async with self._slot_for(size_bytes):
+        # On a slow link, asking is much cheaper than sending what another node has already sent.
+        if count == 1 and self._slow_links.is_slow(target) and await self._drop_if_known(rows[0]):
+            return [DeliveryOutcome.DELIVERED]
+        async with self._slot_for(rows):
             return await self._deliver_batch(rows, awaits_drops=True)
 
-    def _slot_for(self, size_bytes: int) -> contextlib.AbstractAsyncContextManager[None]:
-        return self._oversized_slots if size_bytes > BATCH_BYTES else contextlib.nullcontext()
+    def batch_bytes(self, receiver: NodeId) -> int:
+        """The size limit for the hints that are sent to a node together."""
+        return self._slow_links.message_bytes(receiver, BATCH_BYTES)
+
+    def _slot_for(self, rows: Sequence[HintRow]) -> contextlib.AbstractAsyncContextManager[None]:
+        """A slow link has its own limits, and would occupy a slot that other targets need."""
+        is_oversized = sum(row.size_bytes for row in rows) > BATCH_BYTES
+        if is_oversized and not self._slow_links.is_slow(rows[0].target):
+            return self._oversized_slots
+        return contextlib.nullcontext()
 
     async def _deliver_batch(
         self, rows: Sequence[HintRow], *, awaits_drops: bool
@@ -308,14 +321,14 @@ class Handoff(Part):
         for node in receivers:
             self._send(node, write, self._replica_timeout_s, on_reply)
 
-    async def _drop_if_known(self, row: HintRow) -> None:
-        """Drop a rejected hint if all receivers already have its write."""
+    async def _drop_if_known(self, row: HintRow) -> bool:
+        """Drop a hint if all receivers already have its write. Returns whether they have."""
         target = row.target
         key = row.key
         state = await self._hints.fetch_summary(target, key)
         receivers = self.receivers(target, key)
         if state is None or not receivers:
-            return
+            return False
         clock = clock_of(state)
         with contextlib.suppress(DynamoError):  # the hint is sent again later
             for node in receivers:
@@ -323,8 +336,10 @@ class Handoff(Part):
                 if not await has_stored_state(
                     self._send, node, key, clock, self._replica_timeout_s
                 ):
-                    return
+                    return False
             self._hints.remove_delivered(target, key, state, _log_failed_drop)
+            return True
+        return False
 
     def receivers(self, target: NodeId, key: bytes) -> tuple[NodeId, ...]:
         """The nodes that must get a hint: its target, or all primaries if the target is not one.
@@ -352,7 +367,7 @@ class Handoff(Part):
 
     async def deliver_now(self, rows: Sequence[HintRow]) -> list[DeliveryOutcome]:
         """Deliver one batch of hints that a read is waiting for, regardless of the pacer."""
-        async with self._slot_for(sum(row.size_bytes for row in rows)):
+        async with self._slot_for(rows):
             outcomes = await self._deliver_batch(rows, awaits_drops=False)
         for at, row in enumerate(rows):
             if outcomes[at] is DeliveryOutcome.SKIPPED:

@@ -32,6 +32,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
+from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from dynamo.storage.hints.hint_format import HintRow
 
@@ -254,6 +255,8 @@ class HintExpiry(Part):
         """Read a node's own copy of a key, or only its clock; `MISSING` if absent or damaged."""
         request = ReplicaGet(key, stands_in_for="", version_only=version_only)
         try:
-            return (await call(self._send, node, request, self._replica_timeout_s)).data
+            return (
+                await call(self._send, node, request, RepairTimeout(self._replica_timeout_s))
+            ).data
         except Corrupted:
             return MISSING

@@ -55,6 +55,8 @@ class PrimaryWait:
         A connection delivers messages in order, so a node that answers a later probe has the write.
         If the connection had broken in between, the node would not be pending. A replica serves the
         write once it has been waiting for the disk for `serve_uncommitted_after_s`.
+
+        A probe overtakes a write that travels in pieces, so it proves nothing while any write does.
         """
         now_s = self._ctx.stopwatch_s()
         detector = self._detector
@@ -62,6 +64,8 @@ class PrimaryWait:
             self._probed_from_s = now_s
         self._serving = set()
         for node in sorted(pending):
+            if self._ctx.slow_links.writes_in_pieces.get(node):
+                continue
             if node not in self._delivered_s:
                 if detector.responsive_at_s(node) < self._probed_from_s:
                     continue

@@ -3,7 +3,8 @@
 A node that now holds a tombstone, or nothing, may have held a value a minute ago. The node
 therefore records the time of every removal: when a value is deleted, replaced by an expiring value,
 moved to another node or lost; when a hint is delivered; and when a write is relayed or made without
-a local copy.
+a local copy. A key whose state waits in memory for a slow link counts as being removed all the
+while.
 
 Keys are hashed into 2^21 slots in memory. If two keys collide, the older removal looks more recent
 than it was, and that key's tombstone is collected slightly later.
@@ -74,6 +75,8 @@ class RemovalTracker:
         self._partitions = [0] * partitions
         self._hints: Counter[int] = Counter()
         self._has_unknown_hints = False
+        self._in_transit: Counter[bytes] = Counter()  # by storage key
+        self._in_transit_recorded_s = 0
 
     def now(self) -> ProcessTimestamp:
         """The current time on this process's clock, with the number that identifies the process."""
@@ -105,6 +108,23 @@ class RemovalTracker:
         if change <= 0:
             self.record_removal(storage_key_of(partition.to_bytes(_PARTITION_BYTES, "big"), key))
 
+    def record_keys_in_transit(self, keys: Iterable[bytes], change: int) -> None:
+        """Record that a message with these keys has begun to wait (1), or has ended (-1)."""
+        for key in keys:
+            storage_key = self._storage_key(key)
+            self.record_removal(storage_key)
+            self._in_transit[storage_key] += change
+            if not self._in_transit[storage_key]:
+                del self._in_transit[storage_key]
+
+    def _record_keys_in_transit_again(self) -> None:
+        now_s = int(self._clock_s())
+        if now_s == self._in_transit_recorded_s:
+            return
+        self._in_transit_recorded_s = now_s
+        for storage_key in self._in_transit:
+            self.record_removal(storage_key)
+
     # -- queries ---------------------------------------------------------------------------------
 
     def recently_removed_keys(
@@ -113,6 +133,8 @@ class RemovalTracker:
         """The storage keys at which a value may have been removed after the moment `since`."""
         if since.process != self.process:
             return set(storage_keys)
+        if self._in_transit:
+            self._record_keys_in_transit_again()
         slots = self._slots
         since_s = since.clock_ms // 1000
         return {
@@ -123,6 +145,8 @@ class RemovalTracker:
 
     def has_no_removal_since(self, partition: int, since: ProcessTimestamp) -> bool:
         """Whether no value in a partition was removed after the moment `since`."""
+        if self._in_transit:
+            self._record_keys_in_transit_again()
         return (
             since.process == self.process and self._partitions[partition] < since.clock_ms // 1000
         )

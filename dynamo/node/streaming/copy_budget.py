@@ -23,7 +23,7 @@ BUSY_PAGE_BYTES_MAX: Final = 256 * 1024
 """The page size while the node serves clients. Merging such a page takes about 1 ms."""
 
 PAGE_BYTES_MIN: Final = 64 * 1024
-"""The page size at the pacer's lowest rates, and on a link that is too slow for large pages."""
+"""The page size at the pacer's lowest rates, and the smallest that a source sends."""
 
 _HEADROOM: Final = 1.5
 """The factor by which a page is larger than the minimum copy rate would need.

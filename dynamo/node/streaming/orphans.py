@@ -33,6 +33,7 @@ from dynamo.node.part import Handlers, IncomingCall, Job, Part, immediate_handle
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.partition_inventory import durable_digests, partition_root_digest
 from dynamo.node.streaming.primaries import primaries_of
+from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.messages.anti_entropy import DigestsReply, ReadDigests, ReadPartitionDigest
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.ranges import (
@@ -79,7 +80,7 @@ class OrphanCleaner(Part):
         self._send = send
         self._pacer = ctx.pacer
         self._counters = ctx.counters
-        self._call_timeout_s = ctx.config.replica_timeout_s
+        self._call_timeout_s = RepairTimeout(ctx.config.replica_timeout_s)
         self._bytes_max = page_bytes_max // 2
         self._clock_s = ctx.clock_s
         self._pending_drops: set[int] = set()  # partitions whose drop is not committed yet

@@ -28,6 +28,7 @@ from dynamo.node.streaming.partition_inventory import (
 from dynamo.node.streaming.primaries import is_primary_per_key
 from dynamo.node.streaming.range_streamer import RangeStreamer, range_to_stream
 from dynamo.node.streaming.state_puller import StatePuller
+from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.messages.anti_entropy import ListPartition, PartitionPage, ReadRange
 from dynamo.storage.ranges import StorageKeyRange, range_with_prefix
 from dynamo.storage.records import partition_prefix
@@ -75,7 +76,7 @@ class PartitionCopier:
         self._budget = budget
         self._fetch_promises = fetch_promises
         self._send = send
-        self._call_timeout_s = ctx.config.replica_timeout_s
+        self._call_timeout_s = RepairTimeout(ctx.config.replica_timeout_s)
 
     async def copy(
         self,
@@ -111,6 +112,8 @@ class PartitionCopier:
         # of every key in the page would have to be rechecked.
         if not self._objects.has_free_space:
             cursor.is_sampled = True
+            cursor.to_stream = None
+        if cursor.to_stream is not None and not self._streamer.can_stream_from(source):
             cursor.to_stream = None
         if cursor.to_stream is not None:
             fetched, cursor.to_stream = await self._streamer.fetch_page(source, cursor.to_stream)

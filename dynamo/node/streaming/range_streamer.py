@@ -29,6 +29,7 @@ from dynamo.node.streaming.primaries import is_primary_per_key
 from dynamo.node.streaming.state_puller import StatePuller, state_cost_units
 from dynamo.rpc.messages.anti_entropy import RangePage, ReadRange
 from dynamo.rpc.messages.replicas import MISSING
+from dynamo.rpc.messages.transfers import EnclosedCall
 from dynamo.storage.engine import KEY_BYTES_MAX
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.ranges import StorageKeyRange
@@ -94,6 +95,7 @@ class RangeStreamer(Part):
         self._objects = objects
         self._puller = puller
         self._budget = budget
+        self._slow_links = ctx.slow_links
         self._page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
         self._asked_bytes = PAGE_BYTES_MIN  # doubles with each page that arrives
         self._needed_bytes = 0.0
@@ -136,6 +138,11 @@ class RangeStreamer(Part):
 
     # -- the receiver ----------------------------------------------------------------------------
 
+    def can_stream_from(self, source: NodeId) -> bool:
+        """Whether the smallest page fits the link to a source, or can be fetched in pieces."""
+        fits = self._slow_links.message_bytes(source, PAGE_BYTES_MIN) == PAGE_BYTES_MIN
+        return fits or self._view.level >= EnclosedCall.level
+
     async def fetch_page(
         self, source: NodeId, key_range: StorageKeyRange
     ) -> tuple[int, StorageKeyRange | None]:
@@ -147,7 +154,8 @@ class RangeStreamer(Part):
             DynamoError: the source or the disk failed.
         """
         partition = int.from_bytes(key_range.start[:PARTITION_BYTES])
-        size_bytes = self._paced(partition, self._asked_bytes, self._needed_bytes)
+        link_bytes = self._slow_links.message_bytes(source, self._asked_bytes)
+        size_bytes = self._paced(partition, link_bytes, self._needed_bytes)
         request = ReadRange(*key_range, size_bytes, self._view.ring.epoch)
         clock_s = asyncio.get_running_loop().time
         began_s = clock_s()

@@ -77,8 +77,8 @@ class Refiller(Part):
             ),
         ]
 
-    def note_chunk_progress(self) -> None:
-        """Count a received page of a large collection's chunks as progress of a running refill."""
+    def note_partial_progress(self) -> None:
+        """Count a received part of a large collection or reply as progress of a running refill."""
         if self._partitions:
             self._catch_up_tracker.note_bulk_page()
             self._meter.record_page()

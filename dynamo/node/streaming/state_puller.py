@@ -1,7 +1,8 @@
 """Fetches the states of keys from a peer in batches, and merges them into the local copies.
 
 A state is sent in the event loop iteration in which it is read, and merged in the iteration in
-which it arrives. Tombstone collection relies on this: no old state may be kept in memory.
+which it arrives. Tombstone collection relies on this: no old state may be kept in memory,
+except by the rules for slow links (`peers/slow_links/`).
 
 Both nodes charge every page to their rate limiter, the pacer. The peer does not delay its reply;
 instead, the reply says how long to wait before the next request.
@@ -14,11 +15,19 @@ from itertools import chain, takewhile
 from typing import Any, Final
 
 from dynamo.core.ids import NodeId
-from dynamo.errors import ChunksMissing, Corrupted, DeadlineExceeded, DynamoError, ProtocolError
-from dynamo.node.calls import Send, raise_if_error
+from dynamo.errors import (
+    ChunksMissing,
+    Corrupted,
+    DeadlineExceeded,
+    DynamoError,
+    Overloaded,
+    ProtocolError,
+)
+from dynamo.node.calls import Send, call, has_stored_state, raise_if_error
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.streaming.large_transfers import LargeTransferQueue
+from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.messages.anti_entropy import ReadStates, StatesReply
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.chunks import TransferKind
@@ -38,6 +47,11 @@ its baseline latency at that rate.
 
 PAUSE_S_MAX: Final = 10.0
 """The longest pause between two pages that the sending peer can ask for."""
+
+ARRIVAL_WAIT_S_MAX: Final = 30.0
+"""How long a fetch waits for a key that is already arriving over a slow link."""
+
+ARRIVAL_POLL_S: Final = 0.25
 
 _States = list[tuple[bytes, bytes]]
 """Encoded keys with their states."""
@@ -68,7 +82,8 @@ class StatePuller(Part):
         self._ctx = ctx
         self._objects = objects
         self._send = send
-        self._call_timeout_s = ctx.config.replica_timeout_s
+        self._call_timeout_s = RepairTimeout(ctx.config.replica_timeout_s)
+        self._slow_links = ctx.slow_links
         self._fetch_chunks_and_merge = merge_chunked
 
     def handlers(self) -> Handlers:
@@ -121,7 +136,8 @@ class StatePuller(Part):
         """
         large_transfers = large_transfers or LargeTransferQueue()
         pulled = start = 0
-        while page := self._next_page(keys, start):
+        state_bytes = self.page_bytes_max
+        while page := self._next_page(keys, start, self._page_keys_max(peer, state_bytes)):
             request = ReadStates(page, pace is TransferKind.REFILL)
             held = await self.ask_and_merge(peer, request, partial(_states_in, page), pace)
             states = held.states
@@ -130,15 +146,23 @@ class StatePuller(Part):
             start += len(states)
             pulled += len(states) - states.count(MISSING)
             units = state_cost_units(states)
+            state_bytes = sum(map(len, states)) // len(states)
             del states  # do not keep a large state in memory during the pause
             if pause_ms := max(self._charge_ms(request, units), held.pause_ms):
                 await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
         return pulled
 
-    def _next_page(self, keys: Sequence[bytes], start: int) -> list[bytes]:
+    def _page_keys_max(self, peer: NodeId, state_bytes: int) -> int:
+        """How many states of this size to request at once."""
+        link_bytes = self._slow_links.message_bytes(peer, self.page_bytes_max)
+        if link_bytes == self.page_bytes_max:
+            return PAGE_KEYS_MAX  # the peer ends the page at this size
+        return min(max(link_bytes // max(state_bytes, 1), 1), PAGE_KEYS_MAX)
+
+    def _next_page(self, keys: Sequence[bytes], start: int, keys_max: int) -> list[bytes]:
         """The next keys to request. A merge reads the local copy, so at most one may be large."""
         page = []
-        for key in keys[start : start + PAGE_KEYS_MAX]:
+        for key in keys[start : start + keys_max]:
             page.append(key)
             if key in self._objects.large:
                 break
@@ -147,13 +171,16 @@ class StatePuller(Part):
     async def pull_large(self, peer: NodeId, key: bytes, pace: TransferKind) -> bytes:
         """Fetch and merge one state of any size, and return it or `MISSING`.
 
-        Only the chunks of a large collection are rate-limited here.
+        Only the chunks of a large collection are rate-limited here. A state that another node has
+        sent meanwhile counts as `MISSING`.
         """
 
         def states_in(held: CopyReply) -> _States:
             return [] if held.data == MISSING else [(key, held.data)]
 
         try:
+            if self._slow_links.link_to(peer) and await self._has_arrived_otherwise(peer, key):
+                return MISSING
             return (
                 await self.ask_and_merge(
                     peer, ReplicaGet(key, stands_in_for="", version_only=False), states_in, pace
@@ -161,6 +188,25 @@ class StatePuller(Part):
             ).data
         except Corrupted:
             return MISSING
+
+    async def _has_arrived_otherwise(self, peer: NodeId, key: bytes) -> bool:
+        """Whether this node has a peer's state, once any running transfer of the key has ended.
+
+        Raises:
+            Overloaded: that transfer is still running.
+            DynamoError: the peer did not reply.
+        """
+        until_s = self._ctx.clock_s() + ARRIVAL_WAIT_S_MAX
+        while self._slow_links.is_arriving(key):
+            if self._ctx.clock_s() >= until_s:
+                raise Overloaded("the key is still being received over a slow link")
+            await asyncio.sleep(ARRIVAL_POLL_S)
+        timeout_s = self._call_timeout_s
+        request = ReplicaGet(key, stands_in_for="", version_only=True)
+        clock = (await call(self._send, peer, request, timeout_s)).data
+        if clock == MISSING or self._objects.is_lost(key):
+            return False
+        return await has_stored_state(self._send, self._ctx.me, key, clock, timeout_s)
 
     def _charge_ms(self, request: ReadStates, units: float) -> int:
         """Charge a page to this node's pacer. Returns how long to wait before the next one."""

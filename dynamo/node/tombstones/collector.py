@@ -57,21 +57,26 @@ last. Between them are two *waits*, in each of which the clock of every node adv
    their key. Each of them is therefore recorded like a removed value, and a node that is asked
    about a key drops the key's detached writes. A node that has any detached writes is asked about
    each key. A node that relays a write (`put_relay.py`) also records it like a removed value.
-8. Members. A node that joins holds nothing. Writes from a removed node are rejected by every node
+8. Slow links. A request or reply may wait in memory for any time (`node/peers/slow_links/`). Its
+   node holds its keys from the moment at which it would otherwise have been sent, which counts as
+   removing their values continuously. A node that passes step 1 therefore holds no such message
+   with a stale copy after the first round's request. Pieces have no effect. The message that
+   completes a transfer is sent while the keys are held, and step 3 applies to it.
+9. Members. A node that joins holds nothing. Writes from a removed node are rejected by every node
    that knows of the removal. In all rounds all nodes know the same members; otherwise the protocol
    restarts. A second collector with a different view of the ring runs the same checks, and cannot
    collect a key any sooner.
-9. Hence no stale copy is left anywhere, and none can reappear. If the request to collect a key
-   comes late, or reaches only some primaries, then tombstones remain, not values. A remaining
-   tombstone may spread again, and is collected again. Writes made meanwhile get dots above all dots
-   that the tombstone covers (`Siblings.write`).
+10. Hence no stale copy is left anywhere, and none can reappear. If the request to collect a key
+    comes late, or reaches only some primaries, then tombstones remain, not values. A remaining
+    tombstone may spread again, and is collected again. Writes made meanwhile get dots above all
+    dots that the tombstone covers (`Siblings.write`).
 
 A state whose values have all expired is collected in the same way (`expired_keys.py`), and
 "tombstone" above stands for it too. Each write of a state that can expire is recorded as in step 1,
 so most keys have long been quiet when they expire. No step reads a wall clock. The time only
 determines whether a state is dead, and each primary checks that independently, so one wrong clock
 cannot destroy data. Collecting a state is not recorded as a removal: all primaries have found it
-dead, so a copy that is still in flight is a remaining tombstone as in step 9.
+dead, so a copy that is still in flight is a remaining tombstone as in step 10.
 
 A primary that is low on space may hold nothing instead of the tombstone. The steps apply to it as
 they do to a node that is not a replica. Two full nodes or regions therefore never wait for each
@@ -84,8 +89,8 @@ node must be started with an empty disk instead.
 Keys that are replicated to other regions need an extended proof
 (`node/extensions/regions/tombstone_collection.py`).
 
-It follows that a node that forwards a state read from a disk must do so within S, or keep the state
-on its own disk until it has arrived.
+It follows that a node that forwards a state read from a disk must do so within S, hold its key as
+in step 8, or keep the state on its own disk until it has arrived.
 """
 
 import asyncio

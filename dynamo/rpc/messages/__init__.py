@@ -18,6 +18,7 @@ from dynamo.rpc.messages import (
     reports,
     space,
     tombstones,
+    transfers,
 )
 
 __all__ = [
@@ -37,4 +38,5 @@ __all__ = [
     "reports",
     "space",
     "tombstones",
+    "transfers",
 ]

@@ -61,7 +61,14 @@ class TreeKeys(Reply):
     last: bytes
 
 
-@request(9, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.CONFIRMED, is_step=True)
+@request(
+    9,
+    fence=EpochCheck.ALL,
+    is_write=False,
+    awaits=Precondition.CONFIRMED,
+    is_step=True,
+    has_large_reply=True,
+)
 class ListTreeKeys(Request[TreeKeys]):
     """Lists the keys below nodes of the peer's hash trees.
 
@@ -96,7 +103,14 @@ class StatesReply(Reply):
     pause_ms: int
 
 
-@request(26, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.CONFIRMED, added=1)
+@request(
+    26,
+    fence=EpochCheck.NONE,
+    is_write=False,
+    awaits=Precondition.CONFIRMED,
+    added=1,
+    has_large_reply=True,
+)
 class ReadStates(Request[StatesReply]):
     """Reads the peer's copies of several keys.
 
@@ -149,7 +163,9 @@ class PartitionPage(Reply):
     pause_ms: int
 
 
-@request(32, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.CONFIRMED)
+@request(
+    32, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.CONFIRMED, has_large_reply=True
+)
 class ListPartition(Request[PartitionPage]):
     """Lists all keys of a partition with their digests.
 
@@ -184,7 +200,14 @@ class RangePage(Reply):
     pause_ms: int
 
 
-@request(36, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.CONFIRMED, level=2)
+@request(
+    36,
+    fence=EpochCheck.KNOWN,
+    is_write=False,
+    awaits=Precondition.CONFIRMED,
+    level=2,
+    has_large_reply=True,
+)
 class ReadRange(Request[RangePage]):
     """Reads the peer's copies in a range of storage keys (`storage/records.py`).
 

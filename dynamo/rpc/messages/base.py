@@ -103,6 +103,7 @@ class Request(Message, Generic[R]):
     is_write: ClassVar[bool]
     awaits: ClassVar[Precondition]
     is_step: ClassVar[bool]
+    has_large_reply: ClassVar[bool]
     level: ClassVar[int]
     added: ClassVar[int]
     replies: ClassVar[frozenset[type[Reply]]]
@@ -121,6 +122,7 @@ def request(
     is_write: bool,
     awaits: Precondition,
     is_step: bool = False,
+    has_large_reply: bool = False,
     level: int = 1,
     added: int = 0,
     or_else: tuple[type[Reply], ...] = (),
@@ -134,6 +136,8 @@ def request(
         awaits: what the receiver waits for before it handles the request.
         is_step: its handler reads the disk, and is aborted and run again if a read would wait for a
             disk page (`storage/steps.py`). So aborting it at any read must do no harm.
+        has_large_reply: its reply can be large enough to block a slow link, on which it is
+            therefore fetched in pieces (`node/peers/slow_links/`).
         level: it is sent only to nodes whose release supports this feature level.
         added: the number of trailing fields that are omitted for a node of level 1.
         or_else: other possible types of reply, which the layer that sends the request hides from
@@ -155,6 +159,7 @@ def request(
         cls.awaits = awaits
         cls.level = level
         cls.is_step = is_step
+        cls.has_large_reply = has_large_reply
         cls.added = added
         _enter(cls, number, REQUESTS)
         return cls

@@ -79,7 +79,13 @@ class ChunksReply(Reply):
 
 
 @request(
-    214, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.STATES, is_step=True, level=4
+    214,
+    fence=EpochCheck.NONE,
+    is_write=False,
+    awaits=Precondition.STATES,
+    is_step=True,
+    level=4,
+    has_large_reply=True,
 )
 class ReadChunks(Request[ChunksReply]):
     """Reads the chunks among `ids` that the peer has, last id first, until a page is full.

@@ -40,7 +40,14 @@ class KeysPage(Reply):
     last: bytes
 
 
-@request(7, fence=EpochCheck.PARTITION, is_write=False, awaits=Precondition.NOTHING, is_step=True)
+@request(
+    7,
+    fence=EpochCheck.PARTITION,
+    is_write=False,
+    awaits=Precondition.NOTHING,
+    is_step=True,
+    has_large_reply=True,
+)
 class ListKeys(Request[KeysPage]):
     """Lists the keys that the peer holds of one bucket in one partition.
 
@@ -82,7 +89,13 @@ class RowsPage(Reply):
 
 
 @request(
-    58, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.NOTHING, is_step=True, level=3
+    58,
+    fence=EpochCheck.ALL,
+    is_write=False,
+    awaits=Precondition.NOTHING,
+    is_step=True,
+    level=3,
+    has_large_reply=True,
 )
 class FindRows(Request[RowsPage]):
     """Runs a query on the peer's own copies in some partitions.

@@ -70,14 +70,23 @@ class GossipGroups(Reply):
     versions: Items[bytes]
 
 
-@request(246, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=8)
+@request(
+    246,
+    fence=EpochCheck.NONE,
+    is_write=False,
+    awaits=Precondition.NOTHING,
+    level=8,
+    has_large_reply=True,
+)
 class GossipCompare(Request[GossipGroups]):
     """Requests the details of groups whose hashes differ between the two nodes."""
 
     groups: Items[int]
 
 
-@request(5, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
+@request(
+    5, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, has_large_reply=True
+)
 class GossipOffer(Request[GossipDigest | GossipGroups]):
     """Starts push-pull gossip with one hash of all cluster metadata (facts) that the sender has."""
 
@@ -91,7 +100,9 @@ class GossipFacts(Reply):
     facts: Items[bytes]
 
 
-@request(6, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
+@request(
+    6, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, has_large_reply=True
+)
 class GossipExchange(Request[GossipFacts]):
     """Sends gossiped records that the peer lacks, and requests others.
 

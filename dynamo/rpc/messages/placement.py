@@ -25,7 +25,9 @@ class PlacementReply(Reply):
     fact: bytes
 
 
-@request(23, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
+@request(
+    23, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, has_large_reply=True
+)
 class ReadPlacement(Request[PlacementReply]):
     """Asks for the placement that the peer uses."""
 

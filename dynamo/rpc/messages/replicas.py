@@ -91,6 +91,7 @@ class TracedWait(Struct, array_like=True, frozen=True):
     is_step=True,
     or_else=(LargeCopyReply, LargeCopyAfterHintWait),
     added=3,
+    has_large_reply=True,
 )
 class ReplicaGet(Request[CopyReply | CopyAfterHintWait]):
     """Reads the peer's copy of `key`. A large copy is answered with `LargeCopyReply`.
@@ -155,7 +156,13 @@ class CopiesReply(Reply):
 
 
 @request(
-    41, fence=EpochCheck.KEYS, is_write=False, awaits=Precondition.CLOCKS, is_step=True, added=3
+    41,
+    fence=EpochCheck.KEYS,
+    is_write=False,
+    awaits=Precondition.CLOCKS,
+    is_step=True,
+    added=3,
+    has_large_reply=True,
 )
 class ReplicaGets(Request[CopiesReply]):
     """A batch of `ReplicaGet`s, none for a hint. Large states are skipped.
@@ -232,7 +239,13 @@ class CopyPartReply(Reply):
 
 
 @request(
-    17, fence=EpochCheck.KEY, is_write=False, awaits=Precondition.STATES, is_step=True, added=1
+    17,
+    fence=EpochCheck.KEY,
+    is_write=False,
+    awaits=Precondition.STATES,
+    is_step=True,
+    added=1,
+    has_large_reply=True,
 )
 class ReplicaGetPart(Request[CopyPartReply]):
     """Reads one part of the peer's large copy of `key`.

@@ -7,6 +7,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.freezes import FreezeFence
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
+from dynamo.node.transfers.slow_links import SlowLinks
 from dynamo.settings.repair_switches import RepairSwitches
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 
@@ -19,6 +20,7 @@ def node_context(**given):
     )
     usual = {"config": config, "cluster": cluster, "counters": Counters(), "wall_ms": lambda: 0}
     usual["freezes"] = FreezeFence()
+    usual["slow_links"] = SlowLinks(staging=None)
     usual["repairs"] = RepairSwitches(
         config.hinted_handoff, config.read_repair, config.anti_entropy
     )

@@ -20,6 +20,8 @@ from functools import partial
 from itertools import count
 from typing import Final, TypeVar
 
+from msgspec.structs import replace
+
 from dynamo.core.chunks.chunk import ChunkId, chunk_id_of
 from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import CounterMetric, Metric
@@ -31,6 +33,7 @@ from dynamo.node.extensions.chunks.paced_copy import ChunkCopyRateLimiter
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
 from dynamo.node.tasks import wait_for_event
+from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.messages.chunks import (
     ChunksReply,
     MissingChunksReply,
@@ -88,7 +91,8 @@ class ChunkCopier(Part):
         self._view = view
         self._send = send
         self._tasks = ctx.tasks
-        self._call_timeout_s = ctx.config.replica_timeout_s
+        self._call_timeout_s = RepairTimeout(ctx.config.replica_timeout_s)
+        self._slow_links = ctx.slow_links
         self._clock_s = asyncio.get_running_loop().time
         self._running: dict[tuple[NodeId, bytes], _RunningCopy] = {}
         self.copied = 0
@@ -117,8 +121,11 @@ class ChunkCopier(Part):
             ChunksMissing: no source has any of the chunks.
         """
         for node in sources[:]:
+            bytes_max = self._slow_links.message_bytes(node, request.bytes_max)
             try:
-                held = await call(self._send, node, request, self._call_timeout_s)
+                held = await call(
+                    self._send, node, replace(request, bytes_max=bytes_max), self._call_timeout_s
+                )
             except DynamoError:
                 continue
             if held.chunks and chunk_id_of(held.chunks[0]) in request.ids:
@@ -149,7 +156,8 @@ class ChunkCopier(Part):
         for data in chunks:
             size_bytes += len(data)
             if page and (
-                size_bytes > self.page_bytes_max or len(page) >= 2 * key_chunks.SLICE_CHUNKS
+                size_bytes > self._slow_links.message_bytes(node, self.page_bytes_max)
+                or len(page) >= 2 * key_chunks.SLICE_CHUNKS
             ):
                 await self.store_page_at(node, StoreChunks(key, list(roots), page, pin_s))
                 page = []
@@ -246,7 +254,12 @@ class ChunkCopier(Part):
         self, node: NodeId, key: bytes, running: _RunningCopy, first: Sequence[NodeId]
     ) -> None:
         try:
-            read = partial(self.read_page, sorted(self.chunk_sources(key, first), key=node.__eq__))
+            sources = sorted(self.chunk_sources(key, first), key=node.__eq__)
+
+            async def read(request: ReadChunks) -> ChunksReply:
+                bytes_max = self._slow_links.message_bytes(node, request.bytes_max)
+                return await self.read_page(sources, replace(request, bytes_max=bytes_max))
+
             fill = partial(running.paced.store_page, partial(self.store_page_at, node))
             await self.copy(key, running.roots, partial(running.paced.read_page, read), fill)
             running.error = None

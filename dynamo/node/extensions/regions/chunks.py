@@ -20,9 +20,9 @@ from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.answers import PIN_S_MAX, pin_chunks
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.extensions.regions.quorums import too_few_primaries_error, write_quorum_of
-from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.extensions.regions.tombstone_collection import in_flight_wait_s
+from dynamo.node.transfers.window import TrafficLane
 from dynamo.rpc.messages.chunks import (
     ChunksReply,
     MissingChunksReply,

@@ -17,10 +17,10 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import BadRequest, DynamoError, NotReady, PeerLost, PeerUnreachable
 from dynamo.node.calls import call
 from dynamo.node.context import NodeContext
-from dynamo.node.extensions.regions.sending.window import CongestionWindow, TrafficLane
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import HandlerTable, IncomingCall
 from dynamo.node.peers.links import TLS_S_MAX
+from dynamo.node.transfers.window import CongestionWindow, TrafficLane
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.rpc.instances import PeerProcessRegistry
@@ -46,6 +46,11 @@ if the region has no other address.
 """
 
 PING_S_MAX: Final = 3.0
+FIRST_WINDOW_BYTES: Final = 64 * 2**10
+
+DELAY_S_MAX: Final = 0.5
+"""The target for the delay that replication adds to the link's round trip."""
+
 BYTES_PER_S_MIN: Final = 400_000
 """The bandwidth assumed for the link, to extend a ping's timeout by the data ahead of it."""
 
@@ -67,7 +72,7 @@ class RegionContact:
     def __init__(self, slot: int, stragglers_s_max: float) -> None:
         self.slot = slot
         self.problem = "no connection has been attempted yet"
-        self.window = CongestionWindow(stragglers_s_max)
+        self.window = CongestionWindow(min(DELAY_S_MAX, stragglers_s_max / 4), FIRST_WINDOW_BYTES)
         self.turns = defaultdict[int, asyncio.Lock](asyncio.Lock)
         self.carried = self.pings_apart = 0
 

@@ -18,12 +18,12 @@ from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.calls import Send, call_all
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.link import RegionLink
-from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX
 from dynamo.node.streaming.state_puller import state_cost_units
 from dynamo.node.tasks import wait_for_event
+from dynamo.node.transfers.window import TrafficLane
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.regions import RegionPut, RegionStored
 from dynamo.storage.objects import ObjectStore
@@ -145,7 +145,7 @@ class LocalRegion:
             raise NotReady("the region link is closed")
         page = replace(page, is_timed=True)
         cache = self._objects.chunks.cache
-        if cache.receivers and lane is TrafficLane.QUEUE:
+        if cache.receivers and lane is TrafficLane.WRITES:
             roots = [root for state in page.states for root in root_chunk_ids_in_encoded(state)]
             page.chunks = cache.take_unsent_chunks(roots, region, self.message_bytes_max(region))
         size_bytes = sum(map(len, (*page.keys, *page.states, *page.chunks)))

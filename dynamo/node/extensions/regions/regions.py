@@ -235,7 +235,7 @@ class RegionReplication:
     async def _maintain_shares(self) -> None:
         await asyncio.sleep(PING_S / 2)
         self._actor_renewer.renew_actor_if_needed()
-        self._piece_assembler.drop_idle()
+        self._piece_assembler.forget_stored_states()
         await self._actor_renewer.renew_actor_for_pause(self._rounds.values())
         await self._share_joiner.request_sync_barriers()
 

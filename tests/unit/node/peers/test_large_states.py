@@ -18,6 +18,7 @@ from dynamo.node.peers.large_states import (
     LargeStateRequestHandler,
     LargeStateTransfer,
 )
+from dynamo.node.transfers.staging import StagingArea
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import (
     CopyPartReply,
@@ -48,7 +49,10 @@ class Peer(Replicas):
             self.send, part_bytes_max=part_bytes_max, timeout_s_max=10.0
         )
         self.answers = LargeStateRequestHandler(
-            lambda _: self.held, self.store, part_bytes_max=part_bytes_max
+            lambda _: self.held,
+            self.store,
+            StagingArea(asyncio.get_running_loop(), stalled_after_s=10.0),
+            part_bytes_max=part_bytes_max,
         )
         self.replies = []
         self.timeouts_s = []
@@ -145,7 +149,7 @@ async def test_out_of_order_part_is_rejected():
 
 
 async def test_total_size_of_incoming_transfers_is_limited(monkeypatch):
-    monkeypatch.setattr(module, "INCOMING_BYTES_MAX", 300)
+    monkeypatch.setattr("dynamo.node.transfers.staging.STAGED_BYTES_MAX", 300)
     peer = Peer()
     now_s = asyncio.get_running_loop().time()
     replies = []

@@ -26,10 +26,10 @@ from dynamo.node.calls import await_commit
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.regions.sending.outbox import PAGES_MAX, Outbox
-from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.tasks import wait_for_event
+from dynamo.node.transfers.window import TrafficLane
 from dynamo.rpc.messages.regions import RegionOwners, RegionReadDigests, RegionReadTrees
 from dynamo.rpc.messages.replicas import KEYS_MAX
 from dynamo.storage.trees import MerkleTrees
@@ -277,13 +277,13 @@ class RegionAntiEntropy:
         requested: Sequence[object],
         keys: Sequence[bytes] = (),
     ) -> list[int]:
-        await self._window.admit(TrafficLane.COMPARISON)
+        await self._window.admit(TrafficLane.REPAIR)
         if not self._link.can_replicate_to(self._origin, self._region, keys):
             raise NotReady("the region link is closed")
         link = self._link
         size_bytes = _DIGEST_BYTES * len(requested) + sum(map(len, keys))
         digests = (
-            await link.call_in_window(self._region, request, TrafficLane.COMPARISON, size_bytes)
+            await link.call_in_window(self._region, request, TrafficLane.REPAIR, size_bytes)
         ).digests
         if len(digests) != len(requested):
             raise ProtocolError(
@@ -333,7 +333,7 @@ class RegionAntiEntropy:
     async def _send(self, keys: list[bytes]) -> bool:
         pages = (keys[start : start + KEYS_MAX] for start in range(0, len(keys), KEYS_MAX))
 
-        send = partial(self._outbox.send, lane=TrafficLane.COMPARISON, since_s=self._ctx.clock_s())
+        send = partial(self._outbox.send, lane=TrafficLane.REPAIR, since_s=self._ctx.clock_s())
 
         async def send_pages() -> bool:
             return all([await send(page) for page in pages])

@@ -21,9 +21,9 @@ from dynamo.errors import DynamoError, PeerLost
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.chunks import CollectionTransfer
 from dynamo.node.extensions.regions.sending import pieces
-from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.tasks import Tasks
+from dynamo.node.transfers.window import TrafficLane
 from dynamo.rpc.messages.regions import RegionPut, RegionReadDigests
 from dynamo.rpc.messages.replicas import KEYS_MAX
 from dynamo.storage.tree_index import state_digest
@@ -234,9 +234,16 @@ class LargeKeySender:
             else:
                 first = pieces.make_opening_piece(self._origin, key, state, self._sender)
                 waiting.transfer = pieces.RegionStateTransfer(
-                    ctx, self._services.stores, self._local, self._link, self._region, first, state
+                    ctx,
+                    self._services.stores,
+                    self._local,
+                    self._link,
+                    self._region,
+                    first,
+                    state,
+                    is_paced=waiting.is_paced,
                 )
-                is_sent = await waiting.transfer.run(is_paced=waiting.is_paced)
+                is_sent = await waiting.transfer.run()
                 # Delay the next transfer of this key, so that another node that waits to send it
                 # gets a turn.
                 waiting.due_s = ctx.clock_s() + (3 if is_sent else 1) * RETRY_S

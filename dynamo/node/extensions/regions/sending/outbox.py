@@ -19,9 +19,9 @@ from dynamo.core.regions.region_config import RegionId
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.sending.large_keys import LargeKeySender
-from dynamo.node.extensions.regions.sending.window import TrafficLane
 from dynamo.node.extensions.regions.services import RegionServices
 from dynamo.node.tasks import Tasks
+from dynamo.node.transfers.window import TrafficLane
 from dynamo.rpc.messages.regions import RegionPut
 from dynamo.rpc.messages.replicas import KEYS_MAX
 
@@ -148,7 +148,7 @@ class Outbox:
         is_sent = False
         try:
             is_sent = await self.send(
-                keys, lane=TrafficLane.QUEUE, since_s=self._pages_in_flight[name]
+                keys, lane=TrafficLane.WRITES, since_s=self._pages_in_flight[name]
             )
         finally:
             since_s = self._pages_in_flight.pop(name)
@@ -163,7 +163,7 @@ class Outbox:
         Returns whether each key has arrived or was handed to the sender of large keys.
         """
         is_whole = True
-        is_paced = lane is TrafficLane.COMPARISON
+        is_paced = lane is TrafficLane.REPAIR
         # Anti-entropy keeps finding the large keys that are already queued. Skip them unread.
         if is_paced:
             for key in filter(self.large_keys.__contains__, keys):
@@ -224,7 +224,7 @@ class Outbox:
         if not page.keys:
             await asyncio.sleep(0)  # yield after reading a large state
             return True
-        is_paced = lane is TrafficLane.COMPARISON
+        is_paced = lane is TrafficLane.REPAIR
         is_whole = True
         try:
             refused = await self._local.send_states(self._region, page, lane, is_paced=is_paced)

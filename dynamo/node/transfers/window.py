@@ -1,11 +1,11 @@
-"""Limits the bytes that are in flight to one region, so that each message arrives in time.
+"""Limits the bytes that are in flight to one peer or region, so that each message arrives in time.
 
-A message has no effect after `stragglers_s_max`. Senders that fill a thin link with more than it
-carries in that time would deliver nothing. So the window follows the delay, as in LEDBAT (RFC
-6817): it grows while messages hardly wait on the link, and shrinks when they wait too long.
+Senders that fill a slow link with more than it carries within their timeouts would deliver nothing.
+So the window follows the delay, as in LEDBAT (RFC 6817): it grows while messages hardly wait on the
+link, and shrinks when they wait too long.
 
 Each class of traffic (`TrafficLane`) may fill the window by itself. So a new write waits for
-neither a comparison nor a large key, except for the target delay on the link.
+neither a repair nor a large key, except for the target delay on the link.
 """
 
 import asyncio
@@ -15,18 +15,15 @@ from collections.abc import Awaitable, Callable
 from typing import Final, NamedTuple
 
 BYTES_MIN: Final = 2 * 2**10
-BYTES_AT_FIRST: Final = 64 * 2**10
 BYTES_MAX: Final = 8 * 2**20
 """The largest congestion window. It allows 100 MB a second at a round trip of 80 ms."""
-
-DELAY_S_MAX: Final = 0.5
 
 
 class TrafficLane(enum.Enum):
     """The class of traffic that a message belongs to."""
 
-    QUEUE = enum.auto()
-    COMPARISON = enum.auto()
+    WRITES = enum.auto()
+    REPAIR = enum.auto()
     LARGE = enum.auto()
 
 
@@ -48,15 +45,16 @@ class MessageInFlight(NamedTuple):
 
 
 class CongestionWindow:
-    """The congestion window of this node towards one region.
+    """The congestion window of this node towards one peer or region.
 
     Attributes:
         size_bytes: what each class of traffic may have in flight, apart from its last message.
     """
 
-    def __init__(self, stragglers_s_max: float) -> None:
-        self.size_bytes = BYTES_AT_FIRST
-        self._target_s = min(DELAY_S_MAX, stragglers_s_max / 4)
+    def __init__(self, target_s: float, size_bytes: int) -> None:
+        """`target_s` is the delay that the window may add to the link's own round trip."""
+        self.size_bytes = size_bytes
+        self._target_s = target_s
         self._round_trip_s = math.inf
         self._in_flight_bytes = dict.fromkeys(TrafficLane, 0)
         self._turns = {lane: asyncio.Lock() for lane in TrafficLane}
@@ -100,11 +98,15 @@ class CongestionWindow:
         before_s = math.inf if self.size_bytes == BYTES_MIN else self._round_trip_s
         self._round_trip_s = min(before_s, round_trip_s)
 
+    def delay_s(self, round_trip_s: float) -> float:
+        """How much longer a round trip has taken than it does on the idle link."""
+        return round_trip_s - self._round_trip_s
+
     def on_arrived(self, flight: MessageInFlight, round_trip_s: float) -> None:
         """Adjust the window to the round trip of an answered message."""
-        delay_s = round_trip_s - self._round_trip_s
+        delay_s = self.delay_s(round_trip_s)
         if delay_s > self._target_s:
-            self._shrink_to(flight.window_bytes * self._target_s / delay_s)
+            self.shrink_to(flight.window_bytes * self._target_s / delay_s)
         elif flight.is_limited:
             # The window doubles in each round trip. Once the delay is half the target or more, it
             # grows by only `BYTES_MIN` per round trip.
@@ -115,7 +117,8 @@ class CongestionWindow:
 
     def on_lost(self, flight: MessageInFlight) -> None:
         """Shrink the window to a quarter, because a message was not answered in time."""
-        self._shrink_to(flight.window_bytes / 4)
+        self.shrink_to(flight.window_bytes / 4)
 
-    def _shrink_to(self, size_bytes: float) -> None:
+    def shrink_to(self, size_bytes: float) -> None:
+        """Make the window at most this large, but no smaller than `BYTES_MIN`."""
         self.size_bytes = max(min(self.size_bytes, int(size_bytes)), BYTES_MIN)

@@ -1,0 +1,133 @@
+"""Decides how a request travels over a link that is slow or suspected to be.
+
+    a repair            waits for room in the window, and may take as long as it makes progress
+    a client's request  is sent as usual unless the link is known to be slow, and keeps its deadline
+
+From feature level 12, a request or reply that exceeds the window travels in pieces (`calls.py`).
+Below that level it is sent whole, and only the senders' batches and pages become smaller.
+
+A request that waits here may contain a value that is deleted meanwhile. Its keys are therefore held
+until the call has ended, which postpones the collection of their tombstones (step 8 in
+`node/tombstones/collector.py`). The one message that has an effect keeps its usual time limit.
+"""
+
+from collections.abc import Callable
+from itertools import count
+from typing import Any, Final
+
+from dynamo.core.ids import NodeId
+from dynamo.errors import DynamoError, Overloaded
+from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.slow_links.calls import SlowLinkCall, may_have_large_reply
+from dynamo.node.peers.slow_links.held_keys import KeyHolder, keys_in
+from dynamo.node.transfers.measured_link import MeasuredLink
+from dynamo.node.transfers.message_sizes import payload_bytes
+from dynamo.node.transfers.slow_links import RepairTimeout
+from dynamo.rpc.caller import OnReply
+from dynamo.rpc.messages.base import ANY_EPOCH, Reply, Request
+from dynamo.rpc.messages.replicas import ReplicaPut, ReplicaPuts
+from dynamo.rpc.messages.transfers import EnclosedCall
+from dynamo.rpc.peers import Peers
+
+UNQUEUED_BYTES_MAX: Final = 512
+"""A repair up to this size costs no more than a client's small request, and does not wait."""
+
+CALLS_MAX: Final = 256
+"""The most calls in progress on one link, for repairs and for clients each."""
+
+
+def is_repair(request: Request[Any], timeout_s: float) -> bool:
+    """Whether no client waits for a request. A write without an epoch counts towards no quorum."""
+    if isinstance(request, ReplicaPut | ReplicaPuts):
+        return request.epoch == ANY_EPOCH
+    return isinstance(timeout_s, RepairTimeout)
+
+
+class SlowLinkSender:
+    """Sends the requests that `Peers` diverts because their link is being measured."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        peers: Peers,
+        holder: KeyHolder,
+        usual_round_trip_s: Callable[[NodeId], float],
+    ) -> None:
+        self._ctx = ctx
+        self._view = view
+        self._links = ctx.slow_links
+        self._send_whole = peers.send_whole
+        self._holder = holder
+        self._usual_round_trip_s = usual_round_trip_s
+        self._transfer_ids = count(holder.process // 2)  # so a restarted node reuses none
+        peers.on_bulk_delayed = self.suspect_link
+        peers.divert(self._links.by_peer, self.send)
+
+    def suspect_link(self, node: NodeId) -> None:
+        """Begin to measure the link to a peer, or continue to do so."""
+        if link := self._links.link_to(node):
+            link.record_suspicion()
+            return
+        self._links.by_peer[node] = MeasuredLink(
+            node,
+            self._send_whole,
+            timeout_s=self._ctx.config.replica_timeout_s,
+            usual_round_trip_s=lambda: self._usual_round_trip_s(node),
+        )
+
+    def can_split_repairs(self, node: NodeId) -> bool:
+        """Whether a repair of any size that is sent to this peer now travels in pieces."""
+        return self._has_pieces and self._links.link_to(node) is not None
+
+    @property
+    def _has_pieces(self) -> bool:
+        return self._view.level >= EnclosedCall.level
+
+    def send(
+        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+    ) -> None:
+        """Like `Peers.send`, for a peer whose link is being measured."""
+        link = self._links.link_to(node)
+        for_repair = is_repair(request, timeout_s)
+        if link is None or timeout_s <= 0 or self._is_sent_as_usual(link, request, for_repair):
+            self._send_whole(node, request, timeout_s, on_reply)
+            return
+        transfer_id = next(self._transfer_ids) if self._has_pieces else None
+        call = SlowLinkCall(self._ctx, link, request, timeout_s, transfer_id, is_repair=for_repair)
+        try:
+            self._begin(link, call, on_reply)
+        except Overloaded as error:
+            self._ctx.loop.call_soon(on_reply, node, error.with_traceback(None))
+
+    def _is_sent_as_usual(
+        self, link: MeasuredLink, request: Request[Any], for_repair: bool
+    ) -> bool:
+        if not for_repair and not (link.is_slow and self._has_pieces):
+            return True
+        bytes_max = UNQUEUED_BYTES_MAX if for_repair else link.whole_bytes_max(is_repair=False)
+        return not may_have_large_reply(request) and payload_bytes(request) <= bytes_max
+
+    def _begin(self, link: MeasuredLink, call: SlowLinkCall, on_reply: OnReply[Any]) -> None:
+        if link.call_counts[call.lane] >= CALLS_MAX:
+            raise Overloaded(f"too many requests are waiting for {link.describe()}")
+        self._ctx.tasks.spawn(self._run(link, call, on_reply), f"slow call to {link.node}")
+        self._count(link, call, 1)
+
+    async def _run(self, link: MeasuredLink, call: SlowLinkCall, on_reply: OnReply[Any]) -> None:
+        outcome: Reply | DynamoError
+        try:
+            outcome = await call.run()
+        except DynamoError as error:
+            outcome = error.with_traceback(None)
+        finally:
+            self._count(link, call, -1)
+        on_reply(link.node, outcome)
+
+    def _count(self, link: MeasuredLink, call: SlowLinkCall, change: int) -> None:
+        link.call_counts[call.lane] += change
+        if call.request.is_write:
+            self._holder.record_keys_in_transit(keys_in(call.request), change)
+            if not call.is_repair:
+                self._links.writes_in_pieces[link.node] += change

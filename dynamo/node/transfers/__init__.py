@@ -1,0 +1,1 @@
+"""Moves data over links of any speed: congestion windows, and transfers in resumable pieces."""
