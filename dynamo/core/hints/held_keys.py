@@ -12,11 +12,13 @@ class TargetKeys(KeyFilter):
 
     Attributes:
         partitions: the ring partitions of those keys.
+        predates_replicas: an `n_val` has been raised since the first of these hints was stored.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.partitions: set[int] = set()
+        self.predates_replicas = False
 
 
 class HeldKeys:

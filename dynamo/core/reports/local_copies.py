@@ -24,6 +24,7 @@ class EarlyDelivery(enum.StrEnum):
     DISABLED = enum.auto()
     DISABLED_ON_TARGET = enum.auto()
     LEVEL_TOO_LOW = enum.auto()
+    N_VAL_RAISED = enum.auto()
 
 
 class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "size_bytes": "bytes"}):
@@ -37,8 +38,8 @@ class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "siz
             replicas.
         early_delivery: `active` if the target has confirmed that it requests a key's hints before
             it answers a read. Otherwise the hints can cause stale reads, and this is the reason:
-            `unreachable`, `unconfirmed`, `handoff_disabled`, `disabled`, `disabled_on_target` or
-            `level_too_low`. Null for releases up to 0.11.0.
+            `unreachable`, `unconfirmed`, `handoff_disabled`, `disabled`, `disabled_on_target`,
+            `level_too_low` or `n_val_raised`. Null for releases up to 0.11.0.
     """
 
     target: NodeId

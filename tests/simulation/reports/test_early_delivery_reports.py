@@ -6,7 +6,9 @@ import pytest
 from rich.console import Console
 
 from chaos.demo.page.sequence import build_diagram
+from chaos.simulation.world import until
 from dynamo.commands.printing import print_receipt
+from dynamo.core.ids import Bucket
 from dynamo.core.receipts import HintWaitOutcome, decode_receipt
 from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 from dynamo.node.repair import awaited_hints
@@ -148,3 +150,44 @@ def test_holder_names_the_switch_that_is_off(switch, state):
         assert early_deliveries(key) == dict.fromkeys(key.primaries, state)
 
     with_key(scenario, anti_entropy=False, **{switch: False})
+
+
+async def set_n_val(world, n_val):
+    bucket = Bucket(b"default", b"b")
+    await world.call("n1", lambda node: node.bucket_properties.change(bucket, {"n_val": n_val}))
+    await asyncio.sleep(1)
+    await until(
+        lambda: not any(n.view.replica_count_overrides.is_changing for n in world.running_nodes()),
+        within_s=60,
+    )
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_hints_that_are_older_than_an_increase_of_n_val_are_reported(restarts):
+    async def scenario(key):
+        world = key.world
+        target = key.primaries[0]
+        await set_n_val(world, 1)
+        await write_to_stand_ins(key)
+        await asyncio.sleep(3)
+        assert early_deliveries(key) == {target: "active"}
+        await set_n_val(world, 3)
+        for holder in key.others if restarts else ():
+            await world.stop(holder)
+            await world.start(holder)
+        await asyncio.sleep(3)
+        assert early_deliveries(key) == {target: "n_val_raised"}
+        assert (await key.ask(key.primaries[1], "GET", query="?r=all")).body == b"new"
+
+    with_key(scenario, anti_entropy=False)
+
+
+def test_hints_that_are_newer_than_an_increase_of_n_val_are_protected():
+    async def scenario(key):
+        await set_n_val(key.world, 1)
+        await set_n_val(key.world, 3)
+        await write_to_stand_ins(key)
+        await asyncio.sleep(3)
+        assert early_deliveries(key) == dict.fromkeys(key.primaries, "active")
+
+    with_key(scenario, anti_entropy=False)
