@@ -1,4 +1,4 @@
-"""Ways in which a read can miss the hints of its key."""
+"""Ways in which a read can miss the hints of its key, or wait too long for them."""
 
 from collections import defaultdict
 from unittest.mock import patch
@@ -7,6 +7,7 @@ from dynamo.core.hints.announced_keys import AnnouncedKeys
 from dynamo.node.repair import hint_announcer
 from dynamo.node.repair.awaited_hints import AwaitedHints
 from dynamo.node.repair.hint_announcer import HintAnnouncer
+from dynamo.node.repair.hint_holders import HintHolders
 from tests.planted.replacing import replaced
 
 
@@ -40,3 +41,24 @@ def does_not_announce_moved_partitions():
 
 def waits_only_for_the_coordinators_copy():
     return patch.object(AwaitedHints, "delay_read", lambda *_: False)
+
+
+def trusts_probes_alone():
+    return patch.object(HintHolders, "_is_overdue", lambda *_: False)
+
+
+def gives_every_read_the_grace_period():
+    return _with_grace(1.0)
+
+
+def gives_holders_no_grace_period():
+    return _with_grace(0.0)
+
+
+def _with_grace(grace_s):
+    def wrong(wait):
+        return lambda hints, holders, limit_s, _, *rest: wait(
+            hints, holders, limit_s, grace_s, *rest
+        )
+
+    return replaced(AwaitedHints, "wait", wrong)

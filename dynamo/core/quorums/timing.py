@@ -9,6 +9,7 @@ gets no reply from a node proceeds as follows:
      50 ms  PROBE_FRACTION              The node is probed. Checks repeat every 25 ms.
      65 ms  1 - EARLY_BYPASS_FRACTION   A write that awaits forwarding can bypass a nearby primary.
     100 ms  the hedge delay             Witnesses are probed. Replies make the node a straggler.
+    150 ms  OVERDUE_DELIVERY            A holder that has delivered no hint is a straggler too.
     180 ms  LAST_PRIMARY_SILENCE        A read can do without any primary, if all are silent.
     250 ms  NEW_TERM_SILENCE            A silent Paxos coordinator is replaced.
 
@@ -52,6 +53,9 @@ LOCAL_PAUSE_FRACTION: Final = 0.5
 
 Afterwards, only that much of the earlier wait is held against its peers.
 """
+
+OVERDUE_DELIVERY: Final = 1.5
+"""The hedge delays in which a nearby holder must deliver a hint that a read is waiting for."""
 
 LAST_PRIMARY_SILENCE: Final = 1.8
 """How many hedge delays of complete silence pass before a key is read without any primary."""

@@ -286,7 +286,9 @@ class NodeAssembly(LowerLayers, ABC):
         self._member_reads = CollectionMemberReader(
             ctx, view, time, senders.send, chunks, workspaces
         )
-        reader = Reader(ctx, view, time, senders, self._session_search, self._member_reads)
+        reader = Reader(
+            ctx, view, time, senders, self._session_search, self._member_reads, self.awaited_hints
+        )
         self._space = QuorumDiskSpaceChecker(view, self.stores.objects, senders.send)
         hooks = WriteRefusalHooks(self._space, terms, chunks)
         writer = Writer(ctx, view, replica, senders, self._versions, hooks)

@@ -200,7 +200,7 @@ class LowerLayers:
         acceptor = Acceptor(view, stores, self._level_lock, send)
         self.terms = TermRegistry(ctx, view, self.time, stores.objects, self.stragglers, acceptor)
         self.replica = Replica(ctx, self.time, stores, acceptor)
-        self.awaited_hints = AwaitedHints(ctx, view, self.stragglers)
+        self.awaited_hints = AwaitedHints(ctx, view, send, self.stragglers)
         self.dispatch.awaited_hints = self.awaited_hints
         self._guard = FlushAgreementGuard(ctx, view, self._facts, stores.refill, self.links.gossip)
 

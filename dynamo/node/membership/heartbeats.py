@@ -52,6 +52,7 @@ class Heartbeats(Part):
         changes: how often a peer's status (up, suspect or down) has changed.
         fastest_peer_s: the longest recent round trip to each peer, minimized over the reachable
             peers. If quorums count machines, the peers on this machine are excluded.
+        farthest_peer_s: the shortest recent round trip to each of the same peers, maximized.
         on_opinion: called with the peer and its new status after each such change.
         on_too_slow_to_dial_back: called after each heartbeat to a peer that is too slow to open its
             own connection to this node.
@@ -83,6 +84,7 @@ class Heartbeats(Part):
         self._answered_in_s: dict[NodeId, deque[float]] = {}
         self._usual = defaultdict[NodeId, UsualRoundTrip](UsualRoundTrip)
         self.fastest_peer_s = 0.0
+        self.farthest_peer_s = 0.0
         view.on_change.append(self._on_fact)
 
     def jobs(self) -> Mapping[str, Job]:
@@ -180,8 +182,9 @@ class Heartbeats(Part):
                 self._peers.report_delay(node)
             self._usual[node].record(self._round_trips_s[node], self._clock_s())
             peers = self._view.ring.units.outside_unit_of(self._view.me, self._view.reachable)
-            of_peers = filter(None, map(self._answered_in_s.get, peers))
+            of_peers = list(filter(None, map(self._answered_in_s.get, peers)))
             self.fastest_peer_s = min(map(max, of_peers), default=0.0)
+            self.farthest_peer_s = max(map(min, of_peers), default=0.0)
             self._detector.on_heartbeat(node, self._clock_s())
             self._update(node)
             if self.intervals_per_rotation > 1 and node in self._view.reachable:

@@ -23,8 +23,13 @@ class HintWait(Protocol):
     def find_holders(self, keys: Sequence[bytes]) -> KeysByHolder:
         """The holders that a read of these keys should wait for, each with its keys."""
 
-    def wait(self, holders: KeysByHolder, wait_s: float, on_ended: OnWaitEnded) -> bool:
-        """Ask for the hints, and call back later. Returns False if too many reads are waiting."""
+    def wait(
+        self, holders: KeysByHolder, limit_s: float, grace_s: float, on_ended: OnWaitEnded
+    ) -> bool:
+        """Ask for the hints, and call back within `limit_s`. Stragglers are given `grace_s`.
+
+        Returns False, and does not call back, if too many reads are waiting.
+        """
 
     def delay_read(self, request: Request[Any], incoming: IncomingCall, handle: Handler) -> bool:
         """Whether a request is a read that must wait for hints. If so, `handle` is called later."""

@@ -78,6 +78,7 @@ class StragglerDetector:
 
     Attributes:
         probers: send the probes, which other callers can share.
+        resumed_s: this node was paused until then, so no earlier time is held against a peer.
         serve_uncommitted_after_s: how long a replica waits for its disk before it serves a write.
         silent_peers: the stragglers that have used up their grace period.
         watcher: runs the checks that were passed to `watch`.
@@ -100,7 +101,7 @@ class StragglerDetector:
         self.silent_peers = SilentPeers(view, self._reads)
         self.watcher = RequestWatcher(ctx, self._interval_s, self._on_timer, self._has_view_changed)
         self.unwatch = self.watcher.remove
-        self._resumed_s = self._alert_until_s = self._budget_until_s = -math.inf
+        self.resumed_s = self._alert_until_s = self._budget_until_s = -math.inf
         self._compares_until_s = -math.inf
         self._probes_left = 0
         self._witnesses: dict[tuple[Prober, NodeId], Set[NodeId]] = {}  # against each suspect
@@ -162,6 +163,11 @@ class StragglerDetector:
     def distance_s(self, node: NodeId) -> float:
         """The shortest recent round trip to a peer."""
         return min(self._heartbeats.recent_round_trips_s(node))
+
+    @property
+    def greatest_distance_s(self) -> float:
+        """The greatest `distance_s` of any reachable peer."""
+        return self._heartbeats.farthest_peer_s
 
     def watch(self, check: Check, since_s: float) -> None:
         """Start `check` once a request that was sent at `since_s` may have met a straggler."""
@@ -349,7 +355,7 @@ class StragglerDetector:
         delay_s = self.delay_s
         pause_s = LOCAL_PAUSE_FRACTION * delay_s
         if late_s > pause_s:  # this node was stalled, which says nothing about its peers
-            self._resumed_s = now_s - pause_s
+            self.resumed_s = now_s - pause_s
         for prober in (self._reads, self._writes):
             if prober.log.overdue:
                 prober.log.forget_failures(now_s - delay_s)
@@ -366,7 +372,7 @@ class StragglerDetector:
         found = filter(None, (prober.log.overdue.get(node), self._reads.log.overdue.get(node)))
         if overdue := min(found, default=None):
             receiving_s = now_s - self._peers.activity_of(node).since_bulk_received_s
-            overdue.excuse_until(max(self._resumed_s, receiving_s))
+            overdue.excuse_until(max(self.resumed_s, receiving_s))
         return overdue
 
     def _has_more_nodes_than_witnesses(self, needed: int) -> bool:

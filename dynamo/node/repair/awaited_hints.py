@@ -10,36 +10,35 @@ stale until handoff has reached the key. Here the order of handoff follows the r
 An acknowledged write is on W nodes, each of which is a primary or holds a hint for a different one.
 So W primaries have the write by the time they answer, and any R primaries include one of them.
 
-Availability comes first. A read does not wait for a holder that is unreachable or a straggler,
-for a local disk that has stalled, or for longer than its coordinator allows. It is then answered as
-it would have been without this.
+A read never fails for lack of a hint. If a holder is unreachable or a straggler, or the read's
+time is running out, it is answered as it would have been without this (`hint_holders.py`). A
+replica that is still waiting is just a slow replica, which a read with a quorum does not need.
 """
 
 import math
-from collections.abc import Mapping, Sequence, Set
+from collections.abc import Sequence, Set
 from functools import partial
 from typing import Any, Final
 
 from msgspec.structs import replace
 
 from dynamo.core.hints.announced_keys import AnnouncedKeys
+from dynamo.core.hints.implied_grace import GRACE_LEVEL, implied_grace_ms, may_have_unstated_grace
 from dynamo.core.hints.key_filter import KeyFilter
 from dynamo.core.ids import NodeId
+from dynamo.core.quorums.timing import RESERVED_DELAYS
 from dynamo.core.receipts import AwaitedHint, HintWaitOutcome, encode_awaited_hints
-from dynamo.errors import DynamoError, Overloaded
+from dynamo.errors import DynamoError
+from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handler, Handlers, IncomingCall, Part
 from dynamo.node.peers.cold_reads import resume_request
 from dynamo.node.peers.hint_wait import KeysByHolder, OnWaitEnded
 from dynamo.node.peers.straggler_detector import StragglerDetector
+from dynamo.node.repair.hint_holders import HintHolders, HolderWait
 from dynamo.rpc.messages.base import Reply, Request
-from dynamo.rpc.messages.hints import (
-    AnnounceHints,
-    AnnouncementReceived,
-    DeliverHints,
-    HintsDelivered,
-)
+from dynamo.rpc.messages.hints import AnnounceHints, AnnouncementReceived, HintsDelivered
 from dynamo.rpc.messages.replicas import (
     KEYS_MAX,
     CopiesReply,
@@ -67,13 +66,15 @@ class AwaitedHints(Part):
         wait_count: the waits in progress.
     """
 
-    def __init__(self, ctx: NodeContext, view: ClusterView, stragglers: StragglerDetector) -> None:
+    def __init__(
+        self, ctx: NodeContext, view: ClusterView, send: Send, stragglers: StragglerDetector
+    ) -> None:
         self.by_holder: dict[NodeId, AnnouncedKeys] = {}
         self.wait_count = 0
-        self._call_count = 0  # includes the calls whose wait has ended
         self._ctx = ctx
         self._view = view
         self._stragglers = stragglers
+        self._holders = HintHolders(ctx, send, stragglers)
 
     def handlers(self) -> Handlers:
         return {AnnounceHints: self._on_announcement}
@@ -109,100 +110,93 @@ class AwaitedHints(Part):
     def wait(
         self,
         holders: KeysByHolder,
-        wait_s: float,
+        limit_s: float,
+        grace_s: float,
         on_ended: OnWaitEnded,
         traced: list[AwaitedHint] | None = None,
+        trusts_probes: bool = False,
     ) -> bool:
-        """Ask for the hints, and call back later. Returns False if too many reads are waiting.
+        """See `HintWait.wait`.
 
         For the traced read of one key, the result of each holder is first appended to `traced`.
+        For `trusts_probes`, see `HolderWait`.
         """
-        if self._call_count >= WAITS_MAX:
+        if self.wait_count >= WAITS_MAX:
             return False
+        ctx = self._ctx
+        began_s = ctx.stopwatch_s()
+        wait = HolderWait(set(holders), began_s, began_s + grace_s, trusts_probes)
         announced = {holder: self.by_holder[holder] for holder in holders}
-        try:
-            self._ctx.tasks.spawn(
-                self._wait(holders, announced, wait_s, on_ended, traced), "awaited hints"
-            )
-        except Overloaded:
-            return False
-        self.wait_count += 1
-        self._call_count += 1
-        return True
-
-    async def _wait(
-        self,
-        holders: KeysByHolder,
-        announced: Mapping[NodeId, AnnouncedKeys],
-        wait_s: float,
-        on_ended: OnWaitEnded,
-        traced: list[AwaitedHint] | None,
-    ) -> None:
         versions = {holder: keys.version for holder, keys in announced.items()}
-        requests = {holder: DeliverHints(keys) for holder, keys in holders.items()}
-        replies: dict[NodeId, HintsDelivered | DynamoError] = {}
+        missing = set[bytes]()
         has_ended = False
-        began_s = self._ctx.stopwatch_s()
 
-        def trace(holder: NodeId, reply: HintsDelivered | DynamoError | None) -> AwaitedHint:
-            waited_ms = round(1000 * (self._ctx.stopwatch_s() - began_s), 3)
-            return AwaitedHint(holder=holder, outcome=_outcome_of(reply), waited_ms=waited_ms)
+        def trace(holder: NodeId, reply: HintsDelivered | DynamoError | None) -> None:
+            if traced is not None:
+                waited_ms = round(1000 * (ctx.stopwatch_s() - began_s), 3)
+                outcome = _outcome_of(reply)
+                traced.append(AwaitedHint(holder=holder, outcome=outcome, waited_ms=waited_ms))
 
-        def collect(holder: NodeId, reply: HintsDelivered | DynamoError) -> bool:
-            replies[holder] = reply
-            if traced is not None and not has_ended:
-                traced.append(trace(holder, reply))
-            return False
+        def on_reply(holder: NodeId, reply: HintsDelivered | DynamoError) -> None:
+            # A reply that outlives the wait still helps the next read.
+            late = self._record_reply(holders[holder], announced[holder], versions[holder], reply)
+            if has_ended:
+                return
+            if isinstance(reply, HintsDelivered):
+                ctx.counters.hint_waits_failed += len(reply.blocked)
+            missing.update(late)
+            trace(holder, reply)
+            wait.awaited.remove(holder)
+            self._stragglers.watcher.notify(check)
+            if not wait.awaited:
+                end()
+
+        def check() -> bool:
+            self._stragglers.watcher.wake_on(check)
+            if not self._holders.is_worth_continuing(wait):
+                ctx.loop.call_soon(end)
+                return False
+            return True
 
         def end() -> None:
             nonlocal has_ended
-            if not has_ended:
-                has_ended = True
-                self.wait_count -= 1
-                self._stragglers.unwatch(end_if_own_disk_stalls)
-                if traced is not None:
-                    traced.extend(trace(each, None) for each in holders if each not in replies)
-                on_ended(self._record_replies(holders, announced, versions, replies))
-
-        def end_if_own_disk_stalls() -> bool:
-            if self._stragglers.find({self._ctx.me: began_s}, 1, is_write=True).stragglers:
-                end()
-            return not has_ended
-
-        self._stragglers.watch(end_if_own_disk_stalls, began_s)
-        # The messages outlive the wait, so that a late delivery helps the next read.
-        timer = self._ctx.loop.call_later(wait_s, end)
-        try:
-            timeout_s = self._ctx.config.replica_timeout_s
-            await self._stragglers.call_responsive(requests, timeout_s, collect)
-        finally:
+            if has_ended:
+                return
+            has_ended = True
+            self.wait_count -= 1
             timer.cancel()
-            self._call_count -= 1
-        end()
+            self._stragglers.unwatch(check)
+            for holder in sorted(wait.awaited):
+                missing.update(holders[holder])
+                trace(holder, None)
+            on_ended(missing)
 
-    def _record_replies(
-        self,
-        holders: KeysByHolder,
-        announced: Mapping[NodeId, AnnouncedKeys],
-        versions: Mapping[NodeId, int],
-        replies: Mapping[NodeId, HintsDelivered | DynamoError],
-    ) -> Set[bytes]:
-        """Remember the keys that have been delivered, and return those that are late."""
-        missing = set[bytes]()
-        remembered_max = math.ceil(REMEMBERED_KEYS_MAX / max(len(self.by_holder), 1))
+        if grace_s <= 0 and not trusts_probes and self._holders.are_known_to_be_overdue(holders):
+            limit_s = 0
+        self.wait_count += 1
+        timer = ctx.loop.call_later(limit_s, end)
+        self._stragglers.watch(check, began_s)
         for holder, keys in holders.items():
-            reply = replies.get(holder)
-            if not isinstance(reply, HintsDelivered):
-                missing.update(keys)
-                continue
-            pending = {key for at, key in enumerate(keys) if at in reply.pending}
-            missing |= pending
-            blocked = [key for at, key in enumerate(keys) if at in reply.blocked]
-            self._ctx.counters.hint_waits_failed += len(blocked)
-            delivered = set(keys).difference(pending, blocked)
-            announced[holder].record_delivered(delivered, versions[holder], remembered_max)
-            announced[holder].postpone(blocked, versions[holder], remembered_max)
-        return missing
+            self._holders.request_delivery(holder, keys, on_reply)
+        return True
+
+    def _record_reply(
+        self,
+        keys: Sequence[bytes],
+        announced: AnnouncedKeys,
+        asked_version: int,
+        reply: HintsDelivered | DynamoError,
+    ) -> Set[bytes]:
+        """Remember the keys that a holder has delivered, and return those that are late."""
+        if not isinstance(reply, HintsDelivered):
+            return set(keys)
+        remembered_max = math.ceil(REMEMBERED_KEYS_MAX / max(len(self.by_holder), 1))
+        pending = {key for at, key in enumerate(keys) if at in reply.pending}
+        blocked = [key for at, key in enumerate(keys) if at in reply.blocked]
+        delivered = set(keys).difference(pending, blocked)
+        announced.record_delivered(delivered, asked_version, remembered_max)
+        announced.postpone(blocked, asked_version, remembered_max)
+        return pending
 
     def delay_read(self, request: Request[Any], incoming: IncomingCall, handle: Handler) -> bool:
         """Whether a request is a read that must wait for hints. If so, `handle` is called later."""
@@ -230,10 +224,21 @@ class AwaitedHints(Part):
             resume_request(request, call, handle, is_in_time=True)
 
         time_left_s = incoming.deadline_s - self._ctx.clock_s()
-        if self.wait(holders, min(limit_ms / 1000, time_left_s / 2), resume, traced):
+        spare_s = max(time_left_s - RESERVED_DELAYS * self._stragglers.delay_s, time_left_s / 2)
+        limit_s = min(limit_ms / 1000, spare_s)
+        grace_ms, trusts_probes = self._grace_of(request, limit_ms)
+        if self.wait(holders, limit_s, grace_ms / 1000, resume, traced, trusts_probes):
             return True
         self._ctx.counters.hint_waits_failed += len(set[bytes]().union(*holders.values()))
         return False
+
+    def _grace_of(self, request: Request[Any], limit_ms: int) -> tuple[int, bool]:
+        """A read's grace period in milliseconds, and whether it may have one that is unstated."""
+        if type(request) is not ReplicaGet:  # a batch skips its late keys, which are read singly
+            return 0, False
+        if self._view.level >= GRACE_LEVEL or request.hint_grace_ms:
+            return request.hint_grace_ms, False
+        return implied_grace_ms(limit_ms), may_have_unstated_grace(limit_ms)
 
 
 def _outcome_of(reply: HintsDelivered | DynamoError | None) -> HintWaitOutcome:

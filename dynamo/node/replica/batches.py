@@ -72,8 +72,10 @@ class BatchRequestHandler(Part):
         found: list[bytes] = []
         skipped = []
         copies = self._replica.own_copies(request.keys, request.version_only)
-        if request.skips_stalled:
-            self._replica.skip_stalled(request.keys, copies)
+        if request.skips_stalled and (stalled := self._replica.stalled_keys(request.keys)):
+            for at, key in enumerate(request.keys):
+                if key in stalled:
+                    copies[at] = None
         if request.ballots:
             _check(request.keys, request.ballots)
             for at, ballot in enumerate(request.ballots):

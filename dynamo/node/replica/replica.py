@@ -5,7 +5,7 @@ immediately or from a commit callback. No tasks are created, which keeps replica
 """
 
 import logging
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import repeat
 from typing import Protocol
@@ -224,19 +224,16 @@ class Replica(Part):
 
     def _stalled_state(self, key: bytes) -> bytes | None:
         """The key's newest state, if it is waiting for a stalled disk and fits into one reply."""
-        if not self._objects.keys_with_stalled_writes([key], self._stalled_s):
+        if not self.stalled_keys([key]):
             return None
         # After this call, a failure of the commit is not reported as having had no effect.
         state = self.newest_copy(key)
         is_large = len(state) > self._stalled_bytes_max or root_chunk_ids_in_encoded(state)
         return None if is_large else state
 
-    def skip_stalled(self, keys: Sequence[bytes], copies: list[bytes | None]) -> None:
-        """Set a copy to None if it lacks a stalled write. None means the same as in `own_copy`."""
-        if stalled := self._objects.keys_with_stalled_writes(keys, self._stalled_s):
-            for at, key in enumerate(keys):
-                if key in stalled:
-                    copies[at] = None
+    def stalled_keys(self, keys: Sequence[bytes]) -> Collection[bytes]:
+        """Those of `keys` whose copies lack a write that is waiting for a stalled disk."""
+        return self._objects.keys_with_stalled_writes(keys, self._stalled_s)
 
     def own_copy(self, key: bytes, version_only: bool = False) -> bytes | None:
         """This node's state of a key, or only its clock; `MISSING` if it holds none.

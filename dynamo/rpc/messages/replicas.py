@@ -90,7 +90,7 @@ class TracedWait(Struct, array_like=True, frozen=True):
     awaits=Precondition.STATES,
     is_step=True,
     or_else=(LargeCopyReply, LargeCopyAfterHintWait),
-    added=3,
+    added=4,
     has_large_reply=True,
 )
 class ReplicaGet(Request[CopyReply | CopyAfterHintWait]):
@@ -107,6 +107,8 @@ class ReplicaGet(Request[CopyReply | CopyAfterHintWait]):
             acknowledged them. Requires feature level 7.
         hint_wait_ms: how long the peer may first wait for the key's hints to be delivered to it.
             Only reads for clients wait. Requires feature level 11.
+        hint_grace_ms: for how much of that time the peer also waits for a holder that is a
+            straggler, because the read could lose data. Requires feature level 12.
     """
 
     key: bytes
@@ -116,6 +118,7 @@ class ReplicaGet(Request[CopyReply | CopyAfterHintWait]):
     ballot: bytes = b""
     shows_stalled: bool = False
     hint_wait_ms: int | TracedWait = 0
+    hint_grace_ms: int = 0
 
 
 @request(2, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.STATES, is_step=True, added=1)

@@ -52,8 +52,13 @@ def test_either_switch_restores_the_behaviour_of_the_paper(switch):
 
 def test_concurrent_reads_share_one_delivery():
     async def scenario(key):
+        # Traced reads ask all replicas at once, so they all arrive before a delivery has ended.
+        for name in key.primaries:
+            key.world.machines[name].stall_s = lambda: 0.025
         hint_count = sum(node.stores.hints.hint_count for node in key.world.running_nodes())
-        await asyncio.gather(*[key.ask(name, "GET") for name in key.world.names * 5])
+        await asyncio.gather(
+            *[key.ask(name, "GET", query="?trace=true") for name in key.world.names * 5]
+        )
         assert key.world.sum_counters()["hints_delivered_early"] <= hint_count
 
     after_partition(scenario)

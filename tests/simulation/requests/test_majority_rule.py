@@ -190,3 +190,26 @@ def test_distant_primaries_are_not_stragglers():
         assert world.sum_counters()["writes_hedged"] == 0
 
     in_world(1, OPTIONS, scenario)
+
+
+def test_batch_does_not_use_a_local_copy_that_lacks_a_stalled_write():
+    async def scenario(key):
+        world = key.world
+        coordinator, frozen, stalled = key.primaries
+        for machine in world.machines.values():
+            machine.stall_s = lambda: 0.015
+        for link in world.network.links_among(world.names):
+            link.base_s = 0.001
+        world.network.link(stalled, coordinator).base_s = 0.006  # so its reads ask the frozen node
+        await key.ask(coordinator, "PUT", b"old")
+        await asyncio.sleep(1)
+        for _ in range(20):
+            await key.ask(stalled, "GET")
+        until_s = world.loop.time() + STALL_S
+        world.machines[stalled].stall_s = lambda: max(0, until_s - world.loop.time())
+        world.pause(frozen)
+        assert (await key.ask(coordinator, "PUT", b"new")).status == 204
+        world.resume(frozen)
+        assert (await key.ask(stalled, "GET")).body == b"new"
+
+    with_key(scenario, hints_before_reads=False)

@@ -10,11 +10,11 @@ import asyncio
 from functools import partial
 from typing import Protocol
 
-from dynamo.core.hints.waits import hint_wait_ms
 from dynamo.errors import DeadlineExceeded, QuorumError, StaleEpoch
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.peers.hint_wait import HintWait
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.fallbacks import FallbackReason
 from dynamo.node.requests.key_request import AnyKeyRequest
@@ -45,6 +45,7 @@ class Reader:
         senders: Senders,
         session_search: SessionSearch,
         answerer: QueryAnswerer,
+        awaited_hints: HintWait,
     ) -> None:
         self._ctx = ctx
         self._view = view
@@ -52,6 +53,7 @@ class Reader:
         self._senders = senders
         self._session_search = session_search
         self.answerer = answerer
+        self._awaited_hints = awaited_hints
 
     async def get(self, request: AnyKeyRequest) -> None:
         """Finish a read. With a session token, the result has all that the session has seen."""
@@ -103,13 +105,15 @@ class Reader:
                     trace_recorder=trace_recorder,
                     ballot=request.attempt.ballot,
                     has_session=request.session is not None,
-                    hint_wait_ms=hint_wait_ms(self._view.level, until_s - ctx.loop.time()),
+                    hint_wait_ms=request.hint_wait_ms(ctx, stragglers, self._view.level, until_s),
+                    level=self._view.level,
                     primary_wait=request.new_primary_wait(
                         ctx, stragglers, quorum, route.preference
                     ),
                 )
                 request.reply_trace = read.reply_trace
-                read.start()
+                hints = self._awaited_hints
+                read.start(is_local_copy_behind=bool(hints.by_holder and hints.find_holders([key])))
                 request.phase = ReadingPhase(read)
             if request.reserve_for_value is not None:
                 read.reserve_for_value = partial(request.reserve_for_value, request)

@@ -12,9 +12,8 @@ same guarantees. `core/cluster/route_rules.py` says which primaries are enough.
 """
 
 import math
+from collections.abc import Container
 from functools import partial
-from operator import attrgetter
-from typing import Final
 
 from msgspec import Struct
 
@@ -44,8 +43,6 @@ from dynamo.rpc.messages.replicas import (
     ReplicaGets,
     empty_if_all_blank,
 )
-
-_CLOCK_REPLICAS: Final = attrgetter("choice.clock_replicas")
 
 
 class _Question(Struct):
@@ -129,9 +126,8 @@ class ReadBatches:
         agreed = []
         own = [read.request.encoded for read in reads if read.choice.source == me]
         copies = self._replica.own_copies(own, [False] * len(own)) if own else []
-        # If a read also asks peers for their clocks, they report stalled writes instead.
-        if own and not all(map(_CLOCK_REPLICAS, reads)) and self._senders.stragglers.is_hedging:
-            self._replica.skip_stalled(own, copies)
+        if own and (stalled := self._replica.stalled_keys(own)):
+            self._skip_stalled(reads, stalled, copies)
         own_states = iter(copies)
         now_s = self._ctx.stopwatch_s()
         for read in reads:
@@ -148,6 +144,19 @@ class ReadBatches:
         self._ask_peers(questions)
         if agreed:
             self.finish_agreed_reads(agreed)
+
+    def _skip_stalled(
+        self, reads: list[BatchedRead], stalled: Container[bytes], copies: list[bytes | None]
+    ) -> None:
+        """Drop the local copies that lack a stalled write, which the slow path will include.
+
+        Strict reads return only durable writes, so they would get the same copy there.
+        """
+        if self._senders.stragglers.is_hedging:
+            local = [read.request for read in reads if read.choice.source == self._ctx.me]
+            for at, request in enumerate(local):
+                if request.read.sloppy and request.encoded in stalled:
+                    copies[at] = None
 
     def _ask_peers(self, questions: list[_Question]) -> None:
         """Send each peer its questions, in as few messages as possible."""
@@ -176,7 +185,9 @@ class ReadBatches:
             keys, version_only, questions[0].read.route.epoch, empty_if_all_blank(ballots)
         )
         message.skips_stalled = is_sloppy and stragglers.is_hedging
-        message.hint_wait_ms = hint_wait_ms(self._view.level, deadline_s - self._ctx.loop.time())
+        delay_s = stragglers.delay_s
+        time_left_s = deadline_s - self._ctx.loop.time()
+        message.hint_wait_ms = hint_wait_ms(self._view.level, time_left_s, delay_s)
         call = HedgedCall(
             self._ctx,
             self._latencies,
@@ -186,7 +197,7 @@ class ReadBatches:
             on_overdue=partial(self._on_overdue, questions),
             on_deadline=partial(self._on_deadline, questions),
         )
-        call.send(self._senders.send, message, deadline_s, PROBE_FRACTION * stragglers.delay_s)
+        call.send(self._senders.send, message, deadline_s, PROBE_FRACTION * delay_s)
 
     # -- 3. wait for R answers, and compare their versions (4.4) -----------------------------------
 
@@ -203,7 +214,7 @@ class ReadBatches:
             shown = None if at in answer.skipped else data
             if read.fallback_read is not None:
                 if shown is None:
-                    read.fallback_read.ask_replica(node)
+                    read.fallback_read.ask_after_skip(node)
                 else:
                     read.fallback_read.on_reply(node, CopyReply(shown))
             elif read.is_open:
@@ -404,7 +415,10 @@ class ReadBatches:
             trace_recorder=None,
             ballot=ballot,
             has_session=request.session is not None,
-            hint_wait_ms=hint_wait_ms(self._view.level, request.deadline_s - self._ctx.loop.time()),
+            hint_wait_ms=request.hint_wait_ms(
+                self._ctx, self._senders.stragglers, self._view.level, request.deadline_s
+            ),
+            level=self._view.level,
             primary_wait=request.new_primary_wait(
                 self._ctx, self._senders.stragglers, request.read, read.route.preference
             ),

@@ -21,6 +21,8 @@ from typing import Any
 
 from dynamo.core.cluster.preference_list import Route
 from dynamo.core.encoding.codec import clock_of, encode_siblings
+from dynamo.core.hints.implied_grace import GRACE_LEVEL, limit_implying_grace
+from dynamo.core.hints.waits import limit_without_grace_ms
 from dynamo.core.ids import NodeId
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.quorums.quorum import ReadQuorum
@@ -108,6 +110,7 @@ class SlowPathRead:
         *,
         has_session: bool = False,
         hint_wait_ms: int = 0,
+        level: int = 1,
         primary_wait: PrimaryWait | None = None,
     ) -> None:
         """Prepare the read; `start` sends it.
@@ -123,7 +126,9 @@ class SlowPathRead:
             ballot: the Paxos ballot to send with the read; empty if there is none.
             has_session: the result goes into a session token, which may name only durable writes.
             hint_wait_ms: how long a replica may wait for the key's hints before it answers.
-            primary_wait: applies the majority rule, if the request could lose data.
+            level: the cluster's feature level.
+            primary_wait: applies the majority rule, if the request could lose data. The holders
+                of the key's hints then get the same grace period.
 
         Raises:
             QuorumError: too few nodes can be asked. The request had no effect (`definite`).
@@ -146,6 +151,8 @@ class SlowPathRead:
         self.primary_wait = primary_wait
         self._ballot = ballot
         self._hint_wait_ms = hint_wait_ms
+        self._level = level
+        self._hint_wait = self._compute_hint_wait()
         self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
         self.began_s = ctx.stopwatch_s()
         self._asked_s: dict[NodeId, float] = {}
@@ -168,15 +175,19 @@ class SlowPathRead:
         self._repair_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
         self.done: asyncio.Future[Siblings] = ctx.loop.create_future()
 
-    def start(self) -> None:
+    def start(self, *, is_local_copy_behind: bool = False) -> None:
         """Send the read to all nodes.
 
         The node asked for the whole object comes last: it may be this one, which answers at once.
+        If the local copy must wait for hints, a peer is asked, since the quorum may be met first.
         """
         nodes = self._stands_in_for
         object_from = self._ctx.me
         if object_from not in nodes or object_from in self.route.preference.newcomers:
             object_from = next(iter(nodes))
+        elif is_local_copy_behind:
+            peers = (node for node in nodes if node != self._ctx.me and nodes[node] is None)
+            object_from = next(peers, object_from)
         if self._trace_recorder is not None:
             for node, stands_in_for in nodes.items():
                 self._trace_recorder.record_request(node, stands_in_for)
@@ -215,6 +226,11 @@ class SlowPathRead:
         """Ask a replica for the whole object if it was chosen to send it, else for its clock."""
         self._send(node, self.on_reply, whole=node in self._object_from)
 
+    def ask_after_skip(self, node: NodeId) -> None:
+        """Ask a replica that has skipped the key in a batch, which may have used up some grace."""
+        self._hint_wait = self._compute_hint_wait()
+        self.ask_replica(node)
+
     def _send(self, node: NodeId, on_reply: OnReply[Any], *, whole: bool) -> None:
         stands_in_for = self._stands_in_for[node] or ""
         ballot = b"" if stands_in_for else self._ballot
@@ -225,16 +241,34 @@ class SlowPathRead:
             epoch=self.route.epoch,
             ballot=ballot,
             shows_stalled=self._shows_stalled,
-            hint_wait_ms=self._hint_wait_ms,
         )
-        if self._trace_recorder is not None and self._hint_wait_ms:
-            request.hint_wait_ms = TracedWait(self._hint_wait_ms)
+        # A node that has answered has already waited for its hints.
+        limit_ms, request.hint_grace_ms = (0, 0) if node in self._replies else self._hint_wait
+        request.hint_wait_ms = limit_ms
+        if self._trace_recorder is not None and limit_ms:
+            request.hint_wait_ms = TracedWait(limit_ms)
             on_reply = partial(_trace_hint_wait, self._trace_recorder, on_reply)
         if whole:
             checked = SizeCheckedCallback(on_reply)
             checked.accepts_size = self._accepts_size
             on_reply = checked
         self._senders.send(node, request, self._ctx.config.replica_timeout_s, on_reply)
+
+    def _compute_hint_wait(self) -> tuple[int, int]:
+        """The `hint_wait_ms` and `hint_grace_ms` of a request that is sent now."""
+        stragglers = self._senders.stragglers
+        limit_ms = self._hint_wait_ms
+        if not (limit_ms and stragglers.is_hedging):
+            return limit_ms, 0
+        grace_ms = 0
+        if self.primary_wait is not None:
+            grace_ms = max(int(1000 * (self.primary_wait.until_s - self._ctx.stopwatch_s())), 0)
+        if not grace_ms:
+            usual_ms = limit_without_grace_ms(stragglers.delay_s, stragglers.greatest_distance_s)
+            limit_ms = min(limit_ms, usual_ms)
+        if self._level < GRACE_LEVEL:
+            return limit_implying_grace(limit_ms, grace_ms), 0
+        return limit_ms, grace_ms
 
     def _accepts_size(self, size_bytes: int) -> bool:
         reserve = self.reserve_for_value

@@ -8,7 +8,8 @@ from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 FAULTS = ("partition", "kill", "power_off", "pause", "inbound", "outbound", "one_node_cut_off")
 RESTARTS = ("restart_holder", "restart_target")
 MOVES = ("join", "leave", "remove")
-EVENTS = (*RESTARTS, "freeze_holder", *MOVES)
+OBSTRUCTIONS = ("freeze_holder", "slow_holder", "isolate_target")
+EVENTS = (*RESTARTS, *OBSTRUCTIONS, "stall_holders", *MOVES)
 RELEASES = ("current", "mixed", "upgraded")
 
 
@@ -20,7 +21,7 @@ class Round:
         duration_s: the minimum length of the fault.
         hits_all_primaries: whether the fault affects all the primaries of one partition, instead
             of random nodes.
-        event: what happens during handoff, before the check.
+        event: what happens during handoff, before the check. `stall_holders` happens during it.
         moved_nodes: how many nodes join, leave or are removed, if enough would remain.
         finishes_move: whether the check waits until the event's partitions have moved.
     """
@@ -45,6 +46,7 @@ class HealingPlan:
             level while the first round's hints are pending.
         value_bytes: the size of the values in the `LargeValues` workload.
         has_tiny_filter: whether the announced keys saturate their filter.
+        implies_grace: whether `current` nodes stay at the feature level before `GRACE_LEVEL`.
     """
 
     nodes: int = 5
@@ -55,6 +57,7 @@ class HealingPlan:
     value_bytes: int = 20_000
     has_cold_caches: bool = False
     has_tiny_filter: bool = False
+    implies_grace: bool = False
     hints_before_reads: bool = True
 
 
@@ -76,6 +79,7 @@ def draw(seed):
         value_bytes=rng.choice((20_000, 20_000, 300_000, USUAL_TIMEOUT_BYTES_MAX + 1)),
         has_cold_caches=rng.random() < 0.2,
         has_tiny_filter=rng.random() < 0.2,
+        implies_grace=rng.random() < 0.25,
     )
 
 

@@ -18,6 +18,9 @@ PLANS = {
         rounds=(Round(fault="kill", hits_all_primaries=True, event="leave", moved_nodes=2),),
     ),
     "frozen holder": HealingPlan(rounds=(Round(event="freeze_holder"),), has_tiny_filter=True),
+    "slow holder": HealingPlan(rounds=(Round(event="slow_holder"),)),
+    "isolated target": HealingPlan(rounds=(Round(event="isolate_target"),)),
+    "stalled holders": HealingPlan(rounds=(Round(hits_all_primaries=True, event="stall_holders"),)),
     "mixed releases": HealingPlan(releases="mixed"),
 }
 
@@ -50,6 +53,21 @@ def test_planted_bug_causes_a_stale_read(bug, name):
     with bug():
         results = (run_plan(seed, PLANS[name]) for seed in range(10))
         assert any(found.rule == "stale read" for result in results for found in result.violations)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("bug", "name", "rule"),
+    [
+        (healing_bugs.trusts_probes_alone, "slow holder", "hints delay a request"),
+        (healing_bugs.gives_every_read_the_grace_period, "frozen holder", "hints delay a request"),
+        (healing_bugs.gives_holders_no_grace_period, "stalled holders", "stale read"),
+    ],
+)
+def test_planted_bug_in_the_wait_for_a_holder_is_detected(bug, name, rule):
+    with bug():
+        results = (run_plan(seed, PLANS[name]) for seed in range(10))
+        assert any(found.rule == rule for result in results for found in result.violations)
 
 
 def test_seeds_cover_every_fault_event_and_mix_of_releases():

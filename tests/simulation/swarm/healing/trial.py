@@ -12,6 +12,7 @@ from chaos.simulation.world import WorldOptions, until
 from dynamo.api.databases import DATABASES
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.hints import key_filter
+from dynamo.core.hints.implied_grace import GRACE_LEVEL
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.rpc.caller import OutgoingConnection
 from dynamo.settings.schema import ClusterConfig
@@ -25,8 +26,9 @@ from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
 from tests.simulation.swarm.grace.clients import LargeValues
 from tests.simulation.swarm.healing.clients import HealingClient
+from tests.simulation.swarm.healing.delays import BACKLOG_BUCKET, BACKLOG_KEYS, DelayCheck
 from tests.simulation.swarm.healing.faults import Fault, HandoffThrottle
-from tests.simulation.swarm.healing.plans import MOVES, RESTARTS
+from tests.simulation.swarm.healing.plans import MOVES, OBSTRUCTIONS, RESTARTS
 from tests.simulation.swarm.healing.workloads import CHECKS
 from tests.simulation.swarm.onset.trial import wait_for_recovery
 from tests.simulation.swarm.onset.workloads import SLOPPY_DATABASE
@@ -39,11 +41,8 @@ BUCKET_TYPES = {
 }
 GUARANTEE_LEVEL = 11
 GUARANTEE_AFTER_S = 2.0
-FROZEN_HOLDER_READ_S_MAX = 0.3
-FROZEN_HOLDER_READS = 20
+BRIEF_STALL_S = (0.15, 0.8)
 CLIENTS_PER_CHECK = 2
-BACKLOG_BUCKET = "/types/siblings/buckets/backlog"
-BACKLOG_KEYS = 120
 
 
 def run_plan(seed, plan, *, keep_all=False):
@@ -75,6 +74,7 @@ class _Trial:
         self._plan = plan
         self._rng = world.rng("trial")
         self._ports = HttpPorts(world)
+        self._delays = DelayCheck(world, self._ports, plan.n)
         self._clients = []
         self._violations = []
         self._seen = Counter()
@@ -107,11 +107,15 @@ class _Trial:
             # Some keys stay unread, so that their hints must survive the next fault.
             is_last = number == len(self._plan.rounds)
             writers = [client for client in self._clients if is_last or self._rng.random() < 0.6]
-            await self._check(writers)
+            if planned.event == "stall_holders":
+                await self._check_during_stall(writers)
+            else:
+                await self._check(writers)
         self._throttle.is_active = False
         await self._finish_handoff()
         await asyncio.gather(*(client.check_after_handoff() for client in self._clients))
         found = [violation for client in self._clients for violation in client.violations]
+        found += self._delays.violations
         return Result(
             violations=self._violations + found + world.stalls.broken_rules(),
             digest=world.trace.digest(),
@@ -130,6 +134,9 @@ class _Trial:
         if plan.releases != "current":
             for machine in world.machines.values():
                 machine.level_max = GUARANTEE_LEVEL - 1
+        elif plan.implies_grace:
+            for machine in world.machines.values():
+                machine.level_max = GRACE_LEVEL - 1
         await world.start_all()
         if plan.releases != "current":
             upgraded = world.names[1:] if plan.releases == "mixed" else world.names
@@ -159,7 +166,7 @@ class _Trial:
         self._seen[f"healing: {planned.fault}"] += 1
         fault.begin()
         async with asyncio.TaskGroup() as tasks:
-            tasks.create_task(self._write_backlog(fault))
+            tasks.create_task(self._write_backlog(fault, planned))
             for client in writers:
                 delay_s = self._rng.uniform(0.2, planned.duration_s)
                 tasks.create_task(self._write_later(client, fault, delay_s))
@@ -182,16 +189,18 @@ class _Trial:
             return
         if planned.event in RESTARTS:
             await self._restart(planned.event, fault)
-        elif planned.event == "freeze_holder":
-            await self._freeze_holder()
+        elif planned.event in OBSTRUCTIONS:
+            await self._obstruct_delivery(planned.event, fault)
         await asyncio.sleep(GUARANTEE_AFTER_S)
 
-    async def _write_backlog(self, fault):
+    async def _write_backlog(self, fault, planned):
         """Write keys that the check does not read. Their hints are the first in the queue."""
         keys = [{"key": f"k{number}", "value": "x"} for number in range(BACKLOG_KEYS)]
         body = json.dumps({"keys": keys}).encode()
         node = next(name for name in fault.entry_nodes if name not in fault.victims)
         await self._ports.ask(node, "POST", f"{BACKLOG_BUCKET}/bulk/put", {}, body)
+        if planned.event in OBSTRUCTIONS:
+            await self._delays.write_counters(node)
 
     async def _write_later(self, client, fault, delay_s):
         await asyncio.sleep(delay_s)
@@ -229,28 +238,14 @@ class _Trial:
         await asyncio.gather(*map(world.start, names))
         await self._wait_until_serving()
 
-    async def _freeze_holder(self):
-        """Reads of keys whose hints are on a frozen holder may be stale, but must stay fast."""
-        world = self._world
+    async def _obstruct_delivery(self, event, fault):
         await asyncio.sleep(GUARANTEE_AFTER_S)
-        holder = self._busiest_holder()
-        others = [name for name in world.names if name != holder]
-
-        async def read(number):
-            await asyncio.sleep(self._rng.uniform(0, self._rng.choice((0.1, 1.5))))
-            began_s = world.loop.time()
-            path = f"{BACKLOG_BUCKET}/keys/k{number}"
-            reply = await self._ports.ask(self._rng.choice(others), "GET", path)
-            took_s = world.loop.time() - began_s
-            if reply.failure:
-                self._report("failed request", f"{path}: {reply.failure}")
-            # With two replicas, the quorum needs the frozen node wherever it is a primary.
-            elif took_s > FROZEN_HOLDER_READ_S_MAX and self._plan.n > 2:
-                self._report("frozen holder delays a read", f"{path} took {took_s:.3f} s")
-
-        world.pause(holder)
-        await asyncio.gather(*map(read, self._rng.sample(range(BACKLOG_KEYS), FROZEN_HOLDER_READS)))
-        world.resume(holder)
+        if event == "freeze_holder":
+            await self._delays.freeze_holder(self._busiest_holder())
+        elif event == "slow_holder":
+            await self._delays.slow_down_holder(self._busiest_holder())
+        else:
+            await self._delays.isolate_target(self._rng.choice(fault.victims))
 
     def _choose_departing(self, planned, fault):
         """The victims that may leave or be removed. Every partition keeps one of its replicas."""
@@ -295,6 +290,18 @@ class _Trial:
 
         await asyncio.gather(*(check(client, self._rng.uniform(0, 0.3)) for client in clients))
         assert self._count_hints().total(), "the backlog did not outlast the check"
+
+    async def _check_during_stall(self, clients):
+        """Requests that could lose data stay correct during a brief stall of the holders."""
+        world = self._world
+        stall_s = self._rng.uniform(*BRIEF_STALL_S)
+        for holder, _ in self._count_hints().most_common(2):
+            world.pause(holder)
+            world.loop.call_later(stall_s, world.resume, holder)
+        protected = [client for client in clients if not client.workload.merges]
+        await asyncio.gather(self._check(protected), asyncio.sleep(stall_s))
+        await asyncio.sleep(GUARANTEE_AFTER_S)
+        await self._check([client for client in clients if client.workload.merges])
 
     async def _finish_handoff(self):
         await until(lambda: not self._count_hints().total(), within_s=60, every_s=0.5)

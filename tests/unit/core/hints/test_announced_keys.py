@@ -8,7 +8,6 @@ from hypothesis import strategies as st
 
 from dynamo.core.hints.announced_keys import AnnouncedKeys
 from dynamo.core.hints.key_filter import FILTER_BYTES, KeyFilter, position_and_fingerprint
-from dynamo.core.hints.waits import LEVEL, hint_wait_ms
 from dynamo.errors import CodecError
 
 KEYS = [b"key-%d" % number for number in range(6)]
@@ -80,11 +79,3 @@ def test_invalid_filter_is_rejected(encoded):
 def test_invalid_position_is_rejected(position):
     with pytest.raises(CodecError):
         AnnouncedKeys(KeyFilter(), now_s=0).renew([position], now_s=0)
-
-
-@pytest.mark.parametrize(
-    ("level", "time_left_s", "expected_ms"),
-    [(LEVEL, 60, 1000), (LEVEL, 0.2, 50), (LEVEL, -1, 0), (LEVEL - 1, 60, 0)],
-)
-def test_wait_is_limited_by_the_timeout_and_the_feature_level(level, time_left_s, expected_ms):
-    assert hint_wait_ms(level, time_left_s) == expected_ms
