@@ -25,6 +25,7 @@ from tests.support.selection import (
     cases_of_turn,
     is_core,
     is_in_quick_folder,
+    is_trial,
     parse_shard,
     sample_combinations,
 )
@@ -163,6 +164,10 @@ def pytest_collection_modifyitems(config, items):
             item.add_marker("quick")
         if is_core(item.path, item.originalname):
             item.add_marker("core")
+        if is_trial(item.path):
+            item.add_marker("trial")
+            if "costly" in markers:  # the thorough step runs its tests in parallel
+                item.add_marker("exclusive")
         if folder == "chaos":
             item.add_marker("chaos")
         if "linux" in markers and sys.platform != "linux":
@@ -196,8 +201,8 @@ def _mark_extended(items):
     for item in items:
         test_class = item.getparent(pytest.Class)
         name = test_class.name if test_class else item.originalname
-        is_thorough = item.get_closest_marker("thorough")
-        if is_thorough or dependencies.affects_test(item.path, name, item.fixturenames):
+        is_left_out = item.get_closest_marker("thorough") or item.get_closest_marker("costly")
+        if is_left_out or dependencies.affects_test(item.path, name, item.fixturenames):
             item.add_marker("extended")
 
 

@@ -19,7 +19,7 @@ jobs:
       fail-fast: false
       matrix:
         command:
-          - .ci/run lint site ids
+          - .ci/run lint site
           - .ci/run quick
           - .ci/run lowest newest
           - .ci/run simulations

@@ -17,6 +17,7 @@ jobs:
         step: [exhaustive]
         shard: [1/9, 2/9, 3/9, 4/9, 5/9, 6/9, 7/9, 8/9, 9/9]
         include:
+          - step: ids
           - step: deployment
           - step: coverage
     runs-on: ubuntu-latest

@@ -26,6 +26,7 @@ def search_example(directory, *arguments, faults, plugins=()):
     return pytest_in(directory, *arguments, *options, plugins=plugins, SEARCHED_FAULTS=faults)
 
 
+@pytest.mark.costly("applications/test_examples.py", "test_manual_example_fails_and_its_fix_passes")
 def test_shop_example_bugs_replay_in_another_process(tmp_path):
     options = ["-o", f"cache_dir={tmp_path}", AMPLE]
     output = pytest_in(ROOT, "docs/examples", "-k", "mistaken", *options, PYTHONHASHSEED="1")
@@ -44,6 +45,7 @@ def test_shop_example_bugs_replay_in_another_process(tmp_path):
     assert "as in the previous pytest session" in again
 
 
+@pytest.mark.costly("applications/test_examples.py", "test_manual_example_fails_and_its_fix_passes")
 def test_fixed_shop_example_passes():
     seeds = sized(2, thorough=100)
     options = ["-k", "fixed", f"--dynamo-seeds={seeds}"]
@@ -52,6 +54,7 @@ def test_fixed_shop_example_passes():
 
 
 @pytest.mark.timeout(1800)
+@pytest.mark.costly("applications/test_examples.py", "test_manual_example_fails_and_its_fix_passes")
 def test_complete_shop_passes_the_fault_search_and_recovers_from_crashes():
     selection = sized("not (declined or one_owner or every_change or tabs)", thorough="not tabs")
     arguments = ["docs/examples/fastapi_shop", "-k", selection, f"--dynamo-seeds={SEEDS}"]
@@ -89,6 +92,7 @@ def test_fault_search_fails_readme_example_with_a_network_partition(tmp_path):
 @pytest.mark.parametrize(
     ("folder", "fault"), [("flask_coupons", "split"), ("django_prices", "lose-request")]
 )
+@pytest.mark.costly("applications/test_examples.py", "test_manual_example_fails_and_its_fix_passes")
 def test_framework_example_fails_until_fixed(folder, fault):
     arguments = [f"docs/examples/{folder}", f"--dynamo-seeds={SEEDS}", "-rA"]
     output = search_example(ROOT, *arguments, faults=fault, plugins=["pytest_django.plugin"])
@@ -98,6 +102,9 @@ def test_framework_example_fails_until_fixed(folder, fault):
 
 
 @pytest.mark.parametrize(("variant", "status"), [("mistaken", 1), ("fixed", 0)])
+@pytest.mark.costly(
+    "applications/test_search_command.py", "test_exit_status_of_check_command_determines_result"
+)
 def test_javascript_example_fails_until_fixed(variant, status):
     [line] = re.findall(r"^dynamo chaos search .*", MANUAL, re.M)
     words = shlex.split(line.replace("mistaken", variant))

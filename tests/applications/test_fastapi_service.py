@@ -90,6 +90,9 @@ def test_unit_tests_in_the_manual_pass(project):
     assert "2 passed" in output, output
 
 
+@pytest.mark.costly(
+    "applications/test_fastapi_service.py", "test_strict_pyright_rejects_only_the_wrong_lines"
+)
 def test_strict_mypy_rejects_only_the_wrong_lines(project):
     cache = ROOT / ".mypy_cache/applications"
     output, errors = check(project, "mypy", "--strict", f"--cache-dir={cache}")

@@ -146,6 +146,10 @@ def test_requests_have_the_same_outcome_in_every_interface(dynamo_simulation, n)
 
 
 @pytest.mark.parametrize("side", CASES)
+@pytest.mark.costly(
+    "applications/test_quorums_in_every_interface.py",
+    "test_requests_have_the_same_outcome_in_every_interface",
+)
 def test_requests_have_the_same_outcome_in_an_experiment_file(side, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     # Pictures take seconds.

@@ -105,7 +105,14 @@ def wait_until(holds):
         time.sleep(0.05)
 
 
-@pytest.mark.parametrize("end", ["SIGINT", "SIGTERM", "SIGKILL", "hang", "crash"])
+_COVERED = pytest.mark.costly(
+    "applications/test_isolation.py", "test_hanging_test_times_out_without_process_isolation"
+)
+
+
+@pytest.mark.parametrize(
+    "end", ["SIGINT", "SIGTERM", "SIGKILL", pytest.param("hang", marks=_COVERED), "crash"]
+)
 def test_fault_search_does_not_leak_processes_or_ports(tmp_path, end):
     base_port, mark = free_base_port(3), f"search-{os.getpid()}-{end}"
     daemon = "" if end in ("SIGKILL", "crash") else "setsid sleep 900 &"

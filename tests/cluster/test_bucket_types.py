@@ -20,6 +20,10 @@ async def run_command(node: str, *arguments: str, status: int = 0) -> str:
         return asked.output + await asked.errors()
 
 
+@pytest.mark.costly(
+    "simulation/buckets/test_bucket_types.py",
+    "test_down_node_blocks_activation_until_restarted_or_removed",
+)
 async def test_bucket_type_lifecycle_waits_for_down_nodes(
     cluster: LocalCluster,
 ) -> None:

@@ -30,6 +30,9 @@ async def values(cluster: LocalCluster) -> set[bytes | None]:
     return {None if one.value is None else one.value.body for one in found}
 
 
+@pytest.mark.costly(
+    "cluster/test_copies.py", "test_cluster_started_from_backup_runs_alongside_original"
+)
 async def test_detached_copy_runs_alongside_original(tmp_path: Path) -> None:
     live, copy = tmp_path / "live", tmp_path / "copy"
     base_port = free_base_port(3)

@@ -92,6 +92,7 @@ class Operator:
         )
 
 
+@pytest.mark.costly("simulation/rebalancing/test_growth.py", "test_join_does_not_hide_writes")
 async def test_reads_stay_correct_during_membership_changes_and_crashes(tmp_path):
     witnesses = Witnesses("b", keys=KEYS)
     async with (

@@ -124,6 +124,10 @@ def settings_of_another(first: NodeProcess, base_port: int, directory: Path) -> 
     return path
 
 
+@pytest.mark.costly(
+    "simulation/buckets/test_listing.py",
+    "test_strict_listing_is_complete_while_nodes_crash_and_restart",
+)
 async def test_large_listing_is_complete_while_nodes_join_crash_and_restart(
     tmp_path: Path,
 ) -> None:

@@ -134,6 +134,7 @@ async def held_hints(cluster: LocalCluster) -> dict[str, int]:
     return held
 
 
+@pytest.mark.costly("chaos/test_repair.py", "test_hinted_handoff_alone_restores_a_replica")
 async def test_hints_alone_restore_killed_node(tmp_path: Path) -> None:
     async with five_nodes(tmp_path, hints_alone) as cluster:
         victim, *others = cluster.nodes.values()
@@ -170,6 +171,7 @@ async def test_hints_are_delivered_after_holder_is_killed_and_restarted(
         await holds_all(victim, its, within_s=REPAIRED_S_MAX)
 
 
+@pytest.mark.costly("chaos/test_repair.py", "test_anti_entropy_alone_restores_a_replica")
 async def test_anti_entropy_alone_restores_wiped_node(
     tmp_path: Path,
 ) -> None:

@@ -61,6 +61,10 @@ async def judge(node, copy, n):
         shutil.rmtree(copy)
 
 
+@pytest.mark.costly(
+    "unit/node/repair/test_tree_checkpointer.py",
+    "test_restored_trees_match_rebuild_after_power_failure_at_any_point",
+)
 async def test_stored_trees_match_rebuild_after_crashes_during_checkpoints(tmp_path):
     rng, data, copies = random.Random(1), tmp_path / "data", tmp_path / "copies"
     command = command_with_sync_tracking(COMMAND, data / "n1" / "data", copies)

@@ -50,6 +50,10 @@ async def check_results(bucket, expected):
         assert (await bucket.get(key, r=3)).value.body == body
 
 
+@pytest.mark.costly(
+    "simulation/storage/test_summaries.py",
+    "test_scans_read_large_values_only_until_missing_summaries_are_rebuilt",
+)
 async def test_results_survive_upgrade_rollback_and_second_upgrade(old, nodes, tmp_path):
     expected = {}
 

@@ -297,6 +297,9 @@ async def test_unwritable_stdout_gives_one_line_error(tmp_path: Path) -> None:
         assert errors == b"Error: cannot write the output: No space left on device\n"
 
 
+@pytest.mark.costly(
+    "cluster/test_local_cluster.py", "test_cluster_restarts_and_grows_after_founder_is_removed"
+)
 async def test_up_adds_nodes_and_does_not_restart_departed_node(tmp_path):
     base_port = free_base_port(2)
     options = ("--base-port", base_port, "--data-dir", tmp_path / "data")

@@ -260,6 +260,9 @@ async def test_link_is_cut_by_click_and_restored_by_keyboard(tab, demo):
     await expect(link).to_be_focused()
 
 
+@pytest.mark.costly(
+    "unit/chaos/test_simulated.py", "test_modes_get_same_requests_and_match_predictions"
+)
 async def test_rejection_rates_match_predictions_during_partition(tab, demo, monkeypatch):
     monkeypatch.setattr(load, "REQUESTS_PER_S", 200)
     await tab.do("Resume load", "Split")
@@ -340,6 +343,9 @@ async def test_ring_and_diagram_follow_n_r_and_w(tab):
         await tab.click("Ring")
 
 
+@pytest.mark.costly(
+    "chaos/test_gossip.py", "test_gossip_detects_a_partition_and_converges_afterwards"
+)
 async def test_gossip_spreads_after_partition_heals_and_page_meets_wcag(tab, demo):
     await demo.cluster.inject(Fault.parse("split n1,n2"))
     await tab.shows("dynamo demo split n1,n2", ".terminal")
@@ -363,6 +369,9 @@ async def test_gossip_spreads_after_partition_heals_and_page_meets_wcag(tab, dem
     await expect(tab.page.locator("table")).not_to_contain_text("not yet")
 
 
+@pytest.mark.costly(
+    "demo/test_cluster.py", "test_disk_faults_take_effect_immediately_and_end_with_their_block"
+)
 async def test_disk_can_be_filled_and_wiped_from_the_page(tab, demo):
     await tab.do("Resume load", "fill-disk n2")
     await tab.shows("the disk of n2 is full", "h1")
@@ -479,6 +488,10 @@ async def watch_new_key(tab, key):
 
 
 @pytest.mark.parametrize("mechanism", ["Hinted handoff", "Read repair", "Anti-entropy"])
+@pytest.mark.costly(
+    "simulation/repair/test_switches.py",
+    "test_missed_write_and_delete_are_repaired_only_once_a_mechanism_is_enabled",
+)
 async def test_replica_stays_stale_until_one_mechanism_is_enabled(tab, demo, mechanism):
     writer, _, stale = await watch_new_key(tab, mechanism)
     await tab.do(f"kill {stale}")  # it must follow the switches that are set while it is down

@@ -57,6 +57,9 @@ async def run_suggested_command(message):
     await curl(*shlex.split(re.findall(r"`curl (.*?)`", message)[-1]))
 
 
+@pytest.mark.costly(
+    "unit/chaos/test_outside_changes.py", "test_fault_has_the_same_effect_whoever_injects_it"
+)
 async def test_faults_added_through_the_proxy_are_shown_and_named(tab, demo):
     cluster = demo.cluster
     await tab.shows("all connected", "h1", timeout=SETTLED_MS_MAX)

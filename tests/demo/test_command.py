@@ -97,6 +97,7 @@ async def test_page_starts_with_the_quorums_of_the_config_file(tmp_path):
     assert "Warning: [cluster.bucket_defaults] rw is 4" in running.output
 
 
+@pytest.mark.costly("unit/chaos/test_simulated.py", "test_every_fault_kind_has_observable_effect")
 async def test_demo_injects_listed_faults_and_rejects_unsupported_ones():
     async with demo("--nodes", 5) as running:
         await running.says("Ctrl-C", within_s=240)

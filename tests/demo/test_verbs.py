@@ -13,7 +13,6 @@ import pytest
 from chaos.demo.server import start_demo
 from chaos.faults.fault import Fault
 from dynamo import TEXT, DynamoError, QuorumError
-from tests.demo.proxies import with_each_proxy
 from tests.search import sized
 
 pytestmark = pytest.mark.chaos
@@ -37,7 +36,14 @@ async def peers_up(cluster, node):
     return ",".join(member["node"] for member in members if member["opinion"] == "up")
 
 
-@with_each_proxy
+_COVERED = pytest.mark.costly(
+    "lab/test_mesh.py", "test_network_partition_blocks_only_links_between_groups"
+)
+
+
+@pytest.mark.parametrize(
+    "proxy", ["toxiproxy", pytest.param("relay", marks=_COVERED)], indirect=True
+)
 async def test_subcommands_take_effect_before_they_return(demo):
     cluster = demo.cluster
     await cluster.inject(Fault.parse("cut n1 n3 --one-way"))
@@ -149,6 +155,10 @@ def random_subcommand(rng, names):
 @pytest.mark.parametrize(
     "proxy", ["toxiproxy", pytest.param("relay", marks=pytest.mark.thorough)], indirect=True
 )
+@pytest.mark.costly(
+    "simulation/swarm/test_swarm.py",
+    "test_no_acknowledged_write_is_lost_or_deleted_value_resurrected",
+)
 async def test_random_subcommands_do_not_lose_acknowledged_writes(demo, request):
     cluster, acknowledged = demo.cluster, set()
     rng = random.Random(request.config.getoption("seed") or 1)
@@ -180,6 +190,9 @@ async def test_random_subcommands_do_not_lose_acknowledged_writes(demo, request)
         assert not re.findall("Traceback.*", log.read_text(), re.S)
 
 
+@pytest.mark.costly(
+    "demo/test_verbs.py", "test_anti_entropy_repairs_a_replica_whose_hint_was_wiped"
+)
 async def test_recover_reports_stale_replicas_until_anti_entropy_is_enabled(demo):
     async def run(line):
         return await send(demo, json={"words": line.split()})

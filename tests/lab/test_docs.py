@@ -60,7 +60,14 @@ EXPERIMENTS_OF = {
 }
 """By the lab's command that a block ends with, the experiments that it has to run."""
 
-LONG = ("run", "matrix")
+MARKS_OF = {
+    "run": pytest.mark.thorough,
+    "matrix": pytest.mark.thorough,
+    "soak": pytest.mark.costly(
+        "unit/chaos/experiments/catalogue/test_soak.py",
+        "test_duration_determines_command_line_and_number_of_rounds",
+    ),
+}
 
 
 def command_of(block: str) -> str:
@@ -69,10 +76,7 @@ def command_of(block: str) -> str:
 
 @pytest.mark.parametrize(
     "block",
-    [
-        pytest.param(block, marks=pytest.mark.thorough) if command_of(block) in LONG else block
-        for block in COMMANDS
-    ],
+    [pytest.param(block, marks=MARKS_OF.get(command_of(block), ())) for block in COMMANDS],
     ids=command_of,
 )
 def test_documented_commands_run_expected_experiments(block, tmp_path, toxiproxy_bin):
@@ -82,6 +86,7 @@ def test_documented_commands_run_expected_experiments(block, tmp_path, toxiproxy
     assert all((run / "report.html").exists() for run in runs)
 
 
+@pytest.mark.costly("unit/chaos/test_cli.py", "test_report_rebuilds_index_of_complete_set")
 def test_experiment_set_prints_overview_and_can_be_rechecked(tmp_path, toxiproxy_bin):
     two = "SETS['quick'] = SETS['quick']._replace(ids=('E12', 'E19'))"
     command = f'python -c "from chaos.cli import SETS, main; {two}; main()" run quick'

@@ -5,6 +5,8 @@ import shutil
 import subprocess
 import sys
 
+import pytest
+
 from chaos.experiments.paper.run import SECTIONS
 
 
@@ -17,6 +19,9 @@ def read_charts(directory):
     return {path.name: path.read_bytes() for path in directory.glob("charts/*.png")}
 
 
+@pytest.mark.costly(
+    "unit/chaos/experiments/paper/test_completeness.py", "test_data_decides_every_finding_and_check"
+)
 def test_short_run_measures_every_section_and_can_be_redrawn_from_json(tmp_path):
     done = run_lab("run", "paper", "--short", "--seed", 1, "--out", tmp_path)
     assert done.returncode == (3 if "CHECK FAILED" in done.stdout else 0), done.stdout + done.stderr

@@ -94,6 +94,10 @@ def test_planted_bug_fails_soak(bug, toxiproxy_bin, tmp_path):
 @pytest.mark.parametrize(
     "seed", [1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 6))]
 )
+@pytest.mark.costly(
+    "simulation/swarm/conditions/test_consistent_worlds.py",
+    "test_requests_are_linearizable_under_faults",
+)
 def test_correct_store_passes_linearizability_experiment(seed, toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, "linearizable", seed=seed) == (PASS, {})
 
@@ -106,10 +110,16 @@ def test_bypassed_link_makes_run_invalid(toxiproxy_bin: Path, tmp_path: Path) ->
     assert broken.get("fault injection passed its self-test") == "invalid", broken
 
 
+@pytest.mark.costly(
+    "unit/test_simulated_lab_run.py", "test_correct_store_passes_simulated_network_partition"
+)
 def test_correct_store_passes_half_split_experiment(toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, "half-split", "--cut", "drop") == (PASS, {})
 
 
+@pytest.mark.costly(
+    "lab/test_first_experiment.py", "test_result_fits_one_screen_and_agrees_with_json"
+)
 def test_correct_store_passes_first_experiment(toxiproxy_bin, tmp_path):
     assert run(toxiproxy_bin, tmp_path, "cap") == (PASS, {})
 

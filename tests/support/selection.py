@@ -34,6 +34,7 @@ CORE_PATHS = (
     "unit/client/test_client.py",
     "unit/client/test_sync_client.py",
     "unit/core/cluster",
+    "unit/core/hints",
     "unit/core/quorums",
     "unit/core/versioning",
     "unit/http/resources/test_contexts.py",
@@ -41,6 +42,7 @@ CORE_PATHS = (
     "unit/http/resources/test_round_trips.py",
     "unit/http/resources/test_stand_ins.py",
     "unit/http/resources/test_versions.py",
+    "unit/net/test_writer.py",
     "unit/node",
     "unit/storage",
 )
@@ -73,6 +75,21 @@ LEFT_TO_CI = (
 
 They are costly, and either repeat one scenario many times or test operations beyond the paper.
 """
+
+LAB_FILES_WITHOUT_TRIALS = (
+    "lab/test_files.py",
+    "lab/test_first_experiment.py",
+    "lab/test_mesh.py",
+    "lab/test_other_proxy_clients.py",
+    "lab/test_relay.py",
+    "lab/test_toxiproxy.py",
+    "lab/test_toxiproxy_install.py",
+)
+"""Their regular tests use only a proxy or a simulation, so they tolerate a busy machine."""
+
+
+def is_trial(path):
+    return is_in_folders(path, "lab") and not is_in_folders(path, *LAB_FILES_WITHOUT_TRIALS)
 
 
 def is_in_quick_folder(path):

@@ -9,10 +9,12 @@ import pytest
 from tests.support.extended import ThoroughDependencies
 from tests.support.selection import (
     CORE_PATHS,
+    LAB_FILES_WITHOUT_TRIALS,
     LEFT_TO_CI,
     TESTS,
     is_core,
     is_in_folders,
+    is_trial,
     parse_shard,
     sample_combinations,
 )
@@ -36,6 +38,26 @@ def test_entries_left_to_ci_exist_in_the_folders_of_the_quick_step():
             assert f"def {function}(" in source
         else:
             assert "def test_" in source or ".TestCase" in source
+
+
+def test_costly_tests_name_a_cheaper_test_that_is_not_left_out_itself():
+    marker = re.compile(r'mark\.costly\(\s*"([^"]+)",\s*"(\w+)"')
+    sources = (path.read_text() for path in TESTS.rglob("*.py"))
+    cheaper_tests = {test for source in sources for test in marker.findall(source)}
+    assert cheaper_tests
+    for file, function in cheaper_tests:
+        before, definition, _ = (TESTS / file).read_text().partition(f"def {function}(")
+        assert definition, f"{file} has no {function}"
+        decorators = before.rpartition("\n\n")[2]
+        assert not re.search(r"@pytest\.mark\.(costly|thorough)", decorators), function
+
+
+def test_lab_file_is_a_trial_unless_it_is_listed():
+    assert is_trial(TESTS / "lab/test_new.py")
+    assert not is_trial(TESTS / "cluster/test_up.py")
+    for file in LAB_FILES_WITHOUT_TRIALS:
+        assert (TESTS / file).exists()
+        assert not is_trial(TESTS / file)
 
 
 def test_core_paths_can_name_a_single_function():

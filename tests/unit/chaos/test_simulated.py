@@ -128,8 +128,17 @@ def test_unsupported_simulation_is_rejected_before_start(arguments, cause, tmp_p
     assert not list(tmp_path.iterdir())
 
 
+_COVERED = pytest.mark.costly(
+    "unit/chaos/test_cli.py", "test_report_rebuilds_index_of_complete_set"
+)
+
+
 @pytest.mark.slow
-@pytest.mark.parametrize("missing", [[], ["matplotlib"]], ids=["with extra", "without extra"])
+@pytest.mark.parametrize(
+    "missing",
+    [pytest.param([], marks=_COVERED), ["matplotlib"]],
+    ids=["with extra", "without extra"],
+)
 def test_simulated_set_skips_experiments_that_need_real_nodes(missing, tmp_path, monkeypatch):
     monkeypatch.setitem(SETS, "quick", SETS["quick"]._replace(ids=("E10", "E13")))
     monkeypatch.setattr("chaos.clusters.local.packages.missing_packages", lambda: missing)
