@@ -8,15 +8,18 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
+from dynamo.client.usage_warnings import warn_of_server_warnings
 from dynamo.client.values import Found
 from dynamo.commands.transfer.collection_spool import SpooledCollection
 from dynamo.commands.transfer.instants import format_timestamp, parse_timestamp_s
 from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.redis_values import as_redis_value, is_redis_value
 from dynamo.core.bulk.bulk import (
+    CHARSET_MISMATCH,
     ValueItem,
     check_metadata,
     encode_text_or_binary,
+    has_charset_mismatch,
     json_fields_of,
     value_from_bulk_item,
 )
@@ -173,6 +176,8 @@ def _sibling_of(record: Record) -> ImportedValue:
         return ImportedValue(_TOMBSTONE)
     value = value_from_bulk_item(record)
     check_metadata(value, _HEADERS_CHARS_MAX, _HEADERS_ENTRIES_MAX)
+    if has_charset_mismatch(record):  # the node gets only bytes, so it cannot give this warning
+        warn_of_server_warnings({"x-dynamo-warning": CHARSET_MISMATCH})
     if record.ttl_s is not None:
         if record.expires_at is not None:
             raise BadRequest("ttl_s cannot be combined with expires_at")

@@ -132,4 +132,4 @@ async def test_import_shows_the_warning_about_another_charset(at, tmp_path):
     record = '{"key":"k","value":"\\u00e9","content_type":"text/plain; charset=latin1"}'
     result = await imported(at, tmp_path, record, "--objects")
     assert result.exit_code == 0
-    assert "value_base64" in result.stderr
+    assert result.stderr.count("value_base64") == 1
