@@ -95,6 +95,7 @@ from dynamo.node.requests.writes.put import PutSteps
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.stores.actor_tickets import ActorTokenHolder
+from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.regions.wire import RegionWire
 from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageStore
@@ -372,7 +373,12 @@ class NodeAssembly(LowerLayers, ABC):
             ),
         )
         self.key_counter = KeyCounter(ctx, view, time, self.stores, send, self.key_lister)
-        replicas = BulkReplicaClient(ctx.me, send, replica_timeout_s=ctx.config.replica_timeout_s)
+        replicas = BulkReplicaClient(
+            ctx.me,
+            send,
+            replica_timeout_s=RepairTimeout(ctx.config.replica_timeout_s),
+            is_link_limited=ctx.slow_links.by_peer.__contains__,
+        )
         chunks = ChunkDumper(view, self.chunks)
         self.dump_reader = DumpReader(
             view, time, replicas, chunks, self._ask_hints, ctx.work_budget

@@ -9,6 +9,7 @@ from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from functools import reduce
+from itertools import chain, islice
 from typing import Final
 
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
@@ -21,6 +22,9 @@ from dynamo.rpc.messages.replicas import KEYS_MAX, CopiesReply, ReplicaGet, Repl
 
 PAGE_BYTES: Final = 4 * 2**20
 """A page ends with the key that brings its states to this size."""
+
+SLOW_PAGE_BYTES: Final = 2**19
+"""Replaces `PAGE_BYTES` if states cross a slow link, so that a page arrives within a minute."""
 
 _NodesOf = Callable[[bytes], Iterable[NodeId]]
 
@@ -43,7 +47,16 @@ class MergedKeyCopies:
 class BulkReplicaClient:
     """Asks nodes about many keys at once."""
 
-    def __init__(self, me: NodeId, send: Send, *, replica_timeout_s: float) -> None:
+    def __init__(
+        self,
+        me: NodeId,
+        send: Send,
+        *,
+        replica_timeout_s: float,
+        is_link_limited: Callable[[NodeId], bool] = lambda _node: False,
+    ) -> None:
+        """`is_link_limited` says whether the link to a node is slow, or suspected to be."""
+        self._is_link_limited = is_link_limited
         self._me = me
         self._send = send
         self._timeout_s = replica_timeout_s
@@ -80,6 +93,11 @@ class BulkReplicaClient:
                 page[key].clocks[node] = clock
             held.update(filter(clocks.__getitem__, clocks))
         sources = {key: self._sources(page[key]) for key in keys if key in held}
+        page_bytes = PAGE_BYTES
+        if any(map(self._is_link_limited, set(chain.from_iterable(sources.values())))):
+            page_bytes = SLOW_PAGE_BYTES
+            page = dict(islice(page.items(), KEYS_MAX))
+            sources = {key: nodes for key, nodes in sources.items() if key in page}
         small = await self._read_batched(sources, sources.__getitem__, epoch, version_only=False)
         found = []
         size_bytes = 0
@@ -94,13 +112,16 @@ class BulkReplicaClient:
                 copies.state = states[0]
                 size_bytes += len(copies.state)
             found.append(copies)
-            if size_bytes >= PAGE_BYTES:
+            if size_bytes >= page_bytes:
                 break
         return found
 
     def _sources(self, copies: MergedKeyCopies) -> list[NodeId]:
-        """One node to fetch each version of a key from, preferring this node."""
-        by_clock = {clock: node for node, clock in copies.clocks.items() if clock}
+        """One node to fetch each version of a key from, preferring this node, then a fast link."""
+        by_clock: dict[bytes, NodeId] = {}
+        for node, clock in copies.clocks.items():
+            if clock and not (clock in by_clock and self._is_link_limited(node)):
+                by_clock[clock] = node
         if own := copies.clocks.get(self._me):
             by_clock[own] = self._me
         return list(by_clock.values())
