@@ -43,11 +43,6 @@ class StagedTransfer:
         self.key = b""
         self.on_dropped: Callable[[], None] | None = None
 
-    @property
-    def is_complete(self) -> bool:
-        """Whether all pieces have arrived."""
-        return len(self.data) == self.size_bytes
-
     def add_piece(self, offset: int, data: bytes, now_s: float) -> None:
         """Store a piece, which may repeat earlier ones.
 

@@ -33,4 +33,7 @@ async def test_primary_counts_only_while_it_is_known_to_serve_the_write():
     log.record_reply(N2, 0.21)
     assert is_waiting(0.21), "a replica does not serve a write that it has only just received"
     assert not is_waiting(0.26)
+    ctx.slow_links.writes_in_pieces[N2] = 1
+    assert is_waiting(0.26), "the probe may have overtaken a write that travels in pieces"
+    ctx.slow_links.writes_in_pieces[N2] = 0
     assert is_waiting(0.27, pending={N3}), "its commit or connection has failed"

@@ -104,3 +104,23 @@ def test_false_positive_rate_of_removal_tracker_is_low(removed: int) -> None:
     checked = 10_000
     mistaken = sum(not watch.is_quiet(key(removed + n), before) for n in range(checked))
     assert mistaken / checked < 2 * removed / SLOTS + 0.001
+
+
+def test_key_in_transit_counts_as_being_removed_until_its_last_message_has_ended():
+    watch = Clocked()
+    watch.record_keys_in_transit([key(1), key(1)], 1)
+    watch.record_keys_in_transit([key(1)], -1)
+    watch.now_s += 100
+    since = watch.now()
+    watch.now_s += 100
+    assert not watch.has_no_removal_since(partition_of(key(1)), since)
+    assert watch.is_quiet(key(2), since)
+    watch.now_s += 100
+    since = watch.now()
+    assert not watch.is_quiet(key(1), since)
+    watch.now_s += 100
+    since = watch.now()
+    watch.record_keys_in_transit([key(1)], -1)
+    watch.now_s += 100
+    assert not watch.is_quiet(key(1), since)
+    assert watch.is_quiet(key(1), watch.now())

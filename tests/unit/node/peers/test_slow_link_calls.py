@@ -1,0 +1,225 @@
+"""Calls that travel in pieces, between the two ends of one unreliable connection."""
+
+import asyncio
+import random
+from collections import Counter
+from types import SimpleNamespace
+
+import pytest
+
+from dynamo.errors import DynamoError, Overloaded, PeerLost, PeerUnreachable
+from dynamo.node.calls import DONE, call
+from dynamo.node.part import IncomingCall
+from dynamo.node.peers.slow_links.handler import KEPT_S, SlowLinkRequestHandler
+from dynamo.node.peers.slow_links.sender import CALLS_MAX, SlowLinkSender
+from dynamo.node.tasks import Tasks
+from dynamo.node.transfers.message_sizes import payload_bytes
+from dynamo.node.transfers.slow_links import RepairTimeout, SlowLinks
+from dynamo.node.transfers.staging import StagingArea
+from dynamo.rpc.frames import encode_enclosed
+from dynamo.rpc.messages.membership import Heartbeat
+from dynamo.rpc.messages.replicas import CopyReply, ForwardPut, PutDone, ReplicaGet, ReplicaPut
+from dynamo.rpc.messages.transfers import EnclosedCall, ReadPiece, StorePiece
+from tests.unit.node.contexts import node_context
+from tests.unit.node.replicas import N1, N2
+
+KEY = b"key"
+STATE = random.Random(0).randbytes(100_000)
+BYTES_PER_S = 100_000
+
+
+class Holder:
+    def __init__(self):
+        self.process = 1
+        self.held = Counter()
+
+    def record_keys_in_transit(self, keys, change):
+        for key in keys:
+            self.held[key] += change
+
+
+def context():
+    loop = asyncio.get_running_loop()
+    links = SlowLinks(StagingArea(loop, stalled_after_s=10))
+    return node_context(loop=loop, clock_s=loop.time, tasks=Tasks(tasks_max=1000), slow_links=links)
+
+
+class Pair:
+    """N1 calls N2. A reset fails the open calls, of which only some have been handled."""
+
+    def __init__(self, level=12):
+        self._loop = asyncio.get_running_loop()
+        self.caller, self.callee = context(), context()
+        self.caller_keys, self.callee_keys = Holder(), Holder()
+        self.handled = []
+        self.sent = []
+        self._open = {}
+        self._free_s = 0.0
+        self.served = {
+            Heartbeat: lambda _, incoming: incoming.respond(DONE),
+            ReplicaPut: self._handler(DONE),
+            ReplicaGet: self._handler(CopyReply(STATE)),
+            ForwardPut: self._handler(PutDone(2, STATE, "")),
+        }
+        handler = SlowLinkRequestHandler(self.callee, self.served, self.callee_keys, lambda _: None)
+        self.served |= handler.handlers()
+        peers = SimpleNamespace(send_whole=self.send_whole, divert=lambda *_: None)
+        view = SimpleNamespace(level=level)
+        self.sender = SlowLinkSender(self.caller, view, peers, self.caller_keys, lambda _: 0.0)
+        self.sender.suspect_link(N2)
+        self.link = self.caller.slow_links.link_to(N2)
+        self.link.is_slow = True
+
+    def _handler(self, reply):
+        def handle(request, incoming):
+            self.handled.append((request, self.caller_keys.held[KEY]))
+            incoming.respond(reply)
+
+        return handle
+
+    def _transmit(self, message, callback):
+        size_bytes = 20 if isinstance(message, DynamoError) else payload_bytes(message)
+        self._free_s = max(self._free_s, self._loop.time()) + size_bytes / BYTES_PER_S
+        self._loop.call_at(self._free_s, callback)
+
+    def send_whole(self, node, request, timeout_s, on_reply):
+        self.sent.append(request)
+        call_id = len(self.sent)
+        self._open[call_id] = on_reply
+        deadline_s = self._loop.time() + timeout_s
+
+        def respond(reply):
+            self._transmit(reply, lambda: self._open.pop(call_id, lambda *_: None)(node, reply))
+
+        def handle():
+            if call_id in self._open:
+                try:
+                    self.served[type(request)](request, IncomingCall(N1, deadline_s, respond))
+                except DynamoError as error:
+                    respond(error)
+
+        self._transmit(request, handle)
+
+    def reset(self):
+        calls, self._open = self._open, {}
+        for on_reply in calls.values():
+            on_reply(N2, PeerLost("connection closed"))
+
+    async def call(self, request, timeout_s):
+        return await call(self.sender.send, N2, request, timeout_s)
+
+    async def assert_nothing_is_left(self):
+        await asyncio.sleep(KEPT_S + 1)
+        for ctx, keys in ((self.caller, self.caller_keys), (self.callee, self.callee_keys)):
+            assert (ctx.slow_links.staging.reserved_bytes, ctx.tasks.failures) == (0, 0)
+            assert not any(keys.held.values())
+            assert not any(ctx.slow_links.writes_in_pieces.values())
+
+
+REPAIR = ReplicaPut(KEY, STATE, "")
+CLIENT_WRITE = ForwardPut(KEY, STATE, b"", [], 0, return_state=True, trace=False, epoch=1)
+READ = ReplicaGet(KEY, "", version_only=False)
+
+
+@pytest.mark.parametrize("seed", range(40))
+async def test_request_is_handled_at_most_once_and_never_after_a_definite_error(seed):
+    rng = random.Random(seed)
+    pair = Pair()
+    request = rng.choice([REPAIR, CLIENT_WRITE])
+    for _ in range(rng.randrange(3)):
+        asyncio.get_running_loop().call_later(rng.uniform(0, 3), pair.reset)
+    try:
+        outcome = await pair.call(request, rng.uniform(0.5, 4))
+    except DynamoError as error:
+        outcome = error
+    await pair.assert_nothing_is_left()
+    if isinstance(outcome, DynamoError):
+        assert pair.handled in ([], [] if outcome.definite else [(request, 1)])
+    else:
+        assert pair.handled == [(request, 1)]
+        assert outcome in (DONE, PutDone(2, STATE, ""))
+
+
+@pytest.mark.parametrize("request_", [REPAIR, READ], ids=["write", "read"])
+async def test_repair_outlasts_its_timeout_and_resumes_after_resets(request_):
+    pair = Pair()
+    for at_s in (0.5, 1.4):
+        asyncio.get_running_loop().call_later(at_s, pair.reset)
+    assert await pair.call(request_, RepairTimeout(0.5)) in (DONE, CopyReply(STATE))
+    pieces = [sent for sent in pair.sent if isinstance(sent, StorePiece | ReadPiece)]
+    offsets = [piece.offset for piece in pieces if getattr(piece, "data", True)]
+    assert offsets != sorted(set(offsets)), "no piece was in flight during a reset"
+    assert offsets.count(0) == 1
+    assert len(pair.handled) == 1
+    await pair.assert_nothing_is_left()
+
+
+async def test_source_holds_the_key_until_its_staged_reply_has_been_fetched():
+    pair = Pair()
+    reading = asyncio.ensure_future(pair.call(READ, RepairTimeout(2)))
+    await asyncio.sleep(0.5)
+    assert pair.callee_keys.held[KEY] == 1
+    await reading
+    await asyncio.sleep(0.1)
+    assert pair.callee_keys.held[KEY] == 0
+
+
+async def test_client_write_keeps_its_deadline_and_its_error_names_the_link():
+    pair = Pair()
+    began_s = asyncio.get_running_loop().time()
+    with pytest.raises(PeerUnreachable, match="slow link to n2"):
+        await pair.call(ReplicaPut(KEY, STATE, "", epoch=1), 0.5)
+    assert asyncio.get_running_loop().time() - began_s == pytest.approx(0.5, abs=0.01)
+    await asyncio.sleep(1)
+    assert (pair.handled, pair.callee.slow_links.staging.reserved_bytes) == ([], 0)
+
+
+async def test_client_write_is_sent_whole_while_the_link_is_only_suspected():
+    pair = Pair()
+    pair.link.is_slow = False
+    await pair.call(CLIENT_WRITE, 10)
+    assert pair.sent == [CLIENT_WRITE]
+
+
+async def test_no_pieces_are_sent_below_feature_level_12():
+    pair = Pair(level=11)
+    for request in (REPAIR, READ):
+        await pair.call(request, RepairTimeout(10))
+    assert {type(sent) for sent in pair.sent} == {ReplicaPut, ReplicaGet, Heartbeat}
+
+
+async def test_only_one_transfer_of_a_key_is_accepted_at_once():
+    pair = Pair()
+    calls = [pair.call(REPAIR, 2) for _ in range(2)]
+    first, second = await asyncio.gather(*calls, return_exceptions=True)
+    assert first == DONE
+    assert isinstance(second, Overloaded)
+    assert sum(len(sent.data) for sent in pair.sent if isinstance(sent, StorePiece)) < 101_000
+
+
+async def test_calls_that_wait_for_one_link_are_limited():
+    pair = Pair()
+    calls = [pair.call(ReplicaPut(KEY, bytes(1000), ""), 2) for _ in range(CALLS_MAX + 1)]
+    outcomes = await asyncio.gather(*calls, return_exceptions=True)
+    assert outcomes[:-1] == [DONE] * CALLS_MAX
+    assert isinstance(outcomes[-1], Overloaded)
+
+
+@pytest.mark.parametrize(
+    "message",
+    [
+        StorePiece(1, b"", 2**40, 0, b""),
+        StorePiece(1, b"", 10, 0, b"never begun"),
+        EnclosedCall(1, b"", 100),
+        EnclosedCall(1, b"\xc1", 100),
+        EnclosedCall(1, encode_enclosed(DONE), 100),
+        EnclosedCall(1, encode_enclosed(EnclosedCall(2, encode_enclosed(READ), 100)), 100),
+        ReadPiece(1, 0, 10),
+    ],
+    ids=["huge", "unopened", "unstaged", "garbage", "reply", "nested", "unknown"],
+)
+async def test_invalid_message_is_rejected_without_effect(message):
+    pair = Pair()
+    with pytest.raises(DynamoError):
+        await call(pair.send_whole, N2, message, 2)
+    assert (pair.handled, pair.callee.slow_links.staging.reserved_bytes) == ([], 0)
