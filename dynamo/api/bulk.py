@@ -33,29 +33,27 @@ class ObjectPut(NamedTuple):
 
     Attributes:
         ttl_s: if given, it overrides the request's.
-        is_sent_back: the value is an entry of an earlier read, and `ttl_s` is the time it had left.
+        sent_back_ms: the `modified_at_ms` of an entry from an earlier read, whose `ttl_s` is the
+            time that it had left. 0 for a new entry.
     """
 
     key: bytes
     value: Value
     context: Context | None = None
     ttl_s: float | None = None
-    is_sent_back: bool = False
+    sent_back_ms: float = 0
 
-    def options_with_ttl(self, options: RequestOptions, properties: Properties) -> RequestOptions:
+    def options_with_ttl(self, options: RequestOptions) -> RequestOptions:
         """The request's options with this write's TTL. Raises `BadRequest` if that is invalid.
 
-        An entry that is sent back keeps its expiry, including none: the request's own TTL and
-        jitter apply to it, but the bucket's do not.
+        An entry that is sent back keeps its expiry, so the bucket's jitter does not apply to it.
         """
         if self.ttl_s is None:
-            if self.is_sent_back and options.ttl_s is None and properties.default_lifetime.ttl_s:
-                return structs.replace(options, ttl_s=0)
             return options
-        is_lengthened_by_jitter = self.is_sent_back and TTL_S_MAX < self.ttl_s <= JITTERED_TTL_S_MAX
+        is_lengthened_by_jitter = self.sent_back_ms and TTL_S_MAX < self.ttl_s <= JITTERED_TTL_S_MAX
         if not is_lengthened_by_jitter and (wrong := lifetime_errors({"ttl_s": self.ttl_s})):
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
-        if self.is_sent_back and options.ttl_jitter is None:
+        if self.sent_back_ms and options.ttl_jitter is None:
             return structs.replace(options, ttl_s=self.ttl_s, ttl_jitter=0)
         return structs.replace(options, ttl_s=self.ttl_s)
 
@@ -127,19 +125,18 @@ class BulkRequests:
         self, bucket: Bucket, puts: Sequence[ObjectPut], options: RequestOptions, timeout_s: float
     ) -> list[PutResult | DynamoError]:
         """Store values, each of which replaces what its context covers."""
-        properties = self._checked_properties(bucket)
-        properties.write_quorum(options)
+        self._checked_properties(bucket).write_quorum(options)
 
         def put(at: int, left_s: float) -> Work[PutResult]:
-            name, value, context, _, is_sent_back = puts[at]
-            own = puts[at].options_with_ttl(options, properties)
+            name, value, context, _, sent_back_ms = puts[at]
+            own = puts[at].options_with_ttl(options)
             return self._objects.put(
                 Key(*bucket, name),
                 value,
                 context,
                 own,
                 RequestScope(left_s),
-                is_sent_back=is_sent_back,
+                sent_back_ms=sent_back_ms,
             )
 
         names = [object_put.key for object_put in puts]

@@ -28,6 +28,7 @@ from dynamo.api.memory.budget import MemoryBudget
 from dynamo.api.memory.gate import MemoryGate, group_of
 from dynamo.api.memory.sizes import ValueSizes
 from dynamo.api.rendered_datatypes import RENDERED_TYPES, may_be_redis_string, require_no_datatype
+from dynamo.api.sent_back_entries import had_expiry
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Content
@@ -331,14 +332,15 @@ class ObjectService:
         may_omit_object: bool = False,
         condition: Condition | None = None,
         attempt: Attempt | None = None,
-        is_sent_back: bool = False,
+        sent_back_ms: float = 0,
         is_key_checked: bool = False,
     ) -> Work[PutResult]:
         """Store a value, which replaces what `context` covers.
 
         It expires after the TTL of the request, or else of the bucket. With `may_omit_object`, the
-        write succeeds even if the key is too large for `return_object`. `is_sent_back` marks an
-        entry of an earlier read, and `is_key_checked` skips the check for a data type.
+        write succeeds even if the key is too large for `return_object`. `sent_back_ms` is the
+        `modified_at_ms` of an entry from an earlier read, which stays permanent if it was.
+        `is_key_checked` skips the check for a data type.
 
         Raises:
             ConditionFailed: `condition` does not hold. In a consistent bucket also if `context` is
@@ -349,10 +351,23 @@ class ObjectService:
         """
         properties = self._properties(key.bucket_type, key.bucket)
         quorum = properties.write_quorum(options)
+        if sent_back_ms and options.ttl_s is None and properties.default_lifetime.ttl_s:
+            put_with = partial(
+                self.put,
+                key,
+                value,
+                context,
+                return_object=return_object,
+                may_omit_object=may_omit_object,
+                condition=condition,
+                attempt=attempt,
+                sent_back_ms=sent_back_ms,
+            )
+            return self._put_sent_back(put_with, key, sent_back_ms, options, scope)
         needs_key_check = (
             (
                 value.content_type in RENDERED_TYPES
-                or (is_sent_back and may_be_redis_string(key, value))
+                or (sent_back_ms and may_be_redis_string(key, value))
             )
             and (context is not None or condition not in (None, ONLY_CREATES))
             and not is_key_checked
@@ -419,6 +434,30 @@ class ObjectService:
         if at_ms is None and not return_object:
             return request.with_result(_empty_put_result)
         return request.with_result(partial(self._put_result, at_ms, return_object))
+
+    async def _put_sent_back(
+        self,
+        put: Callable[..., Work[PutResult]],
+        key: Key,
+        modified_at_ms: float,
+        options: RequestOptions,
+        scope: RequestScope,
+    ) -> PutResult:
+        """Write an entry without `ttl_s`. It gets the bucket's TTL only if it had an expiry."""
+        clock_s = asyncio.get_running_loop().time
+        deadline_s = clock_s() + scope.timeout_s
+        try:
+            view = await self._read_before_write(key, options, RequestScope(scope.timeout_s / 2))
+            is_renewed = had_expiry(view, modified_at_ms)
+        except DynamoError:  # the write needs no read quorum, and keeping the value loses nothing
+            is_renewed = False
+        remaining_s = deadline_s - clock_s()
+        if remaining_s <= 0:
+            raise DeadlineExceeded(definite=True)
+        scope = scope.with_timeout(remaining_s)
+        if is_renewed:
+            return await put(options, scope, sent_back_ms=0)
+        return await put(structs.replace(options, ttl_s=0), scope)
 
     async def _put_unless_datatype(
         self,

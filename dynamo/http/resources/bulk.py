@@ -272,8 +272,8 @@ def object_put_of(item: PutItem, now_ms: int) -> ObjectPut:
     value = value_from_bulk_item(item, now_ms)
     check_metadata(value)
     context = decode_json_context(item.context or None)  # if it is empty, nothing was read
-    is_sent_back = bool(item.modified_at_ms)  # a typed client may send 0 for a new entry
-    return ObjectPut(check_key(item.name()), value, context, item.ttl_s, is_sent_back)
+    sent_back_ms = item.modified_at_ms or 0  # a typed client may send 0 for a new entry
+    return ObjectPut(check_key(item.name()), value, context, item.ttl_s, sent_back_ms)
 
 
 def _delete_of(item: DeleteItem, _now_ms: int) -> ObjectDelete:

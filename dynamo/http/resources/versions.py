@@ -169,13 +169,13 @@ class VersionHandlers:
             key,
             put.value,
             put.context,
-            put.options_with_ttl(parameters.options, properties),
+            put.options_with_ttl(parameters.options),
             RequestScope(left_s, trace, parameters.session),
             return_object=True,
             may_omit_object=True,
             condition=condition,
             attempt=attempt,
-            is_sent_back=put.is_sent_back,
+            sent_back_ms=put.sent_back_ms,
         )
         return self._stored_reply(request, stored.view, stored.replication)
 

@@ -188,6 +188,17 @@ async def test_bucket_defaults_apply_only_to_new_entries(
         assert entry.get("ttl_s") == expected_s
 
 
+@pytest.mark.usefixtures("cache")
+@pytest.mark.parametrize("write", WRITERS)
+async def test_removing_the_ttl_of_an_entry_that_expires_renews_the_default(client, write):
+    assert await write(client, CACHE, {"value": "x", "ttl_s": 60}) is None
+    entry, context = await read(client, CACHE)
+    del entry["ttl_s"]
+    assert await write(client, CACHE, entry | {"context": context}) is None
+    renewed, _ = await read(client, CACHE)
+    assert 500 <= renewed["ttl_s"] <= 1500
+
+
 @pytest.mark.parametrize("write", WRITERS)
 @pytest.mark.parametrize("ttl_s", [-1, 0.0001, STARTED_AT_MS // 1000])
 async def test_entry_that_is_sent_back_needs_a_valid_ttl(client, write, ttl_s):

@@ -1,0 +1,16 @@
+"""Decides what it means that an entry is sent back without `ttl_s`, in a bucket with a default TTL.
+
+Either the value never expired, and must stay permanent, or the client has removed the field to
+renew the default TTL. The two requests look alike, so only the key's stored values can tell.
+"""
+
+from dynamo.core.objects.views import ObjectView
+
+
+def had_expiry(view: ObjectView, modified_at_ms: float) -> bool:
+    """Whether the entry with this time had an expiry. If it is gone, its successors decide."""
+    live = [value for _, value in view.values if not value.deleted]
+    same = [value for value in live if value.modified_at_ms == modified_at_ms]
+    if not live:
+        return view.expired > 0
+    return all(value.expires_at_ms is not None for value in same or live)
