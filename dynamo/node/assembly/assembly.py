@@ -373,18 +373,18 @@ class NodeAssembly(LowerLayers, ABC):
             ),
         )
         self.key_counter = KeyCounter(ctx, view, time, self.stores, send, self.key_lister)
-        replicas = BulkReplicaClient(
-            ctx.me,
-            send,
-            replica_timeout_s=RepairTimeout(ctx.config.replica_timeout_s),
-            is_link_limited=ctx.slow_links.by_peer.__contains__,
+        replica_client = partial(
+            BulkReplicaClient, ctx.me, send, is_link_limited=ctx.slow_links.by_peer.__contains__
         )
+        # A dump waits for a slow link. A restore must not, since it writes back what it has read.
+        for_dumps = replica_client(replica_timeout_s=RepairTimeout(ctx.config.replica_timeout_s))
+        for_restores = replica_client(replica_timeout_s=ctx.config.replica_timeout_s)
         chunks = ChunkDumper(view, self.chunks)
         self.dump_reader = DumpReader(
-            view, time, replicas, chunks, self._ask_hints, ctx.work_budget
+            view, time, for_dumps, chunks, self._ask_hints, ctx.work_budget
         )
         self.dump_restorer = DumpRestorer(
-            ctx, view, time, replicas, self.modes, self.coordinator.update
+            ctx, view, time, for_restores, self.modes, self.coordinator.update
         )
 
     def _build_regions(self, wire: RegionWire) -> None:

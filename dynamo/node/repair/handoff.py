@@ -222,7 +222,7 @@ class Handoff(Part):
         size_bytes = sum(row.size_bytes for row in rows)
         await self._pacer.admit(min(max(count / UNIT_HINTS, size_bytes / UNIT_BYTES), count))
         # On a slow link, asking is much cheaper than sending what another node has already sent.
-        if count == 1 and self._slow_links.is_slow(target) and await self._drop_if_known(rows[0]):
+        if count == 1 and self._slow_links.link_to(target) and await self._drop_if_known(rows[0]):
             return [DeliveryOutcome.DELIVERED]
         async with self._slot_for(rows):
             return await self._deliver_batch(rows, awaits_drops=True)
