@@ -186,17 +186,19 @@ class Handoff(Part):
         """Send all hints for `target` in order, for as long as it responds.
 
         A hint that the target rejects, or that repeatedly overloads it, does not block the others:
-        if nothing that was sent could be delivered, the next round begins after it.
+        if nothing that was sent could be delivered, the next round begins after it. That round
+        returns to the skipped hints before it sends new ones, which may never stop coming.
         """
         delivered = 0
         after = began_after = self._next.pop(target, 0)
+        newest = self._hints.newest_sequence
         try:
             while self._switches.hinted_handoff:
                 limit = IDLE_BATCH if self._pacer.is_load_light else BATCH
                 rows = await self._steps.run(self._hints.rows, target, after, limit)
                 if not rows and not began_after:
                     break
-                if not rows:
+                if began_after and (not rows or rows[0].sequence > newest):
                     after = began_after = 0
                     continue
                 outcomes = await self._deliver_some(rows)

@@ -105,6 +105,11 @@ class HintReader:
         """The total size of the hints' keys and states."""
         return self._totals.size_bytes
 
+    @property
+    def newest_sequence(self) -> int:
+        """The sequence number of the hint that was stored last. Later hints get higher ones."""
+        return self._sequence
+
     def track_backlog(self) -> HintBacklog:
         """Start tracking the hints held now, to wait until they are gone.
 
