@@ -10,6 +10,7 @@ from typing import NamedTuple
 
 from chaos.simulation.links import Cut
 from dynamo.core.ids import Key
+from dynamo.core.quorums.quorum import majority
 from tests.simulation.support.checks import Violation
 from tests.simulation.support.copies import primaries
 
@@ -38,10 +39,11 @@ class _Request(NamedTuple):
 class DelayCheck:
     """Obstructs the delivery of hints, and times the requests that would wait for them."""
 
-    def __init__(self, world, ports, n):
+    def __init__(self, world, ports, plan):
         self._world = world
         self._ports = ports
-        self._n = n
+        self._n = plan.n
+        self._machines = plan.machines
         self._rng = world.rng("delays")
         self.violations = []
 
@@ -112,6 +114,8 @@ class DelayCheck:
                 requests.append(self._increment(primary_of(b"counters", key), number))
         if self._n <= 2:  # the quorum needs the faulty node wherever it is a primary
             return [request._replace(limit_s=None) for request in requests if _is_sloppy(request)]
+        if self._machines and majority(self._n) >= self._machines:
+            return list(filter(_is_sloppy, requests))  # it may be the only primary on its machine
         return requests
 
     def _increment(self, node, number):

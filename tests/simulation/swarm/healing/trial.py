@@ -74,7 +74,7 @@ class _Trial:
         self._plan = plan
         self._rng = world.rng("trial")
         self._ports = HttpPorts(world)
-        self._delays = DelayCheck(world, self._ports, plan.n)
+        self._delays = DelayCheck(world, self._ports, plan)
         self._clients = []
         self._violations = []
         self._seen = Counter()
