@@ -195,7 +195,7 @@ def test_grace_period_never_makes_a_read_time_out():
 @pytest.mark.parametrize("stall_s", [0, STALL_S])
 def test_stalled_disks_neither_shorten_nor_use_up_the_grace_period(stall_s):
     async def scenario(key):
-        for name in key.primaries:
+        for name in key.primaries[:2]:
             key.world.machines[name].stall_s = lambda: 5.0
         stall_holders(key, stall_s)
         assert (await key.ask(key.primaries[0], "GET")).body == b"new"
@@ -206,7 +206,7 @@ def test_stalled_disks_neither_shorten_nor_use_up_the_grace_period(stall_s):
 
 def test_touch_waits_for_the_hints_of_its_coordinator():
     async def scenario(key):
-        slow_down(key, key.others, key.primaries[:1])
+        slow_down(key, key.others, key.primaries[:1], delay_s=0.8)
         reply = await key.ask(key.primaries[0], "POST", query="/touch?ttl_s=60")
         assert reply.status in (200, 204)
 

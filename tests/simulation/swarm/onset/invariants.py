@@ -19,8 +19,9 @@ UNPROBED_FORWARDING_S = 0.005
 class Invariants:
     """Collects the violations of one simulation, and counts what was checked."""
 
-    def __init__(self, plan, fault, forwards):
+    def __init__(self, plan, fault, forwards, hint_requests):
         self._plan, self._fault, self._forwards = plan, fault, forwards
+        self._hint_requests = hint_requests
         self.violations, self.counts = [], Counter()
 
     def check_availability(self, workload):
@@ -46,7 +47,10 @@ class Invariants:
                     self._report(f"late {kind}", history, request)
 
     def _may_wait_for_majority(self, workload, history, request):
-        """Whether a sloppy request could lose data, and most of its primaries are unresponsive."""
+        """Whether a sloppy request could lose data, and depends on unresponsive nodes.
+
+        Those are most of its primaries, or a holder that a replica has asked for the key's hints.
+        """
         fault = self._fault
         # A Redis GET cannot know in advance that its key holds a counter.
         is_redis_read = isinstance(workload, RedisString) and request.verb == "get"
@@ -55,6 +59,10 @@ class Invariants:
             return False
         if not fault.silences_nodes or request.ended_s < fault.began_s:
             return False
+        key = Key(*workload.bucket, history.name.encode())
+        asked = self._hint_requests.asked_during(key, request)
+        if any(holder not in fault.responsive_from(replica) for replica, holder in asked):
+            return True
         nodes = {request.node}.union(*self._hops(workload, history, request))
         return any(
             len(history.primaries & fault.responsive_from(node)) < MAJORITY for node in nodes

@@ -13,6 +13,7 @@ from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS, Result
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
 from tests.simulation.swarm.onset.faults import Fault
 from tests.simulation.swarm.onset.forwards import ForwardLog
+from tests.simulation.swarm.onset.hint_requests import HintRequestLog
 from tests.simulation.swarm.onset.invariants import Invariants
 from tests.simulation.swarm.onset.workloads import BUCKET_TYPES, SLOPPY_DATABASE, WORKLOADS, Session
 
@@ -39,11 +40,14 @@ def run_plan(seed, plan, *, keep_all=False):
         options = replace(options, settings=replace(options.settings, hedge_delay_s=0))
     excused = BAD_DISK_ERRORS if plan.fault == "fill_disk" else ()
     forwards = ForwardLog()
-    with forwards.installed():
-        return in_world(seed, options, lambda world: _run(world, plan, forwards), excused=excused)
+    hint_requests = HintRequestLog()
+    with forwards.installed(), hint_requests.installed():
+        return in_world(
+            seed, options, lambda world: _run(world, plan, forwards, hint_requests), excused=excused
+        )
 
 
-async def _run(world, plan, forwards):
+async def _run(world, plan, forwards, hint_requests):
     world.trace.note_readable_event(str(plan))
     await world.start_all()
     database, sloppy = DATABASES[SLOPPY_DATABASE], {"sloppy_quorum": True}
@@ -52,7 +56,7 @@ async def _run(world, plan, forwards):
     fault = Fault(world, plan)
     workloads = await _run_workloads(world, plan, fault)
     await wait_for_recovery(world)
-    invariants = Invariants(plan, fault, forwards)
+    invariants = Invariants(plan, fault, forwards, hint_requests)
     for workload in workloads:
         invariants.check_availability(workload)
         await workload.send(fault.entry_nodes[0], "get")
