@@ -99,6 +99,21 @@ groups:
         annotations:
           summary: Event loop lag stays high or requests keep queueing on {{ $labels.instance }}, which has little spare capacity. Run `dynamo status` for the remedy, and `dynamo top` for the workloads that are waiting.
 
+      - alert: DynamoSlowLink
+        expr: avg_over_time(dynamo_slow_links_full[5m]) > 0.5
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: A slow link is limiting repair on {{ $labels.instance }}. Run `dynamo status` for the link, its speed and the time left.
+
+      # A value that blocks a link makes its target seem unreachable at times, which resets the gauge.
+      - alert: DynamoHandoffStalled
+        expr: max_over_time(dynamo_hint_targets_stalled[2m]) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot deliver its hints to a node that is up. Run `dynamo hints` for the cause and remedy."
+
       - alert: DynamoHiddenWrites
         expr: sum(increase(dynamo_hidden_writes_total[1h])) > 0
         labels: {severity: warning}

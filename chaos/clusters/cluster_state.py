@@ -24,6 +24,14 @@ HARMLESS_DELAY_MS: Final = 400
 heartbeats may arrive late enough for the nodes to suspect each other intermittently.
 """
 
+SUPPORTED_KB_PER_S_MIN: Final = 30
+"""The lowest bandwidth at which the store guarantees that repairs make progress."""
+
+_THROTTLE_WARNING: Final = (
+    "Repair adapts to this speed, and `dynamo status` shows the time left. Requests with large"
+    " values may time out, and the first one can block a link for a few seconds."
+)
+
 _DEFAULT_PROPERTIES: Final = Properties.from_checked(DEFAULTS, rw_is_set=False, dw_is_set=False)
 
 _Key = TypeVar("_Key")
@@ -46,6 +54,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         others: a sentence for each other fault, apart from kills and pauses.
         unanswered_pairs: (caller, callee), where a cut prevents the caller from receiving replies.
         unsteady: (caller, callee), where the link is so degraded that it may behave as if cut.
+        throttled: those of `unsteady` whose only fault is a bandwidth that the store supports.
         bad_disks: the nodes with a disk fault, which may behave as if they were down.
     """
 
@@ -55,6 +64,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
     others: Sequence[str] = ()
     unanswered_pairs: Sequence[Pair] = ()
     unsteady: Sequence[Pair] = ()
+    throttled: Sequence[Pair] = ()
     bad_disks: Sequence[str] = ()
 
     @classmethod
@@ -62,12 +72,18 @@ class ClusterState(Struct, frozen=True, kw_only=True):
         """Build the state from the active faults, and each node's address and `ProcessState`."""
         cuts = faults.cut_directions()
         delays = faults.faults_by_direction(["delay"])
-        unsteady = {
-            (link.source, link.target)
+        degraded = [
+            ((link.source, link.target), fault)
             for kind in kinds_in(FaultScope.TRAFFIC)
             for direction, fault in faults.faults_by_direction([kind]).items()
             if kind != "delay" or fault.delay_ms + fault.jitter_ms > HARMLESS_DELAY_MS
             for link, _ in direction.streams
+        ]
+        unsteady = {pair for pair, _ in degraded if nodes.keys() >= set(pair)}
+        unsupported = {
+            pair
+            for pair, fault in degraded
+            if fault.kind != "throttle" or fault.kb_per_s < SUPPORTED_KB_PER_S_MIN
         }
         of_links = (fault for fault, _ in faults if fault.scope is FaultScope.TRAFFIC)
         of_nodes = [
@@ -94,7 +110,8 @@ class ClusterState(Struct, frozen=True, kw_only=True):
             unanswered_pairs=sorted(
                 {pair for how in cuts for pair in unanswered_pairs(cuts[how], how)}
             ),
-            unsteady=sorted(pair for pair in unsteady if nodes.keys() >= set(pair)),
+            unsteady=sorted(unsteady),
+            throttled=sorted(unsteady - unsupported),
             bad_disks=[node for node, fault in of_nodes if fault.scope is FaultScope.DISK],
         )
 
@@ -184,6 +201,10 @@ class ClusterState(Struct, frozen=True, kw_only=True):
 
         Reads and writes are described separately if their availability differs.
         """
+        if self.throttled:
+            others = [pair for pair in self.unsteady if pair not in self.throttled]
+            rest = structs.replace(self, unsteady=others, throttled=())
+            return f"{_THROTTLE_WARNING} {rest.describe_reachable_quorums(primaries, properties)}"
         if self.unsteady or self.bad_disks:
             worst = structs.replace(
                 self,

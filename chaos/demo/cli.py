@@ -24,6 +24,9 @@ _REFUSED_KINDS: Final = ("lose-replies", "power-cut")
 
 _NOTES: Final[dict[str | FaultScope, str]] = {
     "split": "Unlisted nodes form an additional side. A split replaces all earlier cuts. ",
+    "throttle": "A single group selects all links from that group to other nodes. Repair adapts to"
+    " any speed from 30 kB/s, but requests with large values may time out. A slower link may behave"
+    " as if it were cut. ",
     FaultScope.TRAFFIC: "A single group selects all links from that group to other nodes. ",
 }
 _OPTION_HELP: Final = {

@@ -4,9 +4,11 @@ from dynamo.api.expiry import dormant_ttl_warnings
 from dynamo.api.quorum_advice import Access, weaker_quorums
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import UpgradeStatus
-from dynamo.core.ids import Key
-from dynamo.errors import QuorumError, QuorumTooLarge
+from dynamo.core.ids import Key, encode_key
+from dynamo.errors import BadRequest, DeadlineExceeded, QuorumError, QuorumTooLarge
 from dynamo.node.node import Node
+
+_NAMED_LINKS_MAX = 3
 
 
 class ClusterService:
@@ -34,6 +36,32 @@ class ClusterService:
                 f"this request requires {error.needed} nodes, but the cluster has only {members}:"
                 " add nodes, or lower the bucket's n_val"
             )
+
+    def describe_slow_links(self, error: QuorumError | DeadlineExceeded, key: Key) -> str:
+        """Name the slow links that may have delayed a failed request; empty if there are none.
+
+        If the key's name is empty, the request may have needed any peer.
+        """
+        slow_links = self._node.ctx.slow_links
+        if not slow_links.by_peer:
+            return ""
+        replicas = {self._view.me, *self._view.peers()}
+        if key.key:
+            try:
+                replicas = set(self._view.primaries(encode_key(key)))
+            except BadRequest:
+                return ""
+        links = [link for node in sorted(replicas) if (link := slow_links.link_to(node))]
+        # A full link can make its peer seem unreachable.
+        available = replicas & self._view.reachable | {link.node for link in links if link.is_full}
+        if isinstance(error, QuorumError):
+            usable = available if error.what in ("PR", "PW") else available | self._view.reachable
+            if len(usable) < error.needed:
+                return ""  # it would have failed at any speed
+        names = [link.describe() for link in links if link.is_slow and link.node in available]
+        if not names:
+            return ""
+        return f"{' and '.join(names[:_NAMED_LINKS_MAX])} may have delayed the request"
 
     def weaker_quorums(
         self, error: QuorumError, key: Key, options: RequestOptions, access: Access

@@ -150,7 +150,7 @@ def error_of_5xx_answer(answer: HttpAnswer, *, read: bool) -> ClientError | Requ
             error.add_note(error.reason)
         return with_explanation(error, answer)
     if code == ErrorCode.TIMEOUT:
-        return DeadlineExceeded(acks=acks or 0, definite=definite)
+        return with_explanation(DeadlineExceeded(acks=acks or 0, definite=definite), answer)
     return Unavailable(answer.status, text, acks=acks, definite=definite)
 
 

@@ -1,7 +1,8 @@
 """`dynamo hints`: shows the writes that nodes keep for others, and waits for their delivery."""
 
 import asyncio
-from collections.abc import Mapping, Sequence
+from collections import defaultdict
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -16,7 +17,9 @@ from dynamo.commands.printing import ExitStatus, escape_unprintable, new_table, 
 from dynamo.commands.status_notes import stale_read_notes
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.local_copies import Hints
+from dynamo.core.reports.slow_links import SlowLink
 from dynamo.core.reports.stale_reads import judge_stale_reads
+from dynamo.core.reports.transfer_rules import describe_slow_links, stall_findings
 from dynamo.core.reports.wording import subject_and_verb
 from dynamo.errors import DynamoError
 from dynamo.local.discovery import urls_of_local_cluster
@@ -47,7 +50,8 @@ def hints(ctx: click.Context, urls: list[str], as_json: bool) -> None:
     """Show writes that are waiting for hinted handoff.
 
     When a replica is unreachable, another node stores the write as a hint and delivers it after the
-    replica recovers. A note on standard error says whether the hints can cause stale reads.
+    replica recovers. Notes on standard error say whether the hints can cause stale reads, name
+    slow links with their speed and the estimated time left, and explain stalled deliveries.
     """
     if ctx.invoked_subcommand is not None:
         if as_json or typed_connection_options():
@@ -102,9 +106,22 @@ def _print(each: _HintsByNode) -> None:
     plain_console().print(table if table.row_count else none)
     # The note goes to standard error, because scripts read every line of output as a table row.
     rows = {NodeId(node): None if of is None else of.hints for node, of in each.items()}
-    for note in stale_read_notes(judge_stale_reads(rows)):
+    for note in (*_progress_notes(each), *stale_read_notes(judge_stale_reads(rows))):
         click.echo(escape_unprintable(with_connection_options(note)), err=True)
     warn_of_silent_nodes(silent)
+
+
+def _progress_notes(each: _HintsByNode) -> Iterator[str]:
+    """The slow links to each target, and the deliveries that have stalled."""
+    rows = {NodeId(node): report.hints for node, report in each.items() if report is not None}
+    links = defaultdict[NodeId, dict[tuple[NodeId, NodeId], SlowLink]](dict)
+    for holder, held in rows.items():
+        for kept in held:
+            if kept.slow_link is not None:
+                links[kept.target][holder, kept.target] = kept.slow_link
+    yield from map(describe_slow_links, links.values())
+    for finding in stall_findings(rows):
+        yield f"{finding.sentence} {finding.to_do}"
 
 
 @hints.command(

@@ -18,6 +18,7 @@ from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import (
     AttemptRejected,
     CodecError,
+    DeadlineExceeded,
     DynamoError,
     NotReady,
     Overloaded,
@@ -162,6 +163,8 @@ class Dispatcher:
         if isinstance(error, QuorumError):
             request.has_missed_quorum = True
             self._router.explain(request, error)
+        elif isinstance(error, DeadlineExceeded):
+            self._router.explain_timeout(request, error)
         if isinstance(error, AttemptRejected):
             definite = is_rejection_definite(self._api, request)
             reply = rejected_attempt_reply(error, self._api.cluster_ms(), definite=definite)

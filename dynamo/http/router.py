@@ -10,7 +10,7 @@ from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.metrics import Metric
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.users.permissions import ANY
-from dynamo.errors import AttemptRejected, BadRequest, NotReady, QuorumError
+from dynamo.errors import AttemptRejected, BadRequest, DeadlineExceeded, NotReady, QuorumError
 from dynamo.http.cors import CorsPolicy
 from dynamo.http.credentials import credentials_in
 from dynamo.http.deadlines import IGNORED_DEADLINE, WriteDeadline
@@ -27,7 +27,12 @@ from dynamo.http.reply import (
     html_status_reply,
 )
 from dynamo.http.request import HttpRequest
-from dynamo.http.resources.quorum_errors import access_of, explain_quorum_error, weaker_quorums_for
+from dynamo.http.resources.quorum_errors import (
+    access_of,
+    explain_quorum_error,
+    name_slow_links,
+    weaker_quorums_for,
+)
 from dynamo.http.resources.resources import Handler, ResourceHandlers
 from dynamo.http.routes.route import HttpRoute
 from dynamo.http.routes.table import ROUTES
@@ -160,6 +165,13 @@ class Router:
             explain_quorum_error(
                 self._api, error, target, route.parameters, is_read=is_read, weaker=weaker
             )
+
+    def explain_timeout(self, request: HttpRequest, error: DeadlineExceeded) -> None:
+        """Name the slow links that may have made a request for one key time out."""
+        if found := self.paths.resolve(split_query(request.raw_path)[0]):
+            _, target = found
+            if target.key and not error.explanation:
+                name_slow_links(self._api, error, target)
 
     def _has_route(self, raw_path: str) -> bool:
         return self.paths.resolve(split_query(raw_path)[0]) is not None

@@ -66,6 +66,10 @@ tests:
       - {series: 'dynamo_hidden_writes_total{instance="g"}', values: 0x60 1x30}
       - {series: 'dynamo_saturated{instance="h"}', values: 1x87 0 1 1}
       - {series: 'dynamo_saturated{instance="i"}', values: 0x87 1 1 1}
+      - {series: 'dynamo_slow_links_full{instance="j"}', values: 1x87 0 1 1}
+      - {series: 'dynamo_slow_links_full{instance="k"}', values: 0x80 1x9}
+      - {series: 'dynamo_hint_targets_stalled{instance="l"}', values: 1x87 0 1 1}
+      - {series: 'dynamo_hint_targets_stalled{instance="m"}', values: 0x85 1x4}
     promql_expr_test:
       - expr: *firing
         eval_time: 90m
@@ -77,6 +81,8 @@ tests:
           - {labels: '{alertname="DynamoRegionClocksDiffer",instance="e"}', value: 1}
           - {labels: '{alertname="DynamoHiddenWrites"}', value: 1}
           - {labels: '{alertname="DynamoSaturated",instance="h"}', value: 1}
+          - {labels: '{alertname="DynamoSlowLink",instance="j"}', value: 1}
+          - {labels: '{alertname="DynamoHandoffStalled",instance="l"}', value: 1}
 
   - name: a dump is overdue after two days, until the next one succeeds
     interval: 5m

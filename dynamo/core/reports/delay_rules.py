@@ -47,7 +47,7 @@ def slow_link_findings(seen: HealthSummary) -> Iterator[Finding]:
         if busy.isdisjoint((node, peer))
     }
     if round_trips_ms:
-        place = _locate_links(round_trips_ms)
+        place = locate_links(round_trips_ms)
         yield Finding(
             Severity.WARN,
             "The network is slow",
@@ -58,7 +58,8 @@ def slow_link_findings(seen: HealthSummary) -> Iterator[Finding]:
         ).about(Condition.SLOW_LINK, {node for link in round_trips_ms for node in link})
 
 
-def _locate_links(links: Collection[tuple[NodeId, NodeId]]) -> str:
+def locate_links(links: Collection[tuple[NodeId, NodeId]]) -> str:
+    """A phrase that says where links are, such as "between n3 and its peers"."""
     ends = {node for link in links for node in link}
     shared = ends.intersection(*links)
     if len(shared) == 1:

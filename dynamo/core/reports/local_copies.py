@@ -12,6 +12,7 @@ from dynamo.core.expiry.expiry_times import values_with_expiry
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.dots import ActorNames, ActorOwners, NamedDot
 from dynamo.core.reports.fields import Amount, Digest, Whole
+from dynamo.core.reports.slow_links import SlowLink
 
 
 class EarlyDelivery(enum.StrEnum):
@@ -27,6 +28,17 @@ class EarlyDelivery(enum.StrEnum):
     N_VAL_RAISED = enum.auto()
 
 
+class StallCause(enum.StrEnum):
+    """Why no hints are being delivered to a target that is reachable."""
+
+    HANDOFF_DISABLED = enum.auto()
+    VALUE_TOO_LARGE = enum.auto()
+    REJECTED = enum.auto()
+    NO_REPLY = enum.auto()
+    PRIMARIES_UNREACHABLE = enum.auto()
+    UNKNOWN = enum.auto()
+
+
 class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "size_bytes": "bytes"}):
     """A summary of the hints that a node stores for one target node.
 
@@ -40,6 +52,12 @@ class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "siz
             it answers a read. Otherwise the hints can cause stale reads, and this is the reason:
             `unreachable`, `unconfirmed`, `handoff_disabled`, `disabled`, `disabled_on_target`,
             `level_too_low` or `n_val_raised`. Null for releases up to 0.11.0.
+        stalled_s: For how long attempts at delivery have made no progress. It is 0 unless that
+            has lasted for 20 s and the target is reachable. Null for releases up to 0.12.0.
+        stall_cause: Null unless delivery has stalled. Otherwise one of `handoff_disabled`,
+            `value_too_large` (for a slow link below feature level 12), `rejected`, `no_reply`,
+            `primaries_unreachable` or `unknown`.
+        slow_link: The link to the target, if it is known to be slow.
     """
 
     target: NodeId
@@ -49,6 +67,14 @@ class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "siz
     reachable: bool = False
     removed: bool = False
     early_delivery: str | None = None
+    stalled_s: Amount | None = None
+    stall_cause: str | None = None
+    slow_link: SlowLink | None = None
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether hints are pending, and their delivery is known to have stalled."""
+        return self.hints > 0 and self.stall_cause is not None
 
 
 class Hints(Struct, frozen=True, kw_only=True):

@@ -11,6 +11,7 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.fields import Amount, Whole
 from dynamo.core.reports.local_copies import KeptHints
 from dynamo.core.reports.regions import Regions
+from dynamo.core.reports.slow_links import SlowLink
 from dynamo.core.reports.tombstones import ExpiredKeys
 
 State = Literal["waiting", "joining", "receiving", "member", "leaving", "gateway"]
@@ -142,6 +143,8 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
         disk_delay_ms: The duration of the latest disk flush or read, whichever is longer. Null
             before version 0.10.0.
         slow_round_trips_ms: The round-trip time to each peer for which it stays above 100 ms.
+        slow_links: The links whose speed has recently limited this node's transfers. Null for
+            releases up to 0.12.0.
         refills: Whether the node lost its disk and is still rebuilding its data.
         refill_bytes_per_s: The rebuild's transfer rate. It is 0 if no data is arriving, and before
             version 0.4.0.
@@ -198,6 +201,7 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     stalled_s: Amount = 0
     disk_delay_ms: Amount | None = None
     slow_round_trips_ms: Mapping[NodeId, Amount] = {}
+    slow_links: Sequence[SlowLink] | None = None
     hints: Sequence[KeptHints] = ()
     refills: bool = False
     refill_bytes_per_s: Whole = 0
@@ -283,11 +287,13 @@ class MoveSummary(Struct, frozen=True, kw_only=True):
         partitions: The number of partitions being transferred.
         waits: The nodes that are blocking the rebalance, each with the reason.
         lacks_majority: Whether too few members are reachable to decide the next placement.
+        left_s: The estimated time until the rebalance completes, or null if unknown.
     """
 
     partitions: int = 0
     waits: Mapping[NodeId, str] = {}
     lacks_majority: bool = False
+    left_s: Amount | None = None
 
 
 ReplicaSets = Mapping[frozenset[NodeId], int]

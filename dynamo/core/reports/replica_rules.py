@@ -8,6 +8,7 @@ from dynamo.core.reports.node_rules import cannot_store
 from dynamo.core.reports.quorum_rules import QuorumOutlook
 from dynamo.core.reports.wording import (
     format_duration,
+    format_speed,
     list_nodes,
     pluralize,
     pronoun_for,
@@ -227,8 +228,7 @@ def refill_rate_findings(seen: HealthSummary) -> Iterator[Finding]:
     for node in sorted(seen.nodes_where(lambda vitals: vitals.refill_bytes_per_s)):
         rate = seen.vitals[node].refill_bytes_per_s
         left_s = seen.vitals[node].refill_left_s
-        message = f"{node} is being rebuilt at "
-        message += f"{rate / 1e6:.1f} MB/s" if rate >= 1e6 else f"{rate / 1e3:.1f} kB/s"
+        message = f"{node} is being rebuilt at {format_speed(rate)}"
         message += f", with about {format_duration(left_s)} remaining." if left_s else "."
         yield Finding(Severity.OK, _safety_text(seen), message, _AUTOMATIC, "Nothing.")
 
@@ -248,7 +248,15 @@ def handoff_findings(seen: HealthSummary) -> Iterator[Finding]:
             "Yes. Delivery resumes automatically.",
             "Nothing.",
         ).about(Condition.HINTS_BLOCKED, blocked)
-    if back := targets - unable:
+    rows = [kept for vitals in seen.vitals.values() for kept in vitals.hints if kept.hints]
+    targets -= unable
+    stalled = targets & {kept.target for kept in rows if kept.is_stalled}
+    # Releases up to 0.12.0 do not report whether their deliveries make progress.
+    unverified = targets & {kept.target for kept in rows if kept.stalled_s is None}
+    if waiting := stalled | unverified:
+        message = f"{_hints_text(seen, waiting)} waiting for {list_nodes(waiting)}."
+        yield Finding(Severity.OK, _safety_text(seen), message, "Yes.", "Nothing.")
+    if back := targets - waiting:
         message = f"{_hints_text(seen, back)} being delivered to {list_nodes(back)}."
         yield Finding(Severity.OK, _safety_text(seen), message, _AUTOMATIC, "Nothing.")
 

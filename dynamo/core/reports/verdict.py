@@ -18,6 +18,7 @@ from dynamo.core.reports import (
     region_rules,
     replica_rules,
     request_rules,
+    transfer_rules,
 )
 from dynamo.core.reports.causes import group_by_cause
 from dynamo.core.reports.health_summary import Finding, HealthSummary, Severity
@@ -121,6 +122,8 @@ def _advisory_findings(seen: HealthSummary, outlook: QuorumOutlook) -> Iterator[
     Otherwise they would block a rolling restart, which waits for a good status.
     """
     yield from delay_rules.slow_disk_findings(seen)
+    yield from transfer_rules.stalled_handoff_findings(seen)
+    yield from transfer_rules.full_link_findings(seen)
     yield from delay_rules.slow_link_findings(seen)
     yield from quorum_rules.invalid_quorum_findings(seen, affects_readiness=False)
     if request_rules.unavailable_fraction(seen) <= request_rules.NOTICED_FRACTION:

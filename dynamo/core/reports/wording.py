@@ -52,6 +52,13 @@ def pronoun_for(nodes: Collection[str]) -> str:
     return "it" if len(nodes) == 1 else "them"
 
 
+def format_speed(bytes_per_s: float) -> str:
+    """A transfer rate as rounded text, such as "48.5 kB/s" or "1.2 MB/s"."""
+    if bytes_per_s >= 1e6:
+        return f"{bytes_per_s / 1e6:.1f} MB/s"
+    return f"{bytes_per_s / 1e3:.1f} kB/s"
+
+
 def format_duration(seconds: float) -> str:
     """A duration as rounded text, such as "45 s", "12 min" or "1.5 h"."""
     if seconds < 90:

@@ -43,6 +43,7 @@ from dynamo.errors import (
     BadRequest,
     CodecError,
     ConditionFailed,
+    DeadlineExceeded,
     DynamoError,
     QuorumError,
     RequestError,
@@ -58,7 +59,7 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.resources.object_view import with_datatype_rendered
 from dynamo.http.resources.objects import warn_if_n_val_is_ignored
 from dynamo.http.resources.older_clients import ONLY_STAND_INS, may_be_older_client
-from dynamo.http.resources.quorum_errors import explain_quorum_error
+from dynamo.http.resources.quorum_errors import explain_quorum_error, name_slow_links
 from dynamo.http.value_headers import SESSION, VCLOCK
 
 _ACCESS: Final = {
@@ -216,6 +217,8 @@ def render_failure(
     """Fill in the result of a key that has failed. `weaker` are the quorums to suggest."""
     if isinstance(error, QuorumError):
         explain_quorum_error(api, error, target, QUORUM_PARAMETERS, is_read=is_read, weaker=weaker)
+    elif isinstance(error, DeadlineExceeded) and not error.explanation:
+        name_slow_links(api, error, target)
     # Rendered as for a GET, so that the text lacks the sentence on whether a write may still take
     # effect. The result's fields `definite` and `acks` say that instead.
     reply = reply_for_error(error, "GET")

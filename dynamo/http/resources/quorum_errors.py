@@ -7,7 +7,7 @@ from dynamo.api.api import Api
 from dynamo.api.quorum_advice import Access
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import Bucket, Key
-from dynamo.errors import BadRequest, QuorumError
+from dynamo.errors import BadRequest, DeadlineExceeded, QuorumError
 from dynamo.http.negotiation import has_write_conditions
 from dynamo.http.parameters import parse_parameters, parse_query, parse_r
 from dynamo.http.paths import PathNames, split_query
@@ -39,6 +39,15 @@ def explain_quorum_error(
         counts_machines=api.cluster.has_counted_machines(error),
         weaker=weaker,
     )
+    if error.explanation:
+        name_slow_links(api, error, target)
+
+
+def name_slow_links(api: Api, error: QuorumError | DeadlineExceeded, target: PathNames) -> None:
+    """Add the slow links to the request's replicas, if any, to the error's `explanation`."""
+    key = Key(target.bucket_type, target.bucket, target.key)
+    if text := api.cluster.describe_slow_links(error, key):
+        error.explanation = f"{error.explanation}; {text}" if error.explanation else text
 
 
 def weaker_quorums_for(

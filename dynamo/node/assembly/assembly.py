@@ -514,6 +514,7 @@ class NodeAssembly(LowerLayers, ABC):
             self.maintenance.expired,
             recorder,
             self._hidden_writes,
+            self.maintenance.transfer_reports,
             early_delivery=self.maintenance.hint_announcer.early_delivery,
             regions=self.regions.report,
         )

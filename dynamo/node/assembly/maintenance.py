@@ -36,6 +36,7 @@ from dynamo.node.repair.scrub_position import ScrubPosition
 from dynamo.node.repair.scrubber import Scrubber
 from dynamo.node.repair.summary_builder import SummaryBuilder
 from dynamo.node.replica.replica import Replica
+from dynamo.node.reports.transfer_reports import TransferReports
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.orphans import OrphanCleaner
@@ -104,6 +105,7 @@ class MaintenanceJobs:
             ReplicaPutBatcher(view.me, send, state_bytes_max=config.siblings_bytes_max).send,
             head_hints.deliver,
         )
+        self.transfer_reports = TransferReports(ctx, view, stores.hints, self.handoff)
         self.hint_announcer = HintAnnouncer(
             ctx, view, stores.hints.held_keys, send, self.handoff.can_deliver
         )
@@ -168,6 +170,7 @@ class MaintenanceJobs:
             self.pacer,
             ctx.slow_links,
             self.handoff,
+            self.transfer_reports,
             self.hint_announcer,
             EarlyHandoff(ctx, stores.hints, self.handoff),
             head_hints,

@@ -31,18 +31,20 @@ from functools import partial
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.local_copies import HandoffWaitResult
+from dynamo.core.reports.local_copies import HandoffWaitResult, StallCause
 from dynamo.core.users.rates import RateLimiter
 from dynamo.errors import DynamoError, Overloaded, PeerError
 from dynamo.node.calls import Send, has_stored_state
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
+from dynamo.node.repair.handoff_progress import HandoffProgress
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.state_puller import UNIT_BYTES
 from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.base import Done, Reply
 from dynamo.rpc.messages.replicas import ReplicaPut
+from dynamo.rpc.messages.transfers import EnclosedCall
 from dynamo.storage.hints.hint_format import HintRow, first_rows_within
 
 log = logging.getLogger(__name__)
@@ -93,6 +95,13 @@ class DeliveryOutcome(enum.IntEnum):
 
     UNANSWERED = enum.auto()
     """No reply, or the target is overloaded. Nothing more is sent to it in this round."""
+
+
+_STALL_CAUSES = {
+    DeliveryOutcome.UNREACHABLE: StallCause.PRIMARIES_UNREACHABLE,
+    DeliveryOutcome.REFUSED: StallCause.REJECTED,
+    DeliveryOutcome.UNANSWERED: StallCause.NO_REPLY,
+}
 
 
 class _Deliveries:
@@ -154,6 +163,7 @@ class Handoff(Part):
         self._log_rates = RateLimiter(LOG_PAUSE_S)
         self._oversized_slots = asyncio.Semaphore(OVERSIZED_HINTS_AT_ONCE)
         self._early_collection_slots = asyncio.Semaphore(COLLECTION_HINTS_AT_ONCE)
+        self.progress = HandoffProgress(ctx.clock_s, ctx.slow_links)
         self._waiters = 0
         self._wake = asyncio.Event()
         view.on_return.append(self._wake.set)
@@ -166,9 +176,10 @@ class Handoff(Part):
     async def start_deliveries(self) -> None:
         """Start all possible deliveries. Then wait for the interval or until a node returns."""
         self._wake.clear()
-        if self._switches.hinted_handoff:
-            for target in sorted(self._hints.counts_by_target()):
-                self._begin(target)
+        targets = self._hints.counts_by_target() if self._switches.hinted_handoff else {}
+        self.progress.forget_outdated(targets, self.can_deliver)
+        for target in sorted(targets):
+            self._begin(target)
         await wait_for_event(self._wake, self._interval_s)
 
     def can_deliver(self, target: NodeId) -> bool:
@@ -201,7 +212,10 @@ class Handoff(Part):
                 if began_after and (not rows or rows[0].sequence > newest):
                     after = began_after = 0
                     continue
+                began_s = self._clock_s()
+                self.progress.record_attempt(target)
                 outcomes = await self._deliver_some(rows)
+                self._record_failure(rows[0], max(outcomes), began_s)
                 delivered += outcomes.count(DeliveryOutcome.DELIVERED)
                 after = rows[len(outcomes) - 1].sequence
                 if DeliveryOutcome.UNANSWERED in outcomes:
@@ -228,6 +242,16 @@ class Handoff(Part):
             return [DeliveryOutcome.DELIVERED]
         async with self._slot_for(rows):
             return await self._deliver_batch(rows, awaits_drops=True)
+
+    def _record_failure(self, first: HintRow, worst: DeliveryOutcome, began_s: float) -> None:
+        """Record why a batch that began with `first` has failed, if it has."""
+        cause = _STALL_CAUSES.get(worst)
+        link = self._slow_links.link_to(first.target)
+        if cause is StallCause.NO_REPLY and link and self._view.level < EnclosedCall.level:
+            is_too_large = first.size_bytes > link.window.size_bytes and link.blocked_s >= began_s
+            cause = StallCause.VALUE_TOO_LARGE if is_too_large else cause
+        if cause is not None:
+            self.progress.record_failure(first.target, cause)
 
     def batch_bytes(self, receiver: NodeId) -> int:
         """The size limit for the hints that are sent to a node together."""
@@ -289,6 +313,7 @@ class Handoff(Part):
             end(DeliveryOutcome.DELIVERED)
 
         def drop() -> None:
+            self.progress.record_delivery(target)
             if receivers != (target,):
                 self._counters.hints_rehomed += 1
             if awaits_drop:
@@ -339,6 +364,7 @@ class Handoff(Part):
                     self._send, node, key, clock, self._replica_timeout_s
                 ):
                     return False
+            self.progress.record_delivery(target)
             self._hints.remove_delivered(target, key, state, _log_failed_drop)
             return True
         return False
@@ -428,7 +454,8 @@ class Handoff(Part):
                 try:
                     await self._deliver_with_chunks(target, row.key, is_paced=True)
                 except DynamoError as error:
-                    self._check_reply(target, error)
+                    cause = _STALL_CAUSES[self._check_reply(target, error)]
+                    self.progress.record_failure(target, cause)
 
         try:
             await asyncio.gather(*(work() for _ in range(COLLECTION_HINTS_AT_ONCE)))
@@ -452,7 +479,9 @@ class Handoff(Part):
         for node in receivers:
             if is_paced:
                 await self._pacer.admit()
-            await self._deliver_collection_hint(node, target, key)
+            with self.progress.copying_collection(target):
+                await self._deliver_collection_hint(node, target, key)
+        self.progress.record_delivery(target)
         if receivers != (target,):
             self._counters.hints_rehomed += 1
         self._hints.remove_delivered(target, key, state, _log_failed_drop)

@@ -22,6 +22,7 @@ from dynamo.node.peers.links import PeerLinks
 from dynamo.node.reports.hidden_write_log import HiddenWriteLog
 from dynamo.node.reports.limit_usage import near_limits
 from dynamo.node.reports.recorder import MetricsRecorder
+from dynamo.node.reports.transfer_reports import TransferReports
 from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.collector import TombstoneCollector
 from dynamo.node.tombstones.expired_keys import ExpiredKeyCollector
@@ -46,6 +47,7 @@ class LocalReports:
         expired: ExpiredKeyCollector,
         recorder: MetricsRecorder,
         hidden_writes: HiddenWriteLog,
+        transfers: TransferReports,
         *,
         early_delivery: Callable[[NodeId], EarlyDelivery],
         regions: Callable[[], Regions] = Regions,
@@ -66,6 +68,7 @@ class LocalReports:
         self._siblings_max = ctx.config.siblings_max
         self._is_serving = is_serving
         self._regions = regions
+        self._transfers = transfers
         self._early_delivery = early_delivery
         links.heartbeats.on_opinion.append(self._on_peer_status)
 
@@ -106,6 +109,7 @@ class LocalReports:
             stalled_s=round(engine.commit_delay_s, 1) if engine.queued_bytes else 0,
             disk_delay_ms=round(1000 * max(engine.commit_delay_s, engine.read_delay_s), 1),
             slow_round_trips_ms=self._slow_round_trips_ms(),
+            slow_links=self._transfers.slow_links(),
             hints=self.hints().hints,
             refills=self._stores.refill.source_count_left > 0,
             refill_bytes_per_s=int(recorder.read_metric("refill_bytes_per_second")),
@@ -173,9 +177,13 @@ class LocalReports:
                 reachable=target in view.reachable,
                 removed=view.is_removed(target),
                 early_delivery=self._early_delivery(target).value,
+                stalled_s=round(stalled_s, 1),
+                stall_cause=stall_cause and stall_cause.value,
+                slow_link=self._transfers.slow_link_to(target),
             )
             for target in sorted(store.counts_by_target())
             for held in [store.totals_for(target)]
+            for stalled_s, stall_cause in [self._transfers.stall(target)]
         ]
         return Hints(node=view.me, hints=kept)
 

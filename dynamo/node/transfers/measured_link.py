@@ -21,6 +21,7 @@ from dynamo.node.transfers.pieces import PieceTransfer
 from dynamo.node.transfers.window import BYTES_MAX, CongestionWindow, MessageInFlight, TrafficLane
 from dynamo.rpc.messages.base import Done, R, Reply, Request
 from dynamo.rpc.messages.membership import Heartbeat
+from dynamo.rpc.messages.transfers import PieceStored
 
 FIRST_WINDOW_BYTES: Final = 16 * 2**10
 """About half a second of the slowest supported link. A fast link doubles it in each round trip."""
@@ -65,6 +66,8 @@ class MeasuredLink:
         node: the peer.
         is_slow: transfers have filled the link, so a large message would block it.
         transfers: the transfers that are under way in pieces.
+        piece_arrived_s: when a repair in pieces was last seen to advance.
+        blocked_s: when a message last failed while pings were delayed too, which no disk causes.
         transfer_slots: limit those transfers, by class of traffic.
         call_counts: the calls that have begun and not ended, by class of traffic.
         reply_bytes: the size of the latest reply, by type of request.
@@ -87,6 +90,8 @@ class MeasuredLink:
         self.window = CongestionWindow(self._target_s, FIRST_WINDOW_BYTES)
         self.is_slow = False
         self.transfers: list[PieceTransfer[Any]] = []
+        self.piece_arrived_s = -math.inf
+        self.blocked_s = -math.inf
         self.transfer_slots = {lane: asyncio.Semaphore(TRANSFERS_AT_ONCE) for lane in TrafficLane}
         self.call_counts = defaultdict[TrafficLane, int](int)
         self.reply_bytes: dict[type[Request[Any]], int] = {}
@@ -175,12 +180,19 @@ class MeasuredLink:
         round_trip_s = self._longest_ping_since(sent_s)
         delay_s = self.window.delay_s(round_trip_s)
         if isinstance(reply, PeerError):
+            if delay_s > self._target_s:
+                self.blocked_s = self._loop.time()
             # The delay was cut short, so it does not tell how much slower the link has become.
             if delay_s > _BLOCKED_DELAYS * self._target_s:
                 self.window.shrink_to(min(FIRST_WINDOW_BYTES, flight.window_bytes / 2))
             return
         size_bytes = request_bytes + (payload_bytes(reply) if isinstance(reply, Reply) else 0)
         self._carried_bytes += size_bytes
+        # The peer declines a key only while the pieces of another node are bringing it.
+        is_taken = isinstance(reply, PieceStored) and reply.is_taken
+        has_data = isinstance(reply, Reply) and flight.size_bytes > 0
+        if flight.lane is TrafficLane.LARGE and (has_data or is_taken):
+            self.piece_arrived_s = self._loop.time()
         # A reply that is much smaller than expected shows nothing about a larger window.
         is_limited = flight.is_limited and 2 * size_bytes >= flight.size_bytes
         flight = flight._replace(size_bytes=size_bytes, is_limited=is_limited)

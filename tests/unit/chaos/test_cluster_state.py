@@ -45,6 +45,20 @@ def test_quorums_exclude_links_that_are_too_slow(delay_ms, is_promised):
     assert ("all keys at n1" in slow.describe_reachable_quorums(PRIMARIES)) is is_promised
 
 
+@pytest.mark.parametrize(
+    ("faults", "is_promised"),
+    [
+        (["throttle n1 --kb-per-s 30"], True),
+        (["throttle n1 --kb-per-s 29"], False),
+        (["throttle n1 --kb-per-s 50", "tear n1"], False),
+    ],
+)
+def test_throttled_links_count_as_working_at_a_supported_speed(faults, is_promised):
+    text = situation((), *faults).describe_reachable_quorums(PRIMARIES)
+    assert ("all keys at n1" in text) is is_promised
+    assert ("large values may time out" in text) is is_promised
+
+
 def test_quorums_exclude_nodes_with_full_disk():
     full = situation((), "fill-disk n1,n2")
     assert "strict quorums for 70% at n3,n4,n5" in full.describe_reachable_quorums(PRIMARIES)

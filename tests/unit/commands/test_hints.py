@@ -92,3 +92,17 @@ async def test_wait_ignores_stale_report_from_older_node(node, monkeypatch):
     await polled(node)
     assert clock_s() - began_s > 0.19
     assert (await waiting).exit_code == 0
+
+
+async def test_notes_name_slow_links_and_stalls_without_changing_the_table(node):
+    link = {"peer": "n2", "bytes_per_s": 50_000, "is_full": True, "left_bytes": 10**6, "left_s": 20}
+    slow = kept("n2", 2, stalled_s=0, slow_link=link)
+    stalled = kept("n3", 1, stalled_s=45, stall_cause="value_too_large")
+    knows(node, 3)
+    hold(node, n1=[slow, stalled], n2=[], n3=[])
+    done = await run("hints", node.url)
+    assert (done.exit_code, [row[-1] for row in words(done)[1:]]) == (0, ["up", "up"])
+    link_note, stall_note, _ = done.stderr.splitlines()
+    assert all(part in link_note for part in ("n1 and n2", "50.0 kB/s", "20 s left"))
+    assert all(part in stall_note for part in ("n1 to n3", "45 s", "dynamo cluster upgrade"))
+    assert json.loads((await run("hints --json", node.url)).stdout)["n1"] == [slow, stalled]

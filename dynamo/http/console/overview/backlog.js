@@ -57,12 +57,33 @@ function hints(nodes, staleReads) {
           h("span.num", number(kept)),
         ]),
     ),
+    deliveryNotes(nodes)
+      .slice(0, ROWS_MAX)
+      .map((note) => h("p", note)),
     staleReads && h("p", prose(`${staleReads.sentence} ${staleReads.to_do}`)),
     h(
       "p.note",
       "A hint is a write that is stored for an unreachable node until it returns. ",
       `Hints use ${size(sum(all, (kept) => kept.bytes))} on ${many(keepers.length, "node")}. ${oldest}`,
     ),
+  ];
+}
+
+/** Stalled deliveries come first. The health status gives their causes and remedies. */
+function deliveryNotes(nodes) {
+  const rows = nodes.flatMap((one) =>
+    one.vitals.hints
+      .filter((kept) => kept.hints)
+      .map((kept) => ({ ...kept, route: `from ${one.node} to ${kept.for}` })),
+  );
+  const stalled = rows.filter((row) => row.stall_cause);
+  const slow = rows.filter((row) => row.slow_link && !row.stall_cause);
+  return [
+    ...stalled.map(({ route }) => `Delivery ${route} has stalled.`),
+    ...slow.map(({ route, slow_link: { bytes_per_s, left_s } }) => {
+      const left = left_s ? `about ${duration(1000 * left_s)} left` : "the time left is unknown";
+      return `Slow link ${route}: ${size(bytes_per_s)}/s; ${left}.`;
+    }),
   ];
 }
 
