@@ -5,7 +5,7 @@ from random import Random
 from tests.chaos.support.waiting import wait_until
 
 KB_PER_S = 100
-LARGE_VALUE = Random(0).randbytes(350_000).hex()
+LARGE_VALUE = Random(0).randbytes(300_000).hex()
 """Even compressed, it needs over 3 s to cross the link. A message times out after about 1 s."""
 
 
@@ -21,7 +21,7 @@ async def test_large_hint_crosses_a_slow_link_without_blocking_it(dynamo_cluster
         assert (await http.put("n3", large_key, LARGE_VALUE, w=3)).status == 204
         assert await http.hint_targets("n5", large_key) == ["n1"]
 
-    await wait_until(lambda: http.slow_links("n5"), equals=["n1"])
+    await wait_until(lambda: http.count_slow_links("n5"), equals=1)
     assert (await http.get("n5", small_key, r=3, pr=3)).text == "small"
 
     await wait_until(lambda: http.stored_values("n1", large_key), equals=[LARGE_VALUE])

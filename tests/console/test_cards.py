@@ -11,7 +11,9 @@ from playwright.async_api import expect
 from dynamo.core.reports import traffic_rankings as rankings
 from dynamo.core.reports.health_summary import Finding, Severity
 from dynamo.core.reports.key_copies import KeyCopies
+from dynamo.core.reports.local_copies import KeptHints
 from dynamo.core.reports.regions import Regions
+from dynamo.core.reports.slow_links import SlowLink
 from dynamo.core.reports.stale_reads import StaleReads
 from dynamo.core.reports.tombstones import Tombstones, WaitingKeys
 from dynamo.core.reports.traffic import HotKey, NotableRequest, Traffic
@@ -100,6 +102,21 @@ def with_nulls(value, is_chosen):
     if isinstance(value, list | tuple):
         return [with_nulls(one, is_chosen) for one in value]
     return value
+
+
+async def test_hints_card_names_slow_links_and_stalled_deliveries(tab, reports):
+    link = SlowLink(peer="n2", bytes_per_s=50_000, left_bytes=6 * 10**6, left_s=120)
+    hints = [
+        KeptHints(target="n2", hints=1, slow_link=link),
+        KeptHints(target="n3", hints=1, stall_cause="no_reply"),
+    ]
+    first, *others = reports["health"].nodes
+    first = replace(first, vitals=replace(first.vitals, hints=hints))
+    reports["health"] = replace(reports["health"], nodes=[first, *others])
+    await serve(tab, reports)
+    await tab.open("overview")
+    await tab.shows("from n1 to n2: 50 kB/s; about 2 min left")
+    await tab.shows("from n1 to n3 has stalled")
 
 
 async def test_console_shows_early_delivery_of_hints(tab, reports):

@@ -92,7 +92,7 @@ class OutsideChanges:
             delays=sorted((a, b, ms) for (a, b), ms in delays.items()),
             unanswered_pairs=sorted(unanswered),
             unsteady=sorted(unsteady),
-            throttled=(),  # the changes may have made any link worse
+            throttled=[],  # the changes may have made any link worse
             others=[*state.others, f"changed through the proxy's API: {self.describe()}"],
         )
 

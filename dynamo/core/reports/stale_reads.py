@@ -112,7 +112,10 @@ def judge_stale_reads(
             sentence=f"Pending hints may cause stale reads: {nodes} did not report on this.",
             to_do="Check that all nodes are running the current release, and can be reached.",
         )
-    return StaleReads(possible=False, sentence=_PROTECTED)
+    sentence = _PROTECTED
+    if delayed := {kept.target for _, kept in pending if kept.slow_link or kept.is_stalled}:
+        sentence += f" So can a read whose hint does not reach {list_nodes(delayed)} in time."
+    return StaleReads(possible=False, sentence=sentence)
 
 
 def _find_obstacle(kept: KeptHints, unable_to_store: Set[NodeId]) -> _Obstacle | None:

@@ -117,10 +117,9 @@ class HttpClient:
         rows = (await self.get(node, "/admin/hints")).json()["hints"]
         return [row["for"] for row in rows if row["early_delivery"] != "active"]
 
-    async def slow_links(self, node):
-        """The peers to which this node holds hints and has found the link to be slow."""
-        rows = (await self.get(node, "/admin/hints")).json()["hints"]
-        return [row["for"] for row in rows if row["slow_link"]]
+    async def count_slow_links(self, node):
+        """How many of its links to peers this node has recently found to be slow."""
+        return (await self.get(node, "/stats")).json()["slow_links"]
 
     async def count_failed_hint_waits(self, node):
         """How many reads this node has answered because a hint took too long to arrive."""

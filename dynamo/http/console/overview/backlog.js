@@ -69,6 +69,12 @@ function hints(nodes, staleReads) {
   ];
 }
 
+/** Rounds like the health status, so that the page does not show two different estimates. */
+function estimate(seconds) {
+  if (seconds < 90) return `${seconds} s`;
+  return seconds < 5400 ? `${number(seconds / 60)} min` : `${(seconds / 3600).toFixed(1)} h`;
+}
+
 /** Stalled deliveries come first. The health status gives their causes and remedies. */
 function deliveryNotes(nodes) {
   const rows = nodes.flatMap((one) =>
@@ -81,7 +87,7 @@ function deliveryNotes(nodes) {
   return [
     ...stalled.map(({ route }) => `Delivery ${route} has stalled.`),
     ...slow.map(({ route, slow_link: { bytes_per_s, left_s } }) => {
-      const left = left_s ? `about ${duration(1000 * left_s)} left` : "the time left is unknown";
+      const left = left_s ? `about ${estimate(left_s)} left` : "the time left is unknown";
       return `Slow link ${route}: ${size(bytes_per_s)}/s; ${left}.`;
     }),
   ];
