@@ -351,7 +351,20 @@ class ObjectService:
         """
         properties = self._properties(key.bucket_type, key.bucket)
         quorum = properties.write_quorum(options)
-        if sent_back_ms and options.ttl_s is None and properties.default_lifetime.ttl_s:
+        needs_key_check = (
+            (
+                value.content_type in RENDERED_TYPES
+                or (sent_back_ms and may_be_redis_string(key, value))
+            )
+            and (context is not None or condition not in (None, ONLY_CREATES))
+            and not is_key_checked
+        )
+        if (
+            sent_back_ms
+            and options.ttl_s is None
+            and properties.default_lifetime.ttl_s
+            and not needs_key_check  # that check comes first, and then calls this method again
+        ):
             put_with = partial(
                 self.put,
                 key,
@@ -362,16 +375,9 @@ class ObjectService:
                 condition=condition,
                 attempt=attempt,
                 sent_back_ms=sent_back_ms,
+                is_key_checked=is_key_checked,
             )
-            return self._put_sent_back(put_with, key, sent_back_ms, options, scope)
-        needs_key_check = (
-            (
-                value.content_type in RENDERED_TYPES
-                or (sent_back_ms and may_be_redis_string(key, value))
-            )
-            and (context is not None or condition not in (None, ONLY_CREATES))
-            and not is_key_checked
-        )
+            return self._put_sent_back(put_with, key, context, sent_back_ms, options, scope)
         if needs_key_check or (attempt is not None and self._needs_record(attempt, properties)):
             put = partial(
                 self.put,
@@ -382,6 +388,7 @@ class ObjectService:
                 return_object=return_object,
                 may_omit_object=may_omit_object,
                 condition=condition,
+                sent_back_ms=sent_back_ms,
                 is_key_checked=True,
             )
             if attempt is not None and not needs_key_check:
@@ -439,6 +446,7 @@ class ObjectService:
         self,
         put: Callable[..., Work[PutResult]],
         key: Key,
+        context: Context | None,
         modified_at_ms: float,
         options: RequestOptions,
         scope: RequestScope,
@@ -448,7 +456,7 @@ class ObjectService:
         deadline_s = clock_s() + scope.timeout_s
         try:
             view = await self._read_before_write(key, options, RequestScope(scope.timeout_s / 2))
-            is_renewed = had_expiry(view, modified_at_ms)
+            is_renewed = had_expiry(view, context_for_key(key, context or {}), modified_at_ms)
         except DynamoError:  # the write needs no read quorum, and keeping the value loses nothing
             is_renewed = False
         remaining_s = deadline_s - clock_s()

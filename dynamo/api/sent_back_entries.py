@@ -5,10 +5,17 @@ renew the default TTL. The two requests look alike, so only the key's stored val
 """
 
 from dynamo.core.objects.views import ObjectView
+from dynamo.core.versioning.siblings import Context
 
 
-def had_expiry(view: ObjectView, modified_at_ms: float) -> bool:
-    """Whether the entry with this time had an expiry. If it is gone, its successors decide."""
+def had_expiry(view: ObjectView, context: Context, modified_at_ms: float) -> bool:
+    """Whether the entry with this time had an expiry. If it is gone, its successors decide.
+
+    A view that is older than the client's `context` proves nothing: it may lack the write or touch
+    that made the value permanent.
+    """
+    if not view.state.clock().has_seen(context):
+        return False
     live = [value for _, value in view.values if not value.deleted]
     same = [value for value in live if value.modified_at_ms == modified_at_ms]
     if not live:

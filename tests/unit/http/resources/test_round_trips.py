@@ -227,6 +227,17 @@ async def test_redis_value_is_not_replaced_by_its_entry(client, write, value):
     assert await read(client, REDIS) == (entry, context)
 
 
+@pytest.mark.parametrize("write", WRITERS)
+async def test_redis_string_is_not_replaced_by_an_entry_that_renews_the_default_ttl(client, write):
+    assert (await send(client, "PUT", f"{REDIS}/props", {"props": {"ttl_s": 1000}})).status == 204
+    batch = RedisWriteBatch([(b"k", Raw(encode(RedisWrite(b"text"))))])
+    await client.ask("POST", f"{REDIS}/redis", {}, encode(batch))
+    assert (await client.ask("POST", f"{REDIS}/keys/k/touch?ttl_s=60", {}, b"")).status < 300
+    entry, context = await read(client, REDIS)
+    del entry["ttl_s"]
+    assert "Redis" in (await write(client, REDIS, entry | {"context": context}) or "")
+
+
 async def test_object_in_a_redis_database_can_be_sent_back(client):
     assert await put_version(client, REDIS, {"value_base64": "/w=="}) is None
     entry, context = await read(client, REDIS)

@@ -1,0 +1,49 @@
+"""An outdated replica cannot make a permanent value expire when its entry is sent back."""
+
+import asyncio
+import json
+from dataclasses import replace
+
+import pytest
+
+from dynamo.settings.schema import ClusterConfig
+from tests.simulation.support.key_under_test import OPTIONS, KeyUnderTest
+from tests.simulation.support.scenario import in_world
+
+pytestmark = [pytest.mark.simulation]
+
+CLUSTER = ClusterConfig(bucket_types={"carts": {"allow_mult": True, "ttl_s": 1000}})
+
+
+async def read_entry(key, node):
+    document = json.loads((await key.ask(node, "GET", query="/versions")).body)
+    [entry] = document["values"]
+    return entry | {"context": document["context"]}
+
+
+async def send_back(key, node, entry):
+    reply = await key.ask(node, "PUT", json.dumps(entry).encode(), "/versions")
+    assert reply.status == 200
+
+
+@pytest.mark.parametrize("made_permanent_by", ["write", "touch"])
+def test_entry_stays_permanent_on_a_side_that_has_only_its_expiring_predecessor(made_permanent_by):
+    async def run(world):
+        await world.start_all()
+        await asyncio.sleep(1)
+        key = KeyUnderTest(world, b"carts")
+        current, _, outdated = key.primaries
+        assert (await key.ask(current, "PUT", b"guest", "?w=3")).status == 204
+        key.isolate([outdated, key.others[0]], for_s=10)
+        await asyncio.sleep(5)
+        if made_permanent_by == "write":
+            await send_back(key, current, await read_entry(key, current) | {"ttl_s": 0})
+        else:
+            assert (await key.ask(current, "POST", query="/touch?ttl_s=0")).status < 300
+        entry = await read_entry(key, current)
+        assert "ttl_s" not in entry
+        await send_back(key, outdated, entry)
+        await asyncio.sleep(10)
+        assert "ttl_s" not in await read_entry(key, current)
+
+    in_world(1, replace(OPTIONS, cluster=CLUSTER), run)
