@@ -1,6 +1,6 @@
 """Every sender makes progress over a slow link, and other faults are not mistaken for one.
 
-`swarm/bottlenecks/` covers handoff, anti-entropy, rebuilds and rebalancing with plain values.
+`swarm/bottlenecks/` covers the main repair mechanisms with plain values and further faults.
 """
 
 import asyncio

@@ -5,17 +5,22 @@ import json
 
 import pytest
 
-from chaos.simulation.links import Cut
+from chaos.simulation.links import BandwidthLimit, Cut
 from dynamo.core.ids import Key
 from dynamo.node.peers.straggler_detector import StragglerDetector
+from tests.planted import transfer_bugs
+from tests.simulation.support.copies import convergence_problems, copies_by_node
 from tests.simulation.support.key_under_test import GRACE_S, OPTIONS, with_key
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.streams import hold
 from tests.simulation.swarm.conditions.http_ports import HttpPorts, path_of
 from tests.support.http_client import PLAIN
+from tests.unit.storage.samples import A, state
 
 pytestmark = [pytest.mark.simulation]
 
 SLA_S, STALL_S = 0.3, 0.6
+SLOW_BYTES_PER_S = 80_000
 
 
 @pytest.mark.parametrize(
@@ -107,6 +112,42 @@ def test_write_is_acknowledged_once_primaries_with_stalled_disks_serve_it():
         assert (await key.ask(stalled[0], "GET")).body == b"v"
 
     with_key(scenario)
+
+
+def count_copies_of_write_over_slow_links():
+    """How many primaries have a write when it is acknowledged within the grace period."""
+    copy_counts = []
+
+    async def scenario(key):
+        world = key.world
+        first, *distant = key.primaries
+        await hold(world, [first], [key.key], state(A, bytes(5 * SLOW_BYTES_PER_S)))
+        for name in distant:
+            limit = BandwidthLimit(world.loop, SLOW_BYTES_PER_S)
+            world.network.link(first, name).bottleneck = limit
+            for stand_in in key.others:  # these would relay the write
+                world.network.cut(stand_in, name, Cut.REFUSE)
+        async with asyncio.timeout(60):
+            while convergence_problems(world, [key.key]):  # read repair reveals the slow links
+                await key.ask(first, "GET", query="?r=3")
+                await asyncio.sleep(8)
+        assert all(map(world.node(first).ctx.slow_links.is_slow, distant))
+
+        value = world.rng("value").randbytes(SLOW_BYTES_PER_S * 7 // 10)
+        assert (await key.ask(first, "PUT", value)).status == 204
+        assert key.took_s < GRACE_S
+        copies = copies_by_node(world, key.key)
+        copy_counts.append(sum(value in copies[name][0] for name in key.primaries))
+
+    with_key(scenario, anti_entropy=False)
+    return copy_counts[0]
+
+
+@pytest.mark.slow
+def test_probe_that_overtakes_the_pieces_of_a_write_does_not_prove_its_arrival():
+    assert count_copies_of_write_over_slow_links() >= 2
+    with transfer_bugs.counts_writes_whose_pieces_are_outstanding():
+        assert count_copies_of_write_over_slow_links() == 1
 
 
 def test_delete_that_misses_most_primaries_removes_the_value_that_it_could_not_read():

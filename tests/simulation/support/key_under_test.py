@@ -26,6 +26,7 @@ class KeyUnderTest:
 
     def __init__(self, world, bucket_type):
         key = Key(bucket_type, b"b", b"k")
+        self.key = key
         self.world, self._ports, self._path = world, HttpPorts(world), path_of(key)
         self.primaries = [*primaries(world.node("n1"), key)]
         self.others = [name for name in world.names if name not in self.primaries]

@@ -27,6 +27,7 @@ conditional writes over slow links (`conditions/slow_races.py`, or `--only winne
 runs several nodes per machine, with quorums that count machines (`machines/`, `--only machines`).
 One in 64 runs a light application beside a heavy job (`neighbours/`, or `--only neighbours`).
 One in 64 reads soon after a fault, while hints are pending (`healing/`, or `--only healing`).
+One in 64 repairs a node behind a slow link (`bottlenecks/`, or `--only bottlenecks`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -47,6 +48,8 @@ from tests.simulation.support.chunks import chunks_of_seed
 from tests.simulation.support.wakeups import WakeupAuditor
 from tests.simulation.swarm.actors import trial as of_actors
 from tests.simulation.swarm.actors.dots import DotChecker
+from tests.simulation.swarm.bottlenecks import trial as of_bottlenecks
+from tests.simulation.swarm.bottlenecks.plans import draw as draw_bottlenecks
 from tests.simulation.swarm.cluster import trial as of_cluster
 from tests.simulation.swarm.cluster.plans import (
     NAMED_SEEDS,
@@ -89,6 +92,7 @@ WINNERS = "winners"
 MACHINES = "machines"
 NEIGHBOURS = "neighbours"
 HEALING = "healing"
+BOTTLENECKS = "bottlenecks"
 
 SEEDS_BY_KIND = {
     # kind: (first seed, modulus, remainders)
@@ -102,6 +106,7 @@ SEEDS_BY_KIND = {
     MACHINES: (NAMED_SEEDS, 32, {29}),
     NEIGHBOURS: (NAMED_SEEDS, 64, {33}),
     HEALING: (NAMED_SEEDS, 64, {49}),
+    BOTTLENECKS: (NAMED_SEEDS, 64, {5}),
 }
 """The seeds that draw a special kind of world. Changing a row changes what recorded seeds test."""
 
@@ -167,6 +172,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_neighbours.run_plan(seed, draw_neighbours(seed), keep_all=keep_all)
     if kind == HEALING:
         return of_healing.run_plan(seed, draw_healing(seed), keep_all=keep_all)
+    if kind == BOTTLENECKS:
+        return of_bottlenecks.run_plan(seed, draw_bottlenecks(seed), keep_all=keep_all)
     if kind == LATE:
         return of_late.run_plan(seed, draw_late(seed), keep_all=keep_all)
     if kind == GUARDS:
@@ -282,6 +289,7 @@ def main() -> None:
             MACHINES,
             NEIGHBOURS,
             HEALING,
+            BOTTLENECKS,
             *FEATURES,
         ],
         help="the clients of this feature alone",

@@ -1,0 +1,107 @@
+"""Turns a seed into the plan for a simulation in which one node is behind a slow link."""
+
+import random
+from dataclasses import dataclass
+
+from tests.simulation.support.bottleneck import SLOWEST_BYTES_PER_S
+
+PIECES_LEVEL = 12
+"""The feature level from which a message can travel in pieces."""
+
+MOVES = ("rebalance", "peer_leaves", "slow_node_leaves")
+MECHANISMS = ("handoff", "anti_entropy", "read_repair", "rebuild", "live", *MOVES)
+REMOVALS = ("deleted", "expires", "replaced_and_expires")
+FATES = ("kept", "overwritten", *REMOVALS)
+RESTARTS = ("restart_slow_node", "restart_peer")
+EVENTS = (*RESTARTS, "outage", "peer_outage", "recovers", "slows_down")
+RELEASES = ("current", "mixed", "not_upgraded")
+
+VALUES_MAX = 120
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class BottleneckPlan:
+    """One simulation.
+
+    Attributes:
+        mechanism: why values must cross the slow link.
+        fates: what clients do to each key once the transfers have begun.
+        events: these happen one after the other during the transfers.
+        reset_every_s: how often the slow node's connections are reset; 0 for never.
+        delay_s: the additional latency of the slow link, in each direction.
+        commit_s: the additional latency of the slow node's disk.
+        releases: `mixed` keeps one node on an earlier release, and `not_upgraded` none. In both,
+            the cluster is at the feature level `old_level`.
+    """
+
+    mechanism: str = "anti_entropy"
+    nodes: int = 3
+    bytes_per_s: int = SLOWEST_BYTES_PER_S
+    value_bytes: int = 300_000
+    fates: tuple[str, ...] = ("kept",)
+    events: tuple[str, ...] = ()
+    reset_every_s: float = 0.0
+    delay_s: float = 0.0
+    commit_s: float = 0.0
+    releases: str = "current"
+    old_level: int = PIECES_LEVEL - 1
+    stragglers_s_max: float = 2.0
+
+    @property
+    def total_bytes(self):
+        return self.value_bytes * len(self.fates)
+
+
+def collection_s(stragglers_s_max):
+    """About how long a tombstone is kept if nothing postpones its collection."""
+    return 8 * stragglers_s_max + 5
+
+
+def draw(seed):
+    """The plan for a seed."""
+    rng = random.Random(f"{seed}/bottlenecks")
+    mechanism = rng.choice(("handoff", "anti_entropy", "rebuild", *MECHANISMS))
+    releases = rng.choices(RELEASES, weights=(8, 1, 1))[0]
+    bytes_per_s = rng.choice((SLOWEST_BYTES_PER_S, SLOWEST_BYTES_PER_S, 50_000, 120_000, 400_000))
+    events = tuple(rng.sample(EVENTS, rng.choice((0, 0, 1, 1, 2))))
+    if "slows_down" in events:
+        bytes_per_s = rng.choice((120_000, 400_000))
+    stragglers_s_max = rng.choice((2.0, 2.0, 3.0))
+    if releases != "current":
+        lowest_bytes_per_s = SLOWEST_BYTES_PER_S if "slows_down" in events else bytes_per_s
+        # Three senders share the link, and each value must cross it within a second.
+        value_s = rng.uniform(0.05, 0.3) * lowest_bytes_per_s / bytes_per_s
+        fates = _draw_fates(rng, value_s)
+    elif rng.random() < 0.4:  # a transfer outlasts the tombstone of its key
+        bytes_per_s = min(bytes_per_s, 120_000)  # larger values only cost CPU time
+        value_s = rng.uniform(1.4, 2) * collection_s(stragglers_s_max)
+        fates = (rng.choice(REMOVALS), *rng.sample(("kept", *REMOVALS), rng.choice((0, 0, 1))))
+    else:
+        value_s = rng.choice((0.07, 0.5, 3, 12)) * rng.uniform(0.7, 1.4)
+        fates = _draw_fates(rng, value_s)
+        if not {*fates} & {*REMOVALS}:
+            stragglers_s_max = 10.0
+    return BottleneckPlan(
+        mechanism=mechanism,
+        nodes=4 if mechanism in MOVES else rng.choice((3, 3, 4)),
+        bytes_per_s=bytes_per_s,
+        value_bytes=int(value_s * bytes_per_s),
+        fates=fates,
+        events=events,
+        reset_every_s=rng.choice((0, 0, 0, 0, rng.uniform(5, 10))),
+        delay_s=rng.choice((0, 0, 0, 0.03, 0.2)),
+        commit_s=rng.choice((0, 0, 0, 0, 0.4)),
+        releases=releases,
+        old_level=rng.choice((PIECES_LEVEL - 1, PIECES_LEVEL - 1, 7)),
+        stragglers_s_max=stragglers_s_max,
+    )
+
+
+def _draw_fates(rng, value_s):
+    """The fates of as many keys as the link carries in 10 to 30 seconds."""
+    count = min(max(round(rng.uniform(10, 30) / value_s), 2), VALUES_MAX)
+    fates = ["kept"] * count
+    changed = [fate for fate in FATES[1:] if rng.random() < 0.3][: count - 1]
+    for fate, index in zip(changed, rng.sample(range(count), len(changed)), strict=True):
+        fates[index] = fate
+    return tuple(fates)

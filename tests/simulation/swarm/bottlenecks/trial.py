@@ -1,0 +1,326 @@
+"""Checks that repair finishes behind a lasting bottleneck, and that it resurrects nothing."""
+
+import asyncio
+import itertools
+import math
+from collections import Counter
+from contextlib import ExitStack, suppress
+
+from chaos.simulation.links import LatencyProfile
+from chaos.simulation.world import WorldOptions, until
+from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.rebalancing.changes import MembershipChanges
+from dynamo.rpc.caller import OutgoingConnection
+from dynamo.settings.schema import ClusterConfig
+from tests.planted.replacing import replaced
+from tests.simulation.support.asking import key_of
+from tests.simulation.support.bottleneck import SLACK, SLACK_S, Bottleneck, delay_links
+from tests.simulation.support.checks import Violation
+from tests.simulation.support.copies import holders, primaries
+from tests.simulation.support.reshaping import change_membership
+from tests.simulation.support.scenario import in_world
+from tests.simulation.swarm.bottlenecks.events import FAST_BYTES_PER_S, Events
+from tests.simulation.swarm.bottlenecks.keys import TransferredKey
+from tests.simulation.swarm.bottlenecks.plans import MOVES, collection_s
+from tests.simulation.swarm.bottlenecks.small_writes import SmallWrites
+from tests.simulation.swarm.cluster.trial import Result
+from tests.simulation.swarm.conditions.http_ports import HttpPorts
+from tests.support.http_client import PLAIN
+
+SLOW_NODE = "n3"
+LEAVING_NODES = {"peer_leaves": "n4", "slow_node_leaves": SLOW_NODE}
+HINTLESS_MECHANISMS = ("anti_entropy", "read_repair")
+ENTRY_NODES = ("n1", "n2")
+POLL_S = 0.5
+STARTED_S = 3.0
+READS_AT_ONCE = 16
+READ_AGAIN_S = 5.0
+
+TTL_S = 20
+"""Values that expire do so a few seconds after their transfer has begun."""
+
+STAGED_COPIES_MAX = 8
+"""A node may stage each value this often at once: for several peers, senders and versions."""
+
+BEGUN_S_MAX = 20.0
+"""The longest that clients and events wait for the transfers to begin."""
+
+
+def run_plan(seed, plan, *, keep_all=False):
+    """Run and check a plan. The seed determines everything that the plan leaves open."""
+    options = WorldOptions(
+        nodes=plan.nodes,
+        seeds=plan.nodes,
+        partitions=8,
+        weather=LatencyProfile(spike_s=0.02),
+        cluster=ClusterConfig(stragglers_s_max=plan.stragglers_s_max),
+        keep_all=keep_all,
+    )
+    with ExitStack() as patches:
+        return in_world(seed, options, lambda world: _Trial(world, plan, patches).run())
+
+
+async def _meet_fate(key, begun, is_done):
+    await begun
+    await key.meet_fate(is_done)
+
+
+class _Trial:
+    def __init__(self, world, plan, patches):
+        self._world = world
+        self._plan = plan
+        self._ports = HttpPorts(world)
+        self._keys = []
+        self._violations = []
+        self._peak_staged_bytes = 0
+        self._seen = Counter(f"bottlenecks: {name}" for name in (plan.mechanism, *plan.events))
+        if plan.releases != "current":
+            patches.enter_context(replaced(OutgoingConnection, "send", self._checking_levels))
+
+    def _checking_levels(self, send):
+        def checked_send(connection, request, *arguments):
+            if request.level > self._plan.old_level:
+                self._report("message above the feature level", type(request).__name__)
+            return send(connection, request, *arguments)
+
+        return checked_send
+
+    def _report(self, rule, text, key="*"):
+        text = f"at {self._world.loop.time():.3f} s: {text}"
+        self._violations.append(Violation(rule=rule, key=key, text=text))
+
+    def _ask(self, method, path, body):
+        serving = (name for name in ENTRY_NODES if self._world.machines[name].is_serving)
+        return self._ports.ask(next(serving, ENTRY_NODES[0]), method, path, PLAIN, body)
+
+    async def run(self):
+        world = self._world
+        plan = self._plan
+        world.trace.note_readable_event(str(plan))
+        await self._start_cluster()
+        self._keys = [*self._choose_keys()]
+        small_key = next(self._key_names("small", is_on_slow_node=True))
+        self._small_writes = SmallWrites(world, self._ask, key_of(small_key))
+        await self._prepare_backlog()
+        self._bottleneck = Bottleneck(world, SLOW_NODE, plan.bytes_per_s)
+        self._events = Events(world, self._bottleneck, self._small_writes)
+        if plan.delay_s:
+            delay_links(world, SLOW_NODE, plan.delay_s)
+        world.machines[SLOW_NODE].stall_s = lambda: plan.commit_s
+        if await self._repair() and await self._settle():
+            await self._check_values()
+        return Result(
+            violations=self._violations + world.stalls.broken_rules(),
+            digest=world.trace.digest(),
+            trace=str(world.trace),
+            seen=self._seen + world.sum_counters(),
+            troubles=1 + len(plan.events),
+            callbacks=world.loop.callbacks_run,
+            virtual_s=world.loop.time(),
+        )
+
+    # -- before the bottleneck ---------------------------------------------------------------------
+
+    async def _start_cluster(self):
+        world = self._world
+        plan = self._plan
+        if plan.releases != "current":
+            for machine in world.machines.values():
+                machine.level_max = plan.old_level
+            await world.start_all()
+            old_node = world.rng("releases").choice(world.names)
+            for name in world.names:
+                if name != old_node or plan.releases == "not_upgraded":
+                    await world.stop(name)
+                    world.machines[name].level_max = LEVEL_MAX
+        await world.start_all()
+        await asyncio.sleep(1)
+        world.switch_repairs(
+            {
+                "anti_entropy": plan.mechanism not in ("handoff", "read_repair"),
+                "hinted_handoff": plan.mechanism not in HINTLESS_MECHANISMS,
+            }
+        )
+
+    def _key_names(self, prefix, *, is_on_slow_node):
+        node = self._world.node(ENTRY_NODES[0])
+        for number in itertools.count():
+            name = f"{prefix}{number}"
+            if (SLOW_NODE in primaries(node, key_of(name))) == is_on_slow_node:
+                yield name
+
+    def _choose_keys(self):
+        plan = self._plan
+        moves_to_slow_node = plan.mechanism in ("rebalance", "peer_leaves")
+        names = self._key_names("k", is_on_slow_node=not moves_to_slow_node)
+        for name, fate in zip(names, plan.fates, strict=False):
+            yield TransferredKey(self._world, self._ask, name, fate, plan.value_bytes)
+
+    async def _create_keys(self):
+        for key in self._keys:
+            await key.create(TTL_S)
+
+    async def _prepare_backlog(self):
+        world = self._world
+        mechanism = self._plan.mechanism
+        if mechanism in ("handoff", *HINTLESS_MECHANISMS):
+            await world.stop(SLOW_NODE)
+            await asyncio.sleep(2)
+        if mechanism != "live":
+            await self._create_keys()
+            await asyncio.sleep(1)
+        if mechanism in HINTLESS_MECHANISMS:
+            await asyncio.gather(*(key.discard_hints() for key in self._keys))
+        if mechanism == "rebuild":
+            world.crash(SLOW_NODE)
+            world.wipe(SLOW_NODE)
+
+    # -- behind the bottleneck ---------------------------------------------------------------------
+
+    async def _begin_transfers(self):
+        mechanism = self._plan.mechanism
+        if mechanism == "live":
+            await self._create_keys()
+        elif mechanism == "rebalance":
+            await change_membership(self._world, MembershipChanges(weight={SLOW_NODE: 100}))
+        elif mechanism in LEAVING_NODES:
+            leaving = [LEAVING_NODES[mechanism]]
+            await change_membership(self._world, MembershipChanges(leave=leaving))
+        else:
+            await self._world.start(SLOW_NODE)
+        self._small_writes.excuse(STARTED_S)
+
+    async def _keep_reading_missing_keys(self, is_done):
+        # Removed keys come first, since nothing waits for them to arrive.
+        keys = sorted(self._keys, key=lambda key: not key.is_removed)
+        while not is_done.is_set():
+            batch = [key for key in keys if not key.is_on_all_primaries()][:READS_AT_ONCE]
+            await asyncio.gather(*(key.trigger_read_repair() for key in batch))
+            await asyncio.sleep(POLL_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(READ_AGAIN_S):
+                    for key in batch:
+                        await until(key.is_on_all_primaries, within_s=math.inf, every_s=POLL_S)
+
+    async def _repair(self):
+        """Whether some version of every remaining key reaches all its primaries in time."""
+        plan = self._plan
+        first_epoch = self._world.node(ENTRY_NODES[0]).ring.epoch
+        await self._begin_transfers()
+        is_done = asyncio.Event()
+        missing = [key for key in self._keys if not key.is_removed]
+
+        def describe_backlog():
+            if plan.mechanism in MOVES and not self._has_moved(first_epoch):
+                return "the partitions have not moved"
+            missing[:] = [key for key in missing if not key.is_on_all_primaries()]
+            if missing:
+                return f"{len(missing)} keys are missing"
+            return "" if all(removal.done() for removal in removals) else "keys are not removed"
+
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(self._small_writes.run(is_done))
+            if plan.mechanism == "read_repair":
+                tasks.create_task(self._keep_reading_missing_keys(is_done))
+            tasks.create_task(self._events.reset_connections(plan.reset_every_s, is_done))
+            begun = tasks.create_task(self._wait_until_transfers_have_begun())
+            tasks.create_task(self._run_events(begun))
+            fates = {key: tasks.create_task(_meet_fate(key, begun, is_done)) for key in self._keys}
+            removals = [fate for key, fate in fates.items() if key.is_removed]
+            # Overwrites compete with repair for the link, and may take half of it.
+            shares = 2 if "overwritten" in plan.fates else 1
+            is_repaired = await self._await_transfers(describe_backlog, shares * plan.total_bytes)
+            is_done.set()
+        return is_repaired
+
+    def _has_moved(self, first_epoch):
+        placements = [node.ring.placement for node in self._world.running_nodes()]
+        return any(
+            one and one.epoch > first_epoch and not one.targets and not one.queued
+            for one in placements
+        )
+
+    def _have_transfers_begun(self):
+        if self._plan.value_bytes > self._plan.bytes_per_s:
+            return any(self._staged_bytes())
+        return self._bottleneck.is_congested
+
+    async def _wait_until_transfers_have_begun(self):
+        with suppress(TimeoutError):
+            await until(self._have_transfers_begun, within_s=BEGUN_S_MAX, every_s=0.1)
+        await asyncio.sleep(self._world.rng("disturbance").uniform(0, 2))
+        if any(key.is_removed for key in self._keys) and any(self._staged_bytes()):
+            self._seen["bottlenecks: removals during a transfer in pieces"] += 1
+
+    async def _run_events(self, begun):
+        plan = self._plan
+        await begun
+        await self._events.run(plan.events, 0.8 * plan.total_bytes / plan.bytes_per_s)
+
+    async def _await_transfers(self, describe_backlog, size_bytes, extra_s=0.0):
+        """Whether the backlog ends before the link could have carried it `SLACK` times."""
+        loop = self._world.loop
+        events = self._events
+        began_s = loop.time()
+        began_bytes = self._bottleneck.capacity_bytes
+        carried_s = began_s
+        while backlog := describe_backlog():
+            allowed_bytes = (SLACK + events.restart_count) * size_bytes
+            if self._bottleneck.capacity_bytes - began_bytes < allowed_bytes:
+                carried_s = loop.time()
+            elif loop.time() > carried_s + SLACK_S + events.lost_s + extra_s:
+                self._report("repair stalls", f"{backlog} after {loop.time() - began_s:.0f} s")
+                return False
+            await asyncio.sleep(POLL_S)
+            self._retire_removed_node()
+            for key in self._keys:
+                if key.is_removed and key.has_returned():
+                    self._report("resurrected", "a value has returned after collection", key.name)
+                    return False
+            self._peak_staged_bytes = max(self._peak_staged_bytes, *self._staged_bytes())
+        return True
+
+    def _staged_bytes(self):
+        return [node.ctx.slow_links.staging.reserved_bytes for node in self._world.running_nodes()]
+
+    def _retire_removed_node(self):
+        for node in list(self._world.running_nodes()):
+            if node.view.is_removed(node.view.me):
+                self._world.retire(node.view.me)
+
+    async def _settle(self):
+        """Whether the replicas become equal, and removed keys are collected, on the slow link."""
+        world = self._world
+        plan = self._plan
+        world.switch_repairs({"anti_entropy": True, "hinted_handoff": True})
+        changed = [key for key in self._keys if key.fate != "kept"]
+
+        def describe_backlog():
+            if (leaving := LEAVING_NODES.get(plan.mechanism)) in world.names:
+                return f"{leaving} has not left"
+            if any(node.stores.hints.hint_count for node in world.running_nodes()):
+                return "hints are pending"
+            for key in changed:
+                if key.is_removed and holders(world, key.key):
+                    return f"{key.name} is not collected"
+                if len({*key.clocks()}) > 1:
+                    return f"the replicas of {key.name} differ"
+            # A transfer that is still under way could bring back a collected key.
+            return "bytes are still staged" if any(self._staged_bytes()) else ""
+
+        collecting_s = 2 * collection_s(plan.stragglers_s_max)
+        is_settled = await self._await_transfers(describe_backlog, plan.total_bytes, collecting_s)
+        self._seen["bottlenecks: small writes judged"] += len(self._small_writes.judged_writes())
+        if failures := self._small_writes.describe_excess_failures():
+            self._report("small requests fail", failures)
+        if self._peak_staged_bytes > STAGED_COPIES_MAX * plan.total_bytes:
+            self._report("staged bytes", f"one node reserved {self._peak_staged_bytes} bytes")
+        return is_settled
+
+    async def _check_values(self):
+        self._bottleneck.change_speed(FAST_BYTES_PER_S)
+        await self._world.wait_until_healthy()
+        for key in self._keys:
+            if (found := await key.read()) != key.expected:
+                rule = "resurrected" if key.is_removed else "lost"
+                self._report(rule, f"read {found!r} instead of {key.expected!r}", key.name)
