@@ -65,6 +65,7 @@ class MeasuredLink:
     Attributes:
         node: the peer.
         is_slow: transfers have filled the link, so a large message would block it.
+        has_lost_large_request: a client's request that exceeded the window was not answered.
         transfers: the transfers that are under way in pieces.
         piece_arrived_s: when a repair in pieces was last seen to advance.
         blocked_s: when a message last failed while pings were delayed too, which no disk causes.
@@ -89,6 +90,7 @@ class MeasuredLink:
         self._target_s = min(DELAY_S_MAX, timeout_s / 4)
         self.window = CongestionWindow(self._target_s, FIRST_WINDOW_BYTES)
         self.is_slow = False
+        self.has_lost_large_request = False
         self.transfers: list[PieceTransfer[Any]] = []
         self.piece_arrived_s = -math.inf
         self.blocked_s = -math.inf

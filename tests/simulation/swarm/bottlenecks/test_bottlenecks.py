@@ -25,6 +25,9 @@ PLANS = {
     "constant overwrites": BottleneckPlan(
         mechanism="live", value_bytes=150_000, fates=("overwritten", "kept"), stragglers_s_max=10
     ),
+    "overwrites through a node without repairs": BottleneckPlan(
+        mechanism="handoff", nodes=4, value_bytes=150_000, fates=("kept", "overwritten")
+    ),
     "rebalance": BottleneckPlan(mechanism="rebalance", nodes=4, commit_s=0.4),
     "mixed releases": BottleneckPlan(
         mechanism="rebuild", value_bytes=10_000, fates=("kept",) * 40, releases="mixed"
