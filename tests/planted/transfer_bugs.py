@@ -30,7 +30,7 @@ def does_not_resume_transfers():
 
 
 def never_applies_the_window():
-    return patch.object(SlowLinkSender, "suspect_link", lambda _sender, _node: None)
+    return patch.object(SlowLinkSender, "suspect_link", lambda _sender, *_: None)
 
 
 def never_shrinks_the_window():

@@ -21,7 +21,8 @@ class StaleReads(Struct, frozen=True, kw_only=True):
 
     Attributes:
         possible: False if every node reports that its hints are delivered before their keys are
-            read. Null if no obstacle was found, but some nodes did not report.
+            read. Null if no obstacle was found, but some nodes did not report, or hints are
+            delayed by a slow link or a stalled delivery.
         sentence: The answer, with its reasons.
         to_do: The recommended action, or empty if none is needed.
     """
@@ -112,10 +113,13 @@ def judge_stale_reads(
             sentence=f"Pending hints may cause stale reads: {nodes} did not report on this.",
             to_do="Check that all nodes are running the current release, and can be reached.",
         )
-    sentence = _PROTECTED
     if delayed := {kept.target for _, kept in pending if kept.slow_link or kept.is_stalled}:
-        sentence += f" So can a read whose hint does not reach {list_nodes(delayed)} in time."
-    return StaleReads(possible=False, sentence=sentence)
+        nodes = list_nodes(delayed)
+        return StaleReads(
+            possible=None,
+            sentence=f"Pending hints may cause stale reads: they may not reach {nodes} in time.",
+        )
+    return StaleReads(possible=False, sentence=_PROTECTED)
 
 
 def _find_obstacle(kept: KeptHints, unable_to_store: Set[NodeId]) -> _Obstacle | None:

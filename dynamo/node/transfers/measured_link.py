@@ -42,6 +42,9 @@ their own to it until heartbeats failed.
 SLOW_AFTER_S: Final = 1.0
 """A link counts as slow once transfers have filled it for this long. One pause is not enough."""
 
+REPEATED_RESET_S: Final = 120.0
+"""A partition resets a connection once. A second reset within this time points to a slow link."""
+
 FULL_S: Final = 10.0
 """A link counts as full for this long after a transfer was last delayed on it."""
 
@@ -65,7 +68,6 @@ class MeasuredLink:
     Attributes:
         node: the peer.
         is_slow: transfers have filled the link, so a large message would block it.
-        has_lost_large_request: a client's request that exceeded the window was not answered.
         transfers: the transfers that are under way in pieces.
         piece_arrived_s: when a repair in pieces was last seen to advance.
         blocked_s: when a message last failed while pings were delayed too, which no disk causes.
@@ -90,7 +92,6 @@ class MeasuredLink:
         self._target_s = min(DELAY_S_MAX, timeout_s / 4)
         self.window = CongestionWindow(self._target_s, FIRST_WINDOW_BYTES)
         self.is_slow = False
-        self.has_lost_large_request = False
         self.transfers: list[PieceTransfer[Any]] = []
         self.piece_arrived_s = -math.inf
         self.blocked_s = -math.inf
@@ -98,6 +99,8 @@ class MeasuredLink:
         self.call_counts = defaultdict[TrafficLane, int](int)
         self.reply_bytes: dict[type[Request[Any]], int] = {}
         self._suspected_s = self._loop.time()
+        self._reset_s = -math.inf
+        self._is_reset_repeatedly = False
         self._full_since_s = self._full_at_s = -math.inf
         self._flight_count = 0
         self._is_pinging = False
@@ -109,6 +112,14 @@ class MeasuredLink:
     def bytes_per_s(self) -> int:
         """The recent speed of transfers, without the time in which none was running."""
         return int(self._carried_bytes / self._busy_s) if self._busy_s else 0
+
+    @property
+    def splits_client_calls(self) -> bool:
+        """Whether a client's large request or reply would probably block the link.
+
+        A node without repairs of its own never fills the window, and learns this only from resets.
+        """
+        return self.is_slow or self._is_reset_repeatedly
 
     @property
     def is_full(self) -> bool:
@@ -135,9 +146,13 @@ class MeasuredLink:
         """Send a small request whose outcome does not matter."""
         self._send(self.node, request, PING_TIMEOUT_S, lambda _node, _reply: None)
 
-    def record_suspicion(self) -> None:
-        """Note that a message on this link has been late or has failed again."""
-        self._suspected_s = self._loop.time()
+    def record_suspicion(self, *, is_reset: bool) -> None:
+        """Note a late or failed message. With `is_reset`, the connection was closed for silence."""
+        now_s = self._loop.time()
+        self._suspected_s = now_s
+        if is_reset:
+            self._is_reset_repeatedly |= now_s < self._reset_s + REPEATED_RESET_S
+            self._reset_s = now_s
 
     async def call(
         self, request: Request[R], timeout_s: float, lane: TrafficLane, size_bytes: int

@@ -1,7 +1,7 @@
 """Decides how a request travels over a link that is slow or suspected to be.
 
     a repair            waits for room in the window, and may take as long as it makes progress
-    a client's request  is sent as usual unless it would block the link, and keeps its deadline
+    a client's request  is sent as usual unless the link is known to be slow, and keeps its deadline
 
 From feature level 12, a request or reply that exceeds the window travels in pieces (`calls.py`).
 Below that level it is sent whole, and only the senders' batches and pages become smaller.
@@ -12,12 +12,11 @@ until the call has ended, which postpones the collection of their tombstones (st
 """
 
 from collections.abc import Callable
-from functools import partial
 from itertools import count
 from typing import Any, Final
 
 from dynamo.core.ids import NodeId
-from dynamo.errors import DynamoError, Overloaded, PeerLost
+from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.slow_links.calls import SlowLinkCall, may_have_large_reply
@@ -45,14 +44,6 @@ def is_repair(request: Request[Any], timeout_s: float) -> bool:
     return isinstance(timeout_s, RepairTimeout)
 
 
-def _record_loss(
-    link: MeasuredLink, on_reply: OnReply[Any], node: NodeId, reply: Reply | DynamoError
-) -> None:
-    if isinstance(reply, PeerLost):
-        link.has_lost_large_request = True
-    on_reply(node, reply)
-
-
 class SlowLinkSender:
     """Sends the requests that `Peers` diverts because their link is being measured."""
 
@@ -74,17 +65,17 @@ class SlowLinkSender:
         peers.on_bulk_delayed = self.suspect_link
         peers.divert(self._links.by_peer, self.send)
 
-    def suspect_link(self, node: NodeId) -> None:
+    def suspect_link(self, node: NodeId, is_reset: bool = False) -> None:
         """Begin to measure the link to a peer, or continue to do so."""
-        if link := self._links.link_to(node):
-            link.record_suspicion()
-            return
-        self._links.by_peer[node] = MeasuredLink(
-            node,
-            self._send_whole,
-            timeout_s=self._ctx.config.replica_timeout_s,
-            usual_round_trip_s=lambda: self._usual_round_trip_s(node),
-        )
+        link = self._links.link_to(node)
+        if link is None:
+            link = self._links.by_peer[node] = MeasuredLink(
+                node,
+                self._send_whole,
+                timeout_s=self._ctx.config.replica_timeout_s,
+                usual_round_trip_s=lambda: self._usual_round_trip_s(node),
+            )
+        link.record_suspicion(is_reset=is_reset)
 
     def can_split_repairs(self, node: NodeId) -> bool:
         """Whether a repair of any size that is sent to this peer now travels in pieces."""
@@ -100,12 +91,7 @@ class SlowLinkSender:
         """Like `Peers.send`, for a peer whose link is being measured."""
         link = self._links.link_to(node)
         for_repair = is_repair(request, timeout_s)
-        if link is None or timeout_s <= 0:
-            self._send_whole(node, request, timeout_s, on_reply)
-            return
-        if self._is_sent_as_usual(link, request, for_repair):
-            if payload_bytes(request) > link.whole_bytes_max(is_repair=False):
-                on_reply = partial(_record_loss, link, on_reply)
+        if link is None or timeout_s <= 0 or self._is_sent_as_usual(link, request, for_repair):
             self._send_whole(node, request, timeout_s, on_reply)
             return
         transfer_id = next(self._transfer_ids) if self._has_pieces else None
@@ -118,9 +104,7 @@ class SlowLinkSender:
     def _is_sent_as_usual(
         self, link: MeasuredLink, request: Request[Any], for_repair: bool
     ) -> bool:
-        # Without repairs to fill the window, only the clients' own requests reveal a slow link.
-        may_block = link.is_slow or link.has_lost_large_request
-        if not for_repair and not (may_block and self._has_pieces):
+        if not for_repair and not (link.splits_client_calls and self._has_pieces):
             return True
         bytes_max = UNQUEUED_BYTES_MAX if for_repair else link.whole_bytes_max(is_repair=False)
         return not may_have_large_reply(request) and payload_bytes(request) <= bytes_max

@@ -58,7 +58,8 @@ def test_one_stalled_holder_keeps_a_target_from_being_called_delivered(cause):
 def test_note_on_stale_reads_mentions_that_hints_can_be_late_on_a_slow_link():
     hints = [KeptHints(target="n3", hints=2, early_delivery="active", slow_link=LINK)]
     verdict = judge_health(situation(n1={"hints": hints}))
-    assert "does not reach n3 in time" in verdict.stale_reads.sentence
+    assert verdict.stale_reads.possible is None
+    assert "may not reach n3 in time" in verdict.stale_reads.sentence
 
 
 @pytest.mark.parametrize(("stalled_s", "is_verified"), [(0, True), (None, False)])

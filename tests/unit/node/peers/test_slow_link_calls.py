@@ -181,6 +181,16 @@ async def test_client_write_is_sent_whole_while_the_link_is_only_suspected():
     assert pair.sent == [CLIENT_WRITE]
 
 
+async def test_client_write_is_split_once_the_connection_has_been_blocked_twice():
+    pair = Pair()
+    pair.link.is_slow = False
+    pair.sender.suspect_link(N2, is_reset=True)
+    await pair.call(CLIENT_WRITE, 10)
+    pair.sender.suspect_link(N2, is_reset=True)
+    await pair.call(CLIENT_WRITE, 10)
+    assert (len(pair.handled), pair.sent.count(CLIENT_WRITE)) == (2, 1)
+
+
 async def test_no_pieces_are_sent_below_feature_level_12():
     pair = Pair(level=11)
     for request in (REPAIR, READ):
