@@ -184,7 +184,12 @@ class LowerLayers:
         )
         self.chunks = ChunkCopier(ctx, view, objects, self.dispatch.send)
         chunked = ChunkSupplyingSender(ctx, objects, self.dispatch.send, self.chunks)
-        batches = ReplicaPutBatcher(ctx.me, chunked.send, state_bytes_max=state_bytes_max)
+        batches = ReplicaPutBatcher(
+            ctx.me,
+            chunked.send,
+            state_bytes_max=state_bytes_max,
+            repair_bytes=ctx.slow_links.message_bytes,
+        )
         self.stragglers = StragglerDetector(
             ctx, view, self.dispatch.send, self.links.peers, self.links.heartbeats
         )

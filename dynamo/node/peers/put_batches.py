@@ -6,7 +6,7 @@ checking, timing and acknowledging each write separately.
 
 import asyncio
 import logging
-from collections.abc import Sequence, Sized
+from collections.abc import Callable, Sequence, Sized
 from typing import Any
 
 from msgspec.structs import astuple
@@ -16,7 +16,7 @@ from dynamo.errors import DynamoError, PeerLost, PeerUnreachable
 from dynamo.node.calls import DONE, Send
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.failures import to_error, to_failed
-from dynamo.rpc.messages.base import Done, Failed, Reply, Request
+from dynamo.rpc.messages.base import ANY_EPOCH, Done, Failed, Reply, Request
 from dynamo.rpc.messages.replicas import (
     KEYS_MAX,
     HintPuts,
@@ -54,8 +54,19 @@ class _PutBatch:
 class ReplicaPutBatcher:
     """Batches the replica writes to each peer. Hints and other requests are sent unchanged."""
 
-    def __init__(self, me: NodeId, send: Send, *, state_bytes_max: int) -> None:
-        """`state_bytes_max` is the size of the largest state that fits into one message."""
+    def __init__(
+        self,
+        me: NodeId,
+        send: Send,
+        *,
+        state_bytes_max: int,
+        repair_bytes: Callable[[NodeId, int], int] = lambda _node, bytes_max: bytes_max,
+    ) -> None:
+        """`state_bytes_max` is the size of the largest state that fits into one message.
+
+        `repair_bytes` reduces the size limit for a batch of repairs to what a node's link allows.
+        """
+        self._repair_bytes = repair_bytes
         self._me = me
         self._send = send
         self._bytes_max = min(state_bytes_max, BATCH_BYTES_MAX)
@@ -70,11 +81,14 @@ class ReplicaPutBatcher:
             self._send(node, request, timeout_s, on_reply)
             return
         size_bytes = len(request.key) + len(request.state)
+        bytes_max = self._bytes_max
+        if request.epoch == ANY_EPOCH:
+            bytes_max = self._repair_bytes(node, bytes_max)
         batch = self._open.get(node)
         if (
             batch is None
             or batch.epoch != request.epoch
-            or batch.size_bytes + size_bytes > self._bytes_max
+            or batch.size_bytes + size_bytes > bytes_max
             or len(batch.puts) >= KEYS_MAX
         ):
             if batch is not None:
