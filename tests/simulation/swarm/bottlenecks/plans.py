@@ -63,7 +63,9 @@ def draw(seed):
     mechanism = rng.choice(("handoff", "anti_entropy", "rebuild", *MECHANISMS))
     releases = rng.choices(RELEASES, weights=(8, 1, 1))[0]
     bytes_per_s = rng.choice((SLOWEST_BYTES_PER_S, SLOWEST_BYTES_PER_S, 50_000, 120_000, 400_000))
-    events = tuple(rng.sample(EVENTS, rng.choice((0, 0, 1, 1, 2))))
+    events = rng.sample(EVENTS, rng.choice((0, 0, 1, 1, 2)))
+    # The deadline assumes that a link which has recovered stays fast.
+    events = tuple(sorted(events, key=lambda event: event == "recovers"))
     if "slows_down" in events:
         bytes_per_s = rng.choice((120_000, 400_000))
     stragglers_s_max = rng.choice((2.0, 2.0, 3.0))

@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import math
 from collections import Counter
 from contextlib import ExitStack, suppress
 
@@ -34,7 +33,14 @@ ENTRY_NODES = ("n1", "n2")
 POLL_S = 0.5
 STARTED_S = 3.0
 READS_AT_ONCE = 16
-READ_AGAIN_S = 5.0
+IDLE_AFTER_S = 1.5
+IDLE_BYTES_MAX = 12_000
+
+WAVES_S = 30.0
+"""The pauses between the waves of a move, which it also takes on a fast link."""
+
+SOURCES = 3
+"""A move compares a partition with each replica, and fetches a key that has changed from each."""
 
 TTL_S = 20
 """Values that expire do so a few seconds after their transfer has begun."""
@@ -196,11 +202,17 @@ class _Trial:
         while not is_done.is_set():
             batch = [key for key in keys if not key.is_on_all_primaries()][:READS_AT_ONCE]
             await asyncio.gather(*(key.trigger_read_repair() for key in batch))
-            await asyncio.sleep(POLL_S)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(READ_AGAIN_S):
-                    for key in batch:
-                        await until(key.is_on_all_primaries, within_s=math.inf, every_s=POLL_S)
+            await self._wait_for_read_repairs(batch, is_done)
+
+    async def _wait_for_read_repairs(self, keys, is_done):
+        """Wait until the keys have arrived or the link is idle. Each read would add a transfer."""
+        carried = self._bottleneck.bytes_by_peer
+        while not is_done.is_set():
+            before_bytes = carried.total()
+            await asyncio.sleep(IDLE_AFTER_S)
+            is_idle = carried.total() - before_bytes < IDLE_BYTES_MAX
+            if is_idle or all(key.is_on_all_primaries() for key in keys):
+                return
 
     async def _repair(self):
         """Whether some version of every remaining key reaches all its primaries in time."""
@@ -227,11 +239,19 @@ class _Trial:
             tasks.create_task(self._run_events(begun))
             fates = {key: tasks.create_task(_meet_fate(key, begun, is_done)) for key in self._keys}
             removals = [fate for key, fate in fates.items() if key.is_removed]
-            # Overwrites compete with repair for the link, and may take half of it.
-            shares = 2 if "overwritten" in plan.fates else 1
-            is_repaired = await self._await_transfers(describe_backlog, shares * plan.total_bytes)
+            extra_s = WAVES_S if plan.mechanism in MOVES else 0.0
+            is_repaired = await self._await_transfers(describe_backlog, self._work_bytes(), extra_s)
             is_done.set()
         return is_repaired
+
+    def _work_bytes(self):
+        plan = self._plan
+        size_bytes = plan.total_bytes
+        if plan.mechanism in MOVES:
+            changing = [key for key in self._keys if key.fate in ("overwritten", "expires")]
+            size_bytes += (SOURCES - 1) * len(changing) * plan.value_bytes
+        # Overwrites compete with repair for the link, and may take half of it.
+        return 2 * size_bytes if "overwritten" in plan.fates else size_bytes
 
     def _has_moved(self, first_epoch):
         placements = [node.ring.placement for node in self._world.running_nodes()]
