@@ -102,7 +102,12 @@ class MaintenanceJobs:
             view,
             stores,
             is_serving,
-            ReplicaPutBatcher(view.me, send, state_bytes_max=config.siblings_bytes_max).send,
+            ReplicaPutBatcher(
+                view.me,
+                send,
+                state_bytes_max=config.siblings_bytes_max,
+                repair_bytes=ctx.slow_links.message_bytes,
+            ).send,
             head_hints.deliver,
         )
         self.transfer_reports = TransferReports(ctx, view, stores.hints, self.handoff)

@@ -58,6 +58,9 @@ IDLE_BATCH = 256
 BATCH_BYTES = 2**20
 """Bounds the memory of the hints in flight to one target, unless a single hint is larger."""
 
+WINDOWS_PER_BATCH = 8
+"""A batch fills a slow link's window this many times, because the link idles between batches."""
+
 OVERSIZED_HINTS_AT_ONCE = 2
 """Maximum number of hints above `BATCH_BYTES` in flight, to all targets together."""
 
@@ -255,7 +258,8 @@ class Handoff(Part):
 
     def batch_bytes(self, receiver: NodeId) -> int:
         """The size limit for the hints that are sent to a node together."""
-        return self._slow_links.message_bytes(receiver, BATCH_BYTES)
+        window_bytes = self._slow_links.message_bytes(receiver, BATCH_BYTES)
+        return min(WINDOWS_PER_BATCH * window_bytes, BATCH_BYTES)
 
     def _slot_for(self, rows: Sequence[HintRow]) -> contextlib.AbstractAsyncContextManager[None]:
         """A slow link has its own limits, and would occupy a slot that other targets need."""

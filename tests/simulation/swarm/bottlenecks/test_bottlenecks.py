@@ -21,6 +21,9 @@ OUTLASTS_TOMBSTONE_BYTES = 1_000_000
 
 PLANS = {
     "small hints": BottleneckPlan(mechanism="handoff", value_bytes=4000, fates=("kept",) * 100),
+    "small hints for a distant, slow disk": BottleneckPlan(
+        mechanism="handoff", value_bytes=6000, fates=("kept",) * 120, delay_s=0.2, commit_s=0.4
+    ),
     "anti-entropy": BottleneckPlan(fates=("kept", "expires"), delay_s=0.2),
     "constant overwrites": BottleneckPlan(
         mechanism="live", value_bytes=150_000, fates=("overwritten", "kept"), stragglers_s_max=10
