@@ -106,7 +106,9 @@ class _Trial:
         await self._start_cluster()
         self._keys = [*self._choose_keys()]
         small_key = next(self._key_names("small", is_on_slow_node=True))
-        self._small_writes = SmallWrites(world, self._ask, key_of(small_key))
+        self._small_writes = SmallWrites(
+            world, self._ask, key_of(small_key), has_large_writes="overwritten" in plan.fates
+        )
         await self._prepare_backlog()
         self._bottleneck = Bottleneck(world, SLOW_NODE, plan.bytes_per_s)
         self._events = Events(world, self._bottleneck, self._small_writes)
