@@ -33,7 +33,7 @@ from dynamo.local.processes import (
     configs_of_processes,
     require_enough_processes,
 )
-from dynamo.net.open_files import FILES_WANTED, ClientFileBudget, client_budget
+from dynamo.net.open_files import FILES_FOR_WATCHES, FILES_WANTED, ClientFileBudget, client_budget
 from dynamo.net.ports import require_free_ports, rpc_port
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import PlacementComputeRunner
@@ -269,7 +269,7 @@ async def _run(
 
 
 def _client_budget() -> ClientFileBudget:
-    files = raise_open_file_limit(FILES_WANTED)
+    files = raise_open_file_limit(FILES_WANTED + FILES_FOR_WATCHES)
     budget = client_budget(files)
     if files < FILES_WANTED:
         log.warning(

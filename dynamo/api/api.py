@@ -36,6 +36,8 @@ from dynamo.api.retries import RetryService
 from dynamo.api.saturation import SaturationMeter
 from dynamo.api.scripts import ScriptStore
 from dynamo.api.users import UserAdmin
+from dynamo.api.watches.service import WatchService
+from dynamo.api.watches.watch import EventRenderer
 from dynamo.core.reports.traffic_rankings import ClientProtocol
 from dynamo.node.node import Node
 from dynamo.node.work_budget import WorkShare as WorkShare
@@ -148,6 +150,7 @@ class Api:
         self.scripts = ScriptStore(node, self.databases)
         self.pubsub = PubSub(node, self.logins)
         self.readiness = ReadinessCheck(node, self.databases, self.admin)
+        self._watches: WatchService | None = None
         self._tick_timer: asyncio.TimerHandle | None = None
 
     @property
@@ -176,6 +179,14 @@ class Api:
     def new_answer_memory(self) -> AnswerMemoryReservation:
         """A new, empty memory reservation that counts against the budget for responses."""
         return AnswerMemoryReservation(self.memory.buffers)
+
+    def watch_service(self, renderer: EventRenderer) -> WatchService:
+        """The node's watches. The first call decides how their events are rendered."""
+        if self._watches is None:
+            node = self._node
+            self._watches = WatchService(node, self.objects, self.buckets, self.logins, renderer)
+            node.statistics.add(self._watches.metrics())
+        return self._watches
 
     def new_client_source(self, protocol: ClientProtocol, host: str) -> ClientSource:
         """Represent a new connection from this IP address in the Traffic report."""

@@ -185,6 +185,7 @@ class ObjectService:
         make_result_in_steps: Callable[[KeyRequest[Any]], Coroutine[Any, Any, _T]] | None = None,
         queries: Sequence[MemberQuery] = (),
         returns_value: bool = True,
+        is_timed: bool = True,
     ) -> Work[_T]:
         """Read a key, and build the result with `make_result`; see `KeyRequest`.
 
@@ -200,11 +201,38 @@ class ObjectService:
         request.make_result_in_steps = make_result_in_steps
         request.queries = queries
         request.returns_value = returns_value
+        request.is_timed = is_timed
         if properties.consistent:
             self._object_requests.make_linearizable(request)
             if self.expected_size_bytes(key):
                 return self._read_large_linearizable(request)
         return request
+
+    async def read_for_watch(
+        self, key: Key, options: RequestOptions, scope: RequestScope
+    ) -> tuple[bytes, ObjectView]:
+        """Read an object without counting a hit, a miss or a latency. Also returns its encoded key.
+
+        The members of a large collection are not read.
+        """
+
+        def make_result(
+            request: KeyRequest[Any], view: ObjectView | None = None
+        ) -> tuple[bytes, ObjectView]:
+            return request.encoded, self.view_of_finished_read(request, view, is_counted=False)
+
+        async def make_result_in_steps(request: KeyRequest[Any]) -> tuple[bytes, ObjectView]:
+            return make_result(request, await self._read_uncounted(request))
+
+        return await self.read(
+            key,
+            options,
+            scope,
+            make_result,
+            make_result_in_steps,
+            returns_value=False,
+            is_timed=False,
+        )
 
     async def _read_large_linearizable(self, request: KeyRequest[_T]) -> _T:
         """Such a read runs as an internal update, which would not pass the memory gate."""
@@ -213,9 +241,9 @@ class ObjectService:
         return await self._gate.run(request, lambda _admitted: read)
 
     def view_of_finished_read(
-        self, request: KeyRequest[Any], view: ObjectView | None = None
+        self, request: KeyRequest[Any], view: ObjectView | None = None, *, is_counted: bool = True
     ) -> ObjectView:
-        """The object that a finished `read` found. Counts a hit or a miss."""
+        """The object that a finished `read` found. With `is_counted`, counts a hit or a miss."""
         if view is None:
             view = object_view_of(
                 request.state,
@@ -236,6 +264,8 @@ class ObjectService:
             )
         if request.size_bytes >= SLOW_PATH_BYTES_MIN or request.key in self._sizes.seen:
             self._sizes.record(request.key, request.encoded, request.size_bytes)
+        if not is_counted:
+            return view
         if view.exists:
             self._counters.read_hits += 1
         else:

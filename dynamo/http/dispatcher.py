@@ -59,6 +59,7 @@ class Dispatcher:
         freezes: identifies the writes that waited while this process was frozen.
         metrics: what the HTTP interface counts.
         cors: which answers the pages of other sites may read.
+        watches: the open watches.
     """
 
     def __init__(self, api: Api, server_metrics: Sequence[Metric]) -> None:
@@ -82,6 +83,7 @@ class Dispatcher:
         self._router = Router(api, self.metrics)
         self.admit_or_reply = partial(self.http_admission.admit_or_reply, self._router)
         self.cors = self._router.cors
+        self.watches = self._router.watches
         self._compressor = Compressor()
         self._large_responses = LargeResponses(api, self._compressor, self._router.reply)
         self._date_s = -1

@@ -29,9 +29,13 @@ UNSUPPORTED_RETRY: Final = "only writes of a single key under /keys/ can be retr
 _WARNED_NAMES_MAX: Final = 8
 _CACHED_CHARS_MAX: Final = 128
 
-_QUERY_PARAMETERS: Final = frozenset(
-    name for name, parameter in PARAMETERS.items() if parameter["in"] == "query"
-)
+_QUERY_PARAMETERS: Final = {
+    name: str(parameter["name"])
+    for name, parameter in PARAMETERS.items()
+    if parameter["in"] == "query"
+}
+"""The name in a query string, by the name with which a route declares the parameter."""
+
 _CHOICES: Final = {
     name: cast("list[str]", schema["enum"])
     for name in _QUERY_PARAMETERS
@@ -80,7 +84,7 @@ class InputChecker:
         self._writes = writes
         self._always_exists = always_exists
         self._deletes = deletes
-        self._parameters = _QUERY_PARAMETERS.intersection(declared)
+        self._parameters = frozenset(filter(None, map(_QUERY_PARAMETERS.get, declared)))
         self._headers = {_family_of(name.lower()) for name in declared} | {_CLIENT_ID}
         self._unused_varying = tuple(name for name in _VARYING if name not in self._headers)
         self._header_cache_key = self._check_headers  # binds the method only once
@@ -188,7 +192,7 @@ def _check_query(query: str, deletes: bool, declared: frozenset[str]) -> Finding
         *(_unused_parameter(name, declared) for name in unused[:_WARNED_NAMES_MAX]),
         *(
             f"{WarningCode.REPEATED_PARAMETER}: only one value of {name} is used"
-            for name in sorted(repeated - {"member"})
+            for name in sorted(repeated - {"key", "member"})
         ),
         *_parameter_value_warnings(used),
     )
@@ -200,7 +204,7 @@ _check_query_cached = lru_cache(maxsize=256)(_check_query)
 
 @lru_cache(maxsize=256)
 def _unused_parameter(name: str, declared: frozenset[str]) -> str:
-    if name in _QUERY_PARAMETERS:
+    if name in _QUERY_PARAMETERS.values():
         message = ignored_parameter(name, "on this endpoint")
     else:
         message = f"{WarningCode.UNKNOWN_PARAMETER}: {printable_name(name)} has no effect"

@@ -37,10 +37,15 @@ class HttpReply(NamedTuple):
 
 
 class StreamedReply(NamedTuple):
-    """An answer of unknown length. Its status is 200, even if it fails later."""
+    """An answer of unknown length. Its status is 200, even if it fails later.
+
+    Attributes:
+        is_long_lived: thousands may be open at once, so it keeps no compressor or request headers.
+    """
 
     head: str
     chunks: AsyncGenerator[bytes, None]
+    is_long_lived: bool = False
 
 
 VARY = "Vary: Accept-Encoding\r\n"

@@ -69,6 +69,7 @@ class Router:
     Attributes:
         cors: which answers the pages of other sites may read.
         paths: the routes of each path, by method.
+        watches: the open watches.
     """
 
     def __init__(self, api: Api, metrics: Sequence[Metric]) -> None:
@@ -79,6 +80,7 @@ class Router:
         self._host_guard = partial(host_refusal_reason, hosts=allowed_hosts_of(api.config))
         self.cors = CorsPolicy(api.config.http_origins, self._has_route)
         resources = ResourceHandlers(api, metrics, partial(openapi_document_bytes, VERSION))
+        self.watches = resources.watches.service
         by_path: dict[str, dict[str, _BoundRoute]] = {}
         for route in ROUTES:
             checker = checker_for(

@@ -9,10 +9,12 @@ class ClientFileBudget(NamedTuple):
     Attributes:
         connections_max: the most client connections.
         backlog: the most connections that wait to be accepted.
+        watch_connections_max: further connections that only watches may use.
     """
 
     connections_max: int
     backlog: int
+    watch_connections_max: int = 0
 
 
 CLIENTS_MOST = ClientFileBudget(connections_max=8192, backlog=1024)
@@ -20,10 +22,14 @@ CLIENTS_MOST = ClientFileBudget(connections_max=8192, backlog=1024)
 
 FILES_WANTED = 10 * 1024
 
+FILES_FOR_WATCHES = 10_000
+"""Further files that a node uses if its limit allows them."""
+
 
 def client_budget(files: int) -> ClientFileBudget:
     """The clients' part of an open-file limit: 80 % for connections, 10 % for the backlog."""
     return ClientFileBudget(
         connections_max=min(CLIENTS_MOST.connections_max, max(files * 8 // 10, 1)),
         backlog=min(CLIENTS_MOST.backlog, max(files // 10, 1)),
+        watch_connections_max=min(max(files - FILES_WANTED, 0), FILES_FOR_WATCHES),
     )

@@ -324,6 +324,8 @@ class Node(NodeAssembly):
         await self.coordinator.batcher.close()
         await self.regions.close()
         self.broker.feed.close()
+        self.change_subscriber.close()
+        self.change_reporter.close()
         await self.links.close()
         await self.stores.hints.close()
         await self.tree_checkpointer.close()

@@ -100,6 +100,7 @@ class ObjectStore(ObjectReader):
         space: tracks the free disk space, and delays writes while it is low.
         unverified: the keys whose lost records were replaced, perhaps by older states.
         on_written: called with the keys of each batch of writes that is coordinated here.
+        on_stored: called with the encoded key and state of each changed object, once it is durable.
         on_concurrent: called with the key, the held and the merged state of each merge that has
             changed a copy, and left values of several actors in it.
         is_flushed: whether a flush of its bucket has made an encoded key obsolete
@@ -137,6 +138,7 @@ class ObjectStore(ObjectReader):
         self.unverified = UnverifiedKeys(engine, self.is_lost)
         self._derived_tables = [self.chunks, *derived_tables, self.large]
         self.on_written: Callable[[Collection[bytes]], None] | None = None
+        self.on_stored: Callable[[bytes, bytes], None] | None = None
         self.on_concurrent: Callable[[bytes, Siblings, Siblings], None] = lambda *_: None
         self.is_flushed: Callable[[bytes], bool] = lambda _key: False
         self.shortened: tuple[bytes, ...] = ()
@@ -623,6 +625,10 @@ class ObjectStore(ObjectReader):
                 if change.after:
                     self.repaired += 1
                 self.chunks.chunks_at(storage_key).sweep_later()
+        if self.on_stored is not None and error is None:
+            for change in changes:
+                if change.after:
+                    self.on_stored(change.key, change.after)
         for follower in followers:
             try:
                 follower(error)

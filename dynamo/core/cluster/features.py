@@ -59,6 +59,8 @@ class Feature(enum.Enum):
     LANES = 10, "an aligned placement"
     MACHINE_QUORUMS = 10, "a quorum that counts machines"
 
+    WATCHES = 12, "a watch"
+
     def __init__(self, level: int, title: str) -> None:
         self.level = level
         self.title = title

@@ -76,6 +76,8 @@ class Compressor:
         if (head := _gzip_head(reply.head)) is None:
             return reply
         if isinstance(reply, StreamedReply):
+            if reply.is_long_lived:
+                return reply
             return StreamedReply(head, self._compress_stream(reply.chunks))
         if reply.status in _UNCOMPRESSED_STATUSES or self._waiting_count >= WAITING_MAX:
             return reply

@@ -11,6 +11,7 @@ from dynamo.api.readiness import FrontEnd
 from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
 from dynamo.core.ids import BUCKET_BYTES_MAX, BUCKET_TYPE_BYTES_MAX, KEY_BYTES_MAX
 from dynamo.core.retries.limits import ATTEMPTS_MAX
+from dynamo.core.watches.limits import KEYS_MAX as WATCHED_KEYS_MAX
 from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, component_ref
 from dynamo.http.openapi.schemas.properties import TTL_JITTER, TTL_S
@@ -158,7 +159,7 @@ _QUERY: Final = (
         "The maximum fraction by which `ttl_s` is randomly shortened or lengthened.",
         TTL_JITTER,
     ),
-    _query_parameter("prefix", "List only the keys that start with this prefix.", TEXT),
+    _query_parameter("prefix", "Select only the keys that start with this prefix.", TEXT),
     _query_parameter(
         "max_results", "The maximum number of results per page.", {"type": "integer", "minimum": 1}
     ),
@@ -324,10 +325,17 @@ _HEADERS: Final = (
     ),
 )
 
+WATCHED_KEY: Final = "watched_key"
+
 PARAMETERS: Final[Mapping[str, Json]] = {
-    str(parameter["name"]): parameter for parameter in (*_PATH, *_QUERY, *_HEADERS)
+    **{str(parameter["name"]): parameter for parameter in (*_PATH, *_QUERY, *_HEADERS)},
+    WATCHED_KEY: _query_parameter(
+        "key",
+        "A key to watch. The parameter can be repeated.",
+        {"type": "array", "items": {**TEXT, "minLength": 1}, "maxItems": WATCHED_KEYS_MAX},
+    ),
 }
-"""All parameters by name."""
+"""All parameters by name, except that the query parameter `key` is under `WATCHED_KEY`."""
 
 CONDITIONS: Final = ("If-None-Match", "If-Match", "If-Unmodified-Since")
 PRECONDITIONS: Final = (*CONDITIONS, IF_NOT_MODIFIED)

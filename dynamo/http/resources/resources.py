@@ -25,6 +25,7 @@ from dynamo.http.resources.server_info import ServerInfoHandlers
 from dynamo.http.resources.transfers import ImportExportHandlers
 from dynamo.http.resources.users import UserHandlers
 from dynamo.http.resources.versions import VersionHandlers
+from dynamo.http.resources.watches import WatchHandlers
 
 PROPERTIES_BYTES_MAX: Final = 128 * 1024
 """The largest request body with bucket properties.
@@ -51,6 +52,7 @@ class ResourceHandlers:
         self.datatypes = DatatypeHandlers(api, self.objects, operations)
         json_bodies = BodyReader(api.memory, bulk.BYTES_MAX)
         self.versions = VersionHandlers(api, self.objects, json_bodies)
+        self.watches = WatchHandlers(api)
         self.bulk = BulkHandlers(api, json_bodies)
         self.buckets = BucketHandlers(api, small_bodies)
         self.queries = QueryHandlers(api, self.buckets.buffered_lists)

@@ -14,6 +14,7 @@ from dynamo.http.routes import (
     transfers,
     users,
     versions,
+    watches,
 )
 
 ROUTES: Final = (
@@ -21,6 +22,7 @@ ROUTES: Final = (
     *buckets.routes(),
     *objects.routes(),
     *versions.routes(),
+    *watches.routes(),
     *bulk.routes(),
     *datatypes.routes(),
     *admin.routes(),

@@ -3,6 +3,7 @@
 import asyncio
 import logging
 import math
+from collections.abc import Callable
 from typing import Final, Protocol
 
 from dynamo.http.server.heads import LargeHeadBudget
@@ -38,7 +39,9 @@ class ClientConnections:
         is_stopped: no further request is served.
     """
 
-    def __init__(self, connections_max: int) -> None:
+    def __init__(self, connections_max: int, exempt_count: Callable[[], int] = lambda: 0) -> None:
+        """`exempt_count` returns how many connections do not count towards the limit."""
+        self._exempt_count = exempt_count
         self.open: dict[ClientConnection, None] = {}
         self.tasks: set[asyncio.Task[None]] = set()
         self.heads = LargeHeadBudget()
@@ -51,7 +54,8 @@ class ClientConnections:
 
     def add(self, client: ClientConnection) -> bool:
         """Register a new connection. At the limit, count and log it, and return False."""
-        if len(self.open) < self._connections_max:
+        excess = len(self.open) - self._connections_max
+        if excess < 0 or excess < self._exempt_count():
             self.open[client] = None
             self._none_open.clear()
             return True

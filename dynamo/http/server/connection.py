@@ -412,6 +412,9 @@ class HttpConnection(asyncio.Protocol):
     async def _send_stream(self, request: HttpRequest, stream: StreamedReply) -> None:
         lines = self._open_answer(request, closes=request.is_http_1_0)
         chunked = not request.is_http_1_0
+        if stream.is_long_lived:
+            self._clients.heads.release(request.large_head_bytes)
+            request.large_head_bytes = 0
         await self._sender.send_stream(request.method, stream, lines, chunked=chunked)
 
     def _open_answer(self, request: HttpRequest, closes: bool) -> str:

@@ -58,6 +58,8 @@ from dynamo.node.extensions.updates.takeover import TakeoverGuard
 from dynamo.node.extensions.updates.update import UpdateSteps
 from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.extensions.updates.writer import UpdateWriter
+from dynamo.node.extensions.watches.reporter import ChangeReporter
+from dynamo.node.extensions.watches.subscriber import ChangeSubscriber
 from dynamo.node.membership.cluster_joiner import ClusterJoiner
 from dynamo.node.membership.lineage_tracker import LineageAnnouncer
 from dynamo.node.membership.restore import RestoredBackupCheck
@@ -109,6 +111,7 @@ class NodeAssembly(LowerLayers, ABC):
     Attributes:
         coordinator: coordinates reads and writes.
         broker: publish and subscribe.
+        change_subscriber: collects the changes of watched keys from every `change_reporter`.
         script_runner: runs scripts.
         waiters: the clients that wait in a blocking pop.
         key_lister: lists keys and buckets.
@@ -259,6 +262,8 @@ class NodeAssembly(LowerLayers, ABC):
         self._workspaces = ChunkWorkspaceProvider(self.chunks, ctx.tasks)
         start = self._lineage_tracker.lineage.last_start
         self.broker = Broker(view, send, start, self.links.instances.nodes)
+        self.change_reporter = ChangeReporter(ctx, self.stores)
+        self.change_subscriber = ChangeSubscriber(ctx, view, send, self.stores.watch.process)
         self.script_runner = ScriptRunner(self.broker.cluster_subscriptions)
         self._build_coordinator(self._senders, self._workspaces)
         self.request_log = RequestLog(ctx, view, send, self.replica)
@@ -483,6 +488,7 @@ class NodeAssembly(LowerLayers, ABC):
             self.redis_addresses,
             self._lag_monitor,
             *self.broker.parts,
+            self.change_reporter,
             *self.maintenance.parts,
             *self.regions.parts,
         ]

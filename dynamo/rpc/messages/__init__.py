@@ -19,6 +19,7 @@ from dynamo.rpc.messages import (
     space,
     tombstones,
     transfers,
+    watches,
 )
 
 __all__ = [
@@ -39,4 +40,5 @@ __all__ = [
     "space",
     "tombstones",
     "transfers",
+    "watches",
 ]

@@ -119,6 +119,7 @@ class HintStore(HintReader):
     """The hints of one node. Keys and states are encoded.
 
     Attributes:
+        on_stored: called with the encoded key and state of each hinted write, once it is durable.
         held_keys: a summary of the hints' keys, by target.
         quota: how much may be held.
         counts: how many hints were ever stored, delivered, superseded and expired; durable.
@@ -153,6 +154,7 @@ class HintStore(HintReader):
         Raises:
             StorageError: the disk cannot be read.
         """
+        self.on_stored: Callable[[bytes, bytes], None] | None = None
         self.held_keys = HeldKeys(partition_of)
         totals = HintTotals(on_change, self.held_keys)
         super().__init__(engine, partition_of, totals, self._repair_soon)
@@ -485,7 +487,9 @@ class HintStore(HintReader):
         elif batch.repaired:
             # The repair failed. Fail the target's queued changes too, or each would retry it.
             self._take_waiting(batch)
-        for (target, key), _, _, reserved_bytes, _, _ in batch.merges:
+        for (target, key), incoming, _, reserved_bytes, _, _ in batch.merges:
+            if self.on_stored is not None and error is None:
+                self.on_stored(key, incoming)
             self.quota.release(target, key, reserved_bytes)
             self._on_change(key, -1)
         if self._merges or self._removals or self._unreadable:

@@ -30,6 +30,7 @@ PROBES = {
     **dict.fromkeys(("notfound_ok", "sloppy_quorum", "include_context", "props"), "false"),
     **dict.fromkeys(("keys", "buckets"), "stream"),
     **dict.fromkeys(("vtag", "member", "prefix", "term_regex", "continuation"), "other"),
+    "key": "other",
     # An idle node gives these nothing to act on, so an invalid value shows that they are read.
     **dict.fromkeys(("timeout", "timeout_s", "keys_max", "quorum", "pagination_sort"), "invalid"),
     **dict.fromkeys(("ttl_jitter", "max_results", "allow_partial"), "invalid"),
@@ -67,6 +68,8 @@ UNOBSERVABLE = {
     ("removeMember", "force"),  # needs a second running node
     ("readConsoleFile", "If-None-Match"),  # needs the file's ETag: see test_console.py
     ("createDatatypeAnywhere", "If-None-Match"),  # always holds for a generated key
+    ("watchKeys", "prefix"),  # the response does not end: see resources/test_watches.py
+    ("watchTypedKeys", "prefix"),
 }
 
 
@@ -81,7 +84,7 @@ async def send(client, method, path, inputs, headers=(), body=b""):
 
 
 def test_every_known_input_has_a_probe():
-    known = {name for name, parameter in PARAMETERS.items() if parameter["in"] != "path"}
+    known = {parameter["name"] for parameter in PARAMETERS.values() if parameter["in"] != "path"}
     assert known - GENERIC_HEADERS == PROBES.keys()
 
 
@@ -94,7 +97,8 @@ async def admin_client():
 async def test_undeclared_input_is_named_in_an_error_or_a_warning(admin_client):
     for route in ROUTES:
         path = route.path.replace("{", "").replace("}", "")
-        names = [name for name in UNDECLARED if name not in route.parameters]
+        declared = {PARAMETERS[name]["name"] for name in route.parameters}
+        names = [name for name in UNDECLARED if name not in declared]
         is_write = route.method in WRITING and not path.endswith("/bulk/get")
         restricting = [*PRECONDITIONS] if is_write else []
         if route.name.startswith(("delete", "remove", "reset")):

@@ -13,7 +13,8 @@ from dynamo.system.processes import raise_open_file_limit
 def test_client_budget_leaves_tenth_of_file_descriptors_free(files: int) -> None:
     share = client_budget(files)
     assert sum(share) <= files * 0.9 or files > FILES_WANTED
-    assert share <= CLIENTS_MOST
+    assert share[:2] <= CLIENTS_MOST[:2]
+    assert share.watch_connections_max <= max(files - FILES_WANTED, 0)
 
 
 def test_wanted_file_limit_allows_maximum_client_budget() -> None:

@@ -1,0 +1,343 @@
+"""Reads each watched key whenever it may have changed, and shares the result among its watches.
+
+`core/watches/key_states.py` has the rules. Keys are encoded, and have no generation tag.
+"""
+
+import asyncio
+import math
+from collections.abc import Callable, Iterable
+from functools import cache, partial
+from typing import Final
+
+from dynamo.api.buckets import BucketService
+from dynamo.api.objects import ObjectService
+from dynamo.api.watches.read_queue import ReadQueue, Urgency
+from dynamo.api.watches.watch import EventRenderer, Watch
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
+from dynamo.core.ids import Bucket, Key, decode_key
+from dynamo.core.objects.views import ObjectView
+from dynamo.core.versioning.siblings import DottedVersionVector
+from dynamo.core.watches.key_states import (
+    KeyProgress,
+    KeyState,
+    Showing,
+    ShownState,
+    choose_showing,
+    key_state_of,
+)
+from dynamo.errors import DynamoError
+from dynamo.node.node import Node
+from dynamo.node.requests.scope import RequestScope
+
+READ_TIMEOUT_S: Final = 10.0
+
+CONFIRMATION_S_MIN: Final = 0.5
+"""The timeout for a read of all primaries is short, because the key's changes wait behind it."""
+
+READ_INTERVAL_S: Final = 0.05
+READ_INTERVAL_S_PER_WATCH: Final = 0.0001
+"""A key is read at most 20 times a second, and less often if it has over 500 watches."""
+
+SLOW_RETRY_S: Final = 1.0
+SLOW_RETRIES_PER_S_MAX: Final = 500
+
+FORGET_AFTER_S: Final = 2.0
+"""After this long, a prefix forgets a deleted key, if all primaries confirm the deletion."""
+
+_EXPIRY_CHECK_S_MAX: Final = 3600.0
+
+
+class FollowedKey:
+    """One key that some watch includes.
+
+    Attributes:
+        watch_groups: the watches of each interest that includes the key.
+        newcomers: the watches that need an event even if the key has not changed.
+        is_named: a watch names the key itself, so it is never forgotten.
+    """
+
+    __slots__ = (
+        "due_s",
+        "is_deleted",
+        "is_named",
+        "is_reading",
+        "is_unshown",
+        "name",
+        "newcomers",
+        "next_urgency",
+        "progress",
+        "rest_until_s",
+        "timer",
+        "watch_groups",
+    )
+
+    def __init__(self, key: bytes) -> None:
+        self.name: Key = decode_key(key)
+        self.watch_groups: list[dict[Watch, None]] = []
+        self.newcomers: dict[Watch, None] = {}
+        self.is_named = False
+        self.progress = KeyProgress()
+        self.is_reading = False
+        self.next_urgency: Urgency | None = None  # set if a further read must follow this one
+        self.is_unshown = False  # some watch may not have the latest result
+        self.is_deleted = False  # the next read is to confirm that it can be forgotten
+        self.rest_until_s = -math.inf
+        self.due_s = math.inf
+        self.timer: asyncio.TimerHandle | None = None
+
+    @property
+    def bucket(self) -> Bucket:
+        """The bucket of the key."""
+        return Bucket(self.name.bucket_type, self.name.bucket)
+
+
+class KeyFollower:
+    """Keeps the watches of each key current.
+
+    Attributes:
+        keys: all followed keys.
+        read_count: the reads so far.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        objects: ObjectService,
+        buckets: BucketService,
+        renderer: EventRenderer,
+        on_gone: Callable[[bytes], None],
+    ) -> None:
+        """`on_gone` is called with a key that only prefixes include, once it is certainly gone."""
+        self.keys: dict[bytes, FollowedKey] = {}
+        self.read_count = 0
+        self._view = node.view
+        self._objects = objects
+        self._properties = buckets.properties
+        self._renderer = renderer
+        self._on_gone = on_gone
+        self._loop = asyncio.get_running_loop()
+        self._queue = ReadQueue(node.ctx.tasks, self._refresh)
+        self._unsettled: dict[bytes, None] = {}
+
+    def drop(self, key: bytes) -> None:
+        """Stop following a key."""
+        followed = self.keys.pop(key)
+        self._queue.discard(followed.bucket, key)
+        self._unsettled.pop(key, None)
+        self._cancel_timer(followed)
+
+    # -- reasons to read -------------------------------------------------------------------------
+
+    def on_report(self, key: bytes, generation: bytes, clock: DottedVersionVector | None) -> None:
+        """Handle a state that some node has stored."""
+        followed = self.keys[key]
+        if not followed.progress.on_report(generation, clock):
+            return
+        # If a running read misses a state with a clock, it leaves the key unsettled.
+        is_awaited = clock is not None and self._is_comparable(followed, generation)
+        if not (followed.is_reading and is_awaited):
+            self.request_read(key, Urgency.CHANGE)
+
+    def _is_comparable(self, followed: FollowedKey, generation: bytes) -> bool:
+        latest = followed.progress.latest
+        return latest is not None and latest.clock is not None and latest.generation == generation
+
+    def show_current_states(self, watch: Watch, keys: Iterable[bytes]) -> None:
+        """Bring one watch up to date with these keys."""
+        for key in keys:
+            if followed := self.keys.get(key):
+                followed.newcomers[watch] = None
+                self.request_read(key, Urgency.NEWCOMER)
+
+    def check_unsettled(self) -> None:
+        """Read the unsettled keys now, because a node has returned."""
+        for key in self._unsettled:
+            self.request_read(key, Urgency.CHECK)
+
+    def request_read(self, key: bytes, urgency: Urgency) -> None:
+        """Start a read of a key, after any that is running."""
+        followed = self.keys[key]
+        if followed.is_reading:
+            earlier = followed.next_urgency
+            followed.next_urgency = urgency if earlier is None else min(earlier, urgency)
+        elif urgency is Urgency.CHANGE and self._loop.time() < followed.rest_until_s:
+            self._read_at(key, followed, followed.rest_until_s, urgency)
+        else:
+            self._queue.add(followed.bucket, key, urgency)
+
+    def _read_at(self, key: bytes, followed: FollowedKey, due_s: float, urgency: Urgency) -> None:
+        if due_s <= followed.due_s:
+            self._cancel_timer(followed)
+            followed.due_s = due_s
+            followed.timer = self._loop.call_at(due_s, self._on_due, key, followed, urgency)
+
+    def _on_due(self, key: bytes, followed: FollowedKey, urgency: Urgency) -> None:
+        self._cancel_timer(followed)
+        self._queue.add(followed.bucket, key, urgency)
+
+    def _cancel_timer(self, followed: FollowedKey) -> None:
+        if followed.timer is not None:
+            followed.timer.cancel()
+        followed.timer = None
+        followed.due_s = math.inf
+
+    # -- reads -----------------------------------------------------------------------------------
+
+    async def _refresh(self, key: bytes) -> None:
+        followed = self.keys.get(key)
+        if followed is None or followed.is_reading:
+            return
+        self._cancel_timer(followed)
+        self._queue.discard(followed.bucket, key)
+        followed.is_reading = True
+        watch_count = sum(map(len, followed.watch_groups))
+        interval_s = max(READ_INTERVAL_S, READ_INTERVAL_S_PER_WATCH * watch_count)
+        began_s = self._loop.time()
+        followed.rest_until_s = began_s + interval_s
+        view: ObjectView | None = None
+        is_confirmed = False
+        try:
+            view = await self._read(key, followed, NO_OPTIONS, READ_TIMEOUT_S)
+            if followed.progress.needs_all_primaries or (followed.is_deleted and not view.exists):
+                timeout_s = max(CONFIRMATION_S_MIN, 4 * (self._loop.time() - began_s))
+                view, is_confirmed = await self._try_all_primaries(key, followed, view, timeout_s)
+        except DynamoError as error:
+            if followed.progress.on_failure():
+                self._show_error(key, followed, error)
+        finally:
+            followed.is_reading = False
+        if self.keys.get(key) is followed:
+            self._plan_next_read(key, followed, view, is_confirmed=is_confirmed)
+
+    async def _try_all_primaries(
+        self, key: bytes, followed: FollowedKey, view: ObjectView, timeout_s: float
+    ) -> tuple[ObjectView, bool]:
+        properties = self._properties(*followed.bucket)
+        if properties.consistent:
+            return view, True
+        count = min(properties.n_val, len(self._view.ring.nodes))
+        everyone = RequestOptions(r=count, pr=count)
+        try:
+            return await self._read(key, followed, everyone, timeout_s), True
+        except DynamoError:
+            return view, False
+
+    async def _read(
+        self, key: bytes, followed: FollowedKey, options: RequestOptions, timeout_s: float
+    ) -> ObjectView:
+        self.read_count += 1
+        progress = followed.progress
+        reports_before = progress.report_count
+        is_consistent = self._properties(*followed.bucket).consistent
+        scope = RequestScope(timeout_s)
+        generation, view = await self._objects.read_for_watch(followed.name, options, scope)
+        found = key_state_of(view, generation, is_consistent=is_consistent)
+        # A state that was reported during the read may be newer than what the primaries confirmed.
+        is_confirmed = options is not NO_OPTIONS and progress.report_count == reports_before
+        is_changed = found != progress.latest
+        progress.on_read(found, is_from_stand_ins=view.is_from_stand_ins, is_confirmed=is_confirmed)
+        if self.keys.get(key) is followed:
+            watches = self._take_watches(followed, is_changed=is_changed)
+            self._show(key, followed, watches, found, view, is_confirmed=is_confirmed)
+        return view
+
+    def _take_watches(self, followed: FollowedKey, *, is_changed: bool) -> Iterable[Watch]:
+        """The watches that may need an event."""
+        newcomers = followed.newcomers
+        followed.newcomers = {}
+        if not (is_changed or followed.is_unshown):
+            return newcomers
+        followed.is_unshown = False
+        return [watch for group in followed.watch_groups for watch in group]
+
+    def _show(
+        self,
+        key: bytes,
+        followed: FollowedKey,
+        watches: Iterable[Watch],
+        found: KeyState,
+        view: ObjectView,
+        *,
+        is_confirmed: bool,
+    ) -> None:
+        render = cache(partial(self._renderer.state, followed.name, view))
+        first = ShownState(found, found.clock)
+        showings: dict[int, tuple[ShownState, Showing]] = {}  # most watches share their state
+        for watch in watches:
+            if watch.has_ended:
+                continue
+            shown = watch.shown.get(key)
+            if shown is None:
+                showing = Showing(
+                    found.exists or not watch.is_prefix, is_withheld=False, shown=first
+                )
+            else:
+                if id(shown) not in showings:
+                    showings[id(shown)] = shown, self._choose(followed, shown, first, is_confirmed)
+                _, showing = showings[id(shown)]
+            if showing.is_new or (key in watch.failing and not showing.is_withheld):
+                if not watch.offer(key, render()):
+                    continue
+                watch.failing.pop(key, None)
+            watch.shown[key] = showing.shown
+            watch.mark_current(key)
+
+    def _choose(
+        self, followed: FollowedKey, shown: ShownState, found: ShownState, is_confirmed: bool
+    ) -> Showing:
+        """Decide what a watch is told, and keep reading while a result lacks what it has seen."""
+        showing = choose_showing(shown, found.state, is_confirmed=is_confirmed)
+        if showing.shown == found:
+            return showing._replace(shown=found)
+        last = shown.state
+        if showing.is_withheld or (
+            last.exists and not found.state.includes(last.generation, last.clock)
+        ):
+            followed.progress.await_state(last.generation, last.clock)
+        followed.is_unshown |= showing.is_withheld
+        return showing
+
+    def _show_error(self, key: bytes, followed: FollowedKey, error: DynamoError) -> None:
+        event = self._renderer.key_error(followed.name, error)
+        followed.is_unshown = True
+        followed.newcomers.clear()
+        for group in followed.watch_groups:
+            for watch in group:
+                if key in watch.failing:
+                    watch.mark_current(key)
+                elif not watch.has_ended and watch.offer(key, event):
+                    watch.failing[key] = None
+
+    def _plan_next_read(
+        self, key: bytes, followed: FollowedKey, view: ObjectView | None, *, is_confirmed: bool
+    ) -> None:
+        now_s = self._loop.time()
+        urgency = followed.next_urgency
+        followed.next_urgency = None
+        slow_retry_s = max(SLOW_RETRY_S, len(self._unsettled) / SLOW_RETRIES_PER_S_MAX)
+        is_new_report = followed.progress.is_first_retry
+        retry_s = followed.progress.next_retry_s(slow_retry_s)
+        is_gone = view is not None and not view.exists and not followed.is_named
+        followed.is_deleted = is_gone and retry_s is None
+        if followed.is_deleted and is_confirmed and urgency is None:
+            self._on_gone(key)
+            return
+        if retry_s is not None:
+            self._unsettled[key] = None
+            due_s = max(now_s + retry_s, followed.rest_until_s)
+            self._read_at(key, followed, due_s, Urgency.CHANGE if is_new_report else Urgency.CHECK)
+        elif followed.is_deleted:
+            self._unsettled[key] = None
+            self._read_at(key, followed, now_s + max(FORGET_AFTER_S, slow_retry_s), Urgency.CHECK)
+        else:
+            self._unsettled.pop(key, None)
+        if view is not None and (left_s := _time_to_expiry_s(view)) is not None:
+            self._read_at(key, followed, max(now_s + left_s, followed.rest_until_s), Urgency.CHANGE)
+        if urgency is not None:
+            self.request_read(key, urgency)
+
+
+def _time_to_expiry_s(view: ObjectView) -> float | None:
+    left_ms = [value.left_ms(view.now_ms) for _, value in view.values if not value.deleted]
+    expiring_ms = [ms for ms in left_ms if ms is not None]
+    return min(min(expiring_ms) / 1000, _EXPIRY_CHECK_S_MAX) if expiring_ms else None

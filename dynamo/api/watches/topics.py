@@ -1,0 +1,307 @@
+"""Knows which keys each interest includes: the named one, or those found below a prefix."""
+
+import asyncio
+import logging
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable
+from contextlib import aclosing, suppress
+from typing import Final, cast
+
+from dynamo.api.buckets import BucketService
+from dynamo.api.objects import ObjectService
+from dynamo.api.watches.followed_keys import SLOW_RETRY_S, FollowedKey, KeyFollower
+from dynamo.api.watches.read_queue import Urgency
+from dynamo.api.watches.watch import EventRenderer, Watch
+from dynamo.core.encoding.codec import decode_clock
+from dynamo.core.ids import Bucket, encode_bucket, without_generation_tag
+from dynamo.core.watches import limits
+from dynamo.core.watches.interests import Interest, InterestIndex
+from dynamo.core.watches.pending_changes import ANY_CLOCK
+from dynamo.errors import DynamoError, ObjectTooLarge, Overloaded
+from dynamo.node.node import Node
+from dynamo.node.requests.sources import TASK_SOURCE
+
+log = logging.getLogger(__name__)
+
+LISTINGS_MAX: Final = 8
+"""The most listings at once. Clients' listings have their own share of the node's limit."""
+
+LISTING_TIMEOUT_S: Final = 60.0
+LISTING_RETRIES_PER_S_MAX: Final = 50
+
+
+class _Topic:
+    """One interest, with its watches and keys.
+
+    Attributes:
+        is_listed: a listing has succeeded, or none is needed.
+        is_partial: the latest listing has failed, or has reached no primary of some partition.
+        error: the event about the latest listing, if it has failed.
+    """
+
+    __slots__ = ("bucket", "error", "interest", "is_listed", "is_partial", "keys", "watches")
+
+    def __init__(self, bucket: Bucket, interest: Interest) -> None:
+        self.bucket = bucket
+        self.interest = interest
+        self.watches: dict[Watch, None] = {}
+        self.keys: dict[bytes, None] = {}
+        self.is_listed = not interest.is_prefix
+        self.is_partial = False
+        self.error = b""
+
+
+class WatchTopics:
+    """Attaches watches to keys. Keys are encoded, and have no generation tag.
+
+    Attributes:
+        follower: reads the keys.
+        shown_count: the keys of all watches, counting each once for every watch.
+        names_bytes: the size of all keys and prefixes.
+    """
+
+    def __init__(
+        self,
+        node: Node,
+        objects: ObjectService,
+        buckets: BucketService,
+        renderer: EventRenderer,
+        end_watch: Callable[[Watch, DynamoError], None],
+    ) -> None:
+        """`end_watch` must call `detach`."""
+        self.follower = KeyFollower(node, objects, buckets, renderer, self._forget)
+        self.shown_count = 0
+        self.names_bytes = 0
+        self._buckets = buckets
+        self._tasks = node.ctx.tasks
+        self._renderer = renderer
+        self._end_watch = end_watch
+        self._index = InterestIndex[_Topic]()
+        self._unlisted: dict[_Topic, None] = {}
+        self._listing: set[_Topic] = set()
+        self._retries: dict[_Topic, asyncio.TimerHandle] = {}
+        self._loop = asyncio.get_running_loop()
+
+    def has(self, interest: Interest) -> bool:
+        """Whether some watch with this interest is attached."""
+        return interest in self._index.by_interest
+
+    def limit_error(self, added_count: int) -> Overloaded | None:
+        """The error if the node's watches cannot include this many more keys."""
+        if (
+            self.shown_count + added_count <= limits.SHOWN_KEYS_MAX
+            and len(self.follower.keys) < limits.FOLLOWED_KEYS_MAX
+            and self.names_bytes < limits.NAMES_BYTES_MAX
+        ):
+            return None
+        return Overloaded(
+            f"this node's watches include too many keys (limits: {limits.FOLLOWED_KEYS_MAX}"
+            f" distinct keys, {limits.SHOWN_KEYS_MAX} over all watches, {limits.NAMES_BYTES_MAX}"
+            " bytes of names); use another node, or watch fewer keys"
+        )
+
+    # -- watches ---------------------------------------------------------------------------------
+
+    def attach(self, watch: Watch) -> None:
+        """Start to send a watch the states of its keys.
+
+        Raises:
+            Overloaded: a limit would be exceeded.
+        """
+        known = map(self._index.by_interest.get, watch.interests)
+        if error := self.limit_error(sum(len(topic.keys) if topic else 1 for topic in known)):
+            raise error
+        topics = [self._topic(watch.bucket, interest) for interest in watch.interests]
+        for topic in topics:
+            topic.watches[watch] = None
+            self.shown_count += len(topic.keys)
+        if topics[0].error:
+            watch.set_notice("listing", topics[0].error)
+        if topics[0].is_listed:
+            keys = [key for topic in topics for key in topic.keys]
+            self._synchronize(watch, keys, is_partial=topics[0].is_partial)
+
+    def detach(self, watch: Watch) -> None:
+        """The inverse of `attach`. It does nothing if the watch is not attached."""
+        for interest in watch.interests:
+            topic = self._index.by_interest.get(interest)
+            if topic is None or watch not in topic.watches:
+                continue
+            del topic.watches[watch]
+            self.shown_count -= len(topic.keys)
+            if not topic.watches:
+                for key in list(topic.keys):
+                    self._exclude(topic, key)
+                self._index.remove(interest)
+                self._unlisted.pop(topic, None)
+                self._cancel_retry(topic)
+                self.names_bytes -= len(interest.name)
+
+    def _topic(self, bucket: Bucket, interest: Interest) -> _Topic:
+        topic = self._index.by_interest.get(interest)
+        if topic is None:
+            topic = _Topic(bucket, interest)
+            self._index.add(interest, topic)
+            self.names_bytes += len(interest.name)
+            if interest.is_prefix:
+                self._list_soon(topic)
+            else:
+                self._include(topic, interest.name).is_named = True
+        return topic
+
+    def _synchronize(self, watch: Watch, keys: Iterable[bytes], *, is_partial: bool) -> None:
+        unshown = [key for key in keys if key not in watch.shown]
+        watch.announce_after(unshown, self._renderer.synced(is_partial=is_partial))
+        self.follower.show_current_states(watch, unshown)
+
+    # -- keys ------------------------------------------------------------------------------------
+
+    def _include(self, topic: _Topic, key: bytes) -> FollowedKey:
+        followed = self.follower.keys.get(key)
+        if followed is None:
+            followed = self.follower.keys[key] = FollowedKey(key)
+            self.names_bytes += len(key)
+        followed.watch_groups.append(topic.watches)
+        followed.is_unshown |= bool(topic.watches)
+        topic.keys[key] = None
+        self.shown_count += len(topic.watches)
+        return followed
+
+    def _exclude(self, topic: _Topic, key: bytes) -> None:
+        followed = self.follower.keys[key]
+        groups = followed.watch_groups
+        followed.watch_groups = [group for group in groups if group is not topic.watches]
+        followed.is_named &= topic.interest.is_prefix
+        del topic.keys[key]
+        self.shown_count -= len(topic.watches)
+        if not followed.watch_groups:
+            self.follower.drop(key)
+            self.names_bytes -= len(key)
+        elif not (topic.interest.is_prefix or followed.is_named):
+            self.follower.request_read(key, Urgency.CHECK)  # it may now be forgotten
+
+    def _add_found_key(self, topic: _Topic, key: bytes, urgency: Urgency) -> None:
+        """Add a key to a prefix, or end the prefix's watches if that would exceed a limit."""
+        if len(topic.keys) >= limits.PREFIX_KEYS_MAX:
+            error: DynamoError | None = ObjectTooLarge(
+                f"the prefix has more than {limits.PREFIX_KEYS_MAX} keys; watch a longer prefix"
+            )
+        else:
+            error = self.limit_error(len(topic.watches))
+        if error is None:
+            self._include(topic, key)
+            self.follower.request_read(key, urgency)
+            return
+        for watch in list(topic.watches):
+            self._end_watch(watch, error)
+
+    def _forget(self, key: bytes) -> None:
+        topics = [topic for topic in self._index.matching(key) if key in topic.keys]
+        watches = [watch for topic in topics for watch in topic.watches]
+        if not all(watch.can_forget(key) for watch in watches):
+            return  # a slow client has not been sent the deletion yet, and will ask for it
+        for watch in watches:
+            watch.shown.pop(key, None)
+        for topic in topics:
+            self._exclude(topic, key)
+
+    # -- changes ---------------------------------------------------------------------------------
+
+    def on_change(self, generation: bytes, clock: bytes) -> None:
+        """Handle a node's report that it has stored a state."""
+        try:
+            key = without_generation_tag(generation)
+            decoded = None if clock == ANY_CLOCK else decode_clock(clock)
+            for topic in self._index.matching(key):
+                if key not in topic.keys:
+                    self._add_found_key(topic, key, Urgency.CHANGE)
+        except (DynamoError, IndexError) as error:
+            log.error("change report does not decode", extra={"reason": str(error)})
+            return
+        if key in self.follower.keys:
+            self.follower.on_report(key, generation, decoded)
+
+    def check_interests(self, interests: Collection[Interest]) -> None:
+        """Read and list everything again that may have changed unnoticed."""
+        for topic in filter(None, map(self._index.by_interest.get, interests)):
+            for key in topic.keys:
+                self.follower.request_read(key, Urgency.CHECK)
+            if topic.interest.is_prefix:
+                self._list_soon(topic)
+
+    def check_unsettled(self) -> None:
+        """Repeat the incomplete reads and listings now, because a node has returned."""
+        self.follower.check_unsettled()
+        for topic in self._retries:
+            self._list_soon(topic)
+
+    def check_buckets(self, buckets: Collection[Bucket]) -> None:
+        """Like `check_interests`, for all interests in these buckets."""
+        topics = self._index.by_interest.items()
+        self.check_interests([interest for interest, topic in topics if topic.bucket in buckets])
+
+    # -- listings --------------------------------------------------------------------------------
+
+    def _list_soon(self, topic: _Topic) -> None:
+        if self._index.by_interest.get(topic.interest) is topic:
+            self._unlisted[topic] = None
+            self._loop.call_soon(self._start_listings)
+
+    def _start_listings(self) -> None:
+        with suppress(Overloaded):  # the node is stopping
+            while len(self._listing) < LISTINGS_MAX:
+                topic = next((one for one in self._unlisted if one not in self._listing), None)
+                if topic is None:
+                    return
+                self._tasks.spawn(self._list(topic), "listing of a watched prefix")
+                del self._unlisted[topic]
+                self._listing.add(topic)
+
+    async def _list(self, topic: _Topic) -> None:
+        TASK_SOURCE.set(None)
+        try:
+            is_partial = await self._add_listed_keys(topic)
+        except DynamoError as error:
+            self._on_listing_failed(topic, error)
+        else:
+            is_news = topic.error or not topic.is_listed or is_partial != topic.is_partial
+            topic.is_listed = True
+            topic.is_partial = is_partial
+            topic.error = b""
+            if is_news:
+                for watch in topic.watches:
+                    self._synchronize(watch, topic.keys, is_partial=is_partial)
+        finally:
+            self._listing.remove(topic)
+            self._loop.call_soon(self._start_listings)
+        self._cancel_retry(topic)
+        if topic.is_partial and topic.watches:
+            retry_s = max(SLOW_RETRY_S, len(self._retries) / LISTING_RETRIES_PER_S_MAX)
+            self._retries[topic] = self._loop.call_later(retry_s, self._list_soon, topic)
+
+    def _cancel_retry(self, topic: _Topic) -> None:
+        if timer := self._retries.pop(topic, None):
+            timer.cancel()
+
+    async def _add_listed_keys(self, topic: _Topic) -> bool:
+        """Returns whether some partition was listed without a primary."""
+        encoded_bucket = encode_bucket(topic.bucket)
+        prefix = topic.interest.name[len(encoded_bucket) :]
+        unsure: set[int] = set()
+        pages = self._buckets.list_keys(
+            topic.bucket, LISTING_TIMEOUT_S, prefix=prefix, unsure=unsure
+        )
+        async with aclosing(cast("AsyncGenerator[list[bytes], None]", pages)):
+            async for page in pages:
+                for key in [encoded_bucket + name for name in page]:
+                    if topic.watches and key not in topic.keys:
+                        self._add_found_key(topic, key, Urgency.NEWCOMER)
+                if not topic.watches:
+                    break
+        return bool(unsure)
+
+    def _on_listing_failed(self, topic: _Topic, error: DynamoError) -> None:
+        topic.is_partial = True
+        if not topic.error:
+            topic.error = self._renderer.listing_error(error)
+            for watch in topic.watches:
+                watch.set_notice("listing", topic.error)

@@ -1,0 +1,189 @@
+"""Decides when a watched key is read, and whether the result is shown to a client.
+
+1. A reported change causes a read, unless the latest read already included it.
+2. A client is shown a result that differs from what it was shown last, unless it is older. A
+   concurrent result is not older: on a side without primaries, it has that side's writes.
+3. A key is *unsettled* while its latest read has failed, reached no primary, or lacked a state that
+   was reported or shown. It is read again, first quickly and then slowly.
+4. After the quick reads, all primaries are asked. Their result settles the key even if it is older,
+   because the newer state is then gone: for example, its tombstone has been collected.
+
+The clocks of a consistent bucket are not cumulative, but its reads are never stale. Each report
+therefore causes a read, and no result is older.
+"""
+
+from collections.abc import Hashable
+from typing import Final, NamedTuple
+
+from dynamo.core.objects.views import ObjectView
+from dynamo.core.versioning.siblings import DottedVersionVector
+
+RETRY_DELAYS_S: Final = (0.02, 0.1, 0.25, 0.5, 0.5, 0.5, 1.0, 1.0)
+"""The pauses before the quick reads of an unsettled key."""
+
+FAILURES_BEFORE_EVENT: Final = 2
+"""A single failed read is not worth an event, since a restart or a brief overload can cause it."""
+
+AWAITED_MAX: Final = 8
+
+
+class KeyState(NamedTuple):
+    """What a read has found, without the values.
+
+    Attributes:
+        generation: the encoded key, whose tag changes with each flush. Clocks start again then.
+        clock: None in a consistent bucket.
+        appearance: equal for states that a client cannot tell apart; None if there is no value.
+    """
+
+    generation: bytes
+    clock: DottedVersionVector | None
+    appearance: Hashable
+
+    @property
+    def exists(self) -> bool:
+        """Whether the key has a value."""
+        return self.appearance is not None
+
+    def includes(self, generation: bytes, clock: DottedVersionVector | None) -> bool:
+        """Whether this state has certainly seen the writes of another state of its key."""
+        if generation != self.generation or self.clock is None or clock is None:
+            return False
+        return self.clock.covers(clock)
+
+
+def key_state_of(view: ObjectView, generation: bytes, *, is_consistent: bool) -> KeyState:
+    """Summarize the result of a read."""
+    clock = None if is_consistent else view.state.clock()
+    if not view.exists:
+        return KeyState(generation, clock, None)
+    shown = tuple((dot, value.expires_at_ms) for dot, value in view.values)
+    seen = None if clock is None else frozenset(clock.entries.items())
+    return KeyState(generation, clock, (generation, shown, seen))
+
+
+class ShownState(NamedTuple):
+    """What a client knows of a key.
+
+    Attributes:
+        state: the state that it was shown last.
+        horizon: the merged clock of all states that it was shown; None in a consistent bucket.
+    """
+
+    state: KeyState
+    horizon: DottedVersionVector | None
+
+
+class Showing(NamedTuple):
+    """What a client is told after a read (rule 2).
+
+    Attributes:
+        is_new: it gets an event with the result.
+        is_withheld: the result differs from what it has, but is older.
+        shown: what it knows afterwards.
+    """
+
+    is_new: bool
+    is_withheld: bool
+    shown: ShownState
+
+
+def choose_showing(shown: ShownState, found: KeyState, *, is_confirmed: bool) -> Showing:
+    """Apply rule 2. With `is_confirmed`, all primaries have answered the read."""
+    last = shown.state
+    horizon = shown.horizon
+    is_different = found.appearance != last.appearance
+    if (
+        is_confirmed
+        or horizon is None
+        or found.clock is None
+        or last.generation != found.generation
+    ):
+        return Showing(is_different, is_withheld=False, shown=ShownState(found, found.clock))
+    if horizon.covers(found.clock) and not found.includes(last.generation, last.clock):
+        return Showing(is_new=False, is_withheld=is_different, shown=shown)
+    horizon = found.clock if found.clock.covers(horizon) else horizon.merge(found.clock)
+    return Showing(is_different, is_withheld=False, shown=ShownState(found, horizon))
+
+
+class KeyProgress:
+    """Tracks whether one watched key is settled.
+
+    Attributes:
+        latest: the result of the latest successful read.
+        report_count: how many reports have required a read.
+    """
+
+    __slots__ = (
+        "_awaited",
+        "_failures",
+        "_is_from_stand_ins",
+        "_retries",
+        "latest",
+        "report_count",
+    )
+
+    def __init__(self) -> None:
+        self.latest: KeyState | None = None
+        self.report_count = 0
+        self._awaited: list[tuple[bytes, DottedVersionVector]] = []
+        self._is_from_stand_ins = False
+        self._failures = 0
+        self._retries = 0
+
+    @property
+    def is_settled(self) -> bool:
+        """Whether nothing but a further change can make a read return something else."""
+        return not (self._awaited or self._is_from_stand_ins or self._failures)
+
+    @property
+    def is_first_retry(self) -> bool:
+        """Whether the next read is the first repetition since a report or a settled read."""
+        return self._retries == 0
+
+    @property
+    def needs_all_primaries(self) -> bool:
+        """Whether the quick reads have failed to find an awaited state (rule 4)."""
+        return bool(self._awaited) and self._retries >= len(RETRY_DELAYS_S)
+
+    def on_report(self, generation: bytes, clock: DottedVersionVector | None) -> bool:
+        """Record a stored state. Returns whether the key must be read (rule 1)."""
+        if self.latest is not None and self.latest.includes(generation, clock):
+            return False
+        self.report_count += 1
+        self._retries = 0
+        self.await_state(generation, clock)
+        return True
+
+    def await_state(self, generation: bytes, clock: DottedVersionVector | None) -> None:
+        """Keep the key unsettled until a read includes this state."""
+        if clock is not None:
+            kept = [old for old in self._awaited if not clock.covers(old[1])]
+            self._awaited = [*kept, (generation, clock)][-AWAITED_MAX:]
+
+    def on_read(self, found: KeyState, *, is_from_stand_ins: bool, is_confirmed: bool) -> None:
+        """Record a successful read."""
+        self.latest = found
+        self._is_from_stand_ins = is_from_stand_ins
+        self._failures = 0
+        self._awaited = [
+            (generation, clock)
+            for generation, clock in self._awaited
+            if generation == found.generation
+            and not (is_confirmed or found.clock is None or found.includes(generation, clock))
+        ]
+
+    def on_failure(self) -> bool:
+        """Record a failed read. Returns whether clients are to be told."""
+        self._failures += 1
+        return self._failures >= FAILURES_BEFORE_EVENT
+
+    def next_retry_s(self, slow_retry_s: float) -> float | None:
+        """The pause before the next read of an unsettled key (rule 3); None if it is settled."""
+        if self.is_settled:
+            self._retries = 0
+            return None
+        self._retries += 1
+        if self._retries > len(RETRY_DELAYS_S):
+            return slow_retry_s
+        return RETRY_DELAYS_S[self._retries - 1]

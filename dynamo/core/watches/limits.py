@@ -1,0 +1,24 @@
+"""The limits of watches (`docs/http/watches.md`)."""
+
+from typing import Final
+
+KEYS_MAX: Final = 256
+"""The most keys that one watch can name."""
+
+PREFIX_KEYS_MAX = 20_000
+"""The most keys below a watched prefix, including those that were deleted in the last seconds."""
+
+WATCHES_MAX = 10_000
+"""The most watches on one node."""
+
+FOLLOWED_KEYS_MAX = 200_000
+"""The most distinct keys that the watches of one node follow."""
+
+NAMES_BYTES_MAX = 64 * 2**20
+"""The total size of those keys and of the watched prefixes."""
+
+SHOWN_KEYS_MAX = 1_000_000
+"""The most keys of all watches of one node, counting each key once for every watch."""
+
+EVENT_BYTES_MAX: Final = 64 * 2**10
+"""A larger state is announced without its content."""

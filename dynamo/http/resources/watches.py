@@ -1,0 +1,94 @@
+"""Streams the current and later states of keys, as JSON lines or as server-sent events."""
+
+from collections.abc import AsyncGenerator
+from contextlib import aclosing
+from typing import Final
+
+from dynamo.api.api import Api
+from dynamo.api.watches.service import permissions_to_watch
+from dynamo.core.ids import KEY_BYTES_MAX, Bucket, check_key, encode_bucket
+from dynamo.core.watches.interests import Interest
+from dynamo.core.watches.limits import KEYS_MAX
+from dynamo.errors import BadRequest
+from dynamo.http.credentials import credentials_in
+from dynamo.http.parameters import query_entries
+from dynamo.http.paths import PathNames
+from dynamo.http.reply import StreamedReply
+from dynamo.http.request import HttpRequest
+from dynamo.http.resources.watch_events import JsonEventRenderer
+
+JSON_LINES: Final = "application/x-ndjson"
+EVENT_STREAM: Final = "text/event-stream"
+
+_UNBUFFERED: Final = "Vary: Accept\r\nCache-Control: no-transform\r\nX-Accel-Buffering: no\r\n"
+"""Keeps proxies from compressing or buffering the stream, which would hold events back."""
+
+_RECONNECT: Final = (
+    b"retry: 1000\n\n"  # milliseconds; browsers would wait for three seconds or more
+)
+
+
+class WatchHandlers:
+    """The handler for the path `watch` of a bucket."""
+
+    def __init__(self, api: Api) -> None:
+        self._logins = api.logins
+        self.service = api.watch_service(JsonEventRenderer(api))
+
+    async def watch(self, request: HttpRequest, target: PathNames, query: str) -> StreamedReply:
+        """GET of a stream. A HEAD only checks the request."""
+        bucket = Bucket(target.bucket_type, target.bucket)
+        interests = _parse_interests(bucket, query)
+        credentials = request.derived[credentials_in]
+        needs = permissions_to_watch(is_prefix=interests[0].is_prefix)
+        # The router has checked the login and the permission to read, and has charged for one key.
+        keys = len(interests) - 1
+        if check := self._logins.check(credentials, request.origin, needs, bucket, keys=keys):
+            await check
+        self.service.require_capacity(bucket, interests)
+        events = self.service.events(bucket, interests, credentials)
+        if EVENT_STREAM in request.headers.get("Accept", "").lower():
+            media_type, chunks = EVENT_STREAM, _as_event_stream(events)
+        else:
+            media_type, chunks = JSON_LINES, _as_lines(events)
+        head = f"Content-Type: {media_type}\r\n{_UNBUFFERED}"
+        return StreamedReply(head, chunks, is_long_lived=True)
+
+
+def _parse_interests(bucket: Bucket, query: str) -> list[Interest]:
+    given: dict[str, dict[bytes, None]] = {"key": {}, "prefix": {}}
+    for name, value in query_entries(query):
+        if name in given:
+            given[name][value.encode("utf-8", "surrogateescape")] = None
+    keys = given["key"]
+    prefixes = given["prefix"]
+    if bool(keys) == bool(prefixes) or len(prefixes) > 1:
+        raise BadRequest(
+            "a watch needs either key parameters or one prefix, such as ?key=a&key=b or"
+            " ?prefix=list1/; an empty prefix selects the whole bucket"
+        )
+    if len(keys) > KEYS_MAX:
+        raise BadRequest(
+            f"a watch can name at most {KEYS_MAX} keys, got {len(keys)}; watch a prefix instead"
+        )
+    if any(len(prefix) > KEY_BYTES_MAX for prefix in prefixes):
+        raise BadRequest(f"prefix must be at most {KEY_BYTES_MAX} bytes long")
+    start = encode_bucket(bucket)
+    if prefixes:
+        return [Interest(start + prefix, is_prefix=True) for prefix in prefixes]
+    return [Interest(start + check_key(key), is_prefix=False) for key in keys]
+
+
+async def _as_lines(events: AsyncGenerator[list[bytes], None]) -> AsyncGenerator[bytes, None]:
+    async with aclosing(events):
+        async for batch in events:
+            yield b"\n".join(batch) + b"\n"
+
+
+async def _as_event_stream(
+    events: AsyncGenerator[list[bytes], None],
+) -> AsyncGenerator[bytes, None]:
+    async with aclosing(events):
+        yield _RECONNECT
+        async for batch in events:
+            yield b"".join(b"data: %b\n\n" % event for event in batch)
