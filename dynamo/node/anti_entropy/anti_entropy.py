@@ -14,8 +14,9 @@ except by the rules for slow links (`peers/slow_links/`).
 import asyncio
 import contextlib
 import logging
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from functools import partial
+from typing import TypeVar
 
 from dynamo.core.ids import NodeId
 from dynamo.core.versioning.siblings import DottedVersionVector
@@ -60,6 +61,12 @@ KEYS_MAX = 10_000
 
 EXCHANGE_S_MAX = 60.0
 """Time limit for an anti-entropy exchange, so that a slow one does not keep other peers waiting."""
+
+RECONNECT_S = 1.5
+RESUMPTIONS_MAX = 3
+"""How often in a row a step is repeated on a slow link, each time after waiting `RECONNECT_S`."""
+
+_T = TypeVar("_T")
 
 
 class AntiEntropy(Part):
@@ -186,7 +193,7 @@ class AntiEntropy(Part):
                         for difference in page
                         if not self._objects.is_flushed(difference.key)
                     ]
-                    await self._repair_all(peer, current)
+                    await self._repair_page(peer, current)
                     room -= len(page)
                     if room <= 0:
                         return True
@@ -215,14 +222,61 @@ class AntiEntropy(Part):
 
     def _request_functions(self, peer: NodeId) -> Ask:
         async def ask(request: ReadTrees | ListTreeKeys) -> Reply:
-            reply = await call(self._send, peer, request, self._call_timeout_s)
+            step = partial(call, self._send, peer, request, self._call_timeout_s)
+            reply: Reply = await self._resuming(peer, step)
             if isinstance(reply, TreeDigests):
                 self._counters.exchange_hashes_in += len(reply.digests)
             return reply
 
         return ask
 
+    async def _resuming(self, peer: NodeId, step: Callable[[], Awaitable[_T]]) -> _T:
+        """Run a step of an exchange, and repeat it if a slow link has lost its connection.
+
+        A new exchange would first compare the trees again, which takes many round trips.
+        """
+        for _ in range(RESUMPTIONS_MAX):
+            try:
+                return await step()
+            except PeerError:
+                if not self._slow_links.link_to(peer):
+                    raise
+            await asyncio.sleep(RECONNECT_S)
+        return await step()
+
     # -- keys ------------------------------------------------------------------------------------
+
+    async def _repair_page(self, peer: NodeId, differences: list[Difference]) -> None:
+        """Repair a page of keys: in order on a fast link, and in random groups on a slow one.
+
+        Several exchanges can be repairing the same keys. If each follows its own order, and checks
+        a key just before sending it, few values cross the slow link twice.
+        """
+        if not self._slow_links.link_to(peer):
+            try:
+                await self._repair_all(peer, differences)
+            except PeerError:
+                if not self._slow_links.link_to(peer):
+                    raise
+            else:
+                return
+        self._rng.shuffle(differences)
+        for group in self._batches_of(differences):
+            await self._resuming(peer, partial(self._repair_group, peer, group))
+
+    async def _repair_group(self, peer: NodeId, group: Sequence[Difference]) -> None:
+        """Repair keys. One that was missing here and has arrived meanwhile is compared instead."""
+        current = []
+        for difference in group:
+            has_arrived = False
+            if not difference.ours:
+                with contextlib.suppress(StorageError):
+                    clock = await self._objects.steps.run(self._objects.clock, difference.key)
+                    has_arrived = bool(clock)
+            current.append(
+                difference._replace(ours=difference.theirs) if has_arrived else difference
+            )
+        await self._repair_all(peer, current)
 
     async def _repair_all(self, peer: NodeId, differences: Sequence[Difference]) -> None:
         """Repair all keys that can be repaired.

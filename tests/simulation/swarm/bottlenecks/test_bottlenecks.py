@@ -25,6 +25,17 @@ PLANS = {
         mechanism="handoff", value_bytes=6000, fates=("kept",) * 120, delay_s=0.2, commit_s=0.4
     ),
     "anti-entropy": BottleneckPlan(fates=("kept", "expires"), delay_s=0.2),
+    "three exchanges of the same small keys": BottleneckPlan(
+        bytes_per_s=120_000,
+        value_bytes=17_000,
+        fates=("kept",) * 110,
+        delay_s=0.2,
+        commit_s=0.4,
+        releases="mixed",
+    ),
+    "resets during exchanges with a distant node": BottleneckPlan(
+        bytes_per_s=120_000, value_bytes=45_000, fates=("kept",) * 60, delay_s=0.2, reset_every_s=9
+    ),
     "constant overwrites": BottleneckPlan(
         mechanism="live", value_bytes=150_000, fates=("overwritten", "kept"), stragglers_s_max=10
     ),
