@@ -44,9 +44,10 @@ _PROXY_NOTE: Final = (
 def top(urls: list[str], as_json: bool) -> None:
     """Show the busiest keys, buckets and clients.
 
-    Also shows the largest values, the keys with the most siblings, failures by error code, and the
-    workloads that are delayed or rejected. The report covers the HTTP and Redis requests of the
-    last ten minutes. Rankings have up to five rows, or ten with --json.
+    Also shows the largest values, the keys with the most siblings, failures by error code, the
+    workloads that are delayed or rejected, and the number of open watches. The report covers the
+    HTTP and Redis requests of the last ten minutes. Rankings have up to five rows, or ten with
+    --json.
     """
     report = asyncio.run(_fetch(urls))
     traffic = parse_report(report, Traffic)
@@ -68,6 +69,7 @@ async def _fetch(urls: Sequence[str]) -> JsonObject:
 def format_traffic(traffic: Traffic) -> Iterator[str]:
     """The report as lines of at most 80 columns."""
     yield f"About {traffic.requests_s:,.0f} key reads and writes per second now."
+    yield f"Open watches: {traffic.watches:,}"
     if traffic.period_s is None:
         yield "This node's release reports only hot keys. Use --node to ask an upgraded node."
     else:

@@ -63,6 +63,7 @@ class NodeTraffic(Struct, frozen=True, kw_only=True):
         distinct_keys: a lower bound on the number of keys sampled in that period.
         period_s: the period that the rankings cover.
         workloads: None for releases up to 0.10.0.
+        watches: the open watches. Releases up to 0.12.0 have none, and omit it.
     """
 
     requests_s: Amount
@@ -79,6 +80,7 @@ class NodeTraffic(Struct, frozen=True, kw_only=True):
     failures: Sequence[NodeFailures] = ()
     listings: Sequence[ListingCount] = ()
     workloads: Sequence[ThrottledWorkload] | None = None
+    watches: Whole = 0
 
 
 class HotKey(KeyName, frozen=True):
@@ -128,6 +130,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
         workloads: The workloads with waiting, delayed or rejected requests, ordered by `waiting`,
             `rejected` and `waited_s`. Not sampled. Releases up to 0.10.0 omit it.
         workloads_unknown: The nodes whose release does not contribute to `workloads`.
+        watches: The number of open watches on the nodes that responded.
     """
 
     requests_s: float
@@ -146,6 +149,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
     outdated: Sequence[NodeId] = ()
     workloads: Sequence[ThrottledWorkload] | None = None
     workloads_unknown: Sequence[NodeId] = ()
+    watches: int = 0
 
 
 def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Traffic:
@@ -196,6 +200,7 @@ def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Tra
         outdated=[node for node, report in told.items() if report.period_s is None],
         workloads=most_throttled((row for part in parts for row in part.workloads or ()), ROWS_MAX),
         workloads_unknown=[node for node, report in told.items() if report.workloads is None],
+        watches=sum(part.watches for part in parts),
     )
 
 

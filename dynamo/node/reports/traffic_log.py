@@ -87,10 +87,12 @@ class TrafficLog:
 
     Attributes:
         read_queue_lengths: returns the number of waiting requests of each workload that has any.
+        read_watch_count: returns the number of open watches.
     """
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self.read_queue_lengths: Callable[[], dict[WorkloadKey, int]] = dict
+        self.read_watch_count: Callable[[], int] = lambda: 0
         self._memory_waiters = Counter[WorkloadKey]()
         self._clock_s = clock_s
         self._previous = TrafficWindow(clock_s())
@@ -213,6 +215,7 @@ class TrafficLog:
                 for key, samples in recent.counts.items()
                 if samples >= _SAMPLES_MIN
             ],
+            watches=self.read_watch_count(),
             recent_s=recent_s,
             distinct_keys=recent.distinct,
             period_s=now_s - windows[0].began_s,

@@ -3,6 +3,7 @@
 import json
 from types import SimpleNamespace
 
+import msgspec
 from rich.cells import cell_len
 
 from dynamo.core.ids import Bucket, Key
@@ -70,3 +71,13 @@ async def test_top_does_not_claim_absence_of_throttling_for_older_release(node):
     knows(node, 1)
     node.says("GET /admin/traffic", body=encode_report(report))
     assert "workloads: not reported" in (await run("top", node.url)).stdout
+
+
+async def test_top_adds_up_the_watches_of_all_nodes(node):
+    log = TrafficLog(lambda: 0.0)
+    log.read_watch_count = lambda: 600
+    old = msgspec.convert({"requests_s": 0, "hot": [], "notable": [], "period_s": 1}, NodeTraffic)
+    traffic = traffic_of({"n1": log.report(), "n2": log.report(), "n3": old}, 0)
+    knows(node, 3)
+    node.says("GET /admin/traffic", body=encode_report(traffic))
+    assert "Open watches: 1,200" in (await run("top", node.url)).stdout
