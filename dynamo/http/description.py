@@ -19,6 +19,7 @@ from dynamo.http.openapi.schemas import (
     reports,
     server,
     texts,
+    watches,
 )
 from dynamo.http.routes.route import TAGS
 from dynamo.http.routes.table import ROUTES
@@ -53,6 +54,7 @@ _SCHEMAS: Final[Mapping[str, Json]] = {
     **lists.SCHEMAS,
     **properties.SCHEMAS,
     **server.SCHEMAS,
+    **watches.SCHEMAS,
 }
 
 

@@ -7,11 +7,12 @@ import msgspec
 
 from dynamo.api.logins import ConnectionOrigin
 from dynamo.http.deadlines import WriteDeadline
-from dynamo.http.header_cache import HeaderCache
+from dynamo.http.header_cache import CacheKeyHeaders, HeaderCache
 
 Headers = Mapping[str, str]
 
 _UNKNOWN: Final = ConnectionOrigin("", is_local=False, is_encrypted=False)
+_NOTHING_DERIVED: Final = HeaderCache(CacheKeyHeaders({}))
 
 
 class Body(Protocol):
@@ -76,3 +77,12 @@ class HttpRequest(msgspec.Struct):
     on_body: Callable[["HttpRequest", int, float], Awaitable[None]] | None = None
     waited_s: float = 0.0
     has_missed_quorum: bool = False
+
+    def discard_head(self) -> None:
+        """Free the request line and the headers, once the response has begun."""
+        self.raw_path = ""
+        self.resolved = (None, "")
+        self.headers = {}
+        self.derived = _NOTHING_DERIVED
+        self.deadline_text = None
+        self.large_head_bytes = 0

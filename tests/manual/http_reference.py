@@ -58,9 +58,9 @@ def http_reference_page():
                 parts += _endpoint_section(requests, operation, components)
     for location, heading in _LOCATIONS.items():
         rows = [
-            (f"`{name}`", _describe_values(parameter["schema"]), parameter["description"])
-            for name, parameter in sorted(components["parameters"].items())
-            if parameter["in"] == location
+            (f"`{one['name']}`", _describe_values(one["schema"]), one["description"])
+            for one in sorted(components["parameters"].values(), key=lambda one: one["name"])
+            if one["in"] == location
         ]
         parts += [f"## {heading}", format_table(("Name", "Values", "Description"), rows)]
     rows = [

@@ -20,12 +20,12 @@ from dynamo.http.resources.watch_events import JsonEventRenderer
 JSON_LINES: Final = "application/x-ndjson"
 EVENT_STREAM: Final = "text/event-stream"
 
-_UNBUFFERED: Final = "Vary: Accept\r\nCache-Control: no-transform\r\nX-Accel-Buffering: no\r\n"
-"""Keeps proxies from compressing or buffering the stream, which would hold events back."""
+# A proxy that compressed or buffered the stream would hold its events back.
+_UNCOMPRESSED: Final = "Cache-Control: no-store, no-transform\r\n"
+_UNBUFFERED: Final = "X-Accel-Buffering: no\r\n"
 
-_RECONNECT: Final = (
-    b"retry: 1000\n\n"  # milliseconds; browsers would wait for three seconds or more
-)
+_RECONNECT: Final = b"retry: 1000\n\n"
+"""The milliseconds before a browser reconnects. By default, it waits for three seconds or more."""
 
 
 class WatchHandlers:
@@ -42,16 +42,21 @@ class WatchHandlers:
         credentials = request.derived[credentials_in]
         needs = permissions_to_watch(is_prefix=interests[0].is_prefix)
         # The router has checked the login and the permission to read, and has charged for one key.
-        keys = len(interests) - 1
-        if check := self._logins.check(credentials, request.origin, needs, bucket, keys=keys):
+        if check := self._logins.check(credentials, request.origin, needs, bucket, keys=0):
             await check
         self.service.require_capacity(bucket, interests)
+        # The other keys delay later requests. Checking them would always fail at a limit of one.
+        for _ in interests[1:]:
+            self._logins.charge_finished_request(credentials)
+        if not self._logins.is_required:
+            credentials = None  # they may be unverified, and of any size
         events = self.service.events(bucket, interests, credentials)
         if EVENT_STREAM in request.headers.get("Accept", "").lower():
             media_type, chunks = EVENT_STREAM, _as_event_stream(events)
         else:
             media_type, chunks = JSON_LINES, _as_lines(events)
-        head = f"Content-Type: {media_type}\r\n{_UNBUFFERED}"
+        request.cache_line = _UNCOMPRESSED
+        head = f"Content-Type: {media_type}\r\nVary: Accept\r\n{_UNBUFFERED}"
         return StreamedReply(head, chunks, is_long_lived=True)
 
 
@@ -83,6 +88,7 @@ async def _as_lines(events: AsyncGenerator[list[bytes], None]) -> AsyncGenerator
     async with aclosing(events):
         async for batch in events:
             yield b"\n".join(batch) + b"\n"
+            del batch  # frees its memory while the watch is idle
 
 
 async def _as_event_stream(
@@ -92,3 +98,4 @@ async def _as_event_stream(
         yield _RECONNECT
         async for batch in events:
             yield b"".join(b"data: %b\n\n" % event for event in batch)
+            del batch

@@ -6,7 +6,7 @@ from typing import Final
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import ALWAYS, Answers, response_object, response_ref
 from dynamo.http.openapi.parameters import WATCHED_KEY
-from dynamo.http.openapi.parts import TEXT
+from dynamo.http.openapi.parts import TEXT, schema_ref
 from dynamo.http.resources.watches import EVENT_STREAM, JSON_LINES
 from dynamo.http.routes.route import BUCKETS, HttpRoute
 
@@ -14,8 +14,8 @@ _STREAM: Final[Answers] = {
     **ALWAYS,
     "200": response_object(
         "A stream that stays open. Each line, or the `data` of each server-sent event, is one"
-        " JSON object.",
-        {JSON_LINES: {"schema": TEXT}, EVENT_STREAM: {"schema": TEXT}},
+        " `WatchEvent`.",
+        {JSON_LINES: {"schema": schema_ref("WatchEvent")}, EVENT_STREAM: {"schema": TEXT}},
         ("Vary",),
     ),
     "404": response_ref("UnknownType"),

@@ -414,7 +414,7 @@ class HttpConnection(asyncio.Protocol):
         chunked = not request.is_http_1_0
         if stream.is_long_lived:
             self._clients.heads.release(request.large_head_bytes)
-            request.large_head_bytes = 0
+            request.discard_head()
         await self._sender.send_stream(request.method, stream, lines, chunked=chunked)
 
     def _open_answer(self, request: HttpRequest, closes: bool) -> str:

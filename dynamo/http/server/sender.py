@@ -117,6 +117,7 @@ class ReplySender:
                     return
                 if chunk:  # an empty chunk would end the answer
                     self._write(b"%x\r\n%b\r\n" % (len(chunk), chunk) if chunked else chunk)
+                del chunk  # frees its memory while the stream waits
                 await self.drain()
             if chunked:
                 self._write(b"0\r\n\r\n")
