@@ -21,6 +21,7 @@ from dynamo.api.password_checks import ATTEMPTS_MAX
 from dynamo.cli import main
 from tests.search import sized
 from tests.support.processes import START_S_MAX, free_base_port
+from tests.support.watch_client import values_of, watching
 
 pytestmark = [pytest.mark.cluster, pytest.mark.linux, pytest.mark.timeout(300)]
 
@@ -169,6 +170,16 @@ def test_local_admin_is_rejected_through_a_balancer_on_the_same_machine(shop):
     for scheme in ("Basic ", "basic  "):
         statuses = {shop.request(login, "/admin/users", scheme=scheme).status for _ in range(6)}
         assert statuses == {401}
+
+
+async def test_watch_works_through_tls_with_a_login(shop):
+    url = f"https://{BALANCER}:{shop.port}/buckets/b/watch?key=watched"
+    login = {"Authorization": f"Basic {base64.b64encode(shop.app.encode()).decode()}"}
+    tls = ssl.create_default_context(cafile=shop.home / "ca.pem")
+    async with watching(url, login, ssl=tls) as stream:
+        assert len(await stream.initial()) == 1
+        assert shop.request(shop.app, "/buckets/b/keys/watched", "PUT").status == 204
+        assert values_of(await stream.next()) == ["v"]
 
 
 def test_balancer_does_not_offer_http2(shop):

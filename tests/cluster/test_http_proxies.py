@@ -2,6 +2,7 @@
 
 import asyncio
 import random
+import re
 from collections import Counter
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
@@ -11,13 +12,15 @@ import pytest
 import pytest_asyncio
 
 from dynamo import JSON, Client, DynamoError
+from dynamo.api.watches.service import HEARTBEAT_S
 from dynamo.client.errors import ConditionFailed
 from dynamo.commands.samples import read_sample
 from dynamo.core.values import Value
 from tests.search import sized
 from tests.support.forked_cluster import ForkedCluster
-from tests.support.http_proxies import MANUAL, PROXIES, running_proxy
+from tests.support.http_proxies import MANUAL, PROXIES, proxy_process, running_proxy
 from tests.support.processes import eventually, free_base_port
+from tests.support.watch_client import values_of, watching
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(600)]
 in_shared_loop = pytest.mark.asyncio(loop_scope="module")
@@ -166,6 +169,54 @@ async def test_consistent_write_succeeds_after_lost_response(cluster, tmp_path, 
         relay.lose_response_to(b"/keys/lost")
         await client.bucket(proxy, bucket_type="exact").put("lost", b"1", if_none_match=True)
         assert relay.requests == 2
+
+
+def with_gzip(text):
+    """Make a proxy compress watches, which would hold their events back."""
+    types = "application/x-ndjson text/event-stream"
+    text = text.replace("gzip off;", f"gzip on; gzip_proxied any; gzip_types {types};")
+    return text.replace("    mode http\n", "    mode http\n    compression algo gzip\n", 1)
+
+
+@in_shared_loop
+@pytest.mark.parametrize("proxy", PROXIES)
+async def test_proxy_forwards_each_event_of_a_watch_at_once(cluster, tmp_path, proxy):
+    async with proxy_process(proxy, tmp_path, cluster.urls, with_gzip) as (url, _, _):
+        for number, media_type in enumerate(("application/x-ndjson", "text/event-stream")):
+            bucket = f"/buckets/watched-{proxy}-{number}"
+            async with watching(f"{url}{bucket}/watch?key=k", {"Accept": media_type}) as stream:
+                assert len(await stream.initial()) == 1
+                assert await raw_status(url, "PUT", f"{bucket}/keys/k", b"v") == 204
+                assert values_of(await stream.next()) == ["v"]
+
+
+@pytest.mark.parametrize("sample", ["haproxy.cfg", "haproxy-by-key.cfg", "nginx.conf"])
+def test_proxy_timeouts_allow_for_a_late_heartbeat(sample):
+    pattern = r"(?:timeout client|timeout server|proxy_read_timeout) (\d+)([smh])\b"
+    timeouts = re.findall(pattern, read_sample(sample))
+    shortest_s = min(int(count) * {"s": 1, "m": 60, "h": 3600}[unit] for count, unit in timeouts)
+    assert shortest_s >= 2 * HEARTBEAT_S
+
+
+@in_shared_loop
+@pytest.mark.parametrize("proxy", ["nginx", "haproxy-by-key"])
+async def test_proxy_limits_watches_but_not_other_requests(cluster, tmp_path, proxy):
+    def allow_two_watches(text):
+        return re.sub(r"(limit_conn dynamo_watches|sc0_conn_cur gt) \d+", r"\1 2", text)
+
+    async def accepts_watch():
+        return await raw_status(url, "GET", "/buckets/b/watch?key=k") == 200
+
+    async with proxy_process(proxy, tmp_path, cluster.urls, allow_two_watches) as (url, _, _):
+        async with (
+            watching(f"{url}/buckets/a%2Fb/watch?key=k") as first,
+            watching(f"{url}/types/default/buckets/b/watch?prefix=none") as second,
+        ):
+            await first.initial()
+            await second.initial()
+            assert await raw_status(url, "GET", "/buckets/b/watch?key=k") == 503
+            assert await raw_status(url, "PUT", "/buckets/b/keys/watch?w=all", b"v") == 204
+        await eventually(accepts_watch, within_s=WAIT_S, what="closed watches no longer count")
 
 
 async def raw_status(url, method, path, body=b""):
