@@ -85,10 +85,13 @@ class ConnectionPool:
             idle.append((reader, writer))
         return int(head[9:12]), content.decode()
 
+    def disconnect(self, node):
+        for _, writer in self._idle.pop(node, ()):
+            writer.close()
+
     def close(self):
-        for idle in self._idle.values():
-            for _, writer in idle:
-                writer.close()
+        for node in list(self._idle):
+            self.disconnect(node)
 
 
 async def measure_consistent(cluster, pool, options):
