@@ -92,7 +92,7 @@ class TrafficLog:
 
     def __init__(self, clock_s: Callable[[], float]) -> None:
         self.read_queue_lengths: Callable[[], dict[WorkloadKey, int]] = dict
-        self.read_watch_count: Callable[[], int] = lambda: 0
+        self.read_watch_count: Callable[[], int] = int
         self._memory_waiters = Counter[WorkloadKey]()
         self._clock_s = clock_s
         self._previous = TrafficWindow(clock_s())
