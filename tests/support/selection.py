@@ -28,6 +28,7 @@ CORE_PATHS = (
     "simulation/rebalancing",
     "simulation/repair",
     "simulation/requests/test_frozen_coordinator.py",
+    "simulation/watches/test_partition.py",
     "unit/api/fairness/test_queued_requests.py::test_abandoned_write_never_starts",
     "unit/api/fairness/test_scheduler.py",
     "unit/client/network/test_failover.py",

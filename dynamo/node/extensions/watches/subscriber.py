@@ -152,6 +152,9 @@ class ChangeSubscriber:
     def _advance(self, source: _Source) -> None:
         if not self._is_current(source) or source.node not in self._view.reachable:
             return
+        if not (self._watch_counts or source.unconfirmed):
+            del self._sources[source.node]
+            return
         # After a failure, even an empty update shows that the node is back. A poll would not.
         if (source.unconfirmed or source.is_failing) and not source.is_updating:
             self._update(source)
@@ -190,13 +193,12 @@ class ChangeSubscriber:
             return
         if not self._is_current(source):
             return
-        is_new_session = 0 in sent.values()
         source.is_known = True
         source.is_failing = False
         for interest, version in sent.items():
             if source.unconfirmed.get(interest) == version:
                 del source.unconfirmed[interest]
-        self._report_gap(started, has_hidden_hints=is_new_session and reply.holds_hints)
+        self._report_gap(started, has_hidden_hints=reply.holds_hints)
         for on_confirmed in self.on_confirmed:
             on_confirmed()
         self._loop.call_soon(self._advance, source)
@@ -227,7 +229,7 @@ class ChangeSubscriber:
     def _report_gap(self, interests: list[Interest], *, has_hidden_hints: bool) -> None:
         for on_gap in self.on_gap:
             on_gap(interests)
-            if has_hidden_hints:
+            if has_hidden_hints and interests:
                 self._loop.call_later(HINTS_ANNOUNCED_S, on_gap, interests)
 
     def _on_failure(self, source: _Source, reply: UnknownWatchSession | DynamoError) -> None:

@@ -1,0 +1,93 @@
+"""Ways in which a watch can miss a change or go back. Each removes one rule of its design."""
+
+from unittest.mock import patch
+
+from msgspec.structs import replace
+
+from dynamo.api.watches import followed_keys
+from dynamo.api.watches.followed_keys import KeyFollower
+from dynamo.api.watches.topics import WatchTopics
+from dynamo.core.watches.key_states import KeyProgress
+from dynamo.core.watches.pending_changes import PendingChanges
+from dynamo.node.extensions.watches.subscriber import ChangeSubscriber
+from dynamo.rpc.messages.watches import ChangeReport
+from dynamo.storage.hints.hints import HintStore
+from tests.planted.replacing import replaced
+
+
+def does_not_report_hints():
+    never_set = property(lambda _store: None, lambda _store, _callback: None)
+    return patch.object(HintStore, "on_stored", never_set, create=True)
+
+
+def does_not_repeat_lost_reports():
+    def wrong(confirm):
+        return lambda changes, _sequence: confirm(changes, changes.sequence)
+
+    return replaced(PendingChanges, "confirm", wrong)
+
+
+def ignores_the_gap_after_registration():
+    return _without_gaps(in_known_session=True)
+
+
+def ignores_the_gap_after_a_restart():
+    return _without_gaps(in_known_session=False)
+
+
+def _without_gaps(*, in_known_session):
+    def wrong(on_updated):
+        def without_gap(subscriber, source, sent, started, *reply):
+            started = [] if source.is_known == in_known_session else started
+            on_updated(subscriber, source, sent, started, *reply)
+
+        return without_gap
+
+    return replaced(ChangeSubscriber, "_on_updated", wrong)
+
+
+def ignores_the_gap_after_an_overflow():
+    def wrong(on_polled):
+        def without_gap(subscriber, source, sent_s, node, reply):
+            if isinstance(reply, ChangeReport):
+                reply = replace(reply, has_gap=False)
+            on_polled(subscriber, source, sent_s, node, reply)
+
+        return without_gap
+
+    return replaced(ChangeSubscriber, "_on_polled", wrong)
+
+
+def reads_only_once_after_a_gap():
+    return _with_arguments(ChangeSubscriber, "_report_gap", has_hidden_hints=False)
+
+
+def shows_older_states():
+    return _with_arguments(followed_keys, "choose_showing", is_confirmed=True)
+
+
+def forgets_deleted_keys_without_confirmation():
+    return _with_arguments(KeyFollower, "_plan_next_read", is_confirmed=True)
+
+
+def _with_arguments(owner, name, **fixed):
+    def wrong(right):
+        return lambda *arguments, **options: right(*arguments, **options | fixed)
+
+    return replaced(owner, name, wrong)
+
+
+def never_reads_all_primaries():
+    return patch.object(KeyProgress, "needs_all_primaries", False)
+
+
+def ignores_returning_peers():
+    return patch.object(WatchTopics, "check_unsettled", lambda _topics: None)
+
+
+def has_no_expiry_timer():
+    return patch.object(followed_keys, "_time_to_expiry_s", lambda _view: None)
+
+
+def ignores_flushes_and_properties():
+    return patch.object(WatchTopics, "check_buckets", lambda _topics, _buckets: None)

@@ -1,0 +1,31 @@
+"""Watches on the two sides of a network partition diverge, and then show the same siblings."""
+
+import asyncio
+
+import pytest
+
+from tests.simulation.watches.scene import play
+
+pytestmark = pytest.mark.simulation
+
+
+def test_watches_work_on_both_sides_of_a_partition_and_then_converge():
+    async def story(scene):
+        left, right = scene.primaries, scene.others
+        watches = [await scene.watch(side[0]) for side in (left, right)]
+
+        scene.cut_off(*right)
+        await asyncio.sleep(2)
+        await scene.put(left[1], "milk")
+        await scene.put(right[1], "tea")
+        assert [watch.history_of("k") for watch in watches] == [[[], ["milk"]], [[], ["tea"]]]
+        assert watches[1].events_of("k")[-1]["primaries"] == 0
+        for watch, other_side in zip(watches, (right, left), strict=True):
+            assert {"unreachable": sorted(other_side)} in watch.events
+
+        await scene.heal()
+        for watch in watches:
+            assert watch.history_of("k")[2:] == [["milk", "tea"]]
+            assert [one for one in watch.events if "unreachable" in one][-1] == {"unreachable": []}
+
+    play(story)
