@@ -28,6 +28,7 @@ runs several nodes per machine, with quorums that count machines (`machines/`, `
 One in 64 runs a light application beside a heavy job (`neighbours/`, or `--only neighbours`).
 One in 64 reads soon after a fault, while hints are pending (`healing/`, or `--only healing`).
 One in 64 repairs a node behind a slow link (`bottlenecks/`, or `--only bottlenecks`).
+One in 64 watches keys and prefixes through faults (`watches/`, or `--only watches`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -85,6 +86,8 @@ from tests.simulation.swarm.outages.plans import draw as draw_outages
 from tests.simulation.swarm.regions import trial as of_regions
 from tests.simulation.swarm.retries import trial as of_retries
 from tests.simulation.swarm.retries.plans import draw as draw_retries
+from tests.simulation.swarm.watches import trial as of_watches
+from tests.simulation.swarm.watches.plans import draw as draw_watches
 
 ORDER, CONDITIONS, GUARDS, ONSET, GRACE = "order", "conditions", "guards", "onset", "grace"
 RETRIES, ACTORS, LATE, OUTAGES = "retries", "actors", "late", "outages"
@@ -93,6 +96,7 @@ MACHINES = "machines"
 NEIGHBOURS = "neighbours"
 HEALING = "healing"
 BOTTLENECKS = "bottlenecks"
+WATCHES = "watches"
 
 SEEDS_BY_KIND = {
     # kind: (first seed, modulus, remainders)
@@ -107,6 +111,7 @@ SEEDS_BY_KIND = {
     NEIGHBOURS: (NAMED_SEEDS, 64, {33}),
     HEALING: (NAMED_SEEDS, 64, {49}),
     BOTTLENECKS: (NAMED_SEEDS, 64, {5}),
+    WATCHES: (NAMED_SEEDS, 64, {37}),
 }
 """The seeds that draw a special kind of world. Changing a row changes what recorded seeds test."""
 
@@ -174,6 +179,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_healing.run_plan(seed, draw_healing(seed), keep_all=keep_all)
     if kind == BOTTLENECKS:
         return of_bottlenecks.run_plan(seed, draw_bottlenecks(seed), keep_all=keep_all)
+    if kind == WATCHES:
+        return of_watches.run_plan(seed, draw_watches(seed), keep_all=keep_all)
     if kind == LATE:
         return of_late.run_plan(seed, draw_late(seed), keep_all=keep_all)
     if kind == GUARDS:
@@ -290,6 +297,7 @@ def main() -> None:
             NEIGHBOURS,
             HEALING,
             BOTTLENECKS,
+            WATCHES,
             *FEATURES,
         ],
         help="the clients of this feature alone",

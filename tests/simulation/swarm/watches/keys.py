@@ -1,0 +1,172 @@
+"""The watched keys, and the clients that write and read them."""
+
+import asyncio
+import itertools
+import json
+import math
+from typing import NamedTuple
+
+from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.ids import Key
+from tests.simulation.support.watching import values_in
+from tests.simulation.swarm.watches.plans import KINDS
+
+CHANGING = tuple(f"k{number}" for number in range(6))
+PERMANENT = ("k-kept1", "k-kept2")
+"""These are written once, before any watch opens."""
+
+UNWRITTEN = "k-unwritten"
+NAMES = (*CHANGING, *PERMANENT, UNWRITTEN)
+
+SHORT_TTL_S = 2
+LONG_TTLS_S = (3000, 6000)
+PADDING_BYTES = (10, 50_000, 50_000, 60_000, 70_000)
+JSON = {"Content-Type": "application/json"}
+
+
+class State(NamedTuple):
+    """What an event or a read says about a key.
+
+    Attributes:
+        content: the names of its values or members, or its number; None if it is too large.
+        ttls: the remaining lifetime of each value, in thousands of seconds.
+    """
+
+    content: tuple | None
+    clock: dict
+    ttls: tuple = ()
+    tombstone_count: int = 0
+
+    @classmethod
+    def of(cls, document):
+        clock = document.get("clock", {})
+        if document.get("too_large"):
+            return cls(None, clock)
+        if "type" in document:
+            value = document["value"]
+            return cls((value,) if isinstance(value, int) else _names_of(value), clock)
+        alive = [one for one in document.get("values", ()) if not one.get("deleted")]
+        ttls = sorted(math.ceil((one.get("ttl_s") or 0) / 1000) for one in alive)
+        tombstone_count = len(document.get("values", ())) - len(alive) if alive else 0
+        return cls(_names_of(values_in(document)), clock, tuple(ttls), tombstone_count)
+
+    def agrees_with(self, read):
+        if self.content is None:
+            return read.content != () and self.clock == read.clock
+        return (self.content, self.ttls) == (read.content, read.ttls)
+
+
+MISSING = State((), {})
+
+
+def _names_of(values):
+    return tuple(sorted(value.partition(" ")[0] for value in values))
+
+
+def covers(clock, other):
+    return all(clock.get(actor, 0) >= counter for actor, counter in other.items())
+
+
+class WatchedBucket:
+    """The bucket of one kind. Each key has at most one request of its client in progress.
+
+    Attributes:
+        written: the names of the values that were sent for each key.
+        keeps_permanent_keys: nothing has happened that may remove them.
+        was_restored: older values may have returned.
+    """
+
+    def __init__(self, world, plan, kind, ask):
+        self.kind = kind
+        self.path = f"/types/{kind}/buckets/b"
+        self.written = {name: set() for name in NAMES}
+        self.keeps_permanent_keys = kind != "cache"
+        self.was_restored = False
+        self._is_datatype = "datatype" in KINDS[kind]
+        self._world = world
+        self._plan = plan
+        self._ask = ask
+        self._rng = world.rng(f"writes/{kind}")
+        self._numbers = itertools.count(1)
+
+    def key(self, name):
+        return Key(self.kind.encode(), b"b", name.encode())
+
+    def primaries(self, node, name):
+        """The key's primaries, as a running node sees them."""
+        n_val = node.properties.properties_of(self.key(name)[:2]).n_val
+        encoded = node.view.generations.encode_key(self.key(name))
+        return node.view.preference_list(encoded, n_val).primaries
+
+    def stored_clock(self, node, name):
+        """The clock of a running node's own copy."""
+        copy, _ = node.stores.copy_and_hints_of(node.view.generations.encode_key(self.key(name)))
+        clock = decode_siblings(copy).version_vector() if copy else {}
+        return {actor.hex(): counter for actor, counter in clock.items()}
+
+    async def read(self, node, name, query=""):
+        """The key's state; None if the read fails."""
+        document = await self._get(node, f"keys/{name}/versions{query}")
+        if document is None:
+            return None
+        if not (self._is_datatype and document["values"]):
+            return State.of(document)
+        typed = await self._get(node, f"datatypes/{name}{query}")
+        if typed is None:
+            return None
+        return State.of(typed | {"clock": document["clock"]}) if "value" in typed else MISSING
+
+    async def _get(self, node, path):
+        reply = await self._ask(node, "GET", f"{self.path}/{path}")
+        return json.loads(reply.body) if reply.status in (200, 404) else None
+
+    async def write(self, node, name, query=""):
+        """Replace or extend what a read returns. Returns whether the write was acknowledged."""
+        if self._is_datatype:
+            return await self._update_datatype(node, name, query)
+        read = await self._get(node, f"keys/{name}/versions") or {}
+        padding = self._rng.choice(PADDING_BYTES) if self._plan.has_slow_readers else 0
+        value = f"{self._new_value(name)} {'x' * padding}"
+        body = json.dumps({"value": value, "context": read.get("context")}).encode()
+        reply = await self._ask(node, "PUT", f"{self.path}/keys/{name}/versions{query}", JSON, body)
+        return reply.status == 200
+
+    def _new_value(self, name):
+        value = f"v{next(self._numbers):05}"
+        self.written[name].add(value)
+        return value
+
+    async def _update_datatype(self, node, name, query):
+        if self.kind == "counter":
+            operation = {"increment": 1}
+        elif self.kind == "large_set" and not self.written[name]:
+            operation = {"add_all": [f"{self._new_value(name)} {'x' * 400}" for _ in range(40)]}
+        else:
+            operation = {"add": self._new_value(name)}
+        body = json.dumps(operation).encode()
+        reply = await self._ask(node, "POST", f"{self.path}/datatypes/{name}{query}", JSON, body)
+        return reply.status in (200, 204)
+
+    async def delete(self, node, name):
+        if context := (await self._get(node, f"keys/{name}/versions") or {}).get("context"):
+            headers = {"X-Riak-Vclock": context}
+            await self._ask(node, "DELETE", f"{self.path}/keys/{name}", headers)
+
+    async def keep_changing(self, name, nodes, for_s):
+        """Change a key a few times, through any of these nodes."""
+        rng = self._rng
+        until_s = self._world.loop.time() + for_s
+        while True:
+            await asyncio.sleep(rng.uniform(0, 0.7 * for_s))
+            if self._world.loop.time() > until_s:
+                return
+            node = rng.choice(nodes)
+            ttl_s = rng.choice((SHORT_TTL_S, SHORT_TTL_S, *LONG_TTLS_S))
+            actions = ["write"] * 3 + ["delete"] + ["expire", "touch"] * self._plan.has_expiry
+            action = rng.choice(actions)
+            if action == "delete":
+                await self.delete(node, name)
+            elif action == "touch":
+                await self._ask(node, "POST", f"{self.path}/keys/{name}/touch?ttl_s={ttl_s}")
+            else:
+                await self.write(node, name, f"?ttl_s={ttl_s}" if action == "expire" else "")

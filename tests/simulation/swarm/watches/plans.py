@@ -1,0 +1,107 @@
+"""Turns a seed into the plan for a simulation in which clients watch keys through faults."""
+
+import random
+from dataclasses import dataclass
+
+KINDS = {
+    "plain": {"allow_mult": False},
+    "siblings": {"allow_mult": True},
+    "strict": {"allow_mult": True, "sloppy_quorum": False},
+    "consistent": {"consistent": True},
+    "cache": {"allow_mult": False, "eviction": "allkeys-random"},
+    "counter": {"datatype": "counter"},
+    "set": {"datatype": "set"},
+    "large_set": {"datatype": "set"},
+}
+"""The properties of each bucket type."""
+
+FAULTS = ("none", "split", "isolate", "one_way", "pause", "kill", "stop", "wipe", "region_cut")
+MOVES = ("join", "leave", "n_val")
+EVENTS = (*MOVES, "policy", "flush", "restore", "evict", "burst")
+OPENINGS = ("before", "during", "after")
+
+SHORT_POLL_S = 3.0
+SHORT_SESSION_S = 9.0
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Round:
+    """One fault, during which clients write.
+
+    Attributes:
+        event: happens soon after the fault has begun.
+        is_brief: the fault ends with the writes, perhaps before all nodes have noticed it.
+        outlasts_session: the fault lasts until the nodes have forgotten each other's interests.
+    """
+
+    fault: str = "split"
+    event: str | None = None
+    is_brief: bool = False
+    outlasts_session: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class WatchPlan:
+    """One simulation.
+
+    Attributes:
+        openings: when watches open, relative to each fault. Those that open after it do so at once.
+        has_backlog: hints are delivered slowly, and anti-entropy is disabled.
+        has_regions: clients also write in a second region.
+        has_expiry: some writes have a TTL, and clients touch keys.
+        has_slow_readers: some clients stop reading during each round, and values are large.
+        reports_overflow: a node keeps only two changed keys for each watching node.
+        has_short_sessions: polls and sessions last seconds instead of minutes.
+    """
+
+    nodes: int = 5
+    kinds: tuple[str, ...] = ("siblings",)
+    rounds: tuple[Round, ...] = (Round(),)
+    openings: tuple[str, ...] = ("before",)
+    has_backlog: bool = False
+    has_regions: bool = False
+    has_expiry: bool = False
+    has_slow_readers: bool = False
+    reports_overflow: bool = False
+    has_short_sessions: bool = True
+
+
+def draw(seed):
+    """The plan for a seed."""
+    rng = random.Random(f"{seed}/watches")
+    has_regions = rng.random() < 0.12
+    has_backlog = not has_regions and rng.random() < 0.35
+    has_short_sessions = has_regions or rng.random() < 0.9
+    faults = [*FAULTS[:-1], "split", "split"] + ["region_cut"] * (4 if has_regions else 0)
+    events = [event for event in EVENTS if not (has_backlog and event in MOVES)]
+    if has_regions:
+        events.remove("leave")
+    rounds = []
+    for event in rng.sample([*events, None, None, None, None], rng.choice((1, 1, 2))):
+        length = rng.choice(("brief", "usual", "usual", "long" if has_short_sessions else "usual"))
+        rounds.append(
+            Round(
+                fault=rng.choice(faults),
+                event=event,
+                is_brief=length == "brief",
+                outlasts_session=length == "long",
+            )
+        )
+    kinds = rng.sample(list(KINDS), 2)
+    for planned in rounds:
+        if planned.event == "evict":
+            kinds[0] = "cache"
+        elif planned.event == "policy":
+            kinds[1] = rng.choice(("plain", "siblings"))
+    return WatchPlan(
+        nodes=3 if has_regions else rng.choice((4, 5, 5)),
+        kinds=tuple(dict.fromkeys(kinds)),
+        rounds=tuple(rounds),
+        openings=tuple(rng.sample(OPENINGS, rng.choice((1, 2, 2, 3)))),
+        has_backlog=has_backlog,
+        has_regions=has_regions,
+        has_expiry=rng.random() < 0.4,
+        has_slow_readers=rng.random() < 0.15,
+        reports_overflow=rng.random() < 0.25,
+        has_short_sessions=has_short_sessions,
+    )
