@@ -231,6 +231,9 @@ class KeyFollower:
         is_consistent = self._properties(*followed.bucket).consistent
         scope = RequestScope(timeout_s)
         generation, view = await self._objects.read_for_watch(followed.name, options, scope)
+        if not self._view.generations.is_in_current_generation(generation):
+            # The bucket was flushed during the read, so the result may be of either generation.
+            generation, view = await self._objects.read_for_watch(followed.name, options, scope)
         found = key_state_of(view, generation, is_consistent=is_consistent)
         # A state that was reported during the read may be newer than what the primaries confirmed.
         is_confirmed = options is not NO_OPTIONS and progress.report_count == reports_before
