@@ -355,6 +355,35 @@ def test_other_faults_do_not_make_repair_crawl(repairs, fault, usual_s):
     assert with_repairs(repairs, lambda world: catch_up(world, fault)) < 1.5 * usual_s
 
 
+@pytest.mark.parametrize("operation", ["write", "read"])
+def test_burst_of_large_values_succeeds_on_a_fast_link_after_two_pauses(operation):
+    """Two pauses look like a blocked link, so the first large values travel in pieces."""
+    keys = BACKLOG[:200]
+    everyone = WriteQuorum(n=3, w=3)
+
+    async def write_all(world):
+        writes = (put(world, "n1", key, "v", everyone, bytes_min=100_000) for key in keys)
+        await asyncio.gather(*writes)
+
+    async def scenario(world):
+        if operation == "read":
+            await write_all(world)
+        delay_links(world, "n3", 0.04)
+        for _ in range(2):
+            await put(world, "n1", KEY, "v", W2, bytes_min=3000)
+            world.pause("n3")
+            await asyncio.sleep(5)
+            world.resume("n3")
+            await asyncio.sleep(6)
+        assert world.node("n1").ctx.slow_links.link_to("n3").splits_client_calls
+        if operation == "write":
+            await write_all(world)
+        else:
+            await asyncio.gather(*(get(world, "n1", key, ReadQuorum(n=3, r=3)) for key in keys))
+
+    with_repairs("nothing", scenario)
+
+
 @pytest.mark.parametrize("repairs", ["handoff", "anti_entropy"])
 def test_fast_link_is_not_measured_and_carries_no_pieces(monkeypatch, repairs):
     async def scenario(world):

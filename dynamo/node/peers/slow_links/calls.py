@@ -87,17 +87,20 @@ class SlowLinkCall:
     async def _call(self) -> Reply:
         request = self.request
         transfer_id = self._transfer_id
-        is_large = payload_bytes(request) > self._whole_bytes_max()
-        if transfer_id is None or not (is_large or may_have_large_reply(request)):
+        enclosed = None
+        if transfer_id is not None and self._is_large():
+            enclosed = await self._upload(transfer_id)
+        if transfer_id is None or (enclosed is None and not may_have_large_reply(request)):
             reply: Reply = await self._send_whole(request)
             return reply
-        if is_large:
-            enclosed = await self._upload(transfer_id)
-        else:
+        if enclosed is None:
             enclosed = await self._send_enclosed(transfer_id, encode_enclosed(request))
         if enclosed.data:
             return parse_enclosed_reply(enclosed.data, request)
         return await self._download(transfer_id, enclosed.size_bytes)
+
+    def _is_large(self) -> bool:
+        return payload_bytes(self.request) > self._whole_bytes_max()
 
     def _whole_bytes_max(self) -> int:
         bytes_max = self._link.whole_bytes_max(is_repair=self.is_repair)
@@ -143,12 +146,15 @@ class SlowLinkCall:
 
     # -- pieces ----------------------------------------------------------------------------------
 
-    async def _upload(self, transfer_id: int) -> EnclosedReply:
+    async def _upload(self, transfer_id: int) -> EnclosedReply | None:
+        """Returns None, and sends nothing, if the request fits the window when its turn comes."""
         request = self.request
         is_own_copy = isinstance(request, ReplicaPut) and not request.stands_in_for
         key = self._repaired_key() if is_own_copy else b""
         try:
             async with self._transfer_slot():
+                if not self._is_large():
+                    return None
                 with self._staging(transfer_id, payload_bytes(request)):
                     upload = RequestUpload(
                         self._ctx,
