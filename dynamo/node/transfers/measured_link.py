@@ -107,10 +107,18 @@ class MeasuredLink:
         self._unanswered_pings_s: list[float] = []
         self._ended_pings = deque[tuple[float, float]](maxlen=_PINGS_KEPT)  # end and duration
         self._carried_bytes = self._busy_s = 0.0
+        self._full_bytes_per_s = 0
 
     @property
     def bytes_per_s(self) -> int:
-        """The recent speed of transfers, without the time in which none was running."""
+        """The speed of transfers when they last filled the link, or else their recent speed.
+
+        Small requests leave the link mostly idle, so they say nothing about its speed.
+        """
+        return self._full_bytes_per_s if self.is_slow else self._recent_bytes_per_s
+
+    @property
+    def _recent_bytes_per_s(self) -> int:
         return int(self._carried_bytes / self._busy_s) if self._busy_s else 0
 
     @property
@@ -222,6 +230,7 @@ class MeasuredLink:
         if now_s >= self._full_at_s + FULL_S:
             self._full_since_s = now_s
         self._full_at_s = now_s
+        self._full_bytes_per_s = self._recent_bytes_per_s
         if now_s >= self._full_since_s + SLOW_AFTER_S:
             self.is_slow = True
 

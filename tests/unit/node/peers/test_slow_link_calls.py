@@ -191,6 +191,16 @@ async def test_client_write_is_split_once_the_connection_has_been_blocked_twice(
     assert (len(pair.handled), pair.sent.count(CLIENT_WRITE)) == (2, 1)
 
 
+async def test_small_requests_do_not_lower_the_speed_that_repair_has_measured():
+    pair = Pair()
+    await pair.call(ReplicaPut(KEY, 5 * STATE, ""), 2)
+    assert pair.link.bytes_per_s == pytest.approx(BYTES_PER_S, rel=0.2)
+    for _ in range(100):
+        await pair.call(ReplicaPut(KEY, bytes(600), ""), 2)
+        await asyncio.sleep(1)
+    assert pair.link.bytes_per_s == pytest.approx(BYTES_PER_S, rel=0.2)
+
+
 async def test_no_pieces_are_sent_below_feature_level_12():
     pair = Pair(level=11)
     for request in (REPAIR, READ):
