@@ -16,6 +16,7 @@ from typing import Any, Final
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, PeerError, PeerLost
 from dynamo.node.calls import Send, raise_if_error
+from dynamo.node.transfers.blocking_repairs import BlockingRepairs
 from dynamo.node.transfers.message_sizes import payload_bytes
 from dynamo.node.transfers.pieces import PieceTransfer
 from dynamo.node.transfers.window import BYTES_MAX, CongestionWindow, MessageInFlight, TrafficLane
@@ -71,6 +72,7 @@ class MeasuredLink:
         transfers: the transfers that are under way in pieces.
         piece_arrived_s: when a repair in pieces was last seen to advance.
         blocked_s: when a message last failed while pings were delayed too, which no disk causes.
+        blocking_repairs: the failures of repairs that cannot be split into pieces.
         transfer_slots: limit those transfers, by class of traffic.
         call_counts: the calls that have begun and not ended, by class of traffic.
         reply_bytes: the size of the latest reply, by type of request.
@@ -95,6 +97,7 @@ class MeasuredLink:
         self.transfers: list[PieceTransfer[Any]] = []
         self.piece_arrived_s = -math.inf
         self.blocked_s = -math.inf
+        self.blocking_repairs = BlockingRepairs()
         self.transfer_slots = {lane: asyncio.Semaphore(TRANSFERS_AT_ONCE) for lane in TrafficLane}
         self.call_counts = defaultdict[TrafficLane, int](int)
         self.reply_bytes: dict[type[Request[Any]], int] = {}
