@@ -131,6 +131,8 @@ def _speeds(links: _LinksByEnds) -> str:
 def _time_left(seen: HealthSummary, links: _LinksByEnds) -> str:
     """A rebuild or rebalance knows what it has yet to send, so its own estimate comes first."""
     nodes = {node for ends in links for node in ends}
+    if unable := nodes.intersection(seen.nodes_where(cannot_store)):
+        return f"{_UNKNOWN_TIME}, because {list_nodes(unable)} cannot store writes"
     if rebuilt := nodes & seen.refilling:
         estimates_s = [seen.vitals[node].refill_left_s for node in rebuilt]
         return _time_for_job(f"the rebuild of {list_nodes(rebuilt)}", estimates_s)

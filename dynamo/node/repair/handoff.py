@@ -254,7 +254,7 @@ class Handoff(Part):
             is_too_large = first.size_bytes > link.window.size_bytes and link.blocked_s >= began_s
             cause = StallCause.VALUE_TOO_LARGE if is_too_large else cause
         if cause is not None:
-            self.progress.record_failure(first.target, cause)
+            self.progress.record_failure(first.target, cause, first.key)
 
     def batch_bytes(self, receiver: NodeId) -> int:
         """The size limit for the hints that are sent to a node together."""
@@ -317,7 +317,7 @@ class Handoff(Part):
             end(DeliveryOutcome.DELIVERED)
 
         def drop() -> None:
-            self.progress.record_delivery(target)
+            self.progress.record_delivery(target, key)
             if receivers != (target,):
                 self._counters.hints_rehomed += 1
             if awaits_drop:
@@ -368,7 +368,7 @@ class Handoff(Part):
                     self._send, node, key, clock, self._replica_timeout_s
                 ):
                     return False
-            self.progress.record_delivery(target)
+            self.progress.record_delivery(target, key)
             self._hints.remove_delivered(target, key, state, _log_failed_drop)
             return True
         return False
@@ -485,7 +485,7 @@ class Handoff(Part):
                 await self._pacer.admit()
             with self.progress.copying_collection(target):
                 await self._deliver_collection_hint(node, target, key)
-        self.progress.record_delivery(target)
+        self.progress.record_delivery(target, key)
         if receivers != (target,):
             self._counters.hints_rehomed += 1
         self._hints.remove_delivered(target, key, state, _log_failed_drop)

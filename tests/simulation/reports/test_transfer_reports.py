@@ -96,6 +96,30 @@ def test_large_hint_below_level_12_is_stalled_and_the_remedy_is_an_upgrade():
     with_large_hint(scenario, level_max=11)
 
 
+def test_large_hint_below_level_12_stays_stalled_while_small_hints_are_delivered():
+    async def scenario(world):
+        for second in range(90):
+            await put(world, f"small{second}", b"v")
+            await asyncio.sleep(1)
+            if second >= 30 and "n3" in world.node("n1").view.reachable:
+                assert [kept.stall_cause for kept in hints(world)] == ["value_too_large"]
+
+    with_large_hint(scenario, level_max=11)
+
+
+def test_large_hint_below_level_12_leaves_the_link_free_for_the_upgrade():
+    async def scenario(world):
+        await asyncio.sleep(20)
+        blockers = []
+        for _ in range(40):
+            upgrader = world.node("n1").upgrade
+            blockers.append(await world.call("n1", lambda _, it=upgrader: it.upgrade_blockers()))
+            await asyncio.sleep(1.3)
+        assert blockers.count({}) >= 32
+
+    with_large_hint(scenario, level_max=11)
+
+
 def test_partition_is_neither_a_slow_link_nor_a_stall():
     async def scenario(world):
         await until(lambda: world.node("n1").ctx.slow_links.link_to("n3"), within_s=10)

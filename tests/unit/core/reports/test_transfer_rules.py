@@ -22,6 +22,7 @@ def text_of(verdict):
     [
         (LINK, {"hints": HINTS}, {}, "50.0 kB/s; about 40 s left."),
         (LINK, {}, {}, "about 40 s, but the total time is unknown"),
+        (LINK, {"hints": HINTS}, {"n3": {"stalled_s": 60}}, "because n3 cannot store"),
         (FULL, {}, {}, "2.0 MB/s; the time left is unknown"),
         (LINK, {}, {"n3": {"refills": True, "refill_left_s": 600}}, "10 min left for the rebuild"),
         (LINK, {}, {"n3": {"refills": True}}, "the rebuild of n3 is unknown"),

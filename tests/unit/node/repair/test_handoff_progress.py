@@ -48,6 +48,14 @@ def test_pieces_are_progress_unless_the_hint_is_rejected():
     assert holder.stall_after(0) == (101, StallCause.REJECTED)
 
 
+def test_rejected_hint_stays_stalled_when_it_has_to_wait_for_another_sender():
+    holder = Holder()
+    holder.link = SimpleNamespace(piece_arrived_s=100)
+    holder.progress.record_failure("n2", StallCause.REJECTED)
+    holder.progress.record_failure("n2", StallCause.NO_REPLY)
+    assert holder.stall_after(101) == (101, StallCause.REJECTED)
+
+
 def test_long_copy_of_a_collection_is_progress_but_a_new_attempt_is_not():
     holder = Holder()
     with holder.progress.copying_collection("n2"):
