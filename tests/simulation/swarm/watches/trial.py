@@ -42,6 +42,9 @@ CONVERGED_S = 5.0
 HEALTHY_S_MAX = 180.0
 WATCHES_PER_OPENING = 2
 
+LOGGED_ERRORS = {"evict": "failed to store a write", "wipe": "key listing failed"}
+"""What a node may log when its disk is full, or has not been refilled yet."""
+
 
 def run_plan(seed, plan, *, keep_all=False):
     """Run and check a plan. The seed determines everything that the plan leaves open."""
@@ -59,8 +62,8 @@ def run_plan(seed, plan, *, keep_all=False):
     with ExitStack() as patches:
         for change in _patches_of(plan):
             patches.enter_context(change)
-        is_disk_filled = any(planned.event == "evict" for planned in plan.rounds)
-        excused = ["failed to store a write"] if is_disk_filled else []
+        causes = {cause for planned in plan.rounds for cause in (planned.fault, planned.event)}
+        excused = [error for cause, error in LOGGED_ERRORS.items() if cause in causes]
         return in_world(
             seed, options, lambda world: _Trial(world, seed, plan).run(), excused=excused
         )
