@@ -9,6 +9,7 @@ from dynamo.api.watches.followed_keys import KeyFollower
 from dynamo.api.watches.topics import WatchTopics
 from dynamo.core.watches.key_states import KeyProgress
 from dynamo.core.watches.pending_changes import PendingChanges
+from dynamo.node.extensions.watches.reporter import ChangeReporter
 from dynamo.node.extensions.watches.subscriber import ChangeSubscriber
 from dynamo.rpc.messages.watches import ChangeReport
 from dynamo.storage.hints.hints import HintStore
@@ -60,6 +61,10 @@ def ignores_the_gap_after_an_overflow():
 
 def reads_only_once_after_a_gap():
     return _with_arguments(ChangeSubscriber, "_report_gap", has_hidden_hints=False)
+
+
+def reports_hints_only_once():
+    return patch.object(ChangeReporter, "_report_hints_again", lambda _reporter: None)
 
 
 def shows_older_states():

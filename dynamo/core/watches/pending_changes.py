@@ -35,12 +35,13 @@ class PendingChanges:
         self._clocks: dict[bytes, list[bytes]] = {}
         self._size_bytes = 0
         self._has_overflowed = False
+        self._has_gap = False
         self._unconfirmed: tuple[list[Change], bool] = [], False
 
     @property
     def is_empty(self) -> bool:
         """Whether the next report would say nothing."""
-        return not (self._clocks or self._has_overflowed)
+        return not (self._clocks or self._has_gap)
 
     def add(self, key: bytes, clock: bytes) -> None:
         """Record a change. It replaces the earlier changes of its key that it includes."""
@@ -54,14 +55,26 @@ class PendingChanges:
         if len(self._clocks) > KEYS_MAX or self._size_bytes > BYTES_MAX:
             self._overflow()
 
+    def add_gap(self) -> None:
+        """Record that there are further changes, whose keys are unknown."""
+        self._has_gap = True
+
+    def add_all(self, other: "PendingChanges") -> None:
+        """Record everything that waits in another queue, which keeps it."""
+        if other._has_gap:
+            self.add_gap()
+        for key, clocks in other._clocks.items():
+            for clock in clocks:
+                self.add(key, clock)
+
     def confirm(self, sequence: int) -> None:
         """Note the latest report that has arrived. If a later one was lost, it is queued again."""
-        changes, has_overflowed = self._unconfirmed
+        changes, has_gap = self._unconfirmed
         self._unconfirmed = [], False
         if sequence == self.sequence:
             return
-        if has_overflowed:
-            self._overflow()
+        if has_gap:
+            self.add_gap()
         for key, clock in changes:
             self.add(key, clock)
 
@@ -76,7 +89,8 @@ class PendingChanges:
             if size_bytes >= REPORT_BYTES_MAX:
                 break
         self.sequence += 1
-        self._unconfirmed = changes, self._has_overflowed
+        self._unconfirmed = changes, self._has_gap
+        self._has_gap = False
         self._has_overflowed = False
         return self._unconfirmed
 
@@ -86,6 +100,7 @@ class PendingChanges:
         return clocks
 
     def _overflow(self) -> None:
+        self.add_gap()
         self._has_overflowed = True
         self._clocks.clear()
         self._size_bytes = 0

@@ -262,7 +262,7 @@ class NodeAssembly(LowerLayers, ABC):
         self._workspaces = ChunkWorkspaceProvider(self.chunks, ctx.tasks)
         start = self._lineage_tracker.lineage.last_start
         self.broker = Broker(view, send, start, self.links.instances.nodes)
-        self.change_reporter = ChangeReporter(ctx, self.stores)
+        self.change_reporter = ChangeReporter(ctx, view, self.stores)
         self.change_subscriber = ChangeSubscriber(ctx, view, send, self.stores.watch.process)
         self.script_runner = ScriptRunner(self.broker.cluster_subscriptions)
         self._build_coordinator(self._senders, self._workspaces)

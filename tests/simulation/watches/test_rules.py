@@ -54,7 +54,8 @@ def write_from_before_the_registration_is_shown():
         await scene.heal()
         assert watch.history_of("k") == [[], ["a"]]
 
-    play(story)
+    with watch_bugs.reports_hints_only_once():  # a repeated report would also cause the read
+        play(story)
 
 
 def write_whose_reporters_have_restarted_is_shown():
@@ -101,8 +102,43 @@ def hinted_writes_from_a_gap_are_shown_before_their_handoff():
         await scene.heal()
         assert [watch.history_of(name) for name in names] == [[[], ["a"]]] * len(names)
 
-    with HandoffThrottle().installed():
+    # Repeated reports of hints would also cause the second read.
+    with HandoffThrottle().installed(), watch_bugs.reports_hints_only_once():
         play(story)
+
+
+def _heal_hint_holders_in_two_steps(*, is_in_gap):
+    """The holders reach the watching node, which is no primary, long before the primaries."""
+
+    async def story(scene):
+        names = [f"k{number}" for number in range(60)]
+        names = [name for name in names if scene.primaries_of(name) == scene.primaries]
+        query = "&".join(f"key={name}" for name in names)
+        *holders, watching = [name for name in scene.world.names if name not in scene.primaries[:2]]
+        watch = await scene.watch(watching, "key=other" if is_in_gap else query)
+        scene.cut_off(*holders)
+        await asyncio.sleep(2)
+        if is_in_gap:
+            watch = await scene.watch(watching, query)
+        for name in names:
+            await scene.put(holders[0], "a", name)
+        for holder in holders:
+            scene.world.network.heal(watching, holder)
+            scene.world.network.heal(holder, watching)
+        await asyncio.sleep(8)
+        await scene.heal(4)
+        assert [watch.history_of(name) for name in names] == [[[], ["a"]]] * len(names)
+
+    with HandoffThrottle().installed():
+        play(story, n_val=2)
+
+
+def hints_from_a_gap_are_shown_when_their_targets_return():
+    _heal_hint_holders_in_two_steps(is_in_gap=True)
+
+
+def reported_hints_are_shown_when_their_targets_return():
+    _heal_hint_holders_in_two_steps(is_in_gap=False)
 
 
 def older_state_is_withheld():
@@ -209,6 +245,8 @@ BUGS_BY_SCENARIO = {
     write_whose_reporters_have_restarted_is_shown: watch_bugs.ignores_the_gap_after_a_restart,
     write_whose_reports_overflowed_is_shown: watch_bugs.ignores_the_gap_after_an_overflow,
     hinted_writes_from_a_gap_are_shown_before_their_handoff: watch_bugs.reads_only_once_after_a_gap,
+    hints_from_a_gap_are_shown_when_their_targets_return: watch_bugs.reports_hints_only_once,
+    reported_hints_are_shown_when_their_targets_return: watch_bugs.reports_hints_only_once,
     older_state_is_withheld: watch_bugs.shows_older_states,
     older_state_is_shown_once_the_newer_one_is_gone: watch_bugs.never_reads_all_primaries,
     failed_key_gets_one_error_and_its_state_when_its_replicas_return: (

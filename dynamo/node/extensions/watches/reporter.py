@@ -15,6 +15,7 @@ from dynamo.core.watches.interests import Interest, InterestIndex
 from dynamo.core.watches.pending_changes import PendingChanges
 from dynamo.errors import NotReady, Overloaded
 from dynamo.node.context import NodeContext
+from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.watches import (
@@ -42,6 +43,7 @@ class _Session:
     """What one node watches.
 
     Attributes:
+        hinted: the changes that this node has stored as hints since it last had none.
         respond: answers its open poll.
         timer: answers the open poll, or ends the session if there is none.
     """
@@ -51,6 +53,7 @@ class _Session:
         self.number = number
         self.interests: set[Interest] = set()
         self.changes = PendingChanges()
+        self.hinted = PendingChanges()
         self.respond: Respond | None = None
         self.timer: asyncio.Handle | None = None
 
@@ -63,7 +66,7 @@ class _Session:
 class ChangeReporter(Part):
     """Answers `subscriber.py`, on other nodes and on this one."""
 
-    def __init__(self, ctx: NodeContext, stores: Stores) -> None:
+    def __init__(self, ctx: NodeContext, view: ClusterView, stores: Stores) -> None:
         self._me = ctx.me
         self._loop = ctx.loop
         self._objects = stores.objects
@@ -72,6 +75,7 @@ class ChangeReporter(Part):
         self._watchers = InterestIndex[dict[_Session, None]]()
         self._interests_bytes = 0
         self._is_closed = False
+        view.on_return.append(self._report_hints_again)
 
     def handlers(self) -> Handlers:
         return {UpdateInterests: self._on_update, PollChanges: self._on_poll}
@@ -96,6 +100,8 @@ class ChangeReporter(Part):
             return
         self._remove_interests(session, map(Interest._make, update.ended))
         self._add_interests(session, map(Interest._make, update.started))
+        if update.started and not self._hints.is_empty:
+            session.hinted.add_gap()
         incoming.respond(InterestsUpdated(holds_hints=not self._hints.is_empty))
 
     def _session_of(self, node: NodeId, number: int) -> _Session | None:
@@ -115,7 +121,8 @@ class ChangeReporter(Part):
             if interest not in self._watchers.by_interest:
                 self._watchers.add(interest, {})
             self._watchers.by_interest[interest][session] = None
-            self._objects.on_stored = self._hints.on_stored = self._on_stored
+            self._objects.on_stored = self._on_stored
+            self._hints.on_stored = self._on_hint_stored
 
     def _remove_interests(self, session: _Session, interests: Iterable[Interest]) -> None:
         for interest in session.interests.intersection(interests):
@@ -148,6 +155,21 @@ class ChangeReporter(Part):
                     session.set_timer(self._loop.call_soon(self._answer_poll, session))
                 session.changes.add(key, clock)
 
+    def _on_hint_stored(self, key: bytes, state: bytes) -> None:
+        self._on_stored(key, state)
+        for sessions in self._watchers.matching(without_generation_tag(key)):
+            for session in sessions:
+                session.hinted.add(key, clock_of(state))
+
+    def _report_hints_again(self) -> None:
+        """Reads find a hint only once its target is reachable, which may be long after a report."""
+        if self._hints.is_empty:
+            return
+        for session in self._sessions.values():
+            session.changes.add_all(session.hinted)
+            if session.respond is not None and not session.changes.is_empty:
+                session.set_timer(self._loop.call_soon(self._answer_poll, session))
+
     def _on_poll(self, poll: PollChanges, incoming: IncomingCall) -> None:
         session = self._session_of(incoming.node, poll.session)
         if session is None:
@@ -167,5 +189,7 @@ class ChangeReporter(Part):
         assert respond is not None, "its poll is open"
         session.respond = None
         self._expire_later(session)
+        if self._hints.is_empty and not session.hinted.is_empty:
+            session.hinted = PendingChanges()
         changes, has_gap = session.changes.take_report()
         respond(ChangeReport(session.changes.sequence, changes, has_gap, not self._hints.is_empty))
