@@ -271,9 +271,9 @@ class KeyFollower:
                 continue
             shown = watch.shown.get(key)
             if shown is None:
-                showing = Showing(
-                    found.exists or not watch.is_prefix, is_withheld=False, shown=first
-                )
+                # A prefix omits a missing key, unless no primary has confirmed that it is missing.
+                is_new = found.exists or view.is_from_stand_ins or not watch.is_prefix
+                showing = Showing(is_new, is_withheld=False, shown=first)
             else:
                 if id(shown) not in showings:
                     showings[id(shown)] = shown, self._choose(followed, shown, first, is_confirmed)

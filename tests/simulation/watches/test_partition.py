@@ -29,3 +29,19 @@ def test_watches_work_on_both_sides_of_a_partition_and_then_converge():
             assert [one for one in watch.events if "unreachable" in one][-1] == {"unreachable": []}
 
     play(story)
+
+
+def test_later_watch_of_a_prefix_says_that_only_stand_ins_lack_a_key():
+    async def story(scene):
+        await scene.put(scene.primaries[0], "a")
+        await scene.watch(scene.others[0], "prefix=")
+        scene.cut_off(*scene.others)
+        await asyncio.sleep(2)
+        watch = await scene.watch(scene.others[0], "prefix=")
+        # The earlier listing was complete, so a client would take silence for a deletion.
+        assert watch.events[-1] == {"synced": True}
+        assert [event["primaries"] for event in watch.events_of("k")] == [0]
+        await scene.heal()
+        assert watch.history_of("k") == [[], ["a"]]
+
+    play(story)
