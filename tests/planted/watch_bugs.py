@@ -9,6 +9,7 @@ from dynamo.api.watches.followed_keys import KeyFollower
 from dynamo.api.watches.topics import WatchTopics
 from dynamo.core.watches.key_states import KeyProgress
 from dynamo.core.watches.pending_changes import PendingChanges
+from dynamo.node.extensions.watches.hint_search import HintSearch
 from dynamo.node.extensions.watches.reporter import ChangeReporter
 from dynamo.node.extensions.watches.subscriber import ChangeSubscriber
 from dynamo.rpc.messages.watches import ChangeReport
@@ -65,6 +66,10 @@ def reads_only_once_after_a_gap():
 
 def reports_hints_only_once():
     return patch.object(ChangeReporter, "_report_hints_again", lambda _reporter: None)
+
+
+def does_not_search_hints():
+    return patch.object(HintSearch, "request", lambda _search, _prefix: None)
 
 
 def shows_older_states():

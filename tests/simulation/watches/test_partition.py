@@ -1,9 +1,11 @@
 """Watches on the two sides of a network partition diverge, and then show the same siblings."""
 
 import asyncio
+from unittest.mock import patch
 
 import pytest
 
+from dynamo.core.watches import limits
 from tests.simulation.watches.scene import play
 
 pytestmark = pytest.mark.simulation
@@ -45,3 +47,20 @@ def test_later_watch_of_a_prefix_says_that_only_stand_ins_lack_a_key():
         assert watch.history_of("k") == [[], ["a"]]
 
     play(story)
+
+
+def test_hints_of_deleted_and_expired_keys_do_not_count_towards_the_limit_of_a_new_prefix():
+    async def story(scene):
+        absent, entry, _ = scene.primaries
+        await scene.world.stop(absent)
+        for number in range(10):
+            await scene.put(entry, "a", f"expired{number}", "?ttl_s=1")
+            await scene.put(entry, "a", f"deleted{number}")
+            await scene.ask(entry, "DELETE", f"keys/deleted{number}")
+        await asyncio.sleep(2)
+        watch = await scene.watch(entry, "prefix=")
+        await asyncio.sleep(1)
+        assert [event for event in watch.events if "unreachable" not in event] == [{"synced": True}]
+
+    with patch.object(limits, "PREFIX_KEYS_MAX", 1):
+        play(story)

@@ -69,7 +69,8 @@ def write_whose_reporters_have_restarted_is_shown():
         await scene.heal()
         assert watch.history_of("k") == [["a"]]
 
-    play(story)
+    with watch_bugs.does_not_search_hints():  # the search would also find the key
+        play(story)
 
 
 def write_whose_reports_overflowed_is_shown():
@@ -139,6 +140,23 @@ def hints_from_a_gap_are_shown_when_their_targets_return():
 
 def reported_hints_are_shown_when_their_targets_return():
     _heal_hint_holders_in_two_steps(is_in_gap=False)
+
+
+def new_prefix_includes_keys_that_are_only_in_hints():
+    async def story(scene):
+        names = [f"k{number}" for number in range(60)]
+        names = [name for name in names if scene.primaries_of(name) == scene.primaries]
+        scene.cut_off(*scene.others)
+        await asyncio.sleep(2)
+        for name in names:
+            await scene.put(scene.others[0], "a", name)
+        await scene.heal()
+        watch = await scene.watch(scene.primaries[0], "prefix=k")
+        await asyncio.sleep(3)
+        assert [watch.history_of(name) for name in names] == [[["a"]]] * len(names)
+
+    with HandoffThrottle().installed():
+        play(story)
 
 
 def older_state_is_withheld():
@@ -247,6 +265,7 @@ BUGS_BY_SCENARIO = {
     hinted_writes_from_a_gap_are_shown_before_their_handoff: watch_bugs.reads_only_once_after_a_gap,
     hints_from_a_gap_are_shown_when_their_targets_return: watch_bugs.reports_hints_only_once,
     reported_hints_are_shown_when_their_targets_return: watch_bugs.reports_hints_only_once,
+    new_prefix_includes_keys_that_are_only_in_hints: watch_bugs.does_not_search_hints,
     older_state_is_withheld: watch_bugs.shows_older_states,
     older_state_is_shown_once_the_newer_one_is_gone: watch_bugs.never_reads_all_primaries,
     failed_key_gets_one_error_and_its_state_when_its_replicas_return: (

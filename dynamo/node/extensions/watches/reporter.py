@@ -12,9 +12,10 @@ from typing import Final
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import NodeId, without_generation_tag
 from dynamo.core.watches.interests import Interest, InterestIndex
-from dynamo.core.watches.pending_changes import PendingChanges
+from dynamo.core.watches.pending_changes import ANY_CLOCK, PendingChanges
 from dynamo.errors import NotReady, Overloaded
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.watches.hint_search import HintSearch
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.stores.stores import Stores
@@ -43,7 +44,7 @@ class _Session:
     """What one node watches.
 
     Attributes:
-        hinted: the changes that this node has stored as hints since it last had none.
+        hinted: the hints that it has been told of since this node last had none.
         respond: answers its open poll.
         timer: answers the open poll, or ends the session if there is none.
     """
@@ -71,6 +72,7 @@ class ChangeReporter(Part):
         self._loop = ctx.loop
         self._objects = stores.objects
         self._hints = stores.hints
+        self._hint_search = HintSearch(ctx, stores.hints, self._on_hint_found)
         self._sessions: dict[NodeId, _Session] = {}
         self._watchers = InterestIndex[dict[_Session, None]]()
         self._interests_bytes = 0
@@ -123,6 +125,8 @@ class ChangeReporter(Part):
             self._watchers.by_interest[interest][session] = None
             self._objects.on_stored = self._on_stored
             self._hints.on_stored = self._on_hint_stored
+            if interest.is_prefix and not self._hints.is_empty:
+                self._hint_search.request(interest)
 
     def _remove_interests(self, session: _Session, interests: Iterable[Interest]) -> None:
         for interest in session.interests.intersection(interests):
@@ -132,6 +136,7 @@ class ChangeReporter(Part):
             del sessions[session]
             if not sessions:
                 self._watchers.remove(interest)
+                self._hint_search.discard(interest)
         if not self._watchers.by_interest:
             self._objects.on_stored = self._hints.on_stored = None
 
@@ -151,9 +156,17 @@ class ChangeReporter(Part):
         for sessions in self._watchers.matching(without_generation_tag(key)):
             clock = clock_of(state)
             for session in sessions:
-                if session.respond is not None and session.changes.is_empty:
-                    session.set_timer(self._loop.call_soon(self._answer_poll, session))
-                session.changes.add(key, clock)
+                self._report(session, key, clock)
+
+    def _report(self, session: _Session, key: bytes, clock: bytes) -> None:
+        if session.respond is not None and session.changes.is_empty:
+            session.set_timer(self._loop.call_soon(self._answer_poll, session))
+        session.changes.add(key, clock)
+
+    def _on_hint_found(self, prefix: Interest, key: bytes) -> None:
+        for session in self._watchers.by_interest.get(prefix, ()):
+            self._report(session, key, ANY_CLOCK)
+            session.hinted.add(key, ANY_CLOCK)
 
     def _on_hint_stored(self, key: bytes, state: bytes) -> None:
         self._on_stored(key, state)
