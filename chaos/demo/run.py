@@ -15,6 +15,7 @@ from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.clusters.real.logs import describe_exit
 from chaos.demo.address import publish_url
 from chaos.demo.server import RunningDemo
+from chaos.demo.shared_list.routes import LIST_PATH
 from dynamo.local.advice import list_startup_warnings
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.readiness import ask_for_removed_nodes
@@ -72,6 +73,7 @@ def _first_steps(demo: RunningDemo) -> Iterator[str]:
         yield f"Inspect the link from {source} to {target} in {demo.cluster.proxy_name}:"
         yield f"  curl {demo.cluster.link_url(source, target)}"
     yield f"\nOpen {demo.url} to watch the cluster and take the tour."
+    yield f"At {demo.url}{LIST_PATH}, two users edit a shared list through different nodes."
     if demo.why_no_consistent:
         yield demo.why_no_consistent
     yield "\nTry this in a second terminal, in the same directory:"

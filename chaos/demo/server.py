@@ -23,6 +23,7 @@ from chaos.clusters.proxies.toxiproxy.install import LinePrinter
 from chaos.demo.consistent_type import activate_consistent_type
 from chaos.demo.page.routes import add_page
 from chaos.demo.replica_count import apply_configured_n
+from chaos.demo.shared_list.routes import add_shared_list
 from chaos.errors import LabError, SettingError
 from chaos.testing.control.verbs import run_verb
 from dynamo.errors import DynamoError
@@ -136,6 +137,7 @@ def _make_application(
     app = web.Application(middlewares=[guard, _report_errors], client_max_size=_BODY_BYTES_MAX)
     app.router.add_post("/verbs", handle_verb)
     add_page(app, cluster, why_no_consistent)
+    add_shared_list(app, cluster)
     return app
 
 

@@ -1,7 +1,6 @@
 """The routes of the page: its files, the state that it draws, and its controls."""
 
 import asyncio
-import secrets
 import time
 from collections.abc import AsyncIterator, Iterator
 from contextlib import suppress
@@ -19,6 +18,7 @@ from chaos.demo.consistent_type import activate_consistent_type
 from chaos.demo.page.key import CommandResult, KeyName, KeyRequest, send_key_request
 from chaos.demo.page.load import LoadChange, LoadGenerator
 from chaos.demo.page.watch import NodePoller
+from chaos.demo.responses import HEADERS, page_response
 
 _STATIC: Final = files("chaos.demo.page") / "static"
 _CONSOLE: Final = files("dynamo") / "http" / "console"
@@ -28,12 +28,6 @@ _FOLDERS: Final = {
     "/console/styles": _CONSOLE / "styles",
 }
 _TYPES: Final = {"js": "text/javascript", "css": "text/css"}
-_HEADERS: Final = {"Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
-_CONTENT_SECURITY_POLICY: Final = (
-    "default-src 'none'; script-src 'nonce-NONCE'; style-src 'nonce-NONCE'; connect-src 'self';"
-    " img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none';"
-    " require-trusted-types-for 'script'; trusted-types 'none'"
-)
 _GOSSIP_DEMO_BUCKET: Final = "demo-news"
 
 
@@ -158,17 +152,11 @@ class _Page:
 
 
 def _json(body: object) -> web.Response:
-    return web.json_response(body=msgspec.json.encode(body), headers=_HEADERS)
+    return web.json_response(body=msgspec.json.encode(body), headers=HEADERS)
 
 
 async def _index(request: web.Request) -> web.Response:
-    nonce = secrets.token_hex(16)
-    return web.Response(
-        text=(_STATIC / "index.html").read_text("utf-8").replace("NONCE", nonce),
-        content_type="text/html",
-        headers=_HEADERS
-        | {"Content-Security-Policy": _CONTENT_SECURITY_POLICY.replace("NONCE", nonce)},
-    )
+    return page_response((_STATIC / "index.html").read_text("utf-8"))
 
 
 def _file_routes() -> Iterator[web.RouteDef]:
@@ -181,6 +169,6 @@ def _file_routes() -> Iterator[web.RouteDef]:
 
 def _file_handler(file: Traversable, media_type: str) -> Handler:
     async def serve(request: web.Request) -> web.Response:
-        return web.Response(text=file.read_text("utf-8"), content_type=media_type, headers=_HEADERS)
+        return web.Response(text=file.read_text("utf-8"), content_type=media_type, headers=HEADERS)
 
     return serve

@@ -53,7 +53,7 @@ function draw() {
   }
 }
 
-/** The product's name, the proxy server in use, and a link to the console of a serving node. */
+/** The product's name, the proxy server in use, and links to a node's console and the shared list. */
 function identity(state) {
   const node = Object.values(state?.nodes ?? {}).find((one) => !absence(one));
   return h(
@@ -62,6 +62,7 @@ function identity(state) {
       "p",
       h("b", "dynamo demo"),
       node && h("a", { href: `${node.url}/console`, target: "_blank" }, "Console"),
+      h("a", { href: "list", target: "_blank" }, "Shared list"),
     ),
     state && h("p.muted", `Proxy: ${state.proxy}, API at ${state.proxy_url}`),
   );

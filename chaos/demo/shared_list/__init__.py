@@ -1,0 +1,1 @@
+"""The shared list: an example of watches, which the demo serves in two panes."""
