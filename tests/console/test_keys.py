@@ -184,8 +184,8 @@ async def test_recreating_deleted_key_does_not_overwrite_concurrent_write(tab, c
     await fruit.delete("plum")
     await tab.open("keys/fruit/plum")
     await tab.shows("was deleted", "h1")
-    await fruit.put("plum", b"unseen")
     await tab.click("Create key…")
+    await fruit.put("plum", b"unseen")
     async with tab.page.expect_response("**/keys/plum?*"):
         await tab.click("Store")
     assert await bodies(fruit, "plum") == [b"unseen"]

@@ -36,6 +36,7 @@ async def test_login_is_kept_in_memory_and_cleared_on_logout(browser, tmp_path):
         await client.users.grant("ann", ["dynamo.observe", "riak_kv.get", "riak_kv.get_preflist"])
         await tab.shows("crimson")
         await tab.shows("read-only", "footer")
+        await tab.shows("Following changes live")
         assert password not in page.url + await page.content()
         assert await browser.storage_state() == {"cookies": [], "origins": []}
         assert await page.evaluate("sessionStorage.length") == 0

@@ -13,6 +13,9 @@ import { essence, hasExpired, mismatch, opened, shownLines, timeLeft, union } fr
  */
 let draft = null;
 
+/** Whether the user has changed this key's value in the form, and has not stored it yet. */
+export const hasDraft = (name) => Boolean(draft?.isEdited) && draft.id === shortPath(name);
+
 function draftFor(name, key) {
   if (draft?.key === key) return draft;
   // Where a read returns only the newest value, an expired one still hides the older ones.
@@ -31,7 +34,7 @@ function draftFor(name, key) {
     origin: merged ? "the union of the siblings" : base && `value ${siblings.indexOf(base) + 1}`,
   };
   // Refreshing the same key preserves the user's edits.
-  const written = draft?.isEdited && draft.id === shortPath(name) ? draft : proposal;
+  const written = hasDraft(name) ? draft : proposal;
   return { ...written, id: shortPath(name), key, siblings, values, isCommon };
 }
 

@@ -61,7 +61,8 @@ export function operationForm({ name, onChanged }, kind, value, mayWrite) {
   const resource = isRedis ? "redis" : name.bucket_type === "default" ? "counters" : "datatypes";
   const onsubmit = (event) => {
     event.preventDefault();
-    const given = new FormData(event.target).getAll("given");
+    const form = event.target;
+    const given = new FormData(form).getAll("given");
     const body = resource === "counters" ? integer(given[0]) : bodyOf(...given);
     const path = `${bucketPath(name)}/${resource}/${encode(name.key)}`;
     confirmChange({
@@ -78,6 +79,7 @@ export function operationForm({ name, onChanged }, kind, value, mayWrite) {
       requests: [{ method: "POST", path, headers: [["Content-Type", "application/json"]], body }],
       action: "Update",
       onDone() {
+        if (kind === "string") form.reset(); // the field follows the stored text again
         onChanged();
         return "Updated.";
       },
@@ -108,8 +110,9 @@ export function operationForm({ name, onChanged }, kind, value, mayWrite) {
 
 function input(title, stored) {
   const common = { name: "given", spellcheck: "false", autocomplete: "off" };
+  // The stored text is only the field's default value, so it never replaces what the user has typed.
   if (stored !== false)
-    return h("label.whole", title, h("textarea", { ...common, rows: 4, value: stored }));
+    return h("label.whole", title, h("textarea", { ...common, rows: 4 }, stored));
   const [pattern, hint] = FORMATS[title] ?? [];
   return h(
     "label",

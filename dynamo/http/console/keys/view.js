@@ -1,36 +1,38 @@
 // The keys view: each node's replica of a key, or the bucket list if no key is selected.
 
-import { answer, askAgain } from "../lib/answers.js";
 import { h } from "../lib/dom.js";
 import { clock, duration, listed, many } from "../lib/format.js";
 import { label, shortPath } from "../lib/names.js";
 import { caveat, columns, heading, isolated, keyField, sign } from "../lib/widgets.js";
 import { bucketLists, chosenBucket, searchByPrefix } from "./buckets.js";
 import { datatypeOf, datatypeView } from "./datatype.js";
-import { editor } from "./editor.js";
-import { hasExpired, isAlive } from "./values.js";
+import { editor, hasDraft } from "./editor.js";
+import { followedKey } from "./live.js";
+import { hasExpired, isAlive, opened, shownLines } from "./values.js";
 
 export function keysView(page) {
   const { name } = page;
-  const path = name && `/admin/copies/${shortPath(name)}`;
-  const reload = () => askAgain(path);
-  const field = keyField("keys", name, "Look up", reload, {
+  const followed = name && followedKey(name);
+  const field = keyField("keys", name, "Look up", followed?.refresh, {
     within: name ?? chosenBucket(),
     onPrefix: searchByPrefix,
   });
   if (!name) return [field, h("h1.unseen", "Keys"), bucketLists(page)];
-  // Never polled: a write must replace only the values that its author has seen.
-  const entry = answer(path);
+  const entry = followed.entry();
   const key = entry.data;
+  const edited = key && followed.reportToEdit(key, hasDraft(name));
+  const values = () =>
+    (datatypeOf(edited) ? datatypeView : editor)(page, edited, followed.finishEditing);
   return [
     field,
-    isolated("Key", () => summary(entry, page, reload)),
-    key && isolated("Values", () => (datatypeOf(key) ? datatypeView : editor)(page, key, reload)),
+    isolated("Key", () => summary(entry, page, followed)),
+    key && isolated("Values", values),
+    key?.context !== edited?.context && isolated("Changes", () => newerValues(key)),
     key && isolated("Replicas", () => replicas(key, page)),
   ];
 }
 
-function summary(entry, { name, health }, reload) {
+function summary(entry, { name, health }, { isLive, refresh }) {
   const key = entry.data;
   return h(
     "section",
@@ -39,10 +41,28 @@ function summary(entry, { name, health }, reload) {
     key &&
       h(
         "p.note",
+        isLive && !entry.error && "Following changes live. ",
         `Loaded ${duration(performance.now() - entry.receivedMs)} ago. `,
-        h("button.link", { onclick: reload }, "Refresh"),
+        h("button.link", { onclick: refresh }, "Refresh"),
       ),
     caveat(entry),
+  );
+}
+
+/** What other clients have written since the user began to edit. */
+function newerValues(key) {
+  const card = (sibling) =>
+    h("article.value", h("pre", { tabindex: 0 }, shownLines(opened(sibling).lines)));
+  return h(
+    "section.newer",
+    heading("Changed while you were editing"),
+    h(
+      "p.note",
+      { role: "status" },
+      sign("warn", `The key ${headline(key)}.`),
+      " The form above is based on the earlier version. Click Refresh to base it on this one.",
+    ),
+    h("div.values", key.siblings.filter(isAlive).map(card)),
   );
 }
 

@@ -34,6 +34,17 @@ async function fill(entry, loading) {
   redraw();
 }
 
+/** The result of `start`, which is called once. Its signal aborts when a render omits this call. */
+export function whileShown(id, start) {
+  if (!entries.has(id)) {
+    const controller = new AbortController();
+    entries.set(id, { dueMs: Infinity, controller, data: start(controller.signal) });
+  }
+  const entry = entries.get(id);
+  entry.isShown = true;
+  return entry.data;
+}
+
 export function askAgain(path) {
   if (entries.has(path)) entries.get(path).dueMs = 0;
   redraw();
@@ -43,8 +54,10 @@ export function askAgain(path) {
 export function sweep() {
   let dueMs = Infinity;
   for (const [path, entry] of entries) {
-    if (!entry.isShown) entries.delete(path);
-    else if (!entry.isAsked) dueMs = Math.min(dueMs, entry.dueMs);
+    if (!entry.isShown) {
+      entries.delete(path);
+      entry.controller?.abort();
+    } else if (!entry.isAsked) dueMs = Math.min(dueMs, entry.dueMs);
     entry.isShown = false;
   }
   return dueMs - performance.now();

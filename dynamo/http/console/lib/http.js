@@ -40,7 +40,7 @@ export async function send({ path, timeoutMs = TIMEOUT_MS, as = login, ...option
   if (/\/\.\.?(\/|\?|$)/.test(path)) {
     throw new Unsent('Browsers cannot send "." or ".." as a name.', 400, true);
   }
-  const signal = AbortSignal.timeout(timeoutMs);
+  const signal = options.signal ?? AbortSignal.timeout(timeoutMs);
   // X-Requested-With stops a 401 from opening the browser's login dialog, which has no logout.
   const sent = [["X-Requested-With", "console"], ...(options.headers ?? [])];
   if (as) sent.push(["Authorization", as.authorization]);
@@ -58,6 +58,20 @@ export async function send({ path, timeoutMs = TIMEOUT_MS, as = login, ...option
 }
 
 export const readJson = async (path, timeoutMs) => (await send({ path, timeoutMs })).json();
+
+/** Yield the lines of a streamed response. It has no timeout, and is closed through `signal`. */
+export async function* readLines(path, signal) {
+  const response = await send({ path, signal });
+  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
+  let incomplete = "";
+  while (true) {
+    const { done, value } = await reader.read();
+    if (done) return;
+    const lines = (incomplete + value).split("\n");
+    incomplete = lines.pop();
+    yield* lines;
+  }
+}
 
 /** Read the first names of a streamed listing. Closing the stream cancels the listing. */
 export async function readNames(path, field, namesMax, query = "") {

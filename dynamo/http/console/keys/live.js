@@ -1,0 +1,133 @@
+// Keeps a key's report up to date with a watch. An event has no replicas, so it only prompts a new
+// request for the report. If the watch is refused, the report is loaded only on request.
+
+import { answer, askAgain, whileShown } from "../lib/answers.js";
+import { redraw } from "../lib/dom.js";
+import { readJson, readLines } from "../lib/http.js";
+import { bucketPath, encode, shortPath } from "../lib/names.js";
+
+const LOAD_INTERVAL_MS = 500;
+const SILENCE_MS = 30_000;
+const RETRY_MIN_MS = 1000;
+const RETRY_MAX_MS = 30_000;
+
+/** Follow a key for as long as each render calls this function. */
+export const followedKey = (name) =>
+  whileShown(`watch ${shortPath(name)}`, (signal) => new FollowedKey(name, signal));
+
+class FollowedKey {
+  /** Whether the watch is open, and has sent the key's state. */
+  isLive = false;
+
+  #reportPath;
+  #watchPath;
+  #connection = null;
+  #retryMs = RETRY_MIN_MS;
+  #retryTimer;
+  #loadTimer = null;
+  #loadsDue = 0;
+  #stamp = 0;
+  #isRequested = true;
+  #hasInput = false;
+  #editedReport = null;
+
+  constructor(name, signal) {
+    this.#reportPath = `/admin/copies/${shortPath(name)}`;
+    this.#watchPath = `${bucketPath(name)}/watch?key=${encode(name.key)}`;
+    const noteInput = ({ target }) => (this.#hasInput ||= Boolean(target.closest("form.editor")));
+    document.addEventListener("input", noteInput, { signal, capture: true });
+    document.addEventListener("visibilitychange", () => this.#connect(), { signal });
+    signal.addEventListener("abort", () => this.#disconnect());
+    this.#connect();
+  }
+
+  /** The cached report, as `answer` returns it. */
+  entry() {
+    const load = async (path) => {
+      const isRequested = this.#isRequested;
+      this.#isRequested = false;
+      return { ...(await readJson(path)), isRequested };
+    };
+    return answer(this.#reportPath, { stamp: this.#stamp, load });
+  }
+
+  /**
+   * The report on which the forms are based. A write must replace only the values that its author
+   * has seen, so once the user has begun to edit, only a report that they requested replaces it.
+   */
+  reportToEdit(latest, hasDraft) {
+    const isEditing = hasDraft || this.#hasInput;
+    if (!isEditing || latest.isRequested || !this.#editedReport) this.#editedReport = latest;
+    return this.#editedReport;
+  }
+
+  refresh = () => {
+    this.#isRequested = true;
+    if (!this.#connection) this.#connect();
+    askAgain(this.#reportPath);
+  };
+
+  finishEditing = () => {
+    this.#hasInput = false;
+    this.refresh();
+  };
+
+  #disconnect() {
+    this.#connection?.abort();
+    this.#connection = null;
+    this.isLive = false;
+    clearTimeout(this.#retryTimer);
+  }
+
+  async #connect() {
+    this.#disconnect();
+    if (document.hidden) return; // browsers allow only six connections to a host, over all tabs
+    const connection = (this.#connection = new AbortController());
+    const failure = await this.#readEvents(connection).catch((error) => error);
+    if (connection !== this.#connection) return;
+    this.#disconnect();
+    redraw();
+    const status = failure?.status;
+    if (status >= 400 && status < 500 && status !== 429) return; // only `refresh` tries again
+    this.#retryTimer = setTimeout(() => this.#connect(), this.#retryMs);
+    this.#retryMs = Math.min(2 * this.#retryMs, RETRY_MAX_MS);
+  }
+
+  async #readEvents(connection) {
+    const abortAfterSilence = () => setTimeout(() => connection.abort(), SILENCE_MS);
+    let silenceTimer = abortAfterSilence();
+    let unreachable = "";
+    try {
+      // `EventSource` cannot send the login.
+      for await (const line of readLines(this.#watchPath, connection.signal)) {
+        clearTimeout(silenceTimer);
+        silenceTimer = abortAfterSilence();
+        const event = JSON.parse(line);
+        if (event.unreachable) {
+          if (unreachable !== event.unreachable.join()) this.#noteChange();
+          unreachable = event.unreachable.join();
+        } else if ("key" in event || "key_base64" in event) {
+          this.isLive = !event.error;
+          this.#retryMs = RETRY_MIN_MS;
+          this.#noteChange();
+        }
+      }
+    } finally {
+      clearTimeout(silenceTimer);
+    }
+  }
+
+  #noteChange() {
+    this.#loadsDue = 2; // the first report may find a write that has not reached every replica yet
+    if (this.#loadTimer === null) this.#loadIfDue();
+  }
+
+  #loadIfDue() {
+    this.#loadTimer = null;
+    if (!this.#loadsDue) return;
+    this.#loadsDue--;
+    this.#stamp++;
+    this.#loadTimer = setTimeout(() => this.#loadIfDue(), LOAD_INTERVAL_MS);
+    redraw();
+  }
+}
