@@ -61,6 +61,7 @@ if TYPE_CHECKING:
     from dynamo.client.usage_warnings import PartialResultWarning, StandInWarning, UsageWarning
     from dynamo.client.users import Users
     from dynamo.client.values import Context, Found, Resolver
+    from dynamo.client.watches.status import WatchStatus
     from dynamo.core.receipts import Receipt
     from dynamo.core.regions.region_config import Card, Deletes, State
     from dynamo.core.reports.regions import Regions
@@ -156,6 +157,7 @@ __all__ = [
     "UserInfo",
     "Users",
     "Value",
+    "WatchStatus",
     "WriteOptions",
 ]
 
@@ -211,6 +213,7 @@ _EXPORTS = {
     "dynamo.client.usage_warnings": ("PartialResultWarning", "StandInWarning", "UsageWarning"),
     "dynamo.client.users": ("Users",),
     "dynamo.client.values": ("Context", "Found", "Resolver"),
+    "dynamo.client.watches.status": ("WatchStatus",),
     "dynamo.core.receipts": ("Receipt",),
     "dynamo.core.regions.region_config": ("Card", "Deletes", "State"),
     "dynamo.core.reports.regions": ("Regions",),

@@ -39,6 +39,7 @@ _REPLICAS: Final = 3
 _WRITE_BY_POST: Final = re.compile(r"(.*/buckets/[^/]+/keys/[^/]+)(/delete)?")
 """The paths at which POST means PUT or DELETE. The timeline shows those more familiar names."""
 _RETRY_LOOKUP = re.compile(r"(/types/[^/]+)?/buckets/[^/]+/retries")
+_WATCH_PATH: Final = re.compile(r"(/types/[^/]+)?/buckets/[^/]+/watch")
 
 _KEY_PATH: Final = re.compile(
     r"(?:/types/([^/]+))?/buckets/([^/]+)/(?:keys|datatypes|counters)/([^/]+)"
@@ -203,6 +204,7 @@ class _HttpTap(RequestTap):
         self._requests = httptools.HttpRequestParser(self._request)
         self._answers = httptools.HttpResponseParser(_Message(self._on_answer))
         self._is_head_request = False
+        self._is_opening_watch = False
 
     def on_sent(self, data: bytes) -> None:
         with suppress(httptools.HttpParserError, httptools.HttpParserUpgrade):
@@ -211,6 +213,10 @@ class _HttpTap(RequestTap):
     def on_received(self, data: bytes) -> None:
         with suppress(httptools.HttpParserError, httptools.HttpParserUpgrade):
             self._answers.feed_data(data)
+        # A watch never ends, so it counts as answered once it has been accepted.
+        if self._is_opening_watch and self._answers.get_status_code() == 200:
+            self._is_opening_watch = False
+            self._answered("200 watching", is_answered=True)
         # A response to HEAD has a Content-Length but no body, so the parser would wait forever.
         if self._is_head_request and self._waiting and data.endswith(b"\n"):
             self._on_answer(b"", b"")
@@ -220,6 +226,7 @@ class _HttpTap(RequestTap):
         method = self._requests.get_method().decode()
         self._is_head_request = method == "HEAD"
         path, _, query = url.decode("latin-1").partition("?")
+        self._is_opening_watch = method == "GET" and bool(_WATCH_PATH.fullmatch(path))
         if not path.startswith(DATA_PATHS) or _RETRY_LOOKUP.fullmatch(path):
             self._waiting.append(None)
             return

@@ -3,6 +3,7 @@
 import inspect
 import time
 from collections.abc import (
+    AsyncGenerator,
     AsyncIterable,
     AsyncIterator,
     Awaitable,
@@ -11,10 +12,10 @@ from collections.abc import (
     Mapping,
     Sequence,
 )
-from contextlib import suppress
+from contextlib import aclosing, suppress
 from dataclasses import replace
 from functools import partial
-from typing import TypeVar, Unpack, cast
+from typing import Any, TypeVar, Unpack, cast
 
 from dynamo.client.answers import parse_get_result
 from dynamo.client.bucket_requests import LISTING_S as LISTING_S
@@ -45,6 +46,8 @@ from dynamo.client.update_groups import SharedRead, WriteResult, as_if_read, con
 from dynamo.client.update_queue import UpdateTurn
 from dynamo.client.usage_warnings import warn_at_caller, warn_of_stand_ins
 from dynamo.client.values import Context, Found
+from dynamo.client.watches.status import WatchStatus
+from dynamo.client.watches.watch import ReconnectingWatch
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, only_stand_ins
 
@@ -122,6 +125,38 @@ class BucketClient(SingleKeyRequests[T]):
             yield conflict
         if not has_warned:
             await warn_if_writes_may_be_missed(self._client_parts)
+
+    async def watch(
+        self,
+        keys: Name | Iterable[Name] | None = None,
+        *,
+        prefix: Name | None = None,
+        on_status: Callable[[WatchStatus], None] | None = None,
+    ) -> AsyncGenerator[tuple[Any, Found[T]], None]:
+        """Yield each key with its current state, and then with each new state.
+
+        A state is like the result of `get`, and is falsy once the key has been deleted or has
+        expired. Writes in quick succession can share one result. The watch reconnects by itself,
+        and then yields the keys that have changed or were deleted meanwhile. Leaving the loop
+        closes its connection.
+
+        Args:
+            keys: One key, or up to 256. They are yielded as they were passed in.
+            prefix: Instead of `keys`, watch all keys that start with this prefix. They are yielded
+                as `str`. An empty prefix selects the whole bucket.
+            on_status: Called when the watch has caught up, loses its connection, or notices a
+                network partition.
+
+        Raises:
+            Refused: A node rejected the watch, for example below feature level 12.
+            DynamoError: The first connection failed, or the client was closed.
+        """
+        get = SingleKeyRequests[Value](self._requests, NO_CODEC, None).get
+        watch = ReconnectingWatch(self._requests, get, keys, prefix, on_status)
+        async with aclosing(watch.changes()) as changes:
+            async for key, stored in changes:
+                found = cast("Found[T]", stored)
+                yield key, replace(found, codec=self._codec, resolve=self._resolve, key=key)
 
     async def put_many(
         self,

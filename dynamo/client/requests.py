@@ -54,6 +54,7 @@ class ClientRequest:
     Attributes:
         is_query: a POST that only reads.
         is_idempotent: a write that may be done twice.
+        is_endless: a read whose response stays open, such as a watch.
         encoded_key: the key of the object that it is for; None for other requests.
         expires_at_s: when the written value expires, by `time.monotonic`. Each attempt sends the
             time that is left then.
@@ -69,6 +70,7 @@ class ClientRequest:
     body: bytes | None = field(default=None, repr=False)
     is_query: bool = False
     is_idempotent: bool = False
+    is_endless: bool = False
     encoded_key: bytes | None = None
     expires_at_s: float | None = None
     retry_bucket: Bucket | None = None
@@ -84,6 +86,7 @@ class ClientRequest:
             body=self.body,
             is_query=self.is_query,
             is_idempotent=self.is_idempotent,
+            is_endless=self.is_endless,
             encoded_key=encoded_key,
             expires_at_s=self.expires_at_s,
             retry_bucket=self.retry_bucket,

@@ -38,6 +38,7 @@ from dynamo.client.regions import RegionAdmin
 from dynamo.client.retries import RETRY_S
 from dynamo.client.users import Users
 from dynamo.client.values import Context, Found, Resolver
+from dynamo.client.watches.status import WatchStatus
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.values import Value
 from dynamo.credentials import File
@@ -208,6 +209,16 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
             prefix=prefix, r=r, timeout_s=timeout_s, on_progress=on_progress
         )
         return iterate_blocking(conflicts)
+
+    @_documented_like(BucketClient.watch)
+    def watch(
+        self,
+        keys: Name | Iterable[Name] | None = None,
+        *,
+        prefix: Name | None = None,
+        on_status: Callable[[WatchStatus], None] | None = None,
+    ) -> Iterator[tuple[Any, Found[T]]]:
+        return iterate_blocking(self._wrapped.watch(keys, prefix=prefix, on_status=on_status))
 
     @_documented_like(BucketClient.put_many)
     def put_many(

@@ -51,6 +51,7 @@ _TOPICS = {
     "Listings and queries": """
         Client.list_buckets BucketClient.list_keys BucketClient.count_keys BucketClient.query
         BucketClient.query_page Page BucketClient.list_conflicts""",
+    "Watches": "BucketClient.watch WatchStatus",
     "Data types": """
         BucketClient.counter BucketClient.set BucketClient.map BucketClient.hll
         CounterKey SetKey MapKey Increment Members HllKey Fetched""",

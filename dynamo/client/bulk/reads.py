@@ -39,7 +39,7 @@ def make_bulk_read_call(
     def decode(result: BulkResult) -> Found[T]:
         siblings = result.values or ()
         return Found(
-            siblings=tuple(map(_value_of, siblings)),
+            siblings=tuple(map(value_of_sibling, siblings)),
             ttls_s=tuple([sibling.ttl_s for sibling in siblings]),
             context=None if result.context is None else Context(result.context),
             etag=result.etag,
@@ -63,7 +63,8 @@ def _encode(key: Name) -> tuple[bytes, bytes]:
     return name, to_json(KeyItem(*encode_text_or_binary(name)))
 
 
-def _value_of(sibling: BulkSibling) -> Value:
+def value_of_sibling(sibling: BulkSibling) -> Value:
+    """Convert a value or a tombstone from its JSON form."""
     if sibling.deleted:
         return Value(body=b"", modified_at_ms=sibling.modified_at_ms, deleted=True)
     return value_from_bulk_item(sibling, sibling.modified_at_ms)

@@ -12,7 +12,7 @@ import os
 import sys
 import time
 import weakref
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import Future
 from typing import TypeVar
 
@@ -41,11 +41,14 @@ def run_blocking(work: Awaitable[_R]) -> _R:
 
 def iterate_blocking(items: AsyncIterator[_R]) -> Iterator[_R]:
     """Make an async iterator synchronous. It may await only `BlockingConnections`."""
-    while True:
-        try:
+    try:
+        while True:
             yield run_blocking(anext(items))
-        except StopAsyncIteration:
-            return
+    except StopAsyncIteration:
+        return
+    finally:
+        if isinstance(items, AsyncGenerator):
+            run_blocking(items.aclose())
 
 
 class BlockingConnections:
@@ -81,6 +84,9 @@ class BlockingConnections:
     async def close(self) -> None:
         self._process_state().close()
 
+    def lifetime(self) -> object:
+        return self._process_state().lifetime
+
     async def exchange(self, request: ClientRequest, timeout_s: float) -> HttpAnswer:
         def work(transport: Transport) -> Awaitable[HttpAnswer]:
             return transport.exchange(request, timeout_s)
@@ -95,7 +101,9 @@ class BlockingConnections:
         with asyncio.Runner(loop_factory=new_fork_safe_loop) as runner:
             return runner.run(self._run_without_worker(work))
 
-    async def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[HttpAnswer]:
+    async def stream(
+        self, request: ClientRequest, timeout_s: float
+    ) -> AsyncGenerator[HttpAnswer, None]:
         async def opened(transport: Transport) -> AsyncIterator[HttpAnswer]:
             return transport.stream(request, timeout_s)
 
@@ -146,6 +154,7 @@ class _ProcessState:
         # Reentrant, because a signal handler or a `__del__` may use the client.
         self.lock = unpatched_attribute(_thread, "RLock")()
         self.users = 0
+        self.lifetime = object()
         self._connect = connect
         self._worker: EventLoopThread | None = None
 
@@ -180,6 +189,7 @@ class _ProcessState:
         return worker
 
     def close(self) -> None:
+        self.lifetime = object()
         if not sys.is_finalizing() and (worker := self.take_worker()):
             try:
                 worker.wait_for_pending_calls()

@@ -7,7 +7,7 @@ close the connections of its parent.
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import dataclass
@@ -36,10 +36,13 @@ class Connections(Protocol):
     async def close(self) -> None:
         """Close the connections, even inside a `with` block."""
 
+    def lifetime(self) -> object:
+        """An object that is replaced whenever the connections are closed."""
+
     async def exchange(self, request: ClientRequest, timeout_s: float) -> HttpAnswer:
         """See `Transport.exchange`."""
 
-    def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[HttpAnswer]:
+    def stream(self, request: ClientRequest, timeout_s: float) -> AsyncGenerator[HttpAnswer, None]:
         """See `Transport.stream`."""
 
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:
@@ -85,10 +88,13 @@ class LoopConnections:
             del self._by_loop[asyncio.get_running_loop()]
             await opened.transport.close()
 
+    def lifetime(self) -> object:
+        return self._by_loop.get(asyncio.get_running_loop())
+
     async def exchange(self, request: ClientRequest, timeout_s: float) -> HttpAnswer:
         return await self._loop_transport().transport.exchange(request, timeout_s)
 
-    def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[HttpAnswer]:
+    def stream(self, request: ClientRequest, timeout_s: float) -> AsyncGenerator[HttpAnswer, None]:
         return self._loop_transport().transport.stream(request, timeout_s)
 
     async def wait(self, future: Future[_R], timeout_s: float) -> _R:

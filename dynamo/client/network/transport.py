@@ -3,8 +3,8 @@
 import asyncio
 import io
 import time
-from collections.abc import AsyncIterator, Awaitable, Mapping, Sequence
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncGenerator, Awaitable, Mapping, Sequence
+from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import replace
 from functools import partial
 from typing import NoReturn
@@ -22,6 +22,7 @@ from dynamo.client.answers import (
 from dynamo.client.errors import BadAnswer, Lost, NoAnswer, Unavailable, Unreachable
 from dynamo.client.headers import ATTEMPT, EPOCH, IDEMPOTENCY_KEY, RECEIPT
 from dynamo.client.network.deadlines import WriteDeadlines
+from dynamo.client.network.endless_streams import EndlessStreams
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.network.names import ThreadedDnsResolver
@@ -107,6 +108,9 @@ class Transport:
         pool = partial(connector, limit_per_host=_ENDPOINT_CONNECTIONS_MAX)
         self._session = session(connector=pool())
         self._retries = session(connector=pool(force_close=True))
+        # A watch keeps its connection, so it must not occupy the pool of ordinary requests.
+        self._watches = session(connector=connector(force_close=True))
+        self._endless_streams = EndlessStreams(endpoints, self._probe_readiness)
         # Pings have their own unlimited pool, so that they never queue behind stalled requests.
         self._pings = aiohttp.ClientSession(connector=connector())
         self._failover = Failover(endpoints, self._answers_ping, hedge_s)
@@ -122,9 +126,10 @@ class Transport:
 
     async def close(self) -> None:
         async with AsyncExitStack() as stack:  # closes all, also if the task is cancelled meanwhile
-            for part in (self._session, self._retries, self._pings, self._failover, self._router):
+            for session in (self._session, self._retries, self._watches, self._pings):
+                stack.push_async_callback(session.close)
+            for part in (self._endless_streams, self._failover, self._router, self._retrier):
                 stack.push_async_callback(part.close)
-            stack.push_async_callback(self._retrier.close)
 
     async def exchange(self, request: ClientRequest, timeout_s: float) -> HttpAnswer:
         """The first answer with a status below 500 from any endpoint.
@@ -240,8 +245,12 @@ class Transport:
         )
         return decode_routing_table(parse_json_object(answer))
 
-    async def stream(self, request: ClientRequest, timeout_s: float) -> AsyncIterator[HttpAnswer]:
+    async def stream(
+        self, request: ClientRequest, timeout_s: float
+    ) -> AsyncGenerator[HttpAnswer, None]:
         """The first answer with status 200 from any endpoint, once for each chunk of its body.
+
+        For an endless request, `timeout_s` applies only to the headers, and chunks can be empty.
 
         Raises:
             Refused: the server rejected the request.
@@ -264,18 +273,42 @@ class Transport:
 
         response, attempt = await self._failover.send_with_failover(request, deadline_s, opened)
         headers = _headers_of(response)
+        if request.is_endless:
+            chunks = self._endless_streams.chunks(attempt.url, response.content.readany)
+        else:
+            chunks = self._chunks_until(response, deadline_s)
         try:
-            while True:
-                try:
-                    with TimeLimit(deadline_s - self._now_s()):
-                        chunk = await response.content.readany()
-                except _NETWORK_ERRORS as error:
-                    _raise_translated(error, request, attempt)
-                if not chunk:
-                    return
-                yield HttpAnswer(status=response.status, headers=headers, body=chunk)
+            async with aclosing(chunks):
+                async for chunk in chunks:
+                    yield HttpAnswer(status=response.status, headers=headers, body=chunk)
+        except _NETWORK_ERRORS as error:
+            _raise_translated(error, request, attempt)
+        except RuntimeError as error:
+            if not (self._session.closed or self._watches.closed):
+                raise
+            raise Unreachable("the client was closed during a response") from error
         finally:
             response.close()
+
+    async def _chunks_until(
+        self, response: aiohttp.ClientResponse, deadline_s: float
+    ) -> AsyncGenerator[bytes, None]:
+        while True:
+            with TimeLimit(deadline_s - self._now_s()):
+                chunk = await response.content.readany()
+            if not chunk:
+                return
+            yield chunk
+
+    async def _probe_readiness(self, url: str) -> bool | None:
+        """Whether an endpoint can meet its default quorums; None if it does not respond."""
+        try:
+            probe = self._pings.get(f"{url}/ready?quorum=http", allow_redirects=False)
+            async with probe as response:
+                await response.content.readany()  # an unread body would close the connection
+                return response.status < 500
+        except (aiohttp.ClientError, OSError, RuntimeError):  # RuntimeError: the client was closed
+            return None
 
     async def _answers_ping(self, url: str) -> bool:
         """Whether an endpoint answers a ping, with any status."""
@@ -290,6 +323,8 @@ class Transport:
     ) -> aiohttp.ClientResponse:
         """Send the request, with the placement's `epoch` if given, and wait for the headers."""
         session = self._retries if attempt.needs_new_connection else self._session
+        if request.is_endless:
+            session = self._watches
         if session.closed:
             raise Unreachable("the client was closed before the request was sent")
         headers = request.headers if epoch is None else {**request.headers, EPOCH: str(epoch)}

@@ -1,0 +1,117 @@
+"""Remembers what a watch has reported, so that it can continue on another connection. Pure.
+
+A new connection repeats the current states, and says nothing about deleted keys below a prefix. The
+repeated states are dropped, and the other keys are read to find out whether they are gone.
+"""
+
+from dataclasses import dataclass
+from typing import Final
+
+from dynamo.client.values import Found
+from dynamo.client.watches.events import WatchEvent
+from dynamo.core.values import Value
+
+FIRST_PAUSE_S: Final = 1.0
+PAUSE_S_MAX: Final = 30.0
+"""The pause between two reads of a key doubles up to this."""
+
+_MISSING: Final = 0
+
+
+@dataclass(slots=True)
+class NeededRead:
+    """A key whose state the connection does not provide.
+
+    Attributes:
+        is_too_large: the node announced a change without the content. Otherwise, the key was
+            reported earlier, and this connection has omitted it or has asked only stand-ins.
+        has_result: some read has succeeded.
+    """
+
+    is_too_large: bool
+    due_s: float = 0.0
+    pause_s: float = FIRST_PAUSE_S
+    has_result: bool = False
+
+    def postpone(self, now_s: float) -> None:
+        """Plan the next read."""
+        self.due_s = now_s + self.pause_s
+        self.pause_s = min(2 * self.pause_s, PAUSE_S_MAX)
+
+
+class ReportedStates:
+    """The keys of one watch, over all its connections.
+
+    Attributes:
+        needed_reads: the keys that must be read, until an event or a conclusive read settles them.
+        key_errors: why keys cannot be read.
+        unreachable: the nodes that the connection's node cannot reach.
+        listing_error: why the prefix cannot be listed.
+        has_initial_states: the connection has sent the states of all keys.
+    """
+
+    def __init__(self, *, is_prefix: bool) -> None:
+        self.needed_reads: dict[bytes, NeededRead] = {}
+        self.key_errors: dict[bytes, str] = {}
+        self.unreachable: tuple[str, ...] = ()
+        self.listing_error: str | None = None
+        self.has_initial_states = False
+        self._is_prefix = is_prefix
+        self._fingerprints: dict[bytes, int] = {}
+        self._unconfirmed: set[bytes] = set()
+
+    def on_disconnected(self) -> None:
+        """Forget everything but the reported states."""
+        self.needed_reads.clear()
+        self.key_errors.clear()
+        self.unreachable = ()
+        self.listing_error = None
+        self.has_initial_states = False
+        self._unconfirmed = set(self._fingerprints)
+
+    def on_event(self, event: WatchEvent) -> Found[Value] | None:
+        """Apply an event, and return its state if that must be reported."""
+        key = event.key_bytes
+        if key is None:
+            self._on_notice(event)
+            return None
+        was_present = key in self._unconfirmed and self._fingerprints[key] != _MISSING
+        self.needed_reads.pop(key, None)
+        if event.error is None:
+            self._unconfirmed.discard(key)
+        if event.error is not None:
+            self.key_errors[key] = event.error
+        elif event.too_large:
+            self.needed_reads[key] = NeededRead(is_too_large=True)
+        elif was_present and event.values == [] and event.primaries == 0 and not event.context:
+            # Stand-ins do not know the key, which does not show that it was deleted.
+            self.needed_reads[key] = NeededRead(is_too_large=False)
+        elif event.values is not None or event.type is not None:
+            found = event.as_found()
+            return found if self.record_state(key, found) else None
+        return None
+
+    def _on_notice(self, event: WatchEvent) -> None:
+        if event.unreachable is not None:
+            self.unreachable = event.unreachable
+        elif event.error is not None:
+            self.listing_error = event.error
+        elif event.synced and event.partial:
+            self.listing_error = "only stand-ins could list some keys, so others may be missing"
+        elif event.synced:
+            self.listing_error = None
+            self.has_initial_states = True
+            omitted = self._unconfirmed - self.key_errors.keys()
+            for key in sorted(omitted):
+                self.needed_reads[key] = NeededRead(is_too_large=False)
+            self._unconfirmed -= omitted
+
+    def record_state(self, key: bytes, found: Found[Value]) -> bool:
+        """Remember a state, and return whether it differs from the reported one."""
+        self.key_errors.pop(key, None)
+        if self._is_prefix and not found:
+            return self._fingerprints.pop(key, None) is not None
+        fingerprint = hash((found.context, found.siblings)) if found else _MISSING
+        is_new = self._fingerprints.get(key) != fingerprint
+        self._fingerprints[key] = fingerprint
+        return is_new

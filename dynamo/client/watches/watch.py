@@ -1,0 +1,205 @@
+"""Follows keys over one connection after another, and yields each new state."""
+
+import random
+import time
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from contextlib import aclosing, suppress
+from itertools import islice
+from typing import Final
+
+from dynamo.client.bucket_requests import BucketRequestSender
+from dynamo.client.errors import Denied, Lost, NoAnswer, RateLimited, Unreachable
+from dynamo.client.paths import Name, Option, bucket_path, name_bytes
+from dynamo.client.requests import ClientRequest
+from dynamo.client.values import Found
+from dynamo.client.watches.events import WatchEventParser
+from dynamo.client.watches.reported import NeededRead, ReportedStates
+from dynamo.client.watches.status import WatchStatus
+from dynamo.core.values import Value
+from dynamo.core.watches.limits import KEYS_MAX
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
+
+FIRST_PAUSE_S: Final = 0.25
+PAUSE_S_MAX: Final = 4.0
+"""The pause before a reconnect is random, and its upper limit doubles up to this."""
+
+READS_AT_ONCE: Final = 8
+
+_Change = tuple[Name, Found[Value]]
+
+
+class ReconnectingWatch:
+    """One call of `BucketClient.watch`. Its results have no codec."""
+
+    def __init__(
+        self,
+        requests: BucketRequestSender,
+        get: Callable[..., Awaitable[Found[Value]]],
+        keys: Name | Iterable[Name] | None,
+        prefix: Name | None,
+        on_status: Callable[[WatchStatus], None] | None,
+    ) -> None:
+        """Check the arguments, and connect to nothing yet.
+
+        Raises:
+            BadRequest: the keys or the prefix are not valid.
+        """
+        self._given_names = _names_by_bytes(keys)
+        if bool(self._given_names) == (prefix is not None):
+            raise BadRequest(
+                'a watch needs either keys or a prefix, such as watch(["a", "b"]) or'
+                ' watch(prefix="list1/"); an empty prefix selects the whole bucket'
+            )
+        options: list[Option] = [("key", key) for key in self._given_names]
+        if prefix is not None:
+            options = [("prefix", name_bytes(prefix))]
+        path = f"{bucket_path(requests.bucket)}/watch"
+        self._request = ClientRequest(method="GET", path=path, options=options, is_endless=True)
+        self._connections = requests.client_parts.connections
+        self._timeout_s = requests.client_parts.timeout_s
+        self._get = get
+        self._on_status = on_status
+        self._reported = ReportedStates(is_prefix=prefix is not None)
+        self._status = WatchStatus()
+        self._has_connected = False
+        self._pause_s = FIRST_PAUSE_S
+
+    async def changes(self) -> AsyncGenerator[_Change, None]:
+        """Yield the current states, and then each new one.
+
+        Raises:
+            DynamoError: the first connection failed, a node rejected the watch, or the client was
+                closed.
+        """
+        lifetime = self._connections.lifetime()
+        while True:
+            async with aclosing(self._follow_connection()) as results:
+                async for result in results:
+                    if isinstance(result, DynamoError):
+                        self._require_open_client(lifetime)
+                        await self._pause_after(result)
+                    elif result is None:
+                        self._report_progress()
+                    else:
+                        yield result
+            self._require_open_client(lifetime)
+
+    async def _follow_connection(self) -> AsyncGenerator[_Change | DynamoError | None, None]:
+        """Yield changes, None whenever the status may have changed, and finally an error."""
+        parser = WatchEventParser()
+        try:
+            async with aclosing(self._connections.stream(self._request, self._timeout_s)) as chunks:
+                async for chunk in chunks:
+                    self._has_connected = True
+                    for event in parser.feed(chunk.body):
+                        if event.ended:
+                            raise event.as_error()
+                        found = self._reported.on_event(event)
+                        if found is not None and (key := event.key_bytes) is not None:
+                            yield self._name_of(key), found
+                    async with aclosing(self._read_due_keys()) as changes:
+                        async for change in changes:
+                            yield change
+                    yield None
+        except DynamoError as error:
+            yield error
+        else:
+            yield Lost("the node has closed the connection", definite=True)
+
+    def _name_of(self, key: bytes) -> Name:
+        return self._given_names.get(key) or key.decode("utf-8", "surrogateescape")
+
+    # -- reconnecting ----------------------------------------------------------------------------
+
+    def _require_open_client(self, lifetime: object) -> None:
+        if self._connections.lifetime() is not lifetime:
+            raise Unreachable("the client was closed, or the process forked, during a watch")
+
+    async def _pause_after(self, error: DynamoError) -> None:
+        """Wait before the next connection, or raise the error if another one would not help."""
+        is_rejected = isinstance(error, BadRequest) and not isinstance(error, RateLimited)
+        if is_rejected or not self._has_connected:
+            raise error
+        self._reported.on_disconnected()
+        self._report(WatchStatus(error=str(error)))
+        pause_s = error.retry_after_s if isinstance(error, RateLimited) else 0.0
+        await self._connections.sleep(pause_s + random.uniform(0, self._pause_s))
+        self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
+
+    # -- status ----------------------------------------------------------------------------------
+
+    def _report_progress(self) -> None:
+        reported = self._reported
+        if reported.has_initial_states:
+            self._pause_s = FIRST_PAUSE_S
+        if self._on_status is not None:
+            errors = {self._name_of(key): text for key, text in reported.key_errors.items()}
+            self._report(
+                WatchStatus(
+                    is_synced=reported.has_initial_states and reported.listing_error is None,
+                    unreachable=reported.unreachable,
+                    error=reported.listing_error,
+                    key_errors=errors,
+                )
+            )
+
+    def _report(self, status: WatchStatus) -> None:
+        if self._on_status is not None and status != self._status:
+            self._status = status
+            self._on_status(status)
+
+    # -- keys whose states the connection does not provide ---------------------------------------
+
+    async def _read_due_keys(self) -> AsyncGenerator[_Change, None]:
+        now_s = time.monotonic()
+        due = iter([item for item in self._reported.needed_reads.items() if item[1].due_s <= now_s])
+        while batch := list(islice(due, READS_AT_ONCE)):
+            results = await self._connections.gather(self._read(*item) for item in batch)
+            for (key, _), result in zip(batch, results, strict=True):
+                if isinstance(result, Denied):
+                    raise result
+                if isinstance(result, DynamoError):
+                    self._reported.key_errors[key] = str(result)
+                elif result is not None and self._reported.record_state(key, result):
+                    yield self._name_of(key), result
+            if all(isinstance(result, Unreachable | Lost | NoAnswer) for result in results):
+                raise Lost(f"cannot read the watched keys: {results[0]}", definite=True)
+
+    async def _read(self, key: bytes, needed: NeededRead) -> Found[Value] | DynamoError | None:
+        """Read a key, and plan another read unless the result is conclusive.
+
+        The node may have seen a large value on a single replica, and does not announce it again. So
+        only a read from all replicas is certain to include it. An omitted key that turns out to
+        exist is read until it is gone, or until the connection reports it.
+        """
+        found: Found[Value] | None = None
+        is_conclusive = False
+        try:
+            if needed.is_too_large:
+                with suppress(QuorumError, DeadlineExceeded):
+                    found = await self._get(key, r="all")
+                    is_conclusive = True
+                if found is None and not needed.has_result:
+                    found = await self._get(key)
+            else:
+                found = await self._get(key, pr=1)
+                is_conclusive = not found
+        except DynamoError as error:
+            needed.postpone(time.monotonic())
+            return error
+        needed.has_result = True
+        needed.postpone(time.monotonic())
+        if is_conclusive:
+            del self._reported.needed_reads[key]
+        return found
+
+
+def _names_by_bytes(keys: Name | Iterable[Name] | None) -> dict[bytes, Name]:
+    if keys is None:
+        return {}
+    if isinstance(keys, str | bytes) or not isinstance(keys, Iterable):
+        keys = [keys]
+    names = list(islice(keys, KEYS_MAX + 1))
+    if len(names) > KEYS_MAX:
+        raise BadRequest(f"a watch can name at most {KEYS_MAX} keys; watch a prefix instead")
+    return {name_bytes(name): name for name in names}
