@@ -167,6 +167,21 @@ async def test_reconnect_drops_missing_keys_only_after_a_complete_sync(tab, scri
     await expect(scripted.row("c")).to_contain_text("no quorum")
 
 
+async def test_item_that_stand_ins_lack_stays_until_the_watch_can_tell(tab, scripted):
+    await emit(tab, state("a", False), state("b", False), {"synced": True})
+    await tab.page.evaluate("sources[0].onerror()")
+    await tab.page.clock.run_for(1000)
+    unknown = {"key": "a", "values": [], "primaries": 0}
+    deleted = state("b") | {"primaries": 0}
+    await emit(tab, {"unreachable": ["n3"]}, unknown, deleted, {"synced": True})
+    await expect(scripted.texts).to_have_text(["a"])
+    # If the other side has deleted the key, this connection would never mention it again.
+    await emit(tab, {"unreachable": []})
+    assert await tab.page.evaluate("sources.length") == 3
+    await emit(tab, {"synced": True})
+    await expect(scripted.texts).to_have_count(0)
+
+
 async def test_silent_watch_is_replaced_after_30_seconds(tab, scripted):
     closed = "sources.map(source => Boolean(source.isClosed))"
     await tab.page.clock.run_for(29_000)
