@@ -6,7 +6,6 @@ memory, and it needs neither terminal tables nor an HTTP client.
 
 import errno
 import gc
-import os
 import pkgutil
 import sys
 import warnings
@@ -27,7 +26,7 @@ from dynamo.terminal.options import (
     is_error_about_env_url,
     with_connection_options,
 )
-from dynamo.terminal.streams import InputError, prepare_standard_streams
+from dynamo.terminal.streams import InputError, discard_output, prepare_standard_streams
 from dynamo.terminal.suggestions import ClusterStartCommand, SuggestingGroup
 from dynamo.terminal.text import escape_terminal_output
 from dynamo.version import VERSION
@@ -79,6 +78,7 @@ _DECLARED_IN = {
     "top": "dynamo.commands.top:top",
     "touch": "dynamo.commands.key_commands:touch",
     "user": "dynamo.commands.users:user",
+    "watch": "dynamo.commands.watch:watch",
 }
 """Lazily loaded commands, as "module:attribute". A module is imported when its command runs."""
 
@@ -88,7 +88,7 @@ _UNIX_COMMANDS = {"backup", "chaos", "compact", "demo", "detach", "prepare", "se
 _HELP_SECTIONS = {
     "Commands": "demo up put get delete status chaos",  # scripts look for click's usual heading
     "Diagnostics": "top locate hints gossip divergence tombstones",
-    "Keys and buckets": "keys touch buckets bucket bucket-type",
+    "Keys and buckets": "keys watch touch buckets bucket bucket-type",
     "Data types": "counter set map hll",
     "Cluster administration": "prepare config serve cluster remove region bench",
     "Users and certificates": "user grant revoke cert",
@@ -183,7 +183,7 @@ class LazyCommandGroup(SuggestingGroup):
             # name comes from standard output.
             if error.errno not in _OUTPUT_ERRORS or error.filename is not None:
                 raise
-            _discard_output()
+            discard_output()
             click.echo(f"Error: cannot write the output: {error.strerror}", err=True)
             raise SystemExit(1) from error
 
@@ -223,13 +223,6 @@ def _show_warning(message: Warning | str, *where: object, **more: object) -> Non
     """Print a warning from the client or a node, without Python's file name and source line."""
     with suppress(OSError):
         click.echo(f"Warning: {message}", err=True)
-
-
-def _discard_output() -> None:
-    """Discard buffered output, or the interpreter would report another error when it exits."""
-    nowhere = os.open(os.devnull, os.O_WRONLY)
-    os.dup2(nowhere, sys.stdout.fileno())
-    os.close(nowhere)
 
 
 def _examples(*lines: str) -> str:

@@ -146,12 +146,7 @@ async def get(
     async with target.open_bucket(trace) as bucket:
         found = await bucket.get(target.key, r=r, pr=target.pr, sloppy_quorum=target.sloppy)
     if as_json:
-        siblings: list[Json] = list(map(_value_json, found.siblings, found.ttls_s))
-        context = None if found.context is None else str(found.context)
-        shown: dict[str, Json] = {"context": context, "siblings": siblings}
-        if found.etag:
-            shown["etag"] = found.etag
-        print_json(shown | {"reached_primary": found.reached_primary})
+        print_json(found_json(found))
     elif not found.values:
         click.echo("not found", err=True)
     elif len(found.siblings) == 1:
@@ -217,6 +212,16 @@ def expiry_text(ttl_s: float) -> str:
     if hours:
         return f"expires in {hours} h {minutes} min"
     return f"expires in {minutes} min {seconds} s" if minutes else f"expires in {ttl_s:.1f} s"
+
+
+def found_json(found: Found) -> dict[str, Json]:
+    """A key's state, as `--json` prints it."""
+    siblings: list[Json] = list(map(_value_json, found.siblings, found.ttls_s))
+    context = None if found.context is None else str(found.context)
+    shown: dict[str, Json] = {"context": context, "siblings": siblings}
+    if found.etag:
+        shown["etag"] = found.etag
+    return shown | {"reached_primary": found.reached_primary}
 
 
 def _value_json(value: Value, ttl_s: float | None) -> Json:

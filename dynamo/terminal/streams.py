@@ -39,6 +39,29 @@ def is_output_closed() -> bool:
     return sys.__stdout__ is None
 
 
+def has_reader_left() -> bool:
+    """Whether standard output is a pipe or socket whose other end has been closed.
+
+    On Windows, only a write reveals this.
+    """
+    if IS_WINDOWS:
+        return False
+    try:
+        descriptor = sys.stdout.fileno()
+    except io.UnsupportedOperation:
+        return False
+    poller = select.poll()
+    poller.register(descriptor, select.POLLOUT)
+    return any(events & (select.POLLERR | select.POLLHUP) for _, events in poller.poll(0))
+
+
+def discard_output() -> None:
+    """Discard buffered output, or the interpreter would report another error when it exits."""
+    nowhere = os.open(os.devnull, os.O_WRONLY)
+    os.dup2(nowhere, sys.stdout.fileno())
+    os.close(nowhere)
+
+
 def _prepare_output(name: str, stream: io.TextIOWrapper) -> None:
     if stream.errors == "strict":  # the locale's encoding may be unable to represent a key
         stream.reconfigure(errors="backslashreplace")

@@ -121,7 +121,7 @@ class ReconnectingWatch:
         if is_rejected or not self._has_connected:
             raise error
         self._reported.on_disconnected()
-        self._report(WatchStatus(error=str(error)))
+        self._report(WatchStatus(is_reconnecting=True, error=str(error)))
         pause_s = error.retry_after_s if isinstance(error, RateLimited) else 0.0
         await self._connections.sleep(pause_s + random.uniform(0, self._pause_s))
         self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
