@@ -12,6 +12,7 @@ import click
 
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
+from dynamo.client.errors import Denied, Refused
 from dynamo.client.network.tasks import stop_tasks
 from dynamo.client.watches.status import WatchStatus
 from dynamo.commands import key_options as options
@@ -22,6 +23,13 @@ from dynamo.terminal.options import FiniteRange, given_credential_options, with_
 from dynamo.terminal.streams import discard_output, has_reader_left, is_output_closed
 
 READER_CHECK_INTERVAL_S: Final = 0.25
+
+_ADVICE_BY_STATUS: Final = {
+    403: "A watch needs the permission to read the bucket and, unless it names its keys, to list"
+    " them. An administrator can add permissions with `dynamo grant`.",
+    404: "Check --type. If it is correct, this node is too old for watches, which require feature"
+    " level 12: upgrade all nodes, and then run `dynamo cluster upgrade`.",
+}
 
 
 @click.command(
@@ -89,6 +97,10 @@ def watch(
 
     try:
         asyncio.run(run())
+    except (Denied, Refused) as error:
+        if advice := _ADVICE_BY_STATUS.get(error.status):
+            error.add_note(advice)
+        raise
     except BrokenPipeError:
         discard_output()
     except KeyboardInterrupt:

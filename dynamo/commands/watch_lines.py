@@ -7,6 +7,7 @@ change is always exactly one line, and a key cannot imitate a status line.
 import base64
 import json
 from collections.abc import Iterable, Iterator
+from dataclasses import replace
 from typing import Final
 
 from dynamo.client.answers import Json
@@ -46,6 +47,9 @@ class ReadableLines:
 
     def format_status(self, status: WatchStatus) -> list[str]:
         """A line for each difference from the previous status."""
+        if not status.is_synced and status.error is None:
+            # Report a partition after the initial states, however the events were split up.
+            status = replace(status, unreachable=self._status.unreachable)
         notices = list(_status_notices(self._status, status))
         self._status = status
         return [f"--- {escape_unprintable(notice)}" for notice in notices]

@@ -72,6 +72,7 @@ def test_status_lines_report_each_difference_once():
     partition = "--- partition or outage: cannot reach n3, n4"
     failing = WatchStatus(is_synced=True, unreachable=("n3", "n4"), key_errors={"k": "no quorum"})
     for status, expected in [
+        (WatchStatus(unreachable=("n3",)), []),
         (WatchStatus(error="no quorum"), ["--- cannot list all keys: no quorum"]),
         (WatchStatus(is_synced=True), ["--- watching for changes"]),
         (WatchStatus(is_synced=True, unreachable=("n3", "n4")), [partition]),
@@ -142,12 +143,18 @@ async def test_arguments_select_the_keys(arguments, path):
     assert [asked[: len(path)] for asked in node.asked] == [path]
     assert (result.exit_code, result.stdout) == (1, "ann = 'milk'\n")
     assert REVOKED["error"] in result.stderr
+    assert "dynamo grant" in result.stderr
 
 
 @pytest.mark.parametrize("arguments", [["k", "--prefix", ""], list(map(str, range(257)))])
 async def test_invalid_selection_is_a_usage_error(node, arguments):
     result = await run(node, "watch", "b", *arguments)
     assert (result.exit_code, "--prefix" in result.stderr, node.asked) == (2, True, [])
+
+
+async def test_node_without_watches_gets_advice_to_upgrade(node):
+    result = await run(node, "watch", "b")
+    assert (result.exit_code, "dynamo cluster upgrade" in result.stderr) == (1, True)
 
 
 async def test_reconnect_is_reported_and_repeats_no_state():
