@@ -11,6 +11,7 @@ from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.cluster.ring import Ring, Slot
 from dynamo.core.cluster.route_rules import QuorumRules
 from dynamo.core.encoding.codec import clock_of, encode_siblings
+from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import PeerLost
@@ -44,7 +45,9 @@ def begun(replicas, way, quorum):
     done, tasks = ctx.loop.create_future(), []
 
     async def slow_path(key_request):
-        reader = Reader(ctx, view, TIME, replicas.senders, None, None)
+        reader = Reader(
+            ctx, view, TIME, replicas.senders, None, None, SimpleNamespace(by_holder={})
+        )
         await reader.read(key_request, key_request.deadline_s)
         return key_request.state
 
@@ -61,7 +64,8 @@ def begun(replicas, way, quorum):
         lambda key_requests: done.set_result(key_requests[0].state),
         fall_back,
     )
-    batches.begin([KeyRequest(None, None, None, b"key", ctx.loop.time() + 9, read=quorum)])
+    key = Key(b"default", b"bucket", b"key")
+    batches.begin([KeyRequest(None, None, key, b"key", ctx.loop.time() + 9, read=quorum)])
     if tasks:
         tasks[0].cancel()
     return None if tasks else done
