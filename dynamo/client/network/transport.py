@@ -349,9 +349,10 @@ class Transport:
 
 def _url_of(request: ClientRequest, attempt: EndpointAttempt) -> URL:
     """The URL of an attempt, built from its parts so that it need not be parsed."""
-    query = f"timeout={max(1, int(attempt.answer_s * _SERVER_FRACTION * 1000))}"
-    if options := query_text([*request.options, *_time_left(request)]):
-        query = f"{options}&{query}"
+    query = query_text([*request.options, *_time_left(request)])
+    if not request.is_endless:
+        timeout = f"timeout={max(1, int(attempt.answer_s * _SERVER_FRACTION * 1000))}"
+        query = f"{query}&{timeout}" if query else timeout
     scheme, _, authority = attempt.url.partition("://")
     return URL.build(
         scheme=scheme, authority=authority, path=request.path, query_string=query, encoded=True

@@ -106,6 +106,11 @@ class ReportedStates:
                 self.needed_reads[key] = NeededRead(is_too_large=False)
             self._unconfirmed -= omitted
 
+    def reads_due_at(self, now_s: float) -> list[tuple[bytes, NeededRead]]:
+        """The longest overdue reads come first, so that failing keys cannot starve the others."""
+        due = [(key, read) for key, read in self.needed_reads.items() if read.due_s <= now_s]
+        return sorted(due, key=lambda item: item[1].due_s)
+
     def record_state(self, key: bytes, found: Found[Value]) -> bool:
         """Remember a state, and return whether it differs from the reported one."""
         self.key_errors.pop(key, None)

@@ -25,6 +25,12 @@ PAUSE_S_MAX: Final = 4.0
 
 READS_AT_ONCE: Final = 8
 
+READ_PAUSE_S: Final = 5.0
+"""After reads that got no response, the watch attends only to its connection for this long.
+
+A value may be too large for a slow link, so such reads do not show that the connection is broken.
+"""
+
 _Change = tuple[Name, Found[Value]]
 
 
@@ -63,6 +69,7 @@ class ReconnectingWatch:
         self._status = WatchStatus()
         self._has_connected = False
         self._pause_s = FIRST_PAUSE_S
+        self._reads_resume_s = 0.0
 
     async def changes(self) -> AsyncGenerator[_Change, None]:
         """Yield the current states, and then each new one.
@@ -121,6 +128,7 @@ class ReconnectingWatch:
         if is_rejected or not self._has_connected:
             raise error
         self._reported.on_disconnected()
+        self._reads_resume_s = 0.0
         self._report(WatchStatus(is_reconnecting=True, error=str(error)))
         pause_s = error.retry_after_s if isinstance(error, RateLimited) else 0.0
         await self._connections.sleep(pause_s + random.uniform(0, self._pause_s))
@@ -152,7 +160,9 @@ class ReconnectingWatch:
 
     async def _read_due_keys(self) -> AsyncGenerator[_Change, None]:
         now_s = time.monotonic()
-        due = iter([item for item in self._reported.needed_reads.items() if item[1].due_s <= now_s])
+        if now_s < self._reads_resume_s:
+            return
+        due = iter(self._reported.reads_due_at(now_s))
         while batch := list(islice(due, READS_AT_ONCE)):
             results = await self._connections.gather(self._read(*item) for item in batch)
             for (key, _), result in zip(batch, results, strict=True):
@@ -163,7 +173,8 @@ class ReconnectingWatch:
                 elif result is not None and self._reported.record_state(key, result):
                     yield self._name_of(key), result
             if all(isinstance(result, Unreachable | Lost | NoAnswer) for result in results):
-                raise Lost(f"cannot read the watched keys: {results[0]}", definite=True)
+                self._reads_resume_s = time.monotonic() + READ_PAUSE_S
+                return
 
     async def _read(self, key: bytes, needed: NeededRead) -> Found[Value] | DynamoError | None:
         """Read a key, and plan another read unless the result is conclusive.

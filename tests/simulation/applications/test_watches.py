@@ -16,11 +16,13 @@ from dynamo import (
     TEXT,
     BadRequest,
     DynamoError,
+    NoAnswer,
     QuorumError,
     Refused,
     Unreachable,
 )
 from dynamo.client.network import endless_streams
+from dynamo.client.single_keys import SingleKeyRequests
 from dynamo.client.watches.reported import ReportedStates
 from dynamo.client.watches.watch import ReconnectingWatch
 from dynamo.core.watches import limits
@@ -318,6 +320,50 @@ def test_large_value_is_read_again_until_all_replicas_have_responded(monkeypatch
                 assert mirror.items["k"].startswith("old")
                 await eventually(lambda: mirror.items["k"].startswith("new"))
 
+    passes(test)
+
+
+def test_large_values_that_time_out_do_not_block_other_keys(monkeypatch):
+    get = SingleKeyRequests.get
+    too_slow = [f"large/{number:02}" for number in range(40)]
+
+    async def get_over_slow_link(requests, key, **options):
+        if key.decode() in too_slow:
+            await asyncio.sleep(10)
+            raise NoAnswer("timed out", definite=True)
+        return await get(requests, key, **options)
+
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+            bucket = client.bucket("b", codec=TEXT)
+            async with mirror_of(bucket, prefix="") as mirror:
+                await bucket.put_many(dict.fromkeys(too_slow, LARGE))
+                await asyncio.sleep(1)
+                await bucket.put_many({"small": "1", "readable": LARGE})
+                await eventually(lambda: "small" in mirror.items, 25)
+                await eventually(lambda: "readable" in mirror.items, 200)
+                await eventually(lambda: sorted(mirror.statuses[-1].key_errors) == too_slow, 200)
+                assert all(status.error is None for status in mirror.statuses)
+
+    monkeypatch.setattr(SingleKeyRequests, "get", get_over_slow_link)
+    passes(test, timeout_s=2000)
+
+
+def test_watch_request_gets_no_warning(monkeypatch):
+    request = aiohttp.ClientSession._request
+    warnings = []
+
+    async def record_warning(session, method, url, **options):
+        response = await request(session, method, url, **options)
+        if response.url.path.endswith("/watch"):
+            warnings.append(response.headers.get("X-Dynamo-Warning"))
+        return response
+
+    async def test(cluster):
+        async with cluster.client("n1") as client, mirror_of(client.bucket("b"), prefix=""):
+            assert warnings == [None]
+
+    monkeypatch.setattr(aiohttp.ClientSession, "_request", record_warning)
     passes(test)
 
 
