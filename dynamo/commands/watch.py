@@ -24,12 +24,10 @@ from dynamo.terminal.streams import discard_output, has_reader_left, is_output_c
 
 READER_CHECK_INTERVAL_S: Final = 0.25
 
-_ADVICE_BY_STATUS: Final = {
-    403: "A watch needs the permission to read the bucket and, unless it names its keys, to list"
-    " them. An administrator can add permissions with `dynamo grant`.",
-    404: "Check --type. If it is correct, this node is too old for watches, which require feature"
-    " level 12: upgrade all nodes, and then run `dynamo cluster upgrade`.",
-}
+_DENIED_ADVICE: Final = (
+    "A watch needs the permission to read the bucket and, unless it names its keys, to list them."
+    " An administrator can add permissions with `dynamo grant`."
+)
 
 
 @click.command(
@@ -98,8 +96,8 @@ def watch(
     try:
         asyncio.run(run())
     except (Denied, Refused) as error:
-        if advice := _ADVICE_BY_STATUS.get(error.status):
-            error.add_note(advice)
+        if error.status == 403:
+            error.add_note(_DENIED_ADVICE)
         raise
     except BrokenPipeError:
         discard_output()
