@@ -64,10 +64,11 @@ class PrimaryWait:
             self._probed_from_s = now_s
         self._serving = set()
         for node in sorted(pending):
+            if self._ctx.slow_links.writes_in_pieces.get(node):
+                detector.responsive_at_s(node)  # so that the next probe's reply wakes the request
+                continue
             if node not in self._delivered_s:
-                # Ask the detector in any case, so that the next probe's reply wakes the request.
-                has_answered = detector.responsive_at_s(node) >= self._probed_from_s
-                if not has_answered or self._ctx.slow_links.writes_in_pieces.get(node):
+                if detector.responsive_at_s(node) < self._probed_from_s:
                     continue
                 self._delivered_s[node] = now_s
             serves_from_s = self._delivered_s[node] + detector.serve_uncommitted_after_s
