@@ -248,10 +248,15 @@ async def test_proxy_does_not_resend_put_or_delete(cluster, tmp_path, proxy):
 async def test_write_fails_over_if_a_node_refuses_the_connection(cluster, tmp_path, proxy):
     alive, body = cluster.urls[0], b"x" * 100_000  # nginx buffers this much in a file
     dead = f"http://127.0.0.1:{free_base_port(1)}"
-    async with running_proxy(proxy, tmp_path, [alive, dead, alive]) as url:
+
+    def keep_sessions(config):
+        """Otherwise the first health check of the dead node can close a request in progress."""
+        return config.replace("on-marked-down shutdown-sessions", "")
+
+    async with proxy_process(proxy, tmp_path, [alive, dead, alive], keep_sessions) as running:
         for number in range(4):
             path = f"/buckets/{proxy}/keys/a%2Bb%2F{number}"
-            assert await raw_status(url, "PUT", path, body) == 204
+            assert await raw_status(running.url, "PUT", path, body) == 204
     async with Client([alive]) as client:
         for number in range(4):
             assert (await client.bucket(proxy).get(f"a+b/{number}")).value.body == body

@@ -74,7 +74,12 @@ async def watching(url, headers=None, **options):
         aiohttp.ClientSession(read_bufsize=2**17) as session,
         session.get(url, headers=headers, **options) as response,
     ):
-        yield WatchStream(response)
+        transport = response.connection and response.connection.transport
+        try:
+            yield WatchStream(response)
+        finally:
+            if transport:  # a graceful TLS shutdown could outlast the test's event loop
+                transport.abort()
 
 
 def values_of(event):

@@ -288,6 +288,10 @@ class Transport:
                 raise
             raise Unreachable("the client was closed during a response") from error
         finally:
+            # A graceful TLS shutdown would keep the socket open until the peer has answered it.
+            connection = response.connection
+            if request.is_endless and connection is not None and connection.transport is not None:
+                connection.transport.abort()
             response.close()
 
     async def _chunks_until(
