@@ -11,7 +11,7 @@ instead, the reply says how long to wait before the next request.
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
-from itertools import chain, takewhile
+from itertools import chain, count, takewhile
 from typing import Any, Final
 
 from dynamo.core.ids import NodeId
@@ -138,6 +138,7 @@ class StatePuller(Part):
         pulled = start = 0
         state_bytes = self.page_bytes_max
         while page := self._next_page(keys, start, self._page_keys_max(peer, state_bytes)):
+            await self._warm_local_copies(peer, page)
             request = ReadStates(page, pace is TransferKind.REFILL)
             held = await self.ask_and_merge(peer, request, partial(_states_in, page), pace)
             states = held.states
@@ -151,6 +152,12 @@ class StatePuller(Part):
             if pause_ms := max(self._charge_ms(request, units), held.pause_ms):
                 await asyncio.sleep(min(pause_ms / 1000, PAUSE_S_MAX))
         return pulled
+
+    async def _warm_local_copies(self, peer: NodeId, keys: list[bytes]) -> None:
+        """Read keys into the page cache, if their states may arrive too late to wait for that."""
+        fetcher = self._objects.fetcher
+        if self._slow_links.link_to(peer) and any(map(fetcher.would_wait, keys)):
+            await fetcher.fetch_for_write(keys, self._ctx.clock_s() + self._call_timeout_s)
 
     def _page_keys_max(self, peer: NodeId, state_bytes: int) -> int:
         """How many states of this size to request at once."""
@@ -232,6 +239,7 @@ class StatePuller(Part):
         clock_s = asyncio.get_running_loop().time
         until_s = clock_s() + self._call_timeout_s
         refused: list[tuple[R, float]] = []
+        merge_attempts = count()
 
         def end(outcome: R | DynamoError) -> None:
             if not ended.done():  # otherwise the caller was cancelled
@@ -246,9 +254,11 @@ class StatePuller(Part):
             except DynamoError as error:
                 end(error)
                 return
-            self.pulled_bytes += sum(map(len, chain.from_iterable(states)))
+            size_bytes = sum(map(len, chain.from_iterable(states)))
+            self.pulled_bytes += size_bytes
             step = partial(merge, reply, states, arrived_s := clock_s())
-            if arrived_s < until_s:
+            # A page is late if it has waited for a slow link. It is cheap to fetch again.
+            if arrived_s < until_s or size_bytes <= self.page_bytes_max:
                 self._objects.steps.start(step, until_s)
             else:  # a large state, whose transfer was allowed to exceed the usual timeout
                 step()
@@ -257,7 +267,8 @@ class StatePuller(Part):
             try:
                 # Reject a state that waited too long: the key's tombstone may have been purged in
                 # the meantime, and merging the state would resurrect the value.
-                if arrived_s < until_s <= clock_s():
+                is_restart = next(merge_attempts) > 0
+                if (arrived_s < until_s or is_restart) and until_s <= clock_s():
                     raise DeadlineExceeded(definite=True)
                 self._objects.fetcher.require_cached([key for key, _ in states])
                 self._objects.merge_batch(states, lambda error: end(error or reply))
