@@ -253,13 +253,8 @@ class AntiEntropy(Part):
         a key just before sending it, few values cross the slow link twice.
         """
         if not self._slow_links.link_to(peer):
-            try:
-                await self._repair_all(peer, differences)
-            except PeerError:
-                if not self._slow_links.link_to(peer):
-                    raise
-            else:
-                return
+            await self._repair_all(peer, differences)
+            return
         self._rng.shuffle(differences)
         for group in self._batches_of(differences):
             await self._resuming(peer, partial(self._repair_group, peer, group))
