@@ -136,9 +136,9 @@ class BucketClient(SingleKeyRequests[T]):
         """Yield each key with its current state, and then with each new state.
 
         A state is like the result of `get`, and is falsy once the key has been deleted or has
-        expired. Writes in quick succession can share one result. The watch reconnects by itself,
-        and then yields the keys that have changed or were deleted meanwhile. Leaving the loop
-        closes its connection.
+        expired. Writes in quick succession can share one result. The watch reconnects
+        automatically, and then yields the keys that have changed or were deleted meanwhile. Leaving
+        the loop closes its connection.
 
         Args:
             keys: One key, or up to 256. They are yielded as they were passed in.

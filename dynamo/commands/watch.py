@@ -73,7 +73,7 @@ def watch(
     quick succession can share one line. Values are quoted and escaped, and long ones are shortened.
 
     Lines that begin with `---` report unreachable nodes, unreadable keys and lost connections. The
-    command reconnects by itself, and then prints what has changed in the meantime.
+    command reconnects automatically, and then prints what has changed in the meantime.
 
     Exits with status 0 on Ctrl-C, or when the program that reads its output exits. Requires feature
     level 12.

@@ -1,4 +1,4 @@
-"""Reads responses that never end, and notices when their node is no longer worth listening to.
+"""Reads responses that never end, and detects when their node is frozen or isolated.
 
 A frozen node keeps its connections open, and a node that is cut off from the cluster has nothing to
 report. Both look like an idle stream, so the node is checked through its readiness probe.

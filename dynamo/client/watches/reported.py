@@ -60,6 +60,14 @@ class ReportedStates:
         self._fingerprints: dict[bytes, int] = {}
         self._unconfirmed: set[bytes] = set()
 
+    @property
+    def is_synced(self) -> bool:
+        """Whether every key has been reported, either with its state or with an error."""
+        if not self.has_initial_states or self.listing_error is not None:
+            return False
+        reads = self.needed_reads.items()
+        return all(read.has_result or key in self.key_errors for key, read in reads)
+
     def on_disconnected(self) -> None:
         """Forget everything but the reported states."""
         self.needed_reads.clear()

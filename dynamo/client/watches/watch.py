@@ -152,7 +152,7 @@ class ReconnectingWatch:
             errors = {self._name_of(key): text for key, text in reported.key_errors.items()}
             self._report(
                 WatchStatus(
-                    is_synced=reported.has_initial_states and reported.listing_error is None,
+                    is_synced=reported.is_synced,
                     unreachable=reported.unreachable,
                     error=reported.listing_error,
                     key_errors=errors,
