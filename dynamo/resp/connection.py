@@ -330,7 +330,8 @@ class RedisConnection(asyncio.Protocol):
         before = session.commands
         replies = await session.answer_next_batch()
         self._totals.commands += session.commands - before
-        if session.has_input:
+        # A pop waits only while the connection is being read, so its wait cannot hide a close.
+        if session.has_input and not session.was_blocking_pop:
             held_up_s = self._held_up_s(session, self._pipelined_s or began_s)
             record_stall_before_response(session.source, held_up_s)
         if session.commands > before and not (session.is_in_multi or session.awaits_login):

@@ -69,6 +69,7 @@ class RedisSession:
 
     Attributes:
         commands: how many commands were answered.
+        was_blocking_pop: whether the last batch was a pop that could wait for an element.
         source: represents the client in the Traffic report.
     """
 
@@ -76,6 +77,7 @@ class RedisSession:
         """`is_stale` returns whether the input waited during a freeze (`api/freezes.py`)."""
         self._is_stale = is_stale
         self.commands = 0
+        self.was_blocking_pop = False
         self.source = client.api.new_client_source("redis", client.origin.host)
         self._client = client
         self._logins = client.api.logins
@@ -266,6 +268,7 @@ class RedisSession:
         """Record statistics and clear the batch. Each command counts with the batch's duration."""
         client = self._client
         calls = self._calls
+        self.was_blocking_pop = client.waiter is not None
         if calls:
             # As in Redis, the time for which a pop has waited does not count.
             took_s = 0.0 if client.waiter else self._stopwatch_s() - self._began_s

@@ -663,18 +663,23 @@ async def test_write_behind_a_long_request_is_rejected_only_for_unread_input(beh
         assert await read_successes(node, "http", 1 + len(behind)) == [True, *expected]
 
 
-@pytest.mark.parametrize(("behind", "is_served"), [(b"DBSIZE\r\n", True), (None, False)])
-async def test_write_behind_a_long_pop_is_rejected_only_for_unread_input(behind, is_served):
+@pytest.mark.parametrize("count", [1, 600])
+async def test_pipeline_behind_a_long_pop_runs(count):
+    """The node reads during a pop's wait, so that wait cannot hide a close, and is not a stall."""
     async with crowded("redis") as node:
         node.free_seats()
-        [connection] = node.http.connections.open
-        node.client.writer.write(b"BLPOP list 5\r\nSET k x\r\n" + (behind or b""))
-        await asyncio.sleep(1)
-        if behind is None:
-            connection._transport.pause_reading()
-            node.client.writer.write(b"PING\r\n")
-        assert await read_successes(node, "redis", 2) == [True, is_served]
-        connection._transport.resume_reading()
+        node.client.writer.write(b"BLPOP list 5\r\n" + count * (b"SET k %b\r\n" % (b"x" * 1000)))
+        assert all(await read_successes(node, "redis", 1 + count))
+
+
+async def test_write_behind_a_long_pop_does_not_start_after_a_close():
+    async with crowded("redis") as node:
+        node.free_seats()
+        node.client.writer.write(b"BLPOP list 5\r\n" + 600 * (b"SET k %b\r\n" % (b"x" * 1000)))
+        await asyncio.sleep(4.5)
+        node.client.writer.close()
+        await asyncio.sleep(2)
+        assert not node.writes.keys
 
 
 @each_upload
