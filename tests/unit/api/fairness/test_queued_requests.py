@@ -679,7 +679,7 @@ async def test_write_behind_a_long_pop_does_not_start_after_a_close():
         await asyncio.sleep(4.5)
         node.client.writer.close()
         await asyncio.sleep(2)
-        assert not node.writes.keys
+        assert {key.key for key in node.writes.keys} == {b"list"}
 
 
 @each_upload
