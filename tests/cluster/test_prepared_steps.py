@@ -68,6 +68,8 @@ class AdminHost:
             case ["ssh", host, "systemctl", "restart", "dynamo"]:
                 self.stop(host)
                 self._start(host)
+            case ["ssh", host, "systemctl", "disable", "dynamo"]:
+                assert host not in self._services
             case ["ssh", host, script] if script.endswith("/install"):
                 if host not in self._services:
                     self._start(host)

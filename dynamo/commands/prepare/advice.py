@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.commands.prepare.directory import WrittenFiles
-from dynamo.commands.prepare.machine_settings import missing_node_settings
+from dynamo.commands.prepare.machine_settings import missing_node_settings, read_machine_settings
+from dynamo.commands.prepare.seeds import is_founder
 from dynamo.commands.prepare.site import EXPORTER_PORT, PORTS, PreparedCluster
 from dynamo.commands.prepare.texts import SETTINGS_FILE
 from dynamo.commands.printing import escape_unprintable
@@ -25,12 +26,36 @@ def deployment_warnings(
             f"{directory / path} has local edits and was not changed. Merge"
             f" {directory / path}.new into it, then delete the .new file."
         )
+    yield from _seed_warnings(directory, site, written)
     if site.processes and (written.nodes or written.expanded):
         yield from _partition_warnings(site)
     if written.nodes:
         yield from _zone_warnings(site)
     yield from _missing_setting_warnings(directory, site, written)
     yield from _exporter_port_warnings(directory, before, site)
+
+
+def _seed_warnings(directory: Path, site: PreparedCluster, written: WrittenFiles) -> Iterator[str]:
+    for machine, seeds in written.outdated_seeds.items():
+        yield (
+            f"could not update the seeds in {directory / machine / SETTINGS_FILE}. Set this under"
+            f" [node]:\n  seeds = {toml_value(seeds)}"
+        )
+    settings = read_machine_settings(directory, site.nodes)
+    if written.outdated_seeds or len(settings) < len(site.nodes):
+        return
+    founders = [machine for machine in settings if is_founder(settings[machine].node)]
+    remedy = f"List the same seeds, with their IDs, in the {SETTINGS_FILE} of every machine."
+    if not founders:
+        yield (
+            f"{directory} cannot start an empty cluster, because no machine has the lowest ID among"
+            f" its own seeds. {remedy}"
+        )
+    elif len(founders) > 1:
+        yield (
+            f"with their current seeds, {' and '.join(founders)} could each create a separate"
+            f" cluster when started without data. {remedy}"
+        )
 
 
 def _partition_warnings(site: PreparedCluster) -> Iterator[str]:

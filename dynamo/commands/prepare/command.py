@@ -145,7 +145,7 @@ def prepare(
     connect to any machine. A ZONE is a failure domain, such as a rack.
 
     To add machines or cores, run the command again with the new HOST or a higher --processes. This
-    updates the node lists, and leaves the existing nodes' settings and all secrets unchanged. To
+    updates the node lists and seeds, and leaves all other settings and all secrets unchanged. To
     renew the certificates, run `dynamo cert create NAME`.
     """
     if may_reduce and processes is None:
@@ -256,7 +256,12 @@ def _change_lines(
         yield f"Updated in {directory}: {', '.join(written.files)}."
     for host in site.balancers[len(before.balancers) :]:
         yield f"Install {directory / 'haproxy'} on {host}."
-    if site != before or written.files or written.edited:
+    if written.reseeded:
+        yield (
+            f"Updated the seeds of {', '.join(written.reseeded)}. Running nodes do not need this"
+            " change. Their other settings, the credentials and the CA are unchanged."
+        )
+    elif site != before or written.files or written.edited:
         yield "The other nodes' directories, the credentials and the CA are unchanged."
     else:
         yield "Nothing has changed."

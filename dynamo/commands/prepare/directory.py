@@ -13,7 +13,7 @@ import shutil
 import signal
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from pathlib import Path
@@ -22,12 +22,14 @@ from typing import Final
 import msgspec
 
 from dynamo.commands.prepare.machine_settings import common_cluster_settings, read_machine_settings
+from dynamo.commands.prepare.seeds import choose_seeds, settings_with_seeds, updated_seeds
 from dynamo.commands.prepare.site import PreparedCluster, validate_deployment
 from dynamo.commands.prepare.texts import (
     BALANCER_FOLDER,
     BALANCER_LOGIN_FILE,
     BALANCER_USER,
     INSTALL,
+    SETTINGS_FILE,
     UNIT_FILE,
     USERS,
     render_node_files,
@@ -39,9 +41,9 @@ from dynamo.commands.samples import read_sample
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import ConfigError
 from dynamo.files.private_files import DIRECTORY_MODE, FILE_MODE, write_atomically
-from dynamo.files.text_files import NotTextError, read_text
-from dynamo.settings.schema import ClusterConfig
-from dynamo.settings.toml_files import Settings
+from dynamo.files.text_files import NotTextError, encoding_of, read_text
+from dynamo.settings.schema import ClusterConfig, Seed
+from dynamo.settings.toml_files import Settings, load
 from dynamo.tls.authority import (
     BALANCER_FILE,
     CA_KEY_FILE,
@@ -53,7 +55,6 @@ from dynamo.tls.names import CA_FILE, NODE_FILE
 
 SITE_FILE: Final = "prepared.json"
 
-_SEEDS_MAX: Final = 3
 _SCRIPT_MODE: Final = 0o700
 _OPTIONAL_FIELDS: Final = ("processes", "retired", "route_by_key")
 """Omitted from `SITE_FILE` while unused, so that earlier releases can still read the file."""
@@ -69,6 +70,8 @@ class WrittenFiles:
         edited: files left unchanged because a user edited them. Each has a FILE.new beside it.
         expanded: the existing machines that received more processes.
         reduced: the existing machines that now have fewer processes.
+        reseeded: the existing machines whose seeds were updated.
+        outdated_seeds: by machine, the seeds that it needs, if its file could not be edited.
         existing_settings: the settings of the existing machines, as they were read.
         counts_machines: whether the settings files have `quorum_unit = "machine"`.
     """
@@ -78,6 +81,8 @@ class WrittenFiles:
     edited: list[str] = field(default_factory=list)
     expanded: list[str] = field(default_factory=list)
     reduced: list[str] = field(default_factory=list)
+    reseeded: list[str] = field(default_factory=list)
+    outdated_seeds: dict[str, list[Seed]] = field(default_factory=dict)
     existing_settings: dict[str, Settings] = field(default_factory=dict)
     counts_machines: bool = False
 
@@ -173,7 +178,7 @@ def create_cluster_directory(directory: Path, site: PreparedCluster) -> WrittenF
 def update_cluster_directory(
     directory: Path, before: PreparedCluster, site: PreparedCluster
 ) -> WrittenFiles:
-    """Add new machines and processes, and regenerate the shared files.
+    """Add new machines and processes, update the seeds, and regenerate the shared files.
 
     Raises like `create_cluster_directory`.
     """
@@ -206,8 +211,47 @@ def update_cluster_directory(
                 written.expanded.append(node)
             else:
                 written.reduced.append(node)
-        _move_all([*written.files, *beside, *new, *process_files, SITE_FILE], draft, directory)
+        seed_files = _draft_seeds(draft, directory, before, site, written)
+        paths = [*written.files, *beside, *new, *process_files, *seed_files, SITE_FILE]
+        _move_all(paths, draft, directory)
     return written
+
+
+def _draft_seeds(
+    draft: Path,
+    directory: Path,
+    before: PreparedCluster,
+    site: PreparedCluster,
+    written: WrittenFiles,
+) -> list[str]:
+    """Draft the settings files whose seeds are outdated, and return their paths.
+
+    This includes the folders of dropped machines, so that installing one by mistake cannot found a
+    second cluster.
+    """
+    settings = dict(written.existing_settings)
+    for machine in sorted(site.assigned_node_ids - site.nodes.keys()):
+        with suppress(ConfigError):  # the folder may have been deleted
+            settings[machine] = load(directory / machine / SETTINGS_FILE)
+    paths = []
+    for machine, current in settings.items():
+        seeds = updated_seeds(current.node.seeds, before, site)
+        if seeds == list(current.node.seeds):
+            continue
+        path = f"{machine}/{SETTINGS_FILE}"
+        content = (directory / path).read_bytes()
+        encoding = encoding_of(content[:4])
+        text = settings_with_seeds(content.decode(encoding), seeds)
+        if text is None:
+            written.outdated_seeds[machine] = seeds
+            continue
+        (draft / machine).mkdir(DIRECTORY_MODE, exist_ok=True)
+        write_atomically(draft / path, text.encode(encoding))
+        shutil.copymode(directory / path, draft / path)
+        paths.append(path)
+        if machine in site.nodes:
+            written.reseeded.append(machine)
+    return paths
 
 
 def _draft_balancer_secrets(
@@ -311,7 +355,7 @@ def _fill_draft(
         raise ConfigError(str(error).replace(str(draft), str(directory))) from error
     for node in new:
         authority.issue(node, [site.nodes[node].host, *site.balancers], site.process_count(node))
-        for name, text in render_node_files(site, node, cluster, seeds[:_SEEDS_MAX]).items():
+        for name, text in render_node_files(site, node, cluster, choose_seeds(site, seeds)).items():
             _write(draft / node / name, text)
     digests = {}
     for path, text in render_shared_files(site, Path(os.path.realpath(directory))).items():

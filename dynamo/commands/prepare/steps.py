@@ -82,12 +82,17 @@ class ChangeSteps:
         written = self._written
         steps = [*map(self._reduce_processes, written.reduced), *self._start_new_nodes()]
         if BALANCER_LOGIN_FILE in written.files:
-            # Rerunning logins/install would also restore any grants that were revoked since.
             login = _quoted(self._directory / BALANCER_LOGIN_FILE)
             steps.append(f"cut -d: -f2- {login} | dynamo user add {BALANCER_USER} --choose")
         steps += _install_services(self._directory, written)
-        if written.nodes or written.expanded:
+        if written.nodes or written.expanded or self._dropped:
             steps.append(_WAIT_FOR_REBALANCE)
+        for machine in self._dropped:
+            # This does not stop the service, whose nodes exit on their own once they have left.
+            steps.append(
+                f"ssh {self._before.nodes[machine].host} systemctl disable dynamo"
+                "  # skip this if the machine is unreachable"
+            )
         return [_load_environment(self._directory), *steps] if steps else []
 
     def _start_new_nodes(self) -> Iterator[str]:

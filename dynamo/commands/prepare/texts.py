@@ -10,9 +10,8 @@ from typing import Final
 from dynamo.commands.prepare.haproxy import render_haproxy_config
 from dynamo.commands.prepare.site import PORTS, PreparedCluster
 from dynamo.commands.samples import read_sample
-from dynamo.core.ids import Address
 from dynamo.errors import ConfigError
-from dynamo.settings.schema import ClusterConfig
+from dynamo.settings.schema import ClusterConfig, Seed
 from dynamo.settings.toml_files import toml_value
 
 INSTALL: Final = "install"
@@ -43,7 +42,7 @@ report=$(/opt/dynamo/bin/dynamo cluster status --wait-s 600) || { echo "$report"
 
 
 def render_node_files(
-    site: PreparedCluster, node: str, cluster: ClusterConfig, seeds: Sequence[str]
+    site: PreparedCluster, node: str, cluster: ClusterConfig, seeds: Sequence[Seed]
 ) -> dict[str, str]:
     """The files in a node's folder, by name, except for its certificates."""
     machine = site.nodes[node]
@@ -61,7 +60,7 @@ def render_node_files(
         "http_host": machine.host,
         "rpc_host": machine.host,
         **{port: site.fixed[port] for port in PORTS},
-        "seeds": [f"{seed}@{_address(site, seed, 'rpc_port')}" for seed in seeds],
+        "seeds": seeds,
         "certs_dir": ".",
         "logins": "required",
     }
@@ -153,10 +152,6 @@ def render_shared_files(site: PreparedCluster, directory: Path) -> dict[str, str
     return {
         path: content for path, content in files.items() if site.balancers or "haproxy" not in path
     }
-
-
-def _address(site: PreparedCluster, node: str, port: str) -> Address:
-    return Address(site.nodes[node].host, site.fixed[port])
 
 
 def _prometheus_config(site: PreparedCluster) -> str:
