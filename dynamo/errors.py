@@ -188,7 +188,8 @@ class RequestError(DynamoError):
     Attributes:
         acks: The number of nodes that acknowledged the write even though the request failed.
         explanation: For an error about a quorum, the parameter involved and what to change.
-            For that or a timeout, also any slow link that may have caused it.
+            For that or a timeout, also any slow link that may have caused it. For an invalid
+            update of a data type, the accepted forms.
     """
 
     acks: int = 0

@@ -36,6 +36,17 @@ PATHS_BYTES_MAX: Final = 32 * 2**20
 _SIGNS: Final = {"increment": 1, "decrement": -1}
 _QUOTED_CHARS_MAX: Final = 200
 
+_ADDITIONS: Final = '{"add": "TEXT"} or {"add_all": ["TEXT"]}'
+"""The forms that the types without removals (`gset` and `hll`) accept."""
+
+_ACCEPTED_FORMS: Final = {
+    Kind.COUNTER: 'a 64-bit integer, {"increment": 1} or {"decrement": 1}',
+    Kind.REGISTER: 'a string or {"assign": "TEXT"}',
+    Kind.FLAG: '"enable" or "disable"',
+    Kind.SET: f'{{"remove": "TEXT"}}, {{"remove_all": ["TEXT"]}}, {_ADDITIONS}',
+    Kind.MAP: '{"update": {"name_register": "TEXT"}} or {"remove": ["name_register"]}',
+}
+
 
 def parse_update(body: bytes, kind: Kind, precision: int) -> Update:
     """The update in the body of a request.
@@ -109,7 +120,10 @@ class _UpdateParser:
             )
         except ValueError:  # includes text with a lone surrogate
             quoted = to_json(json_value).decode()[:_QUOTED_CHARS_MAX]
-            raise BadRequest(f"Invalid operation on datatype '{kind}': {quoted}") from None
+            error = BadRequest(f"Invalid operation on datatype '{kind}': {quoted}")
+            forms = _ACCEPTED_FORMS.get(kind, _ADDITIONS)
+            error.explanation = f"to update this {kind}, send {forms}"
+            raise error from None
 
     def _flag_operations(self, path: Path, json_value: object) -> list[Operation]:
         if json_value == "enable":

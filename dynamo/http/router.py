@@ -6,7 +6,6 @@ from typing import Final, NamedTuple
 
 from dynamo.api.api import Api
 from dynamo.api.fairness.workloads import RequestKind
-from dynamo.core.support.error_codes import ErrorCode
 from dynamo.core.support.metrics import Metric
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.users.permissions import ANY
@@ -18,14 +17,8 @@ from dynamo.http.description import openapi_document_bytes
 from dynamo.http.failures import WRITING
 from dynamo.http.ignored_input import UNSUPPORTED_RETRY, InputChecker, checker_for
 from dynamo.http.paths import PathNames, PathTable, split_query
-from dynamo.http.reply import (
-    NOT_IMPLEMENTED,
-    HttpReply,
-    StreamedReply,
-    as_awaitable,
-    coded_reply,
-    html_status_reply,
-)
+from dynamo.http.refusals import cross_site_reply, method_not_allowed_reply
+from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, StreamedReply, as_awaitable
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.quorum_errors import (
     access_of,
@@ -120,7 +113,8 @@ class Router:
             if request.method not in _KNOWN_METHODS:
                 return as_awaitable(NOT_IMPLEMENTED)
             allowed = [method for method, bound in methods.items() if bound.route.is_advertised]
-            return as_awaitable(html_status_reply(405, f"Allow: {', '.join(allowed)}\r\n"))
+            route_path = next(iter(methods.values())).route.path
+            return as_awaitable(method_not_allowed_reply(request, route_path, allowed))
         route, handler, checker, cache_line, writes, _, _ = methods[request.method]
         is_allowed_page = self.cors.origins and self.cors.allows(
             request.headers.get("Origin"), request.raw_path
@@ -128,7 +122,8 @@ class Router:
         request.cache_line = _NO_STORE if is_allowed_page else cache_line
         refused = request.derived[self._host_guard if is_allowed_page else self._guard]
         if refused is not None and not route.any_site:
-            return as_awaitable(coded_reply(ErrorCode.CROSS_SITE_REQUEST, f"{refused}\n"))
+            is_about_host = refused == request.derived[self._host_guard]
+            return as_awaitable(cross_site_reply(request, refused, is_about_host=is_about_host))
         rejection = checker.check(request, query)
         if "+" in request.raw_path or "//" in request.raw_path:
             path = split_query(request.raw_path)[0]

@@ -61,8 +61,8 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
         {"type": "string", "enum": [code.value for code in ErrorCode]},
     ),
     EXPLANATION_HEADER: (
-        "Advice about a quorum error, a timeout on a slow link, a `406` or a list of sibling tags."
-        " The wording may change.",
+        "Advice about an error, such as a missed quorum or an invalid update of a data type, or"
+        " about a list of sibling tags. The wording may change.",
         TEXT,
     ),
     "Vary": ("The request headers that the response depends on.", TEXT),

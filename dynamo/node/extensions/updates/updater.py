@@ -210,7 +210,11 @@ class Updater:
         with suppress(QuorumError):
             request.state = request.state.merge(await make_extra_read(request, everywhere, until_s))
         if not request.state.clock().has_seen(needed):
-            unseen = RequestError("no reachable replica has seen this context; read the key again")
+            unseen = RequestError(
+                "no reachable replica has seen this context; read the key again\n"
+                "if that read lacks the items to remove, as it does on a side of a network"
+                " partition without primaries, retry with this context after the partition heals"
+            )
             unseen.definite = True
             raise unseen
 

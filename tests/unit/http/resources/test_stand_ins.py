@@ -1,10 +1,12 @@
 """HTTP responses and client warnings for keys whose only primary is unreachable."""
 
+import base64
 import json
 
 import pytest
 
 from dynamo import TEXT, Client, StandInWarning
+from dynamo.core.encoding.codec import encode_context
 from dynamo.errors import QuorumError
 from tests.support.http_client import PLAIN, serving
 from tests.unit.http.nodes import add_members, running
@@ -57,6 +59,16 @@ async def test_rendered_datatype_is_not_stored_unless_a_primary_can_be_asked(cli
     path = "/types/sets/buckets/b/keys/k/versions"
     assert (await client.ask("PUT", path, JSON, json.dumps(entry).encode())).status == 503
     assert (await client.get(path)).status == 404
+
+
+async def test_removal_of_an_unreachable_item_is_told_to_retry_after_healing(client):
+    context = base64.b64encode(encode_context({b"primary!": 1})).decode()
+    removal = json.dumps({"remove": "x", "context": context}).encode()
+    response = await client.ask("POST", "/types/sets/buckets/b/datatypes/k", JSON, removal)
+    assert (response.status, response.headers["x-dynamo-definite"]) == (503, "true")
+    reason, remedy = response.body.decode().splitlines()
+    assert reason == "no reachable replica has seen this context; read the key again"
+    assert "after the partition heals" in remedy
 
 
 async def test_stream_reports_zero_primaries_at_end(client):
