@@ -71,6 +71,12 @@ def test_cluster_sample_loads() -> None:
     assert set(settings.cluster.bucket_types) == examples
 
 
+def test_cluster_sample_allows_an_origin_once_uncommented(file: Write) -> None:
+    assert load_shared(SAMPLES / "cluster.toml").node.http_origins == ()
+    text = (SAMPLES / "cluster.toml").read_text().replace("# http_origins", "http_origins")
+    assert load_shared(file(text)).node.http_origins == ("http://localhost:5173",)
+
+
 def test_shared_file_overrides_only_the_defaults_that_it_names(file: Write) -> None:
     defaults = load_shared(file("[cluster]\npartitions = 64\nbucket_defaults = {r = 3, w = 3}"))
     cluster = load_shared(file("[cluster.bucket_defaults]\nr = 1"), defaults).cluster
