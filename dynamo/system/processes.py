@@ -124,6 +124,17 @@ def count_major_faults(*, of_thread: bool = False) -> int:
         return resource.getrusage(who).ru_majflt
 
 
+def count_blocks_read() -> int:
+    """The blocks that the calling thread has read from disks. Outside Linux, all threads count."""
+    if sys.platform == "win32":
+        return 0
+    else:
+        who = resource.RUSAGE_SELF
+        if sys.platform == "linux":
+            who = resource.RUSAGE_THREAD
+        return resource.getrusage(who).ru_inblock
+
+
 def raise_open_file_limit(wanted: int) -> int:
     """Raise the limit of open files to `wanted` if possible. Returns the number allowed.
 

@@ -7,8 +7,10 @@ those at once. That takes one round for each level of the tree that is not in me
 `mincore` answers for LMDB's own map. Pages are read from the file and not through the map, because
 a page fault in Python code would keep the interpreter's lock, and stop all threads.
 
-Nothing but the cache depends on this. After any error the pages count as cached, and the read that
-follows waits for them, or reports the error.
+Where `mincore` cannot be used, a page counts as cached only if it was read here recently.
+
+Nothing but the cache depends on this. After any other error the pages count as cached, and the read
+that follows waits for them, or reports the error.
 """
 
 import ctypes
@@ -24,7 +26,10 @@ import lmdb
 
 from dynamo.storage.disk.lmdb_read_ahead import PAGE_NUMBER, address_of, read_extents_concurrently
 from dynamo.storage.disk.lmdb_tree import LAYOUT_ERRORS, Extent, TreeWalker
+from dynamo.storage.disk.recent_pages import RecentPages
 from dynamo.storage.tables import KeyRange, Table, TableKeys
+from dynamo.system.degradation import warn_once
+from dynamo.system.processes import count_blocks_read
 
 _ERRORS: Final = (lmdb.Error, OSError, *LAYOUT_ERRORS)
 
@@ -38,9 +43,8 @@ damaged file.
 _RESIDENT_BIT: Final = bytes(state & 1 for state in range(256))
 
 # `mincore` returns at once, so it is called without releasing the interpreter's lock.
-_mincore = ctypes.PYFUNCTYPE(ctypes.c_int, ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p)(
-    ("mincore", ctypes.CDLL(None))
-)
+_mincore = ctypes.PyDLL(None, use_errno=True).mincore
+_mincore.argtypes = (ctypes.c_void_p, ctypes.c_size_t, ctypes.c_char_p)
 
 
 class PageLoader:
@@ -54,9 +58,19 @@ class PageLoader:
         self._file = file
         self._page_bytes: int = env.stat()["psize"]
         self._pages_max: int = env.info()["map_size"] // self._page_bytes
-        self._map_address = _map_address(env) if self._page_bytes == mmap.PAGESIZE else None
+        self._map_address = 0
+        self._recent: RecentPages | None = None
         self._pages_read = 0
         self._walkers: dict[Table, tuple[int, TreeWalker]] = {}
+        if self._page_bytes == mmap.PAGESIZE:
+            self._map_address = _map_address(env)
+            self._is_cached((0, 1))  # reports a forbidden `mincore` at startup
+        else:
+            self._assume_uncached(
+                f"the store has pages of {self._page_bytes} bytes, but the system has pages of"
+                f" {mmap.PAGESIZE} bytes",
+                "rebuild the node on a system with pages of at most 32 KiB",
+            )
 
     def pages_read_count(self) -> int:
         """About how many pages this loader has read from the disk."""
@@ -111,22 +125,45 @@ class PageLoader:
 
     def _is_cached(self, extent: Extent) -> bool:
         first, count = extent
-        if self._map_address is None or first + count > self._pages_max:
+        if first + count > self._pages_max:
             raise ValueError(f"page {first} is outside the memory map")
+        if self._recent is not None:
+            return extent in self._recent
         states = (ctypes.c_char * count)()
         address = self._map_address + first * self._page_bytes
         if _mincore(address, count * self._page_bytes, states):
-            raise OSError("cannot determine which pages are in memory: mincore failed")
+            self._assume_uncached(
+                f"mincore failed: {os.strerror(ctypes.get_errno())}",
+                "allow the system call and restart the node; under systemd, add"
+                " SystemCallFilter=mincore to the unit",
+            )
+            return False
         return 0 not in states.raw.translate(_RESIDENT_BIT)
+
+    def _assume_uncached(self, reason: str, remedy: str) -> None:
+        self._recent = RecentPages()
+        warn_once(
+            "cannot check which pages are in memory, so reads use more CPU time on a slow disk",
+            reason,
+            remedy,
+        )
 
     def _read_page(self, number: int) -> bytes:
         return os.pread(self._file, self._page_bytes, number * self._page_bytes)
 
     def _read(self, extents: set[Extent]) -> None:
         size = self._page_bytes
-        self._pages_read += len(extents)
         parts = [range(first * size, (first + count) * size) for first, count in sorted(extents)]
+        if self._recent is None:
+            self._pages_read += len(extents)
+            read_extents_concurrently(self._file, parts)
+            return
+        blocks_before = count_blocks_read()
         read_extents_concurrently(self._file, parts)
+        self._recent.add(extents)
+        # Counting pages that were cached after all would keep the store cold forever.
+        if count_blocks_read() > blocks_before:
+            self._pages_read += len(extents)
 
 
 def _map_address(env: lmdb.Environment) -> int:

@@ -1,6 +1,7 @@
 """Finding the uncached pages of an LMDB store and loading them in parallel."""
 
 import asyncio
+import itertools
 import mmap
 import random
 import threading
@@ -17,8 +18,10 @@ from dynamo.storage.disk.log.checkpoint import Checkpoint
 from dynamo.storage.disk.log.memtable import Memtable
 from dynamo.storage.disk.log.overlay import MemtableOverlay
 from dynamo.storage.disk.readers import ReaderThreads
+from dynamo.storage.disk.recent_pages import EXTENTS_MAX, RecentPages
 from dynamo.storage.engine import PutRow
 from dynamo.storage.tables import KeyRange, Table
+from dynamo.system import degradation
 
 OBJECTS = Table.OBJECTS
 PAGE_BYTES = mmap.PAGESIZE
@@ -117,6 +120,52 @@ def test_is_cached_distinguishes_read_from_unread_pages(path):
     with opened(path) as store:
         assert store.pages._is_cached((pages - 1, 1))
         assert not store.pages._is_cached((pages - 1, 2**14))
+
+
+@pytest.fixture
+def _forbidden_mincore(path, monkeypatch):
+    monkeypatch.setattr(lmdb_pages, "_mincore", lambda *_: -1)
+    monkeypatch.setattr(degradation, "_reported", set())
+
+
+@pytest.mark.usefixtures("_forbidden_mincore")
+def test_forbidden_mincore_is_reported_once_at_startup(path, caplog):
+    with opened(path) as store:
+        [warning] = caplog.records
+        store.pages.uncached_keys(OBJECTS, KEYS[:10])
+    assert "SystemCallFilter=mincore" in warning.remedy
+    assert caplog.records == [warning]
+
+
+@pytest.mark.usefixtures("_forbidden_mincore")
+def test_without_mincore_pages_are_uncached_until_loaded(path):
+    some = KEYS[:60]
+    rows = KeyRange(OBJECTS, KEYS[1000], None, 300)
+    with opened(path) as store:
+        assert store.pages.uncached_keys(OBJECTS, some) == some
+        assert not store.pages.is_range_cached(rows)
+        store.pages.load_keys({OBJECTS: some}, 2**20)
+        store.pages.load_ranges([rows])
+        assert store.pages.uncached_keys(OBJECTS, [*some, KEYS[-1]]) == [KEYS[-1]]
+        assert store.pages.is_range_cached(rows)
+
+
+@pytest.mark.usefixtures("_forbidden_mincore")
+@pytest.mark.parametrize("blocks_per_read", [0, 8])
+def test_without_mincore_only_disk_reads_count_as_misses(path, monkeypatch, blocks_per_read):
+    blocks = itertools.count(step=blocks_per_read)
+    monkeypatch.setattr(lmdb_pages, "count_blocks_read", lambda: next(blocks))
+    with opened(path) as store:
+        store.pages.load_keys({OBJECTS: KEYS[:60]}, 2**20)
+        assert bool(store.pages.pages_read_count()) == bool(blocks_per_read)
+
+
+def test_recent_pages_forgets_oldest_extents():
+    recent = RecentPages()
+    recent.add((first, 1) for first in range(2 * EXTENTS_MAX + 1))
+    assert (0, 1) not in recent
+    assert (EXTENTS_MAX, 1) in recent
+    assert (EXTENTS_MAX, 2) not in recent
 
 
 def test_cold_checkpoint_prefetches_leaves_in_parallel(path, cache):
