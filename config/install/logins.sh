@@ -1,7 +1,7 @@
 #!/bin/sh
-# Waits for the new cluster, then adds a user for each login file in this directory. Requires SSH
-# access to a node, where it authenticates with the settings file. Existing users keep their
-# passwords.
+# Waits for the cluster, then adds those initial users that it has never had. Users that exist or
+# were removed are left alone, so a rerun never restores access. Requires SSH access to a node,
+# where it authenticates with the settings file.
 set -eu
 cd "$(dirname "$0")"
 
@@ -9,21 +9,56 @@ on_node() {
   ssh 10.0.0.1 /opt/dynamo/bin/dynamo "$@" --config /etc/dynamo/node.toml
 }
 
+# Usage: add USER [--admin] ["PERMISSIONS on SCOPE"]...
+# USER.unfinished lists the grants made so far, so that a rerun makes only the remaining ones.
 add() {
   user=$1
   shift
-  password=$(cut -d: -f2- "$user.login")
-  on_node user show "$user" >/dev/null 2>&1 || echo "$password" | on_node user add "$user" --choose "$@"
+  admin=
+  if [ "${1-}" = --admin ]; then
+    admin=$1
+    shift
+  fi
+  if ! report=$(on_node user show "$user" 2>&1); then
+    case $report in
+    *"it has never been added"*)
+      password=$(cut -d: -f2- "$user.login")
+      : >"$user.unfinished"
+      echo "$password" | on_node user add "$user" --choose $admin
+      ;;
+    *"it was removed"*)
+      echo "user $user was removed, and is not added again"
+      rm -f "$user.unfinished"
+      return
+      ;;
+    *)
+      echo "$report" >&2
+      echo "Error: cannot tell whether $user was removed. Check that the node is running, and" \
+        "upgrade it if it runs release 0.12.0 or earlier." >&2
+      exit 1
+      ;;
+    esac
+  elif ! [ -e "$user.unfinished" ]; then
+    echo "user $user already exists, and is not changed"
+    return
+  fi
+  for grant in "$@"; do
+    if grep -qxF "$grant" "$user.unfinished"; then continue; fi
+    status=0
+    on_node grant $grant to "$user" || status=$?
+    # Status 5 means that the grant was made, but has not reached every node yet.
+    case $status in 0 | 5) echo "$grant" >>"$user.unfinished" ;; esac
+    if [ "$status" != 0 ]; then exit "$status"; fi
+  done
+  rm "$user.unfinished"
 }
 
 echo "Waiting for the nodes. If one does not start, check \`journalctl -u dynamo\` on its machine."
 on_node status --wait-s 60
 
 add admin --admin
-add app
-on_node grant riak_kv.get,riak_kv.put,riak_kv.delete,riak_kv.list_keys,riak_kv.index,dynamo.script on any to app
-on_node grant dynamo.publish,dynamo.subscribe on redis to app
-add prometheus
-on_node grant dynamo.observe on any to prometheus
-add dump
-on_node grant dynamo.operate,riak_kv.get,riak_kv.list_keys on any to dump
+add app \
+  "riak_kv.get,riak_kv.put,riak_kv.delete,riak_kv.list_keys,riak_kv.index,dynamo.script on any" \
+  "dynamo.publish,dynamo.subscribe on redis"
+add prometheus "dynamo.observe on any"
+add dump "dynamo.operate,riak_kv.get,riak_kv.list_keys on any"

@@ -118,7 +118,9 @@ class UserRegistry:
             UnknownUser: there is none.
         """
         if name not in self.users:
-            raise UnknownUser(f"user {name!r:.80} does not exist")
+            # config/install/logins.sh tells these two cases apart by their wording.
+            reason = "it was removed" if name in self._records else "it has never been added"
+            raise UnknownUser(f"user {name!r:.80} does not exist: {reason}")
         return self.users[name]
 
     def creation_fact(self, name: str, nonce: bytes, change: UserChange, password: bytes) -> Fact:
