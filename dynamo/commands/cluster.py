@@ -8,16 +8,18 @@ import click
 
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
-from dynamo.client.errors import Refused
-from dynamo.client.reports import parse_report
+from dynamo.client.errors import Lost, Refused, Unavailable, Unreachable
+from dynamo.client.reports import fetch_member_list, parse_report
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.machine_names import expand_machine_names, has_machine_names, is_machine
 from dynamo.commands.moves_printing import print_move_status, print_plan_preview
 from dynamo.commands.printing import ExitStatus, escape_unprintable, print_json
+from dynamo.commands.unfinished_work import UnfinishedWork, Work
 from dynamo.commands.upgrade import upgrade
 from dynamo.core.cluster.placement import WEIGHT_MAX
-from dynamo.core.ids import is_node_id
-from dynamo.core.rebalancing.report import MoveStatus, PlanPreview
+from dynamo.core.ids import NodeId, is_node_id
+from dynamo.core.rebalancing.report import MoveStatus, NodeShare, PlanPreview
+from dynamo.errors import DeadlineExceeded
 from dynamo.terminal.options import (
     FiniteRange,
     given_credential_options,
@@ -236,14 +238,20 @@ def change(
 )
 @_json_option
 def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
-    """Show ring ownership and rebalancing progress."""
-    answer = _ask(urls, lambda client: _wait_until_settled(client, wait_s or 0.0))
+    """Show ring ownership and rebalancing progress.
+
+    If a node stops responding while --wait-s is waiting for it to rebuild or join, the wait
+    continues. Other nodes that are down do not prolong it.
+    """
+    work = UnfinishedWork()
+    answer = _ask(urls, lambda client: _wait_until_settled(client, wait_s or 0.0, work))
     now = parse_report(answer, MoveStatus)
     if as_json:
         print_json(answer)
     else:
         print_move_status(now)
-    if wait_s is not None and not _is_settled(now):
+    if wait_s is not None and not _is_settled(now, work):
+        work.warn_of_silent_nodes()
         raise SystemExit(ExitStatus.UNSETTLED)
 
 
@@ -290,19 +298,44 @@ async def _switch_quorum_unit(client: Client, quorum_unit: str) -> JsonObject:
     return await client.commit_plan(parse_report(answer, PlanPreview).plan)
 
 
-async def _wait_until_settled(client: Client, wait_s: float) -> JsonObject:
+async def _wait_until_settled(client: Client, wait_s: float, work: UnfinishedWork) -> JsonObject:
     clock_s = asyncio.get_running_loop().time
     until_s = clock_s() + wait_s
     while True:
-        answer = await client.cluster()
-        if clock_s() >= until_s or _is_settled(parse_report(answer, MoveStatus)):
-            return answer
+        try:
+            answer = await client.cluster()
+            now = parse_report(answer, MoveStatus)
+            await _record_work(client, now, work)
+            if clock_s() >= until_s or _is_settled(now, work):
+                return answer
+        except (Unreachable, Lost, Unavailable, DeadlineExceeded):
+            # The node that is asked may itself be the one that is rebuilding.
+            if clock_s() >= until_s or not work.exists:
+                raise
         await asyncio.sleep(POLL_S)
 
 
-def _is_settled(now: MoveStatus) -> bool:
-    is_rebuilding = any(node.refills for node in now.nodes)
-    return now.is_settled and not is_rebuilding and not now.quorum_unit_pending
+async def _record_work(client: Client, now: MoveStatus, work: UnfinishedWork) -> None:
+    responses: dict[NodeId, Work | None] = dict.fromkeys(now.waiting)
+    for share in now.nodes:
+        # The placement shows whether a node is joining, but only the node knows of its rebuild.
+        if share.bytes_now is not None or work.last_known(share.node) == "joining":
+            responses[share.node] = _work_of(share)
+    work.record(responses)
+    # The report omits both a removed node and a silent one that has yet to be admitted.
+    if work.silent_nodes - {share.node for share in now.nodes}:
+        members = await fetch_member_list(client)
+        work.forget_removed_nodes({member.node for member in members.present_members})
+
+
+def _work_of(share: NodeShare) -> Work | None:
+    if share.refills:
+        return "rebuilding"
+    return "joining" if share.state == "joining" else None
+
+
+def _is_settled(now: MoveStatus, work: UnfinishedWork) -> bool:
+    return now.is_settled and not work.exists and not now.quorum_unit_pending
 
 
 def _suggested_command(*arguments: str) -> str:

@@ -18,6 +18,7 @@ from dynamo.commands.one_node import POLL_S, connect_to_one_node
 from dynamo.commands.printing import ExitStatus, escape_unprintable, new_table, print_json
 from dynamo.commands.status_notes import expired_key_notes, restart_notes, stale_read_notes
 from dynamo.commands.status_survey import Survey, without_unreliable_advice
+from dynamo.commands.unfinished_work import UnfinishedWork
 from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.combined_health import (
@@ -136,7 +137,8 @@ def status(urls: list[str], check: bool, wait_s: float | None, as_json: bool) ->
     the local cluster, to recognize a network partition. --check then judges the worst side. If you
     specify exactly one node, --check and --json judge that node's view.
     """
-    first = asyncio.run(_wait_until_healthy(urls, wait_s or 0.0))
+    work = UnfinishedWork()
+    first = asyncio.run(_wait_until_healthy(urls, wait_s or 0.0, work))
     seen = asyncio.run(_with_other_views(first, urls))
     judged = first if _is_one_node_specified(urls) else seen
     if as_json:
@@ -144,6 +146,10 @@ def status(urls: list[str], check: bool, wait_s: float | None, as_json: bool) ->
     else:
         _print(first, seen)
     if check or wait_s is not None:
+        _record_work(judged, work)
+        work.warn_of_silent_nodes()
+        if judged.exit is ExitStatus.DONE and work.silent_nodes:
+            raise SystemExit(ExitStatus.UNSETTLED)
         raise SystemExit(judged.exit)
 
 
@@ -185,12 +191,16 @@ async def _with_other_views(first: _StatusReports, urls: Sequence[str]) -> _Stat
     )
 
 
-async def _wait_until_healthy(urls: Sequence[str], wait_s: float) -> _StatusReports:
+async def _wait_until_healthy(
+    urls: Sequence[str], wait_s: float, work: UnfinishedWork
+) -> _StatusReports:
     clock_s = asyncio.get_running_loop().time
     until_s = clock_s() + wait_s
     while clock_s() < until_s:
         try:
-            if (seen := await _ask(urls)).exit is ExitStatus.DONE:
+            seen = await _ask(urls)
+            _record_work(seen, work)
+            if seen.exit is ExitStatus.DONE and not work.silent_nodes:
                 return seen
         except ConfigError:
             raise
@@ -198,6 +208,14 @@ async def _wait_until_healthy(urls: Sequence[str], wait_s: float) -> _StatusRepo
             pass  # the node may be starting
         await asyncio.sleep(min(POLL_S, until_s - clock_s()))
     return await _ask(urls)
+
+
+def _record_work(seen: _StatusReports, work: UnfinishedWork) -> None:
+    # A node that is not serving may know neither all members nor that it has lost its data.
+    serving = {node: vitals for node, vitals in seen.vitals.items() if vitals.serves}
+    work.record({node: "rebuilding" if one.refills else None for node, one in serving.items()})
+    if seen.health is not None:
+        work.forget_removed_nodes({member.node for member in seen.members.present_members})
 
 
 async def _ask(urls: Sequence[str]) -> _StatusReports:

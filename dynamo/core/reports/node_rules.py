@@ -235,9 +235,19 @@ def is_slow(health: NodeHealth) -> bool:
 
 
 def silent_node_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Report nodes that are reachable but sent no health report."""
-    nodes = seen.situation.nodes
-    if silent := [n.node for n in nodes if n.opinion == "up" and not n.vitals and not is_slow(n)]:
+    """Report nodes that sent no health report, unless another finding explains their silence.
+
+    A node that stalls while the reports are collected is not yet unreachable in any of them.
+    """
+    unreached = seen.away | seen.nodes_named_in_reports(lambda vitals: vitals.unreached)
+    silent = [
+        health.node
+        for health in seen.situation.nodes
+        if not health.vitals
+        and not is_slow(health)
+        and (health.opinion == "up" or health.node not in unreached)
+    ]
+    if silent:
         yield Finding(
             Severity.WARN,
             "The status is incomplete",

@@ -8,6 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from dynamo.cli import main
+from dynamo.client.errors import Unreachable
 from dynamo.commands import cluster
 from dynamo.commands.moves_printing import format_duration
 from dynamo.commands.printing import ExitStatus
@@ -15,6 +16,7 @@ from dynamo.core.cluster.placement import PlacementRole, QuorumUnit
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.quorum_unit import with_quorum_unit
 from dynamo.core.rebalancing.report import move_status_of, preview_of
+from tests.unit.commands.reporting import knows
 from tests.unit.commands.responses import answers
 from tests.unit.core.rebalancing.clusters import SEAT, finished, initial_placement, surveyed
 from tests.unit.http.nodes import until
@@ -171,3 +173,79 @@ async def test_status_wait_is_unsettled_only_while_the_quorum_unit_is_pending(no
     done = await run(node, "status --wait-s 0")
     is_pending = unit is QuorumUnit.MACHINE_PENDING
     assert done.exit_code == (ExitStatus.UNSETTLED if is_pending else ExitStatus.DONE)
+
+
+REBUILDING = surveyed(FOUR, n2={"refills": True})
+
+
+async def wait_through(node, monkeypatch, *surveys):
+    """Run a wait whose polls see `surveys` in turn, and which times out at the last one.
+
+    An exception among them is raised instead. Returns the result and the number of polls.
+    """
+    left = list(surveys)
+    late_loops = set()
+    real_time = asyncio.BaseEventLoop.time
+
+    async def poll(_client):
+        survey = left.pop(0)
+        if not left:
+            late_loops.add(asyncio.get_running_loop())
+        if isinstance(survey, Exception):
+            raise survey
+        return msgspec.to_builtins(move_status_of(survey))
+
+    def time_s(loop):
+        return real_time(loop) + (3600 if loop in late_loops else 0)
+
+    monkeypatch.setattr(asyncio.BaseEventLoop, "time", time_s)
+    monkeypatch.setattr(cluster, "POLL_S", 0)
+    monkeypatch.setattr(cluster.Client, "cluster", poll)
+    return await run(node, "status --wait-s 600"), len(surveys) - len(left)
+
+
+@pytest.mark.parametrize(
+    ("working", "silent", "warning"),
+    [
+        (REBUILDING, surveyed(FOUR, silent=["n2"]), "n2 was still rebuilding"),
+        (surveyed(FOUR, n5={}), surveyed(FOUR), "n5 was still joining"),
+    ],
+)
+async def test_status_wait_outlasts_silence_of_working_node(
+    node, monkeypatch, working, silent, warning
+):
+    knows(node, 5)
+    done, polls = await wait_through(node, monkeypatch, working, silent, silent)
+    assert (done.exit_code, polls, warning in done.stderr) == (ExitStatus.UNSETTLED, 3, True)
+
+
+@pytest.mark.parametrize(
+    "surveys",
+    [
+        [REBUILDING, surveyed(FOUR, silent=["n2"]), surveyed(FOUR)],
+        [REBUILDING, surveyed(FOUR, silent=["n3"])],
+        [REBUILDING, surveyed(LEAVING), surveyed(FOUR, silent=["n2"])],
+        [REBUILDING, Unreachable("no node responds"), surveyed(FOUR)],
+        [surveyed(FOUR, n5={}), surveyed(FOUR, n5=ASKS)],
+        [surveyed(initial_placement(3), n4={}), surveyed(FOUR, silent=["n4"])],
+        [surveyed(FOUR, n4={"refills": True}), surveyed(initial_placement(3))],
+    ],
+    ids=[
+        "returns",
+        "other is down",
+        "down later",
+        "asked node stalls",
+        "aborted",
+        "joined",
+        "removed",
+    ],
+)
+async def test_status_wait_succeeds_once_work_is_known_to_have_ended(node, monkeypatch, surveys):
+    knows(node, 3)
+    done, polls = await wait_through(node, monkeypatch, *surveys, REBUILDING)
+    assert (done.exit_code, polls, done.stderr) == (ExitStatus.DONE, len(surveys), "")
+
+
+async def test_status_wait_fails_at_once_if_no_node_has_responded(node, monkeypatch):
+    done, polls = await wait_through(node, monkeypatch, Unreachable("no node responds"), REBUILDING)
+    assert (done.exit_code, polls) == (1, 1)

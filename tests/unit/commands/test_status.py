@@ -294,3 +294,34 @@ async def test_status_says_whether_hints_can_cause_stale_reads(node, state, poss
     assert shown["possible"] is possible
     done = await run("status --check", node.url)
     assert (done.exit_code, shown["sentence"] in done.stdout) == (0, True)
+
+
+def stalls_during_the_report():
+    """n2 became suspect only after the other nodes had reported that they can reach it."""
+    now = situation(3)
+    n1, n2, n3 = now.nodes
+    return replace(now, nodes=[n1, replace(n2, opinion="suspect", vitals=None), n3])
+
+
+async def test_node_that_stalls_during_the_report_fails_check(node):
+    is_in(node, stalls_during_the_report())
+    done = await run("status --check", node.url)
+    assert (done.exit_code, "did not send a health report" in done.stdout) == (5, True)
+
+
+async def test_wait_outlasts_silence_that_an_earlier_release_reports_as_healthy(node, monkeypatch):
+    healthy = judge_health(situation(3))
+    steps = [
+        lambda: is_in(node, situation(3, n2={"refills": True})),
+        lambda: is_in(node, stalls_during_the_report(), verdict=healthy),
+        lambda: is_in(node, situation(3)),
+    ]
+    ask = status._ask
+
+    async def ask_after_next_step(urls):
+        steps.pop(0)()
+        return await ask(urls)
+
+    monkeypatch.setattr(status, "POLL_S", 0)
+    monkeypatch.setattr(status, "_ask", ask_after_next_step)
+    assert ((await run("status --wait-s 600", node.url)).exit_code, steps) == (0, [])
