@@ -12,7 +12,11 @@ find "$dumps" -name '*.dump.partial' -mmin +60 -delete
 # A failure never deletes a verified dump. Only the latest dump that failed verification is kept.
 dump="$dumps/$(date +%F-%H%M%S).dump"
 status=0
-/opt/dynamo/bin/dynamo dump --verify "$dump" --detailed-exit-code || status=$?
+output=$(/opt/dynamo/bin/dynamo dump --verify "$dump" --detailed-exit-code 2>&1) || status=$?
+
+# Cron mails any output, so drop the progress and summary lines. Warnings and errors remain.
+printf '%s\n' "$output" | sed -e '/^dumping: /d' -e '/^dumped /d' -e '/^$/d' >&2
+
 case "$status" in
 0)
   find "$dumps" -name '*.dump' -mtime +14 -delete

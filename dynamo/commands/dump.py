@@ -22,7 +22,7 @@ from dynamo.commands.dump_requests import (
     ProgressLine,
     key_selection_of,
     retry_request,
-    urls_supporting_route,
+    urls_supporting_dumps,
     with_dump_options,
 )
 from dynamo.commands.key_options import help_examples
@@ -273,7 +273,7 @@ async def _dump(
             return replace(page, gaps=DumpGaps(tuple(behind)).union(page.gaps))
         return page
 
-    async with DumpClient(await urls_supporting_route(urls, "/admin/dump")) as client:
+    async with DumpClient(await urls_supporting_dumps(urls)) as client:
         begun = await client.post("/admin/dump", selection, DumpStart)
         header = written.header or begun.header
         behind = begun.behind

@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 
 import click
 
-from dynamo.client.answers import HttpAnswer, expect_status, require_route
+from dynamo.client.answers import HttpAnswer, expect_status, parse_json_object, require_route
 from dynamo.client.client import Client
 from dynamo.client.errors import BadAnswer, RateLimited, Unsupported
 from dynamo.client.paths import name_bytes
@@ -138,16 +138,39 @@ class KeysInConflict(click.ClickException):
         )
 
 
-async def urls_supporting_route(urls: list[str], path: str) -> list[str]:
-    """The URLs of the nodes that have the route `path`. If every node is too old, all URLs.
+async def urls_supporting_dumps(urls: list[str]) -> list[str]:
+    """The URLs of the nodes that can dump and restore. If every node is too old, all URLs."""
 
-    During a rolling upgrade, only some nodes may have the route. Unreachable nodes stay listed.
+    async def probe(client: DumpClient) -> None:
+        # A node counts a GET of a dump route as a failed request, so try a harmless one first.
+        rights = parse_json_object(await _get(client, "/admin/me"))
+        if rights.get("may_list_all_keys") is None:  # a release before 0.10.0
+            await _get(client, "/admin/dump")
+
+    return await _urls_of_recent_nodes(urls, probe)
+
+
+async def urls_supporting_route(urls: list[str], path: str) -> list[str]:
+    """The URLs of the nodes that have a GET route at `path`. If every node is too old, all URLs."""
+    return await _urls_of_recent_nodes(urls, lambda client: _get(client, path))
+
+
+async def _get(client: DumpClient, path: str) -> HttpAnswer:
+    return await client.send_request(ClientRequest(method="GET", path=path), path, _PROBE_S)
+
+
+async def _urls_of_recent_nodes(
+    urls: list[str], probe: Callable[[DumpClient], Awaitable[object]]
+) -> list[str]:
+    """The URLs for which `probe` does not raise `Unsupported`, or else all of them.
+
+    During a rolling upgrade, only some nodes may have a route. Unreachable nodes stay listed.
     """
 
     async def is_older(url: str) -> bool:
         try:
             async with DumpClient([url]) as client:
-                await client.send_request(ClientRequest(method="GET", path=path), path, _PROBE_S)
+                await probe(client)
         except DynamoError as error:
             return isinstance(error, Unsupported)
         return False

@@ -53,3 +53,31 @@ def test_incomplete_dump_replaces_only_incomplete_dumps(tmp_path):
 
     new, old = sorted(dumps.iterdir())
     assert (new.suffixes, old.name) == ([".incomplete", ".dump"], "old.dump")
+
+
+@pytest.mark.parametrize(
+    ("message", "status"),
+    [("", 0), ("warning: n3 is slow\n", 0), ("warning: n3 is down\n", 3), ("Error: no\n", 1)],
+)
+def test_only_warnings_and_errors_are_printed(message, status, tmp_path):
+    script = (ROOT / "config/dump.sh").read_text().replace("/opt/dynamo/bin/dynamo", "talk")
+    command = f"""talk() {{
+        touch "$3"
+        echo 'dumping: 50%, 1 key' >&2
+        printf %s '{message}' >&2
+        echo "dumped 2 keys to $3, 0.0 MB"
+        return {status}
+    }}
+    """
+    (tmp_path / "backups/dynamo").mkdir(parents=True)
+
+    result = subprocess.run(
+        ["sh", "-c", command + script.replace("=/var/", "=./")],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+
+    assert (result.stderr, bool(result.stdout)) == (message, status != 0)
