@@ -162,8 +162,13 @@ class AdminReports:
             )
             for record in view.membership.all_members()
         ]
-        name = self._node.cluster.name
-        return MemberList(node=view.me, cluster=name, level=view.level, members=members)
+        return MemberList(
+            node=view.me,
+            cluster=self._node.cluster.name,
+            level=view.level,
+            members=members,
+            startup_wait=self._node.startup_wait(),
+        )
 
     def _liveness_of(self, node: NodeId) -> str:
         return str(self._node.links.heartbeats.peer_status(node))

@@ -328,6 +328,8 @@ def _print_json(first: _StatusReports, seen: _StatusReports, judged: Health | No
         "traffic_notes": seen.traffic_notes,
         "members": members,
     }
+    if first.members.startup_wait is not None:
+        report["startup_wait"] = first.members.startup_wait
     if health is not None and health.quorum_unit in _QUORUM_UNIT_NOTES:
         report["quorum_unit"] = health.quorum_unit
     if (reachability := seen.reachability) is not None:
@@ -393,7 +395,7 @@ def _print(first: _StatusReports, seen: _StatusReports) -> None:
         table.add_row(
             *map(escape_unprintable, (member.node, *cells, member.zone, member.http, member.rpc))
         )
-    verdict_lines = _verdict_lines(health, members.node)
+    verdict_lines = _verdict_lines(health, members)
     if health and seen.reachability and seen.reachability.is_partitioned:
         verdict_lines = _partition_lines(seen.reachability, health.verdict)
         # Wrapped rows would take twice the space. Scripts always get every column.
@@ -480,12 +482,15 @@ def _quorum_unit_notes(health: Health) -> Iterator[str]:
         yield f"quorums count nodes, so one machine can acknowledge a write alone; {remedy}"
 
 
-def _verdict_lines(health: Health | None, node: str) -> Iterator[str]:
+def _verdict_lines(health: Health | None, members: MemberList) -> Iterator[str]:
     if health is None:
         yield (
-            f"{node} cannot determine whether data is safe, because it is starting, stopping or"
-            " overloaded."
+            f"{members.node} cannot determine whether data is safe, because it is starting,"
+            " stopping or overloaded."
         )
+        if wait := members.startup_wait:
+            yield f"  {wait.sentence}"
+            yield f"  What to do: {wait.to_do}"
         return
     verdict = health.verdict
     yield f"{verdict.meaning}. {verdict.sentence}"

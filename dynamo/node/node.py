@@ -14,6 +14,7 @@ from dynamo.core.cluster.backups import BackupInterval
 from dynamo.core.cluster.facts import MEMBER, Fact
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.cluster.membership import member_fact_name
+from dynamo.core.reports.members import StartupWait
 from dynamo.errors import (
     CodecError,
     Overloaded,
@@ -246,6 +247,10 @@ class Node(NodeAssembly):
             raise StartupError(
                 f"{self.view.me} cannot join the cluster: {self._join_failure}"
             ) from self._join_failure
+
+    def startup_wait(self) -> StartupWait | None:
+        """Whom this node is waiting for before it can join, if anyone."""
+        return self._joiner.startup_wait()
 
     @property
     def is_serving(self) -> bool:

@@ -45,18 +45,35 @@ class Member(Struct, frozen=True, kw_only=True):
     duplicate: str | None = None
 
 
+class StartupWait(Struct, frozen=True, kw_only=True):
+    """What a starting node is waiting for.
+
+    Attributes:
+        nodes: The awaited nodes. A seed without a node ID is listed by its address.
+        sentence: A description of the wait.
+        to_do: The recommended action.
+    """
+
+    nodes: Sequence[str]
+    sentence: str
+    to_do: str
+
+
 class MemberList(Struct, frozen=True, kw_only=True):
     """The members of the cluster, including removed members.
 
     Attributes:
         node: The responding node.
         level: The cluster's feature level, or null if the node runs version 0.1.0.
+        startup_wait: What the responding node is waiting for before it can join its cluster. Null
+            if it is not waiting, and for releases up to 0.12.0.
     """
 
     node: NodeId
     cluster: str
     level: int | None = None
     members: Sequence[Member]
+    startup_wait: StartupWait | None = None
 
     @property
     def present_members(self) -> list[Member]:

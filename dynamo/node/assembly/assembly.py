@@ -250,6 +250,7 @@ class NodeAssembly(LowerLayers, ABC):
             callers=links.instances.nodes,
             may_have_moved=self.gate.may_have_moved,
             possible_member=self.gate.possible_member,
+            seed_to_add=self.gate.seed_to_add,
             discovered_seeds=lambda: links.discovery.seeds.keys(),
             found=self.rebalancing.try_found_cluster,
         )

@@ -22,6 +22,8 @@ from collections.abc import Awaitable, Callable, Set
 
 from dynamo.core.cluster.membership import MemberState, member_fact_name
 from dynamo.core.ids import NodeId
+from dynamo.core.reports import startup_waits
+from dynamo.core.reports.members import StartupWait
 from dynamo.errors import DynamoError, StartupError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
@@ -75,6 +77,7 @@ class ClusterJoiner:
         callers: Callable[[], Set[NodeId]],
         may_have_moved: Callable[[NodeId], bool],
         possible_member: Callable[[], str | None],
+        seed_to_add: Callable[[], str | None],
         discovered_seeds: Callable[[], Set[NodeId]],
         found: Callable[[], Awaitable[None]],
     ) -> None:
@@ -83,12 +86,15 @@ class ClusterJoiner:
         `callers` returns the nodes that have a connection to or from this one, and `found` tries to
         create the first placement of a cluster. If `may_have_moved` is true for a peer, an
         unrelated node may be responding in its place. `possible_member` returns a rejected caller
-        that may belong to this node's cluster, and `discovered_seeds` the nodes that were found at
-        the seeds without an ID.
+        that may belong to this node's cluster, `seed_to_add` the same once it is clear that the
+        seeds must change, and `discovered_seeds` the nodes that were found at the seeds without an
+        ID.
         """
         self._callers = callers
         self._may_have_moved = may_have_moved
         self._possible_member = possible_member
+        self._seed_to_add = seed_to_add
+        self._seed_addresses = [str(seed.address) for seed in ctx.config.seeds]
         self._discovered_seeds = discovered_seeds
         self._view = view
         self._own = own
@@ -117,6 +123,27 @@ class ClusterJoiner:
             await self._pause()
         self._check_accepted()
         self._own.has_joined = True
+
+    def startup_wait(self) -> StartupWait | None:
+        """Whom this node is waiting for before it can join; None if it is waiting for nobody."""
+        if self._own.has_joined:
+            return None
+        me = self._view.me
+        if self._view.ring.placement is not None:
+            awaited = self._informed_peers()
+        elif caller := self._seed_to_add():
+            return startup_waits.wait_for_own_cluster(me, caller)
+        elif caller := self._possible_member():
+            awaited = {NodeId(caller.partition("@")[0])}
+        elif self._is_founder:
+            unheard = self._seeds - {me} - self._gossip.synced_peers
+            awaited = unheard | (self._callers() - self._view.peers())
+        elif self._seeds:
+            silent = self._seeds - {me}.union(self._peers.connected_peers)
+            return startup_waits.wait_for_founder(me, min(self._seeds), silent)
+        else:
+            return startup_waits.wait_for_running_cluster(me, self._seed_addresses)
+        return startup_waits.wait_for_metadata(me, awaited) if awaited else None
 
     async def _until_founded(self) -> None:
         """Wait until the cluster has a placement, or found it by creating the first one."""

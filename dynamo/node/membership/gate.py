@@ -290,6 +290,10 @@ class MembershipGate(Part):
         """A caller that this empty node has rejected, but that may belong to its own cluster."""
         return self._seed_check.possible_member()
 
+    def seed_to_add(self) -> str | None:
+        """A `possible_member` that this node will not accept unless its seeds are changed."""
+        return self._seed_check.seed_to_add()
+
     def why_unverified(
         self, peer: NodeId, theirs: MembershipStatement | None, address: str, *, is_answer: bool
     ) -> str:
@@ -310,10 +314,7 @@ class MembershipGate(Part):
             return ""
         if self._seed_check.admits(peer, address, theirs.born_ms):
             return ""
-        return (
-            f"{me} is empty, and has not found any of its seeds in the cluster of {peer}; if it"
-            f" should join that cluster, add {peer}@{address} to [node] seeds on {me}"
-        )
+        return self._seed_check.why_rejected(theirs.born_ms)
 
     def _can_judge_cluster(self, born_ms: int) -> bool:
         """Whether this node has a cluster identity, or has already found its way to this one."""

@@ -46,6 +46,12 @@ PAUSE_S: Final = 2.0
 CALLING_S: Final = 10.0
 """A cluster counts as calling for this long after a call. Members redial about once a second."""
 
+ADVICE_DELAY_S: Final = 10.0
+"""How long a cluster is rejected before the operator is advised to change the seeds.
+
+A node with correct seeds also rejects its first callers, until it has checked them.
+"""
+
 CLUSTERS_MAX: Final = 16
 """How many calling clusters are remembered."""
 
@@ -56,6 +62,8 @@ class _CallingCluster:
 
     caller: str = ""  # the latest, written as a seed
     called_s: float = -math.inf
+    calling_since_s: float = math.inf
+    is_advised: bool = False
     is_unrelated: bool = False
 
 
@@ -109,7 +117,7 @@ class SeedCheck:
             return True
         cluster = self._calling.pop(born_ms, None) or _CallingCluster()
         cluster.caller = f"{caller}@{address}"
-        cluster.called_s = self._ctx.clock_s()
+        self._record_call(cluster)
         self._calling[born_ms] = cluster
         if len(self._calling) > CLUSTERS_MAX:
             del self._calling[next(iter(self._calling))]
@@ -117,6 +125,41 @@ class SeedCheck:
             self._checking.add((caller, address))
             self._ctx.tasks.spawn(self._check(caller, address, born_ms), "seed check")
         return False
+
+    def _record_call(self, cluster: _CallingCluster) -> None:
+        now_s = self._ctx.clock_s()
+        if now_s - cluster.called_s >= CALLING_S:
+            cluster.calling_since_s = now_s
+        cluster.called_s = now_s
+        if not cluster.is_advised and now_s - cluster.calling_since_s >= ADVICE_DELAY_S:
+            cluster.is_advised = True
+            # The rejection itself is logged only once a minute.
+            log.warning(
+                "rejecting a cluster in which this empty node has not found any of its seeds; if"
+                " it should join that cluster, add the caller to [node] seeds",
+                extra={"caller": cluster.caller},
+            )
+
+    def why_rejected(self, born_ms: int) -> str:
+        """Why the latest caller from a cluster was not admitted, and the remedy if one is due."""
+        me = self._ctx.me
+        cluster = self._calling[born_ms]
+        caller = cluster.caller.partition("@")[0]
+        if not cluster.is_advised:
+            return (
+                f"{me} is empty, and is still checking whether {caller} belongs to its cluster;"
+                " this is normal while a node with a new disk starts"
+            )
+        return (
+            f"{me} is empty, and has not found any of its seeds in the cluster of {caller}; if it"
+            f" should join that cluster, add {cluster.caller} to [node] seeds on {me}"
+        )
+
+    def seed_to_add(self) -> str | None:
+        """A `possible_member` whose cluster has been rejected for so long that advice is due."""
+        caller = self.possible_member()
+        advised = {cluster.caller for cluster in self._calling.values() if cluster.is_advised}
+        return caller if caller in advised else None
 
     def possible_member(self) -> str | None:
         """A recently rejected caller that may belong to this node's cluster, written as a seed."""

@@ -15,10 +15,11 @@ from dynamo.core.reports.tombstones import ExpiredKeys
 from dynamo.core.reports.traffic import Traffic
 from dynamo.core.reports.traffic_rankings import KeyWithSiblings
 from dynamo.core.reports.verdict import Health, judge_health
+from tests.support.http_client import serving
 from tests.unit.commands.asked import fake_node
 from tests.unit.commands.reporting import knows, run, words
 from tests.unit.core.reports.situations import NOW_MS, situation
-from tests.unit.http.nodes import until
+from tests.unit.http.nodes import running, until
 
 HINT_USAGE = {"hints_bytes": 990, "hints_bytes_max": 1000, "hints_refused_total": 141}
 
@@ -325,3 +326,12 @@ async def test_wait_outlasts_silence_that_an_earlier_release_reports_as_healthy(
     monkeypatch.setattr(status, "POLL_S", 0)
     monkeypatch.setattr(status, "_ask", ask_after_next_step)
     assert ((await run("status --wait-s 600", node.url)).exit_code, steps) == (0, [])
+
+
+async def test_starting_node_says_whom_it_is_waiting_for():
+    async with running(joins=False) as waiting, serving(waiting) as server:
+        url = f"http://127.0.0.1:{server.port}"
+        done = await run("status --check", url)
+        shown = json.loads((await run("status --json", url)).stdout)
+    assert (done.exit_code, "waiting for n0" in done.stdout) == (5, True)
+    assert shown["startup_wait"]["nodes"] == ["n0"]
