@@ -55,7 +55,8 @@ async def capture_tour(directory, data, nodes, scene_s):
 
         await tab.open()
         await take("healthy", scene_s)
-        await tab.do("Start the tour", "Add jam", "Split the network", "Gossip a change")
+        await tab.do("Start the tour", "Add jam", "Split the network", "Watch gossip")
+        await take("gossip", 2)
         await tab.do("Add milk", "Add tea")
         await take("sloppy-write", 2)
         await tab.do("Read strictly", "Ring")

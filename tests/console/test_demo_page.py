@@ -90,6 +90,8 @@ async def test_guided_tour_can_be_completed_twice(tab, demo):
         await step("Add jam", "dynamo put carts ann jam --node n1")
         await tab.shows("Quorum met: W=2", ".diagram")
         await step("Split the network", "dynamo demo split n1,n2 n3,n4,n5")
+        await step("Watch gossip", "--node n3", "Gossip now spreads it")
+        await tab.shows("not yet", "tbody.side-0")
         await step("Add milk", "dynamo put carts ann 'jam, milk' --node n1")
         await step("Add tea", "dynamo put carts ann 'jam, tea' --node n3")
         await tab.shows(re.compile(r"milkn[12]\S*:\d"), "tbody.side-0")

@@ -2,21 +2,26 @@
 
 import { h } from "../console/lib/dom.js";
 import { listed } from "../console/lib/format.js";
-import { request, setLoad, verb, view, watch } from "./demo.js";
+import { request, setLoad, spreadNews, verb, view, watch } from "./demo.js";
 import { button, isServing, twoSides } from "./parts.js";
 
 const CART = { bucket: "carts", key: "ann" };
 const FIRST_ITEM = "jam";
 const INVITATION =
   "What happens to Ann’s shopping cart during a network partition? The tour resets N, R, W and carts/ann.";
+const HINTS =
+  "The quorum is sloppy, so stand-ins keep the writes for unreachable primaries as hints ✉.";
+const TWO_CLOCKS =
+  "The table now shows two vector clocks, one on each side. Neither includes the other side’s write.";
 
 /** Each step is the text of its button, and a function that performs it and returns the caption. */
 const STEPS = [
   ["Start the tour", begin],
   ["Add jam", addFirst],
   ["Split the network", split],
-  ["Add milk", () => add("milk", 0, "Writes for unreachable primaries are kept as hints.")],
-  ["Add tea", () => add("tea", 1, "Both sides accept writes, so their carts now differ.")],
+  ["Watch gossip", gossip],
+  ["Add milk", () => add("milk", 0, HINTS)],
+  ["Add tea", () => add("tea", 1, TWO_CLOCKS)],
   ["Read strictly", readStrictly],
   ["Heal the network", heal],
   ["Read the cart", read],
@@ -73,19 +78,25 @@ async function begin(state) {
   // After an earlier tour, its context lets the writes replace the tombstone.
   tour.found = await must("get", names[0]);
   view.name = "Ring";
-  return "Ann’s cart is empty. The key’s hash selects a ring partition ▼, which determines the key’s primaries.";
+  return "Ann’s cart is empty. Consistent hashing places the key in a ring partition ▼, which determines its N primaries.";
 }
 
 async function addFirst({ nodes }) {
   const [node] = Object.keys(nodes);
   tour.found = await must("put", node, { value: FIRST_ITEM, context: tour.found.context });
-  return `Ann adds ${FIRST_ITEM} through ${node}. A primary coordinates the write, which succeeds as soon as W replicas have stored it.`;
+  return `Ann adds ${FIRST_ITEM} through ${node}, and a quorum of W replicas stores it. Its vector clock need not start at 1, because nodes also count writes to other keys.`;
 }
 
 async function split(state) {
   tour.sides = twoSides(state, Math.min(Object.keys(state.nodes).length - 1, 2));
   await verb("split", ...tour.sides.map(String));
   return "The network is partitioned. All nodes are still running, but each side suspects that the other is down.";
+}
+
+async function gossip() {
+  const [node] = tour.sides[1];
+  await spreadNews(node);
+  return `Nodes spread membership and settings by gossip with random peers. The Gossip column shows a change from ${node} reaching only its own side.`;
 }
 
 async function add(item, side, remark) {
@@ -109,13 +120,13 @@ async function heal({ repairs }) {
   await verb("heal");
   if (!repairs.hinted_handoff)
     return "The partition has healed, but the hints ✉ remain because hinted handoff is disabled.";
-  return "The partition has healed. Hinted handoff ✉ delivered the writes that the primaries had missed.";
+  return "The partition has healed, and hinted handoff ✉ delivered the missed writes. If a hint is lost, read repair or anti-entropy copies the write from another replica.";
 }
 
 async function read() {
   tour.found = await must("get", tour.sides[0][0]);
   return tour.found.values.length > 1
-    ? "The two writes were concurrent, so the read returns both as siblings. Neither write is lost."
+    ? "Neither vector clock included the other, so both carts are kept as siblings. The counters in the table skip numbers, because nodes also count writes to other keys."
     : "This read returned no siblings, so the cart or the network was changed outside the tour.";
 }
 
@@ -123,7 +134,7 @@ async function merge() {
   const { values, context } = tour.found;
   const items = new Set(values.flatMap((value) => value.split(", ")));
   await must("put", tour.sides[0][0], { value: [...items].join(", "), context });
-  return "The shop writes the merged cart with the context from its read, which replaces both siblings.";
+  return "The shop writes the merged cart with the vector clock from its read as the context, which replaces both siblings.";
 }
 
 async function beginSignUp(state) {
