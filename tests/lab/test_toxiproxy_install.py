@@ -21,6 +21,7 @@ from chaos.clusters.proxies.toxiproxy.installers import (
     ReleaseAsset,
 )
 from chaos.errors import ServerMissing, SettingError
+from dynamo.core.ids import Address
 from tests.lab.tcp_server import listening
 
 pytestmark = pytest.mark.chaos
@@ -85,6 +86,35 @@ async def test_find_toxiproxy_searches_all_supported_locations(
     assert found.binary == in_path
 
 
+async def test_variables_take_precedence_over_a_program_in_path(toxiproxy_bin, toxiproxy, tmp_path):
+    (tmp_path / "toxiproxy-server").symlink_to(toxiproxy_bin)
+    environment = elsewhere(tmp_path, PATH=str(tmp_path), TOXIPROXY_URL=str(toxiproxy.address))
+    assert (await find_toxiproxy(print, environment)).running == toxiproxy.address
+    assert await toxiproxy.proxies() == {}
+    named = await find_toxiproxy(print, environment | {"TOXIPROXY_BIN": str(toxiproxy_bin)})
+    assert named.binary == toxiproxy_bin
+
+
+async def test_server_on_another_loopback_interface_is_reported_and_skipped(
+    toxiproxy_bin, toxiproxy, tmp_path, monkeypatch
+):
+    create_proxies = ToxiproxyClient.create_proxies
+
+    async def create_out_of_reach(api, specs):
+        await create_proxies(api, [spec._replace(upstream=Address(HOST, closed)) for spec in specs])
+
+    [closed] = free_ports(1)
+    monkeypatch.setattr(ToxiproxyClient, "create_proxies", create_out_of_reach)
+    (tmp_path / "toxiproxy-server").symlink_to(toxiproxy_bin)
+    environment = elsewhere(tmp_path, PATH=str(tmp_path), TOXIPROXY_URL=str(toxiproxy.address))
+    messages = []
+    found = await find_toxiproxy(messages.append, environment)
+    assert found.binary == tmp_path / "toxiproxy-server"
+    [skipped] = messages
+    assert ("$TOXIPROXY_URL" in skipped, "container" in skipped) == (True, True)
+    assert await toxiproxy.proxies() == {}
+
+
 async def test_unusable_candidates_are_reported_and_skipped(toxiproxy_bin, tmp_path):
     old = script(tmp_path / "old" / "toxiproxy-server", "echo toxiproxy-server version 2.3.0")
     other = script(tmp_path / "other" / "toxiproxy-server", "echo I am something else")
@@ -96,7 +126,8 @@ async def test_unusable_candidates_are_reported_and_skipped(toxiproxy_bin, tmp_p
         messages.append, elsewhere(tmp_path, TOXIPROXY_BIN="/nowhere/server", PATH=path)
     )
     assert found.binary == cached
-    named, too_old, broken = messages
+    named, closed, too_old, broken = messages
+    assert "$TOXIPROXY_URL" in closed
     assert "$TOXIPROXY_BIN: /nowhere/server" in named
     assert (str(old) in too_old, "2.3.0" in too_old) == (True, True)
     assert (str(other) in broken, "I am something else" in broken) == (True, True)
@@ -117,8 +148,8 @@ async def test_damaged_cache_and_invalid_url_are_reported(tmp_path):
         await find_toxiproxy(messages.append, elsewhere(tmp_path, TOXIPROXY_URL="http://host:port"))
         is None
     )
-    assert str(cached) in messages[0]
-    assert "$TOXIPROXY_URL" in messages[1]
+    assert "$TOXIPROXY_URL" in messages[0]
+    assert str(cached) in messages[1]
 
 
 async def fails(_: Path) -> Path:

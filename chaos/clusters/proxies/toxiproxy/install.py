@@ -1,9 +1,9 @@
 """Finds a Toxiproxy server on this machine, or installs one.
 
-The search order is `$TOXIPROXY_BIN`, each directory in PATH, the cache, and a running server at
-`$TOXIPROXY_URL` or the default address. If a candidate does not work, the reason is reported and
-the next one is tried. Each installation uses its own directory and renames the result into place,
-so several may run concurrently.
+The search order is `$TOXIPROXY_BIN`, a running server at `$TOXIPROXY_URL`, each directory in PATH,
+the cache and, unless `$TOXIPROXY_URL` is set, a running server at the default address. If a
+candidate does not work, the reason is reported and the next one is tried. Each installation uses
+its own directory and renames the result into place, so several may run concurrently.
 """
 
 import asyncio
@@ -28,6 +28,7 @@ from chaos.clusters.proxies.toxiproxy.installers import (
     default_installers,
     run_program,
 )
+from chaos.clusters.proxies.toxiproxy.loopback import require_shared_loopback
 from chaos.clusters.proxies.toxiproxy.server import VERSION, ToxiproxyServer
 from chaos.errors import LabError, MeshError, ServerMissing, SettingError
 from dynamo.core.ids import Address
@@ -100,6 +101,13 @@ def _candidates(say: LinePrinter, environment: Mapping[str, str]) -> Iterator[To
             )
         else:
             say(f"skipping $TOXIPROXY_BIN: {named} is not an executable")
+    if url := environment.get("TOXIPROXY_URL"):
+        try:
+            address = _address(url)
+        except ValueError as error:
+            say(f"skipping $TOXIPROXY_URL: {url} is not a valid address ({error})")
+        else:
+            yield ToxiproxyLocation(how="specified by $TOXIPROXY_URL", running=address)
     for directory in dict.fromkeys(environment.get("PATH", "").split(os.pathsep)):
         if program := shutil.which(BINARY_NAME, path=directory):
             yield ToxiproxyLocation(how="found in PATH", binary=Path(program).absolute())
@@ -108,19 +116,14 @@ def _candidates(say: LinePrinter, environment: Mapping[str, str]) -> Iterator[To
             yield ToxiproxyLocation(how="found in the cache", binary=cached.absolute())
     except SettingError as error:
         say(f"skipping the cache: {error}")
-    url = environment.get("TOXIPROXY_URL") or DEFAULT_URL
-    try:
-        parts = urlsplit(url if "//" in url else f"//{url}")
-        address = Address(parts.hostname or "127.0.0.1", parts.port or 8474)
-    except ValueError as error:
-        say(f"skipping $TOXIPROXY_URL: {url} is not a valid address ({error})")
-    else:
-        how = (
-            "running at the default address"
-            if url == DEFAULT_URL
-            else "specified by $TOXIPROXY_URL"
-        )
-        yield ToxiproxyLocation(how=how, running=address)
+    if not url:
+        yield ToxiproxyLocation(how="running at the default address", running=_address(DEFAULT_URL))
+
+
+def _address(url: str) -> Address:
+    """The host and port in a URL, whose scheme is optional. Raises `ValueError`."""
+    parts = urlsplit(url if "//" in url else f"//{url}")
+    return Address(parts.hostname or "127.0.0.1", parts.port or 8474)
 
 
 async def _check(found: ToxiproxyLocation) -> None:
@@ -128,6 +131,8 @@ async def _check(found: ToxiproxyLocation) -> None:
     if found.running is not None:
         async with ToxiproxyClient(found.running, call_s_max=_RUNNING_S_MAX) as api:
             await api.version()
+        async with ToxiproxyClient(found.running, call_s_max=_VERSION_S_MAX) as api:
+            await require_shared_loopback(api)
         return
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
