@@ -142,6 +142,13 @@ class ClusterControl:
         """Return a node's Redis URL."""
         return f"redis://{self._address('redis', node)}"
 
+    def link_name(self, source: str, target: str) -> str:
+        """Return the name of the proxy that carries one node's requests to another node."""
+        names = [node.name for group in (source, target) for node in self._named(group)]
+        if len(names) != 2 or names[0] == names[1]:
+            raise SettingError(f"a link connects two different nodes, got {source} and {target}")
+        return self._mesh.proxy_name_of(Link(*names))
+
     def link_url(self, source: str, target: str) -> str:
         """Return the URL at which the proxy server describes a link and its toxics."""
         return f"{self.proxy_url}/proxies/{self._mesh.proxy_name_of(Link(source, target))}"

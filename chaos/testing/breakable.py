@@ -21,6 +21,7 @@ from chaos.faults.methods import FaultMethods
 from chaos.testing.control.client import ControlClient, PendingRequest, ReplyKind
 from dynamo.client.client import Client
 from dynamo.client.sync_client import SyncClient
+from dynamo.core.ids import Address
 from dynamo.credentials import NO_LOGIN
 from dynamo.local.cluster_directory import NODES_DEFAULT
 
@@ -152,6 +153,18 @@ class BreakableCluster(FaultMethods[ActiveFault]):
     def redis_url(self, node: str) -> str:
         """Return a node's Redis URL."""
         return self._send("redis-url", node).wait()
+
+    def proxy_address(self) -> Address:
+        """Return the host and port of the proxy server's API, for `toxiproxy-python`."""
+        host, port = self._send("proxy-address").wait().split()
+        return Address(host, int(port))
+
+    def link_name(self, source: str, target: str) -> str:
+        """Return the name of the proxy that carries `source`'s requests to `target`.
+
+        The replies use the same proxy. Requests in the other direction use a different one.
+        """
+        return self._send("link-name", source, target).wait()
 
     def client(self, *nodes: str, retry_writes: bool = False) -> Client:
         """Create an asyncio client that connects only to the given nodes (default: all)."""

@@ -82,6 +82,11 @@ def test_manual_example_fails_and_its_fix_passes(tmp_path):
     assert re.findall(r"async with dynamo_cluster.*", MANUAL)[0] in output
 
 
+def test_manual_shows_the_toxiproxy_python_test_unchanged():
+    _docstring, code = (ROOT / "tests/chaos/test_plain_toxiproxy.py").read_text().split("\n\n", 1)
+    assert code in re.findall(r"```python\n(.*?)```", MANUAL, re.S)
+
+
 def test_fault_search_fails_readme_example_with_a_network_partition(tmp_path):
     [test] = re.findall(r"```python\n(.*?)```", (ROOT / "README.md").read_text(), re.S)
     (tmp_path / "test_cart.py").write_text(test)

@@ -12,6 +12,7 @@ from chaos.clusters.proxies.toxiproxy.install import find_toxiproxy
 from chaos.testing.fixtures.cluster import stop_cluster
 from tests.chaos.support.http import HttpClient
 from tests.chaos.support.summary import PROXY_NOTICE
+from tests.support.toxiproxy_python import toxiproxy_python  # noqa: F401  a fixture
 
 NOT_INSTALLED = "Toxiproxy is not installed (`dynamo chaos doctor` installs it)"
 
@@ -49,7 +50,7 @@ def proxy_choice(request):
 
 
 @pytest.fixture(autouse=True)
-def _use_chosen_proxy(proxy_choice, monkeypatch, record_property):
+def _use_chosen_proxy(proxy_choice, monkeypatch, record_property, toxiproxy_python):  # noqa: F811
     proxy, notice = proxy_choice
     monkeypatch.setenv(PROXY_VARIABLE, proxy)
     record_property(PROXY_NOTICE, notice)

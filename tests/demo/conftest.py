@@ -3,6 +3,7 @@
 import pytest
 
 from tests.lab.conftest import toxiproxy_bin  # noqa: F401  a fixture
+from tests.support.toxiproxy_python import toxiproxy_python  # noqa: F401  a fixture
 
 
 @pytest.fixture(scope="module")

@@ -17,6 +17,7 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 from chaos.clusters.control import ON_CHANGE_APPLIED, ClusterControl
 from chaos.testing.control.client import REPLY_LENGTH, REQUEST_BYTES_MAX, ReplyKind
@@ -90,6 +91,11 @@ class _ControlServer:
                 return self._control.url(node)
             case ["redis-url", node]:
                 return self._control.redis_url(node)
+            case ["proxy-address"]:
+                parts = urlsplit(self._control.proxy_url)
+                return f"{parts.hostname} {parts.port}"
+            case ["link-name", source, target]:
+                return self._control.link_name(source, target)
             case ["reset", *disabled_repairs]:
                 return await self._control.reset(disabled_repairs)
             case ["inject", key, fault]:

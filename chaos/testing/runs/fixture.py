@@ -5,7 +5,7 @@ from abc import abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from itertools import count
-from typing import Any, ClassVar, Final
+from typing import Any, ClassVar, Final, NoReturn
 
 from chaos.errors import SettingError
 from chaos.faults.fault import Fault, parse_groups
@@ -18,6 +18,11 @@ from dynamo.credentials import NO_LOGIN
 
 Order = Callable[..., Wait | None]
 """A method of `FaultInjector`, which the fixture asks the run's injector to call."""
+
+_NO_PROXY_SERVER: Final = (
+    "dynamo_simulation has no proxy server for toxiproxy-python to control; use its fault methods,"
+    ' such as split("n1,n2", "n3,n4,n5"), or use the dynamo_cluster fixture'
+)
 
 _USAGE: Final = (
     "under_faults accepts either coroutines, as in `await under_faults(shop())`, or synchronous"
@@ -73,6 +78,14 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
     @abstractmethod
     def redis_url(self, node: str) -> str:
         """Return a node's Redis URL."""
+
+    def proxy_address(self) -> NoReturn:
+        """Raise `SettingError`: only `dynamo_cluster` exposes a proxy server."""
+        raise SettingError(_NO_PROXY_SERVER)
+
+    def link_name(self, source: str, target: str) -> NoReturn:
+        """Raise `SettingError`: only `dynamo_cluster` exposes a proxy server."""
+        raise SettingError(_NO_PROXY_SERVER)
 
     def client(self, *nodes: str, retry_writes: bool = False) -> Client:
         """Create an asyncio client that connects only to the given nodes (default: all)."""

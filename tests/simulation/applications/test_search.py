@@ -66,6 +66,16 @@ def test_under_faults_waits_for_clock_resynchronization():
     passes(test, "clock n5 -30 at 1 for 15s")
 
 
+def test_proxy_methods_of_a_simulation_point_to_the_real_cluster():
+    async def test(cluster):
+        with pytest.raises(SettingError, match="dynamo_cluster"):
+            cluster.proxy_address()
+        with pytest.raises(SettingError, match="dynamo_cluster"):
+            cluster.link_name("n1", "n2")
+
+    passes(test)
+
+
 def test_client_beside_isolated_node_cannot_reach_other_nodes():
     async def test(cluster):
         await cluster.split("n1")
