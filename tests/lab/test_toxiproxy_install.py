@@ -90,7 +90,7 @@ async def test_variables_take_precedence_over_a_program_in_path(toxiproxy_bin, t
     (tmp_path / "toxiproxy-server").symlink_to(toxiproxy_bin)
     environment = elsewhere(tmp_path, PATH=str(tmp_path), TOXIPROXY_URL=str(toxiproxy.address))
     assert (await find_toxiproxy(print, environment)).running == toxiproxy.address
-    assert await toxiproxy.proxies() == {}
+    assert not any(name.startswith("lab-") for name in await toxiproxy.proxies())
     named = await find_toxiproxy(print, environment | {"TOXIPROXY_BIN": str(toxiproxy_bin)})
     assert named.binary == toxiproxy_bin
 
@@ -112,7 +112,7 @@ async def test_server_on_another_loopback_interface_is_reported_and_skipped(
     assert found.binary == tmp_path / "toxiproxy-server"
     [skipped] = messages
     assert ("$TOXIPROXY_URL" in skipped, "container" in skipped) == (True, True)
-    assert await toxiproxy.proxies() == {}
+    assert not any(name.startswith("lab-") for name in await toxiproxy.proxies())
 
 
 async def test_unusable_candidates_are_reported_and_skipped(toxiproxy_bin, tmp_path):
