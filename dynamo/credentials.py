@@ -27,6 +27,7 @@ from dynamo.core.users.passwords import GENERATED_PREFIX, LOCAL_ADMIN
 from dynamo.errors import ConfigError, NotReady
 from dynamo.files.private_files import write_atomically
 from dynamo.files.text_files import NotTextError, decode_text, read_text
+from dynamo.shell import shell_command
 
 USER_VARIABLE: Final = "DYNAMO_USER"
 PASSWORD_VARIABLE: Final = "DYNAMO_PASSWORD"
@@ -190,8 +191,9 @@ def read_login_file(path: File) -> tuple[str, str]:
         raise ConfigError(f"cannot read the login file {path}: {error.strerror}") from error
     if os.name == "posix" and stat.S_ISREG(mode) and mode & (stat.S_IWGRP | stat.S_IRWXO):
         raise ConfigError(
-            f"the login file is accessible to other users; run `chmod 600 {path}`, or mount the"
-            " Kubernetes secret with defaultMode 0440"
+            "the login file is accessible to other users; run"
+            f" `{shell_command('chmod', '600', Path(path))}`, or mount the Kubernetes secret"
+            " with defaultMode 0440"
         )
     line, *further = re.split("[\r\n]", text.lstrip())
     user, _, password = line.partition(":")

@@ -57,6 +57,7 @@ from dynamo.settings import advice, variables
 from dynamo.settings.repair_switches import RepairSwitches, SwitchFactory
 from dynamo.settings.schema import NodeConfig
 from dynamo.settings.toml_files import Settings, load
+from dynamo.shell import shell_command
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.backup_file import read_backup
 from dynamo.storage.disk.directory import DataDirectory
@@ -192,12 +193,12 @@ def _warn_of_network(store: Path) -> None:
 
 def _warn_of_exposure(config: NodeConfig, store: Path) -> None:
     if is_readable_by_others(store):
-        remedy = f"chmod 700 {store.parent}"
+        remedy = shell_command("chmod", "700", store.parent)
         log.warning("data directory is readable by all local users", extra={"remedy": remedy})
     for key in filter(
         is_readable_by_others, (files.key for files in certificate_files_of(config).values())
     ):
-        remedy = f"chmod 600 {key}"
+        remedy = shell_command("chmod", "600", key)
         log.warning("private key is readable by all local users", extra={"remedy": remedy})
 
 

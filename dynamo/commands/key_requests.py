@@ -6,7 +6,6 @@ exit statuses of their own, so that scripts notice them.
 
 import asyncio
 import base64
-import shlex
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
@@ -29,6 +28,7 @@ from dynamo.commands.printing import ExitStatus, as_one_line, new_table, print_j
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError
+from dynamo.shell import shell_command
 from dynamo.terminal.options import given_credential_options, typed_connection_options
 
 _LOCATE_S_MAX = 1.0
@@ -199,7 +199,7 @@ def print_how_to_resolve(target: KeyTarget, count: int, context: Context | None)
         options += ["--type", target.bucket_type]
     if target.bucket.startswith("-") or target.key.startswith("-"):
         options.append("--")
-    click.echo(shlex.join(["dynamo", "put", *options, target.bucket, target.key, "VALUE"]))
+    click.echo(shell_command("dynamo", "put", *options, target.bucket, target.key, "VALUE"))
 
 
 def expiry_text(ttl_s: float) -> str:

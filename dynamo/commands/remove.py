@@ -13,6 +13,7 @@ from dynamo.commands.machine_names import is_machine, nodes_of_machine
 from dynamo.core.rebalancing.report import MoveStatus
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
+from dynamo.shell import shell_command
 from dynamo.terminal.options import given_credential_options, with_node_options
 
 STATUS_S_MAX: Final = 4.0
@@ -60,10 +61,10 @@ async def _removable_nodes(urls: Sequence[str], machine: str, *, even_if_up: boo
     silent = {share.node for share in status.nodes if share.bytes_now is None}
     running = [node for node in nodes if node not in silent]
     if running and not even_if_up:
+        leave = shell_command("dynamo", "cluster", "change", "--leave", machine)
         raise click.ClickException(
             f"{machine} is still running {', '.join(running)}, and removing it would lose any data"
-            f" stored only there; use `dynamo cluster change --leave {machine}` to transfer its"
-            " data and then remove it"
+            f" stored only there; use `{leave}` to transfer its data and then remove it"
         )
     return nodes
 

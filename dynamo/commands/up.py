@@ -35,6 +35,7 @@ from dynamo.local.cluster import LocalCluster
 from dynamo.local.node_process import NodeProcess, ProcessState
 from dynamo.local.readiness import removed_nodes_in
 from dynamo.process.signals import make_stop_signal_event, run_unless_stopped
+from dynamo.shell import shell_command
 
 REFRESH_S = 1.0
 
@@ -237,7 +238,8 @@ def state_change_lines(
     if now.state is ProcessState.DIED and (before is None or before.state is not now.state):
         ending = _describe_exit(node.exit_status)
         lines.append(f"{node.node_id} died ({ending}); last log line: {node.last_log_line()}")
-        lines.append(f"  restart it with: dynamo serve --config {node.settings_path}")
+        restart = shell_command("dynamo", "serve", "--config", node.settings_path)
+        lines.append(f"  restart it with: {restart}")
     if now.other_pid is not None and (before is None or before.other_pid is None):
         lines.append(f"{node.node_id} was restarted manually{_pid_suffix(now.other_pid)}")
     if now.asked and now.peer_status != ("up" if before is None else before.peer_status):

@@ -1,13 +1,12 @@
 """What `dynamo up` prints once the nodes serve: where they are, and commands to try."""
 
-import shlex
-
 from rich.console import Console
 
 from dynamo.local.cluster import N_VAL_DEFAULT, REDIS_PORT_OFFSET, LocalCluster
 from dynamo.local.cluster_directory import ADMIN_LOGIN, CERTS
 from dynamo.local.security import ADMIN
 from dynamo.settings.schema import NodeConfig
+from dynamo.shell import shell_command
 from dynamo.tls.names import CA_FILE
 
 
@@ -63,29 +62,28 @@ def _print_requests(urls: list[str], console: Console) -> None:
         " through one node and read it through another" if first != last else " and read it back"
     )
     console.print(f"\nIn another terminal, write a key{through}:")
-    console.print(
-        "  curl -X PUT -H 'Content-Type: text/plain' -d hello " + f"{first}/buckets/b/keys/k"
-    )
-    console.print(f"  curl {last}/buckets/b/keys/k")
-    console.print(f"  dynamo status --node {first}")
+    put = ("-X", "PUT", "-H", "Content-Type: text/plain", "-d", "hello")
+    console.print(f"  {shell_command('curl', *put, f'{first}/buckets/b/keys/k')}")
+    console.print(f"  {shell_command('curl', f'{last}/buckets/b/keys/k')}")
+    console.print(f"  {shell_command('dynamo', 'status', '--node', first)}")
     console.print(f"\nThe console is at {first}/console")
 
 
 def _print_login(cluster: LocalCluster, urls: list[str], console: Console) -> None:
     """Print example commands that read the password from its file, keeping it out of `ps`."""
     directory = cluster.data_dir.absolute()
-    login, ca = (shlex.quote(str(directory / name)) for name in (ADMIN_LOGIN, f"{CERTS}/{CA_FILE}"))
+    login, ca = (shell_command(directory / name) for name in (ADMIN_LOGIN, f"{CERTS}/{CA_FILE}"))
     console.print(
         f"\nThe cluster requires authentication. The user {ADMIN} has all permissions, and its"
         f" password is in {login}. In another terminal, run:"
     )
-    console.print(f"  export DYNAMO_NODES={urls[0]}")
+    console.print(f"  export DYNAMO_NODES={shell_command(urls[0])}")
     console.print(f"  export DYNAMO_LOGIN_FILE={login}")
     console.print(f"  export DYNAMO_CA_FILE={ca}")
     console.print("  dynamo put b k hello")
     console.print(
         """  sed 's/^/user=/' "$DYNAMO_LOGIN_FILE" | curl -K - --cacert "$DYNAMO_CA_FILE" """
-        f"{urls[-1]}/buckets/b/keys/k"
+        + shell_command(f"{urls[-1]}/buckets/b/keys/k")
     )
     console.print("  dynamo user add shop")
     console.print(f"\nThe console is at {urls[0]}/console (http:// also works from this machine)")

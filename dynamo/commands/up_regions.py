@@ -1,7 +1,6 @@
 """`dynamo up --regions`: starts local clusters, links them, and reports nodes that die."""
 
 import asyncio
-import shlex
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack
 from functools import partial
@@ -22,6 +21,7 @@ from dynamo.local.regions import (
     run_local_regions,
 )
 from dynamo.process.signals import make_stop_signal_event, run_unless_stopped
+from dynamo.shell import shell_command
 
 
 def up_regions(
@@ -71,7 +71,8 @@ async def _run(
                 console.print(
                     f"{node.node_id} in region {name} died; last log line: {node.last_log_line()}"
                 )
-                console.print(f"  restart it with: dynamo serve --config {node.settings_path}")
+                restart = shell_command("dynamo", "serve", "--config", node.settings_path)
+                console.print(f"  restart it with: {restart}")
         console.print("stopping all nodes" if alive else "no nodes are running")
     console.print(f"all nodes stopped; the data remains in {data_dir}")
     return 0 if alive else 1
@@ -83,7 +84,7 @@ def _print_first_steps(regions: Mapping[str, LocalCluster], console: Console) ->
         redis = ", ".join(str(port) for port in ports if port) or "none"
         console.print(f"{name}: HTTP on {', '.join(cluster.urls)}; Redis on port {redis}")
     nodes = list(map(first_node_of, regions.values()))
-    configs = [f"--config {shlex.quote(str(node.settings_path))}" for node in nodes]
+    configs = [shell_command("--config", node.settings_path) for node in nodes]
     console.print(
         "\nThe regions are linked. In another terminal, replicate a bucket and write to it:"
     )

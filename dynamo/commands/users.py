@@ -1,6 +1,5 @@
 """`dynamo user`, `grant` and `revoke`: who may log in, and do what."""
 
-import shlex
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -19,6 +18,7 @@ from dynamo.core.users.passwords import CHOSEN_CHARS_MAX, CHOSEN_CHARS_MIN
 from dynamo.core.users.permissions import Permission
 from dynamo.credentials import trim_password, write_login_file
 from dynamo.files.text_files import NotTextError, decode_text
+from dynamo.shell import shell_command
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import (
     STANDARD_OUTPUT,
@@ -310,7 +310,7 @@ def _describe_user(info: UserInfo | None) -> str:
     lines = [f"{info.name} has {_limit_text(info.requests_per_s)}{old}. Grants:"]
     for _, group in groupby(sorted(info.grants, key=lambda g: g.scope), key=lambda g: g.scope):
         grants = list(group)
-        on = shlex.join(filter(None, (grants[0].bucket_type, grants[0].bucket))) or "any"
+        on = shell_command(*filter(None, (grants[0].bucket_type, grants[0].bucket))) or "any"
         lines.append(
             f"  {','.join(grant.permission for grant in grants)} on {escape_unprintable(on)}"
         )

@@ -6,7 +6,6 @@ Imports little, because `dynamo serve` loads this module too.
 import math
 import os
 import re
-import shlex
 import socket
 import sys
 from collections.abc import Callable, Sequence
@@ -20,6 +19,7 @@ from click.core import ParameterSource
 
 from dynamo.credentials import PASSWORD_VARIABLE, CredentialOptions
 from dynamo.local.discovery import node_urls, only_running_cluster, running_clusters
+from dynamo.shell import shell_command
 from dynamo.terminal.streams import is_output_closed
 
 NODES_VARIABLE = "DYNAMO_NODES"
@@ -216,7 +216,7 @@ def typed_connection_options() -> list[str]:
 
 def suggested_command_line(*arguments: str) -> str:
     """A `dynamo` command line for the user to paste, with the current connection options."""
-    return shlex.join(["dynamo", *arguments, *typed_connection_options()])
+    return shell_command("dynamo", *arguments, *typed_connection_options())
 
 
 class RepeatableCommand(click.Command):
@@ -230,7 +230,7 @@ class RepeatableCommand(click.Command):
 def current_command_with_option(option: str) -> str:
     """The command line of the running `RepeatableCommand` with `option` added, for a shell."""
     ctx = click.get_current_context()
-    return shlex.join(["dynamo", str(ctx.command.name), option, *ctx.meta[_ARGUMENTS_META_KEY]])
+    return shell_command("dynamo", str(ctx.command.name), option, *ctx.meta[_ARGUMENTS_META_KEY])
 
 
 def with_connection_options(advice: str) -> str:
@@ -238,7 +238,7 @@ def with_connection_options(advice: str) -> str:
 
     The advice may also come from a node. See `typed_connection_options`.
     """
-    options = shlex.join(typed_connection_options())
+    options = shell_command(*typed_connection_options())
     return (
         _QUOTED_COMMAND.sub(lambda found: f"`{found[1]} {options}`", advice) if options else advice
     )

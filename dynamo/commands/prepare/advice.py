@@ -1,6 +1,5 @@
 """Warnings about a prepared deployment that is valid, but probably not what the user wants."""
 
-import shlex
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,6 +12,7 @@ from dynamo.commands.prepare.site import EXPORTER_PORT, PORTS, PreparedCluster
 from dynamo.commands.prepare.texts import SETTINGS_FILE
 from dynamo.commands.printing import escape_unprintable
 from dynamo.settings.toml_files import toml_value
+from dynamo.shell import shell_command
 
 _PARTITIONS_PER_NODE_MIN: Final = 20
 
@@ -114,6 +114,6 @@ def _exporter_port_warnings(
             " Before you follow the steps, move any exporter with its --web.listen-address option."
         )
         if before and count:
-            command = shlex.join(["dynamo", "prepare", str(directory), *hosts])
+            command = shell_command("dynamo", "prepare", directory, *hosts)
             warning += f" To run fewer processes instead:\n  {command} --processes {count} --reduce"
         yield warning

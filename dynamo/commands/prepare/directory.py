@@ -8,7 +8,6 @@ complete.
 import hashlib
 import os
 import secrets
-import shlex
 import shutil
 import signal
 import tempfile
@@ -44,6 +43,7 @@ from dynamo.files.private_files import DIRECTORY_MODE, FILE_MODE, write_atomical
 from dynamo.files.text_files import NotTextError, encoding_of, read_text
 from dynamo.settings.schema import ClusterConfig, Seed
 from dynamo.settings.toml_files import Settings, load
+from dynamo.shell import shell_command
 from dynamo.tls.authority import (
     BALANCER_FILE,
     CA_KEY_FILE,
@@ -334,7 +334,7 @@ def _require_balancers(directory: Path, site: PreparedCluster, nodes: list[str])
         raise ConfigError(
             "adding a load balancer requires new certificates. Create them as shown below,"
             " reinstall each node's directory, and rerun this command:\n  "
-            + shlex.join(["dynamo", "cert", "create", str(directory), *lacking])
+            + shell_command("dynamo", "cert", "create", directory, *lacking)
         )
 
 

@@ -8,7 +8,6 @@ install them without committing a plan rely on the nodes joining automatically.
 
 import os
 import re
-import shlex
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -28,6 +27,7 @@ from dynamo.commands.prepare.texts import (
 from dynamo.core.ids import Address
 from dynamo.errors import ConfigError
 from dynamo.settings.toml_files import load
+from dynamo.shell import shell_command
 from dynamo.storage.disk.directory import PROCESSES
 
 _DELETE_JOIN: Final = "'/^join *=/d'"
@@ -39,7 +39,7 @@ def new_cluster_steps(directory: Path, site: PreparedCluster, written: WrittenFi
     """The steps that start a new cluster."""
     return [
         *(_install_machine(directory, site, machine) for machine in site.nodes),
-        _quoted(directory / "logins" / INSTALL),
+        shell_command(directory / "logins" / INSTALL),
         *_install_services(directory, written),
         _load_environment(directory),
     ]
@@ -70,7 +70,7 @@ class ChangeSteps:
         else:
             leaving += dropped
         if leaving:
-            names = shlex.quote(",".join(leaving))
+            names = shell_command(",".join(leaving))
             yield (
                 "--without changes only the node lists. If you have not done so yet, first run"
                 f" `dynamo cluster change --leave {names}` (or --dead for failed nodes), and commit"
@@ -82,7 +82,7 @@ class ChangeSteps:
         written = self._written
         steps = [*map(self._reduce_processes, written.reduced), *self._start_new_nodes()]
         if BALANCER_LOGIN_FILE in written.files:
-            login = _quoted(self._directory / BALANCER_LOGIN_FILE)
+            login = shell_command(self._directory / BALANCER_LOGIN_FILE)
             steps.append(f"cut -d: -f2- {login} | dynamo user add {BALANCER_USER} --choose")
         steps += _install_services(self._directory, written)
         if written.nodes or written.expanded or self._dropped:
@@ -113,7 +113,7 @@ class ChangeSteps:
             for machine in added:
                 yield _install_machine(self._directory, self._site, machine)
             newest = Address(self._site.nodes[added[-1]].host, self._site.fixed["http_port"])
-            yield f"dynamo status --wait-s 60 --node {shlex.quote(f'https://{newest}')}"
+            yield f"dynamo status --wait-s 60 --node {shell_command(f'https://{newest}')}"
 
     def _replacement_options(self) -> list[str]:
         old = list(map(self._machine_argument, self._dropped))
@@ -137,10 +137,11 @@ class ChangeSteps:
             settings = self._written.existing_settings.get(machine)
             if settings and settings.node.join == "ask":
                 continue
+            argument = shell_command(path)
             if _is_editable_with_sed(path):
-                editable.append(_quoted(path))
+                editable.append(argument)
             else:
-                yield f'# Before you continue, set join = "ask" under [node] in {_quoted(path)}'
+                yield f'# Before you continue, set join = "ask" under [node] in {argument}'
         if editable:
             yield f"sed -i -e {_DELETE_JOIN} -e {_INSERT_JOIN} {' '.join(editable)}"
         for machine in machines:
@@ -154,7 +155,7 @@ class ChangeSteps:
             yield f"sed -i {_DELETE_JOIN} {' '.join(editable)}"
         nodes = ",".join(self._new_nodes(machines))
         yield f"dynamo cluster status  # repeat until it lists {nodes} as not joined"
-        yield f"dynamo cluster change {shlex.join(options)}"
+        yield f"dynamo cluster change {shell_command(*options)}"
         yield "dynamo cluster change --commit PLAN  # the ID that the previous command printed"
 
     def _reduce_processes(self, machine: str) -> str:
@@ -163,10 +164,10 @@ class ChangeSteps:
         data_dir = settings.node.data_dir if settings else Path(DATA_DIRECTORY)
         kept = self._site.process_count(machine)
         numbers = range(kept + 1, self._before.process_count(machine) + 1)
-        folders = " ".join(_quoted(data_dir / PROCESSES / str(number)) for number in numbers)
+        folders = " ".join(shell_command(data_dir / PROCESSES / str(number)) for number in numbers)
         check = f'! ls -d {folders} 2>/dev/null | sed "s/^/Error: still in use: /" | grep .'
         install = _install_machine(self._directory, self._site, machine)
-        return f"ssh {self._site.nodes[machine].host} {shlex.quote(check)} && {install}"
+        return f"ssh {self._site.nodes[machine].host} {shell_command(check)} && {install}"
 
     def _new_nodes(self, machines: Sequence[str]) -> list[str]:
         hosts = {self._site.nodes[machine].host for machine in machines}
@@ -193,19 +194,15 @@ def _is_editable_with_sed(path: Path) -> bool:
 
 def _install_machine(directory: Path, site: PreparedCluster, machine: str) -> str:
     host = site.nodes[machine].host
-    target = shlex.quote(f"[{host}]:" if ":" in host else f"{host}:")
-    return f"scp -r {_quoted(directory / machine)} {target} && ssh {host} {machine}/{INSTALL}"
+    target = shell_command(f"[{host}]:" if ":" in host else f"{host}:")
+    return f"scp -r {shell_command(directory / machine)} {target} && ssh {host} {machine}/{INSTALL}"
 
 
 def _install_services(directory: Path, written: WrittenFiles) -> list[str]:
     touched = {Path(file).parent.name for file in (*written.files, *written.edited)}
     folders = ("haproxy", "prometheus", "dump")
-    return [_quoted(directory / folder / INSTALL) for folder in folders if folder in touched]
+    return [shell_command(directory / folder / INSTALL) for folder in folders if folder in touched]
 
 
 def _load_environment(directory: Path) -> str:
-    return f". {shlex.quote(os.path.abspath(directory / ADMIN_FILE))}"
-
-
-def _quoted(path: Path) -> str:
-    return shlex.quote(str(path))
+    return f". {shell_command(os.path.abspath(directory / ADMIN_FILE))}"

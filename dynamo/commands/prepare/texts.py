@@ -1,7 +1,6 @@
 """Generates the files of a prepared cluster, mostly from the samples in `config/`."""
 
 import re
-import shlex
 from collections.abc import Sequence
 from dataclasses import fields
 from pathlib import Path
@@ -13,6 +12,7 @@ from dynamo.commands.samples import read_sample
 from dynamo.errors import ConfigError
 from dynamo.settings.schema import ClusterConfig, Seed
 from dynamo.settings.toml_files import toml_value
+from dynamo.shell import shell_command
 
 INSTALL: Final = "install"
 """The script in each folder that puts its files in place."""
@@ -125,7 +125,7 @@ def render_shared_files(site: PreparedCluster, directory: Path) -> dict[str, str
     first = next(iter(site.nodes.values())).host
     files = {
         ADMIN_FILE: "".join(
-            f"export {key}={shlex.quote(value)}\n" for key, value in variables.items()
+            f"export {key}={shell_command(value)}\n" for key, value in variables.items()
         ),
         f"logins/{INSTALL}": read_sample("install/logins.sh").replace("10.0.0.1", first),
         "haproxy/haproxy.cfg": _with_cluster_title(render_haproxy_config(site), site),
@@ -136,7 +136,7 @@ def render_shared_files(site: PreparedCluster, directory: Path) -> dict[str, str
         "prometheus/dashboard.json": read_sample("dashboard.json"),
         f"prometheus/{INSTALL}": read_sample("install/prometheus.sh"),
         "dump/nightly": re.sub(
-            "(?<=DYNAMO_NODES=).*", shlex.quote(variables["DYNAMO_NODES"]), read_sample("dump.sh")
+            "(?<=DYNAMO_NODES=).*", shell_command(variables["DYNAMO_NODES"]), read_sample("dump.sh")
         ),
         f"dump/{INSTALL}": read_sample("install/dump.sh"),
     }

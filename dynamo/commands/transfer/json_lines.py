@@ -5,7 +5,6 @@ line only the fields that are needed are decoded, and the record's value is kept
 """
 
 import functools
-import shlex
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any, Final
 
@@ -17,6 +16,7 @@ from dynamo.commands.transfer.lines import BadLine, Line
 from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, KeyValueFields, Record
 from dynamo.core.bulk.bulk import from_json, to_json
 from dynamo.files.text_files import MARK
+from dynamo.shell import shell_command
 
 SHORT_CHARS_MAX: Final = 2**20
 """The longest line that is decoded in full, and the size limit of a record without its value."""
@@ -200,7 +200,7 @@ def _first_path(fields: dict[str, Raw]) -> str:
 
 
 def _quoted(path: str) -> str:
-    return shlex.quote(path[:80]) if path.isprintable() else "FIELD"
+    return shell_command(path[:80]) if path.isprintable() else "FIELD"
 
 
 def _key(field: Raw) -> str:

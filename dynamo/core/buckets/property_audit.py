@@ -5,7 +5,6 @@ the file can be edited after the change was accepted. This module applies the ru
 to the combined result, and names the source of each value.
 """
 
-import shlex
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
@@ -14,6 +13,7 @@ from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.buckets.property_rules import find_contradictions
 from dynamo.core.cluster.fact_json import to_json_text
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
+from dynamo.shell import shell_command
 
 _IMMUTABLE: Final = ("consistent", "datatype", "write_once")
 
@@ -156,7 +156,7 @@ def describe_bucket(bucket: Bucket) -> str:
 
 def quote_argument(name: bytes) -> str:
     """A bucket or type name as an argument of a suggested command."""
-    return shlex.quote(_printable(name))
+    return shell_command(_printable(name))
 
 
 def _immutable_remedy(bucket: Bucket) -> str:

@@ -1,6 +1,7 @@
 """The events and the table of `dynamo up`."""
 
 import io
+import shlex
 from dataclasses import replace
 from pathlib import Path
 from types import SimpleNamespace
@@ -35,6 +36,15 @@ def view(
 def test_healthy_node_produces_no_events(node: NodeProcess) -> None:
     assert state_change_lines(node, None, view()) == []
     assert state_change_lines(node, view(), view()) == []
+
+
+def test_restart_command_quotes_the_path(node: NodeProcess, tmp_path: Path) -> None:
+    home = tmp_path / "Ann's Projects"
+    home.mkdir()
+    process = NodeProcess(node.settings, home, lock_fd=-1)
+    process.log_path.touch()
+    _, advice = state_change_lines(process, view(), view(ProcessState.DIED))
+    assert shlex.split(advice)[-2:] == ["--config", str(home / "node.toml")]
 
 
 def test_node_death_is_reported_once_with_log_line_and_restart_command(node: NodeProcess) -> None:
