@@ -5,6 +5,7 @@ with other implementations.
 """
 
 import asyncio
+import errno
 import gc
 import inspect
 import logging
@@ -16,7 +17,7 @@ import time
 import traceback
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager, suppress
+from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 
@@ -69,6 +70,7 @@ from dynamo.storage.disk.local_admin import write_local_admin
 from dynamo.storage.disk.mounts import network_file_system
 from dynamo.storage.disk.restarts import RestartHistory
 from dynamo.system.allocator import share_heap_between_threads
+from dynamo.system.degradation import optional_feature, warn_once
 from dynamo.system.files import read_mount_table
 from dynamo.system.processes import raise_open_file_limit, signal_when_parent_dies
 from dynamo.tls.certificates import NodeCertificates, certificates_of
@@ -182,7 +184,11 @@ def _warn_of_settings(settings: Settings) -> None:
 
 
 def _warn_of_network(store: Path) -> None:
-    with suppress(OSError):  # not every system has this file
+    with optional_feature(
+        "cannot check whether the store is on a network file system",
+        "let the node read /proc/self/mountinfo",
+        expected=[errno.ENOENT],  # not every system has this file
+    ):
         mounts = read_mount_table()
         if (kind := network_file_system(store.resolve(), mounts)) is not None:
             log.warning(
@@ -223,7 +229,8 @@ def _describe_stack() -> str:
 def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
     try:
         import uvloop
-    except ImportError:  # not available on every system; asyncio's own loop is slower
+    except ImportError as error:
+        warn_once("cannot load uvloop, so requests use more CPU time", error, "install uvloop")
         return None
     return uvloop.new_event_loop
 

@@ -10,13 +10,13 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from dynamo.system.degradation import UNSUPPORTED_CODES, optional_feature
+
 if sys.platform != "win32":
     import fcntl
 
 FULL_FSYNC: Final[int | None] = getattr(sys.modules.get("fcntl"), "F_FULLFSYNC", None)
 """The macOS request to flush the drive's cache, which `fsync` and `O_DSYNC` do not do there."""
-
-_UNSUPPORTED_CODES: Final = frozenset({errno.ENOTSUP, errno.EINVAL, errno.ENOTTY})
 
 _KEEP_SIZE: Final = 1  # FALLOC_FL_KEEP_SIZE
 _SET_FLAGS: Final = 0x40086602  # FS_IOC_SETFLAGS of linux/fs.h
@@ -39,7 +39,7 @@ def fsync_descriptor(descriptor: int) -> None:
             return
         except OSError as error:
             # After any other error, `fsync` could report success for data that was lost.
-            if error.errno not in _UNSUPPORTED_CODES:
+            if error.errno not in UNSUPPORTED_CODES:
                 raise
     os.fsync(descriptor)
 
@@ -69,7 +69,11 @@ def allocate_blocks(descriptor: int, offset: int, size_bytes: int) -> None:
 def disable_copy_on_write(file: BinaryIO) -> None:
     """Make Btrfs overwrite an empty file's future blocks in place. Does nothing elsewhere."""
     if sys.platform == "linux":
-        with suppress(OSError):  # other file systems do not know the flag
+        with optional_feature(
+            "cannot disable copy-on-write for the store, which a full Btrfs disk can then stop",
+            "allow the ioctl FS_IOC_SETFLAGS, or run chattr +C on an empty data directory",
+            expected=UNSUPPORTED_CODES,  # other file systems do not know the flag
+        ):
             fcntl.ioctl(file, _SET_FLAGS, struct.pack("i", _NO_COPY_ON_WRITE))
 
 

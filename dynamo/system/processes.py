@@ -13,6 +13,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from dynamo.system.degradation import warn_once
+
 if sys.platform != "win32":
     import resource
 
@@ -26,6 +28,8 @@ _WATCHDOG_SCRIPT: Final = (
 """Leaves a background process that sends signal $3 to process $1 once process $2 has exited."""
 
 _WATCHDOG_START_S_MAX: Final = 10.0
+
+_MAY_OUTLIVE_PARENT: Final = "cannot watch the parent process, so a paused node may outlive it"
 
 
 class ResidentMemory(NamedTuple):
@@ -161,13 +165,18 @@ def signal_when_parent_dies(number: signal.Signals) -> None:
     On Linux the kernel does this. Elsewhere a shell checks once a second.
     """
     if sys.platform == "linux":
-        with suppress(OSError, AttributeError):  # not every C library has it
-            ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, number)
+        prctl = getattr(ctypes.CDLL(None, use_errno=True), "prctl", None)
+        if prctl is None:
+            warn_once(_MAY_OUTLIVE_PARENT, "the C library has no prctl", "use glibc or musl")
+        elif prctl(_PR_SET_PDEATHSIG, number) != 0:
+            warn_once(_MAY_OUTLIVE_PARENT, os.strerror(ctypes.get_errno()), "allow prctl")
     else:
         arguments = str(os.getpid()), str(os.getppid()), number.name.removeprefix("SIG")
-        with suppress(OSError, subprocess.TimeoutExpired):
+        try:
             subprocess.run(
                 ["/bin/sh", "-c", _WATCHDOG_SCRIPT, "sh", *arguments],
                 start_new_session=True,
                 timeout=_WATCHDOG_START_S_MAX,
             )
+        except (OSError, subprocess.TimeoutExpired) as error:
+            warn_once(_MAY_OUTLIVE_PARENT, error, "let the node run /bin/sh")

@@ -29,7 +29,9 @@ import lmdb
 from lmdb.verify import VerifyError, verify
 
 from dynamo.errors import StartupError
+from dynamo.storage.disk.files import NO_SPACE_CODES
 from dynamo.storage.tables import Table
+from dynamo.system.degradation import warn_once
 
 log = logging.getLogger(__name__)
 
@@ -70,8 +72,14 @@ def mark_in_use(store: Path) -> None:
     marker = store / _IN_USE
     try:
         marker.write_text(f"{time.time()}\n", "ascii")
-    except OSError:  # the disk is full
+    except OSError as error:
         mark_unused(store)
+        if error.errno not in NO_SPACE_CODES:  # the node reports a full disk itself
+            warn_once(
+                "cannot mark the store as in use, so repeated crashes will not trigger its check",
+                error,
+                f"check the disk and the permissions of {store}",
+            )
 
 
 def mark_unreadable(store: Path) -> None:

@@ -11,6 +11,7 @@ import mmap
 import os
 import resource
 import shutil
+import sys
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -23,6 +24,7 @@ from dynamo.errors import NoDiskSpace
 from dynamo.settings.schema import MAP_BYTES_MIN_UNLIMITED, MAP_BYTES_UNLIMITED
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.files import NO_SPACE_CODES
+from dynamo.system.degradation import warn_once
 from dynamo.system.disk_identity import disk_identity
 from dynamo.system.files import allocate_blocks
 
@@ -206,9 +208,16 @@ class LmdbSpace:
         try:
             allocate_blocks(self._file, start, end - start)
             self._allocated_end = end
-        except OSError as error:  # any other error means that only free space can be checked
+        except OSError as error:
             if error.errno in NO_SPACE_CODES:
                 raise NoDiskSpace(f"no room on the disk: {error.strerror}") from error
+            if sys.platform == "linux":  # other systems can never allocate blocks
+                warn_once(
+                    "cannot reserve disk space, so the node only checks free space before a write",
+                    error,
+                    "use a file system that supports fallocate, such as ext4 or XFS, or keep other"
+                    " programs from filling this disk",
+                )
         self._reserved_end = end
 
     @property

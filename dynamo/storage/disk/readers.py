@@ -7,6 +7,7 @@ wait for half of its time. Only then do reads check their pages (`storage/steps.
 """
 
 import asyncio
+import errno
 import math
 import mmap
 import os
@@ -21,6 +22,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.storage.pending_reads import PendingReads
+from dynamo.system.degradation import optional_feature
 from dynamo.system.files import open_uncached
 from dynamo.system.processes import count_major_faults
 
@@ -156,7 +158,12 @@ class ReaderThreads:
 
 def _time_page_read(path: Path) -> float | None:
     """Time the read of a random page from the disk itself; None if the cache cannot be bypassed."""
-    with suppress(OSError), mmap.mmap(-1, mmap.PAGESIZE) as aligned:
+    timing = optional_feature(
+        "cannot time the disk, so the node assumes that it is slow, and reads use more CPU time",
+        "use a file system that supports O_DIRECT, such as ext4 or XFS",
+        expected=[errno.ENOTSUP],  # only Linux can bypass the cache
+    )
+    with timing, mmap.mmap(-1, mmap.PAGESIZE) as aligned:
         file = open_uncached(path)
         try:
             page = int.from_bytes(os.urandom(8)) % (os.fstat(file).st_size // len(aligned) or 1)

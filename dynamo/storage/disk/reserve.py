@@ -11,6 +11,8 @@ from pathlib import Path
 from typing import Final
 
 from dynamo.errors import ConfigError
+from dynamo.storage.disk.files import NO_SPACE_CODES
+from dynamo.system.degradation import optional_feature
 
 BYTES_MIN: Final = 2**20
 """The smallest disk reserve, however small the placements are."""
@@ -61,6 +63,10 @@ def delete_reserve_file(store: Path) -> None:
 
 def write_reserve_file(store: Path, partitions: int) -> None:
     """Write the reserve file, as far as it fits."""
-    with suppress(OSError):
+    with optional_feature(
+        "cannot write the reserve file, so the node may be unable to restart on a full disk",
+        f"check the disk and the permissions of {store}",
+        expected=NO_SPACE_CODES,  # the node reports a full disk itself
+    ):
         # Random, because a file system that compresses would reserve nothing for zeros.
         (store / _FILE).write_bytes(os.urandom(reserved_disk_bytes(partitions)))

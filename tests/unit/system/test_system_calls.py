@@ -61,10 +61,10 @@ accept4 access arch_prctl bind brk clock_gettime clone3 close close_range connec
 epoll_ctl epoll_pwait epoll_wait eventfd2 execve fallocate fcntl fdatasync flock fstatfs fsync
 ftruncate futex getcwd getdents64 getpeername getpid getrandom getrusage getsockname getsockopt
 gettid io_uring_enter io_uring_setup ioctl kill listen lseek madvise mincore mkdir mmap mprotect
-mremap munmap newfstatat openat pipe2 poll prctl pread64 prlimit64 pwrite64 read readlink recvfrom
-rename rmdir rseq rt_sigaction rt_sigprocmask rt_sigreturn sched_getaffinity sendto set_robust_list
-set_tid_address setsid setsockopt sigaltstack socket socketpair statfs statx sysinfo uname unlink
-utimensat vfork wait4 write writev
+mremap munmap newfstatat openat pipe2 poll prctl pread64 preadv2 prlimit64 pwrite64 pwritev2 read
+readlink recvfrom rename rmdir rseq rt_sigaction rt_sigprocmask rt_sigreturn sched_getaffinity
+sendto set_robust_list set_tid_address setsid setsockopt sigaltstack socket socketpair statfs statx
+sysinfo uname unlink utimensat vfork wait4 write writev
 """
 """What `strace -f -c dynamo serve --processes 3` showed with TLS, Lua, a backup and a crash.
 

@@ -32,6 +32,7 @@ from typing import Final, NamedTuple
 from dynamo.errors import CommitFailed, NoDiskSpace, StorageError
 from dynamo.storage.commits import may_use_reserve
 from dynamo.storage.disk import reserve
+from dynamo.storage.disk.files import NO_SPACE_CODES
 from dynamo.storage.disk.lmdb_check import REMEDY
 from dynamo.storage.disk.lmdb_store import Changes, CheckpointPosition, LmdbStore
 from dynamo.storage.disk.log.checkpoint import Checkpoint, drain_memtables
@@ -42,6 +43,7 @@ from dynamo.storage.disk.log.overlay import MemtableOverlay
 from dynamo.storage.disk.log.schedule import is_due, is_overdue
 from dynamo.storage.disk.staged_write import write_in_stages
 from dynamo.storage.engine import Batch
+from dynamo.system.degradation import warn_once
 
 Errors = list[StorageError | None]
 """For each batch of a group: None if it is durable."""
@@ -353,8 +355,14 @@ class LoggedStore:
             create_log(self._path, position.salt)
             self._log = LogWriter(self._path, position, sync=self._sync)
             self._store.write({}, position)
-        except (OSError, NoDiskSpace):  # nothing depends on the files yet
+        except (OSError, NoDiskSpace) as error:  # nothing depends on the files yet
             self._forget_log()
+            if isinstance(error, OSError) and error.errno not in NO_SPACE_CODES:
+                warn_once(
+                    "cannot create the write-ahead log, so writes are slower",
+                    error,
+                    f"check the open file limit, the disk and the permissions of {self._path}",
+                )
         else:
             self.overlay.memtables = (Memtable(),)
 
