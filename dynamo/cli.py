@@ -6,6 +6,7 @@ memory, and it needs neither terminal tables nor an HTTP client.
 
 import errno
 import gc
+import os
 import pkgutil
 import sys
 import warnings
@@ -399,21 +400,26 @@ def serve(config: Path, stop_on_eof: bool, processes: int | None, process: int |
     is ready to accept requests, and logs to standard error. Use --processes to run one node per CPU
     core.
     """
+    from dynamo.process.service import reporting_to_systemd
+
     if process is not None and process > (processes or 0):
         raise click.UsageError("--process is for internal use; did you mean --processes?")
     if processes is not None and process is None:
         from dynamo.local.supervisor import supervise
 
-        supervise(config, processes, stop_on_eof=stop_on_eof)
+        with reporting_to_systemd(os.environ):
+            supervise(config, processes, stop_on_eof=stop_on_eof)
         return
     with _gc_paused_for_imports():
         from dynamo.serve import serve as run_node
         from dynamo.serve import serve_supervised
 
     if process and processes:
-        raise SystemExit(serve_supervised(config, process, processes))
+        with reporting_to_systemd(os.environ, is_main_process=False):
+            raise SystemExit(serve_supervised(config, process, processes))
     # A launcher, such as the chaos lab, may pass a `SwitchFactory` as the context's object.
-    run_node(config, stop_on_eof=stop_on_eof, make_switches=click.get_current_context().obj)
+    with reporting_to_systemd(os.environ):
+        run_node(config, stop_on_eof=stop_on_eof, make_switches=click.get_current_context().obj)
 
 
 @main.command(

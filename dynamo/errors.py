@@ -3,6 +3,7 @@
     DynamoError
     |-- ConfigError              a setting is wrong
     |-- StartupError             the node cannot start: port in use, foreign directory, ...
+    |   `-- AddressUnavailable   its address or host name does not exist (yet)
     |-- CodecError               bytes cannot be decoded
     |   `-- ProtocolError        bytes from a peer break the protocol
     |-- PeerError                a peer did not answer a call
@@ -78,6 +79,10 @@ class StartupError(DynamoError):
     """The node cannot start. The message gives the reason, and names the file or port involved."""
 
     definite = True
+
+
+class AddressUnavailable(StartupError):
+    """The node's address or host name does not exist, which may change soon after a boot."""
 
 
 class NodeRemoved(StartupError):

@@ -16,7 +16,7 @@ from typing import Final
 
 from dynamo.core.ids import NodeId
 from dynamo.core.support.backoff import next_backoff_s
-from dynamo.errors import StartupError
+from dynamo.errors import NodeRemoved, StartupError
 from dynamo.local.processes import REMOVED_STATUS, configs_of_processes, require_enough_processes
 from dynamo.net.ports import require_free_ports
 from dynamo.process.installation import dynamo_command
@@ -97,6 +97,7 @@ class Supervisor:
         self._stopping = asyncio.Event()
         self._has_served = False
         self._untried_nodes = set(commands)
+        self._removed_nodes: set[NodeId] = set()
 
     def stop(self) -> None:
         """Let `run` stop all processes, and return."""
@@ -106,12 +107,17 @@ class Supervisor:
         """Returns when all processes have exited: after `stop`, or because their nodes have left.
 
         Raises:
+            NodeRemoved: every node had already left its cluster.
             StartupError: every process exited before any served, so they have a common problem.
         """
         async with asyncio.TaskGroup() as group:
             for node in self._commands:
                 group.create_task(self._keep_running(node))
         if self._all_failed_to_start:
+            if self._removed_nodes == self._commands.keys():
+                raise NodeRemoved(
+                    "all processes failed to start, because their nodes have left the cluster"
+                )
             raise StartupError("all processes failed to start; see the errors above")
 
     async def _keep_running(self, node: NodeId) -> None:
@@ -132,6 +138,7 @@ class Supervisor:
             if self._all_failed_to_start:
                 self.stop()
             if status == REMOVED_STATUS:
+                self._removed_nodes.add(node)
                 log.warning("node left the cluster; not restarting it", extra={"member": node})
                 return
             if not self._stopping.is_set():

@@ -7,7 +7,7 @@ from contextlib import ExitStack
 from typing import Any, Final, NamedTuple
 
 from dynamo.core.ids import Address
-from dynamo.errors import StartupError
+from dynamo.errors import AddressUnavailable, StartupError
 from dynamo.settings.schema import NodeConfig
 
 _NO_SUCH_ADDRESS: Final = frozenset({errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL})
@@ -77,7 +77,9 @@ class Port(NamedTuple):
 
     def explain_listen_error(self, error: OSError) -> StartupError:
         """The error for a failed attempt to listen, with its cause and remedy."""
+        kind = StartupError
         if isinstance(error, socket.gaierror):
+            kind = AddressUnavailable
             why = f"cannot resolve the host name ({error.strerror}); correct {self.host_setting}"
         elif error.errno == errno.EADDRINUSE:
             why = (
@@ -87,13 +89,14 @@ class Port(NamedTuple):
         elif error.errno == errno.EACCES:
             why = f"only root may use this port; set {self.port_setting} to 1024 or higher"
         elif error.errno == errno.EADDRNOTAVAIL:
+            kind = AddressUnavailable
             why = (
                 f"{error.strerror}; set {self.host_setting} to a local address or 0.0.0.0, and"
                 " advertise_host to the address that other nodes connect to"
             )
         else:
             why = f"{error.strerror}; check {self.host_setting} and {self.port_setting}"
-        return StartupError(f"cannot listen on {self.address} for {self.purpose}: {why}")
+        return kind(f"cannot listen on {self.address} for {self.purpose}: {why}")
 
 
 def http_port(config: NodeConfig) -> Port:

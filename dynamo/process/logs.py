@@ -7,10 +7,12 @@ a log into records; only in the text format, a traceback follows on further line
 
 import json
 import logging
+import os
 import sys
 import time
 
 from dynamo.core.ids import NodeId
+from dynamo.process.journal import is_journal, with_priority
 from dynamo.settings.schema import LogFormat, LogLevel
 
 # The attributes that `logging` itself gives a record. Any other attribute came from `extra`.
@@ -20,7 +22,8 @@ _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
 def log_to_stderr(node_id: NodeId, level: LogLevel, form: LogFormat) -> None:
     """Send the log of this process, from `level` up, to standard error."""
     handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(JsonFormatter(node_id) if form == "json" else TextFormatter(node_id))
+    formatter = JsonFormatter(node_id) if form == "json" else TextFormatter(node_id)
+    handler.setFormatter(JournalFormatter(formatter) if is_journal(os.environ) else formatter)
     root = logging.getLogger()
     root.handlers = [handler]
     root.setLevel(level.upper())
@@ -63,6 +66,17 @@ class JsonFormatter(logging.Formatter):
         if record.exc_info:
             line["exception"] = self.formatException(record.exc_info)
         return json.dumps(line, default=str)
+
+
+class JournalFormatter(logging.Formatter):
+    """Adds each record's priority to the lines of another formatter, for systemd's journal."""
+
+    def __init__(self, formatter: logging.Formatter) -> None:
+        super().__init__()
+        self._formatter = formatter
+
+    def format(self, record: logging.LogRecord) -> str:
+        return with_priority(self._formatter.format(record), record.levelno)
 
 
 def _extra_fields(record: logging.LogRecord) -> dict[str, object]:

@@ -17,6 +17,9 @@ from dynamo.errors import ConfigError
 from dynamo.settings.schema import ClusterConfig, NodeConfig
 
 _PREFIX: Final = "DYNAMO_"
+FAILURES_FILE_VARIABLE: Final = f"{_PREFIX}FAILURES_FILE"
+"""Names the file in which `dynamo serve` counts its failures (`process/service.py`)."""
+
 _CLIENT_VARIABLES: Final = frozenset(
     _PREFIX + name for name in ("NODES", "USER", "PASSWORD", "LOGIN_FILE", "CA_FILE")
 )
@@ -140,7 +143,7 @@ def variable_warnings(environment: Mapping[str, str]) -> Iterator[str]:
         elif warning := _warning_about(name, text):
             yield f"{warning}; using the value unchanged"
     for name in sorted(environment.keys() - VARIABLES.keys() - _CLIENT_VARIABLES):
-        if name.startswith(_PREFIX):
+        if name.startswith(_PREFIX) and name != FAILURES_FILE_VARIABLE:
             known = [variable.removeprefix(_PREFIX).lower() for variable in VARIABLES]
             meant = probably_meant_name(name.removeprefix(_PREFIX), known)
             advice = f"; did you mean {_PREFIX}{meant.upper()}?" if meant else ""

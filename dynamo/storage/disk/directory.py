@@ -12,6 +12,7 @@ A new directory gets its format file first. So a directory that has files but no
 to another program, and is left alone.
 """
 
+import errno
 import fcntl
 import json
 import logging
@@ -303,9 +304,15 @@ def _describe_error(path: Path, error: OSError) -> str:
     if isinstance(error, FileExistsError | NotADirectoryError):
         return f"{path} cannot be used as a data directory: {error.filename} is not a directory"
     where = "" if error.filename in (None, str(path)) else f" at {error.filename}"
-    remedy = (
-        "free up disk space" if error.errno in NO_SPACE_CODES else "grant this user write access"
-    )
+    if error.errno in NO_SPACE_CODES:
+        remedy = "free up disk space"
+    elif error.errno == errno.EROFS:
+        remedy = (
+            "under systemd, create data_dir and add it to the unit with ReadWritePaths=;"
+            " otherwise, mount the file system read-write"
+        )
+    else:
+        remedy = "grant this user write access"
     return (
         f"{path} cannot be used as a data directory{where}: {error.strerror}; {remedy}, or change"
         " [node] data_dir"

@@ -89,7 +89,7 @@ def test_deployment_without_option_remains_readable_by_earlier_releases(shop):
 def test_adding_cores_preserves_settings_certificates_and_edits(shop):
     prepare(shop, *HOSTS, "--partitions", 64)
     unit = shop / "n1/dynamo.service"
-    unit.write_text(unit.read_text().replace("serve", "serve --processes=2") + "# edited\n")
+    unit.write_text(unit.read_text().replace(" serve", " serve --processes=2") + "# edited\n")
     units = {f"n{number}/dynamo.service" for number in (1, 2, 3)}
     for count in (2, 3):
         before = files_in(shop)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.core.ids import Address
-from dynamo.errors import ConfigError, StartupError
+from dynamo.errors import ConfigError, NodeRemoved, StartupError
 from dynamo.local import supervisor
 from dynamo.local.processes import REMOVED_STATUS, configs_of_processes, require_enough_processes
 from dynamo.local.supervisor import Supervisor, next_restart_delay_s
@@ -89,6 +89,15 @@ async def test_process_is_restarted_until_node_is_removed(tmp_path, monkeypatch)
 async def test_supervisor_fails_if_no_process_starts():
     with pytest.raises(StartupError):
         await asyncio.wait_for(Supervisor({"n1": ["false"], "n2": ["/nowhere"]}).run(), 30)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("status", "error"), [(REMOVED_STATUS, NodeRemoved), (1, StartupError)])
+async def test_machine_counts_as_removed_only_if_all_its_nodes_are(status, error):
+    commands = {"n1": shell(f"exit {REMOVED_STATUS}"), "n2": shell(f"exit {status}")}
+    with pytest.raises(StartupError) as raised:
+        await asyncio.wait_for(Supervisor(commands).run(), 30)
+    assert raised.type is error
 
 
 @pytest.mark.slow

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from dynamo.errors import StartupError
+from dynamo.errors import AddressUnavailable, StartupError
 from dynamo.net.ports import bind_all, http_port, rpc_port
 from dynamo.settings.schema import NodeConfig
 
@@ -41,3 +41,18 @@ def test_port_in_use_error_names_setting():
 )
 def test_listen_error_names_setting(error, setting):
     assert setting in str(http_port(node()).explain_listen_error(error))
+
+
+@pytest.mark.parametrize(
+    ("error", "may_appear"),
+    [
+        (socket.gaierror(socket.EAI_NONAME, "Name or service not known"), True),
+        (socket.gaierror(socket.EAI_AGAIN, "Temporary failure in name resolution"), True),
+        (OSError(errno.EADDRNOTAVAIL, "no such address"), True),
+        (OSError(errno.EADDRINUSE, "Address already in use"), False),
+        (OSError(errno.EACCES, "Permission denied"), False),
+    ],
+)
+def test_missing_address_is_distinguished_from_other_errors(error, may_appear):
+    explained = http_port(node()).explain_listen_error(error)
+    assert isinstance(explained, AddressUnavailable) == may_appear

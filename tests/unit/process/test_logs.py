@@ -2,6 +2,7 @@
 
 import json
 import logging
+import os
 import sys
 from collections.abc import Iterator
 
@@ -86,3 +87,23 @@ def test_messages_below_level_are_dropped(capsys: pytest.CaptureFixture[str]) ->
     logging.getLogger("dynamo.x").warning("loud")
     lines = capsys.readouterr().err.splitlines()
     assert [json.loads(line)["message"] for line in lines] == ["loud"]
+
+
+@pytest.mark.usefixtures("root_logger")
+@pytest.mark.parametrize("form", ["text", "json"])
+@pytest.mark.parametrize(("level", "prefix"), [(10, "<7>"), (20, "<6>"), (30, "<4>"), (40, "<3>")])
+def test_every_line_in_the_journal_has_its_priority(capsys, monkeypatch, form, level, prefix):
+    stream = os.fstat(2)
+    monkeypatch.setenv("JOURNAL_STREAM", f"{stream.st_dev}:{stream.st_ino}")
+    log_to_stderr(ME, "debug", form)
+    logging.getLogger("dynamo.x").log(level, "failed", exc_info=with_traceback().exc_info)
+    assert {line[:3] for line in capsys.readouterr().err.splitlines()} == {prefix}
+
+
+@pytest.mark.usefixtures("root_logger")
+def test_redirected_output_has_no_priorities(capsys, monkeypatch):
+    stream = os.fstat(2)
+    monkeypatch.setenv("JOURNAL_STREAM", f"{stream.st_dev}:{stream.st_ino + 1}")
+    log_to_stderr(ME, "info", "json")
+    logging.getLogger("dynamo.x").warning("loud")
+    assert json.loads(capsys.readouterr().err)["message"] == "loud"

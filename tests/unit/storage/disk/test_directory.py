@@ -1,5 +1,6 @@
 """Ownership, locking and format migration of the data directory."""
 
+import errno
 import json
 import os
 import subprocess
@@ -233,3 +234,12 @@ def test_uncreatable_path_is_rejected():
 def test_unwritable_directory_is_rejected(tmp_path):
     (tmp_path / "lock").mkdir()
     assert str(tmp_path / "lock") in refusal(tmp_path)
+
+
+def test_read_only_file_system_error_names_systemd_setting(tmp_path, monkeypatch):
+    def fail(*_, **__):
+        raise OSError(errno.EROFS, "Read-only file system")
+
+    monkeypatch.setattr(Path, "mkdir", fail)
+    with pytest.raises(StartupError, match=r"Read-only file system.*ReadWritePaths="):
+        DataDirectory(tmp_path / "data", cluster="c", node_id=NodeId("n1"), partitions=8)
