@@ -180,3 +180,40 @@ def test_rerun_keeps_the_ports_and_paths_of_an_earlier_release(old, tmp_path, op
     added = ports_and_paths(after[Path("n4/node.toml")])
     assert added == ports_and_paths(before[Path("n1/node.toml")])
     subprocess.run([*old, "prepare", shop], check=True)
+
+
+def test_rerun_corrects_a_directory_of_0_12_and_keeps_ports_credentials_and_edits(
+    tmp_path, tmp_path_factory
+):
+    old = build_release(RELEASES["0.12.0"], tmp_path_factory.mktemp("release"))
+    shop = tmp_path / "shop"
+    options = "--balancer 127.0.0.10 --route-by-key --processes 2 --rpc-port 7000 --http-port 7100"
+    subprocess.run([*old, "prepare", shop, *HOSTS, *options.split()], check=True)
+    subprocess.run([*old, "prepare", shop, "127.0.0.4", "--without", "n1"], check=True)
+    edits = {
+        "n2/node.toml": "weight = 2  # a larger disk\n",
+        "n3/dynamo.service": "[Service]\nMemoryMax=4G\n",
+        "haproxy/haproxy.cfg": "# reviewed\n",
+        "prometheus/prometheus.yml": "# reviewed\n",
+        "dump/nightly": 'rsync -a "$dumps" vault:\n',
+    }
+    for path, text in edits.items():
+        (shop / path).write_text((shop / path).read_text() + text)
+    before = texts_in(shop)
+
+    subprocess.run([*NEW, "prepare", shop], check=True)
+    after = texts_in(shop)
+    old_seeds = '["n1@127.0.0.1:7000", "n2@127.0.0.2:7000", "n3@127.0.0.3:7000"]'
+    new_seeds = '["n2@127.0.0.2:7000", "n3@127.0.0.3:7000", "n4@127.0.0.4:7000"]'
+    assert old_seeds in before[Path("n2/node.toml")]
+    for path, text in before.items():
+        is_secret = path.suffix in (".login", ".pem", ".key")
+        if is_secret or str(path) in edits or path.parts[0] in ("n1", "n2", "n3", "n4"):
+            assert after[path] == text.replace(old_seeds, new_seeds), path
+        else:
+            assert ports_and_paths(text) <= ports_and_paths(after[path]), path
+    assert "$user.unfinished" in after[Path("logins/install")]
+
+    subprocess.run([*NEW, "prepare", shop], check=True)
+    assert texts_in(shop) == after
+    subprocess.run([*old, "prepare", shop], check=True)
