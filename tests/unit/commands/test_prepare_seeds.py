@@ -119,3 +119,12 @@ def test_dropped_machine_is_disabled_after_its_data_has_moved(shop, arguments):
     *_, wait, disable = prepare(shop, arguments).stdout.splitlines()
     assert wait.startswith("  dynamo cluster status --wait-s")
     assert disable.startswith("  ssh db1 systemctl disable dynamo")
+
+
+def test_founder_changes_correctly_when_ids_have_two_digits(shop):
+    prepare(shop, " ".join(f"db{number}" for number in range(4, 11)))
+    for machine, seeds in (("n9", '"db9:9098"'), ("n10", '"n10@db10:9098"')):
+        set_seeds(shop, machine, f'["n1@db1:9098", {seeds}]')
+    assert prepare(shop, " ".join(f"--without n{number}" for number in range(1, 9))).stderr == ""
+    for machine in ("n9", "n10"):
+        assert list(node_in(shop, machine).named_seeds) == ["n9"]
