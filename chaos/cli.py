@@ -24,8 +24,9 @@ from chaos.commands import SEED_MAX, exec_, new, search
 from chaos.errors import LabError, RecordingError, SettingError
 from chaos.experiments.catalogue.cap import CapTradeOff
 from chaos.experiments.catalogue.index import ALL_CUTS, EXPERIMENTS, NUMPY_EXPERIMENTS, SETS
-from chaos.experiments.catalogue.matrix import FAULTS, Matrix
+from chaos.experiments.catalogue.matrix import FAULTS, ChosenMatrix, Matrix
 from chaos.experiments.catalogue.soak import Soak
+from chaos.experiments.chosen_quorums import choose_quorums
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.paper import run as paper
 from chaos.experiments.runner import batch, files
@@ -120,6 +121,19 @@ _simulated_option = click.option(
     is_flag=True,
     help="Run in a deterministic simulation, with virtual time and without Toxiproxy.",
 )
+_config = click.option(
+    "--config",
+    type=click.Path(path_type=Path),
+    metavar="FILE",
+    help="Compare the bucket types in this settings file, such as config/cluster.toml.",
+)
+_quorum = click.option(
+    "--quorum",
+    "quorums",
+    multiple=True,
+    metavar="N/R/W",
+    help="Compare this sloppy quorum, such as 3/1/1. Can be repeated.",
+)
 _details = click.option(
     "--details", is_flag=True, help="Also print every invariant, measurement and prediction."
 )
@@ -158,7 +172,8 @@ def list_() -> None:
     )
     for experiment in sorted(EXPERIMENTS, key=lambda entry: entry.name != CapTradeOff.name):
         can_simulate = "no" if find_real_requirement(experiment) else "yes"
-        table.add_row(experiment.id, experiment.name, can_simulate, experiment.title)
+        title = experiment.displayed_title or experiment.title
+        table.add_row(experiment.id, experiment.name, can_simulate, title)
     console = Console()
     console.print(table)
     console.print('\nExperiments marked "yes" can also run with --simulated.', highlight=False)
@@ -173,6 +188,8 @@ def list_() -> None:
 @main.command()
 @click.argument("name")
 @_seed
+@_config
+@_quorum
 @_simulated_option
 @_cluster_options
 @click.option(
@@ -186,7 +203,14 @@ def list_() -> None:
     "--short", is_flag=True, help="With paper, take only enough samples to check the setup."
 )
 def run(
-    name: str, simulated: bool, sections: tuple[str, ...], short: bool, **options: Unpack[_Options]
+    name: str,
+    *,
+    config: Path | None,
+    quorums: tuple[str, ...],
+    simulated: bool,
+    sections: tuple[str, ...],
+    short: bool,
+    **options: Unpack[_Options],
 ) -> None:
     """Run an experiment or a set of experiments.
 
@@ -194,7 +218,11 @@ def run(
     experiment file. With --simulated, a set skips the experiments that need real nodes.
 
     The name "paper" repeats the evaluation in section 6 of the Dynamo paper, in about ten minutes.
+
+    With --config or --quorum, the experiments cap and matrix compare your own settings.
     """
+    chosen = choose_quorums(config, quorums)
+    with_quorums = [files.resolve_with_quorums(name, chosen)] if chosen else []
     if name.lower() == paper.NAME:
         _reject_options_for_paper(options, simulated=simulated)
         seed, directory = _choose_seed_and_directory(paper.NAME, options)
@@ -203,7 +231,7 @@ def run(
     if sections or short:
         raise SettingError("--section and --short apply only to `dynamo chaos run paper`")
     options["cuts"] = options["cuts"] or (SETS[name].cuts if name in SETS else ALL_CUTS)
-    experiments = files.resolve_experiments(name)
+    experiments = with_quorums or files.resolve_experiments(name)
     title = experiments[0].name if files.is_path(name) else name
     _perform(title, experiments, options, simulated=simulated)
 
@@ -228,14 +256,26 @@ def run(
     help="Number of rounds, each with different keys. Quadrupling it halves the confidence"
     " intervals.",
 )
+@_config
+@_quorum
 @_simulated_option
 @_cluster_options
 def matrix(
-    faults: tuple[str, ...], light: bool, rounds: int, simulated: bool, **options: Unpack[_Options]
+    *,
+    faults: tuple[str, ...],
+    light: bool,
+    rounds: int,
+    config: Path | None,
+    quorums: tuple[str, ...],
+    simulated: bool,
+    **options: Unpack[_Options],
 ) -> None:
     """Compare quorum settings under faults and draw the CAP map."""
-    chosen = Matrix(faults or FAULTS, light=light, calm=not (light or simulated), rounds=rounds)
-    _perform("matrix", [chosen], options, simulated=simulated)
+    chosen = choose_quorums(config, quorums)
+    experiment = (ChosenMatrix if chosen else Matrix)(
+        faults or FAULTS, light=light, calm=not (light or simulated), rounds=rounds, chosen=chosen
+    )
+    _perform("matrix", [experiment], options, simulated=simulated)
 
 
 @main.command()

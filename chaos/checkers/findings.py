@@ -321,6 +321,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     """What an experiment concludes from a recording. `observations` summarise it in words.
 
     Reports show the CAP map in `cap_whole_fault`. `cap` omits requests sent before detection.
+    `impact_map` is the same chart for the counts in `impact`, with writes in place of additions.
     In a `RunJudgement`, the rules that had nothing to examine are in `skipped_rules`, not `rules`.
     """
 
@@ -338,6 +339,7 @@ class Findings(msgspec.Struct, frozen=True, kw_only=True, rename=_JSON_NAMES):
     skipped_rules: tuple[RuleOutcome, ...] = ()
     impact: tuple[ClientImpact, ...] = ()
     healing: tuple[HealingCurve, ...] = ()
+    impact_map: tuple[CapMapPoint, ...] = ()
 
     @property
     def checked_predictions(self) -> list[Measurement | Availability]:

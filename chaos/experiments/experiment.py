@@ -9,7 +9,9 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import ClassVar
 
-from chaos.checkers.findings import Finding, Findings, collect_findings
+from msgspec.structs import replace
+
+from chaos.checkers.findings import Finding, Findings, RunJudgement, collect_findings
 from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.checkers.rules.standard import check_standard_rules
@@ -60,6 +62,8 @@ class Experiment(ABC):
         mode_labels: labels for the displayed rows of the results table, by the name of the mode.
         added_modes: the names of modes that were added after the experiment's first release. They
             appear only in the displayed rows (`SummaryTable`).
+        displayed_title: replaces the ID and `title` in reports, but not in `summary.json`.
+        footnote: follows the notes below the results table, but not in `summary.json`.
     """
 
     id: ClassVar[str]
@@ -77,6 +81,8 @@ class Experiment(ABC):
     is_brief: ClassVar[bool] = False
     mode_labels: ClassVar[Mapping[str, str]] = {}
     added_modes: ClassVar[frozenset[str]] = frozenset()
+    displayed_title: ClassVar[str] = ""
+    footnote: ClassVar[str] = ""
 
     def __init_subclass__(cls) -> None:
         if not hasattr(cls, "title"):
@@ -114,3 +120,13 @@ class Experiment(ABC):
     def conclude(self, recording: Recording) -> Findings:
         """Derive this experiment's own findings from a recording, by the functions in `expect`."""
         return collect_findings(expectation(recording.trials) for expectation in self.expect)
+
+    def prepare_for_display(self, judgement: RunJudgement, recording: Recording) -> RunJudgement:
+        """The judgement as people see it. Programs read the original, whose values never change."""
+        if self.displayed_title:
+            suffix = " (simulated)" if recording.run.simulated else ""
+            judgement = replace(judgement, title=self.displayed_title + suffix)
+        if self.footnote:
+            notes = (*judgement.summary.notes, self.footnote)
+            judgement = replace(judgement, summary=replace(judgement.summary, notes=notes))
+        return judgement

@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from chaos.checkers.recordings.modes import STRICT, Conflicts, ConsistencyMode, N
 from chaos.errors import SettingError
+from chaos.experiments.bucket_names import BUCKET_NAMES, translate_bucket_names
 from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import FaultScope
 from chaos.faults.switches import SWITCHES, ScheduledSwitches
@@ -37,8 +38,8 @@ lasts_s = 6
 [[quorums]]
 r = 2
 w = 2
-sloppy = true           # stand-ins count towards the quorum
-conflicts = "siblings"  # or "lww": the last write wins
+sloppy_quorum = true    # stand-ins count towards the quorum
+conflicts = "siblings"  # or "lww": the last write wins, as with allow_mult = false
 expect = { refused_max = 5, lost_max = 0 }
 
 [[quorums]]
@@ -350,6 +351,8 @@ def _either(words: Collection[str]) -> str:
 def _converted(cls: type[_Table], table: object, where: str) -> _Table:
     if not isinstance(table, dict):
         raise SettingError(f"{where}must be a table; `dynamo chaos new` writes an example")
+    if cls is Quorum:
+        table = translate_bucket_names(table, where)
     fields = {field.name: field for field in msgspec.structs.fields(cls)}
     for key in table:
         if key not in fields:
@@ -386,7 +389,7 @@ def _value(kind: Any, value: object, where: str, key: str) -> object:  # noqa: A
 
 
 def _unknown_key_hint(key: str, cls: type[Struct]) -> str:
-    known = cls.__struct_fields__
+    known = cls.__struct_fields__ + (BUCKET_NAMES if cls is Quorum else ())
     for other, place in _PLACES.items():
         if key in other.__struct_fields__ and not probably_meant_name(key, known):
             return f"it belongs {place}"

@@ -18,6 +18,7 @@ from chaos.experiments.experiment import Expectation, Experiment
 from chaos.experiments.file_format import ExperimentFile, FaultTable
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.costs import describe_expectation, measure_costs
+from chaos.experiments.measurements.impact import measure_impact_map
 from chaos.experiments.measurements.moves import check_rebalancing_ended, measure_requests_by_phase
 from chaos.experiments.measurements.partitions import measure_stale_reads
 from chaos.experiments.trial.plan import (
@@ -33,6 +34,7 @@ from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.links import PAST, CutKind, preferred_cut
 from chaos.faults.schedule import KillTrigger, ScheduledFault
 from chaos.faults.switches import ScheduledSwitches, describe_switches
+from chaos.report.cap_table import QUIET
 from chaos.workloads.counters import DataTypeUpdates
 from chaos.workloads.deletes import Deletes
 from chaos.workloads.multi_key import BulkReadsAndWrites, KeyLists, LongKeyLists
@@ -102,7 +104,10 @@ class FileExperiment(Experiment):
         found = []
         if "costs" in self.file.report or any(quorum.expect.ranges() for quorum in quorums):
             found = [collect_findings(measure_costs(t, quorums, baseline), t.name) for t in trials]
-        return collect_findings([*found, *(expectation(trials) for expectation in self.expect)])
+        found += [expectation(trials) for expectation in self.expect]
+        if self.path:
+            found += [_map_costs(trial) for trial in recording.trials]
+        return collect_findings(found)
 
     def _plan(self, name: str, title: str, how: str) -> TrialPlan:
         file = self.file
@@ -162,6 +167,11 @@ class FileExperiment(Experiment):
             calm_s=file.before_s,
             after_s=file.after_s,
         )
+
+
+def _map_costs(trial: Trial) -> Findings:
+    fault = QUIET if trial.name == BASELINE else trial.head.title
+    return Findings(impact_map=tuple(measure_impact_map(trial, fault)))
 
 
 def _plan_baseline(plan: TrialPlan) -> TrialPlan:

@@ -4,6 +4,7 @@
 may show what a stale read missed, but a lost write never returns.
 """
 
+import re
 from collections.abc import Callable, Sequence
 from math import ceil, floor
 from statistics import fmean
@@ -13,7 +14,7 @@ from chaos.checkers.findings import CapMapPoint, Interval
 from chaos.checkers.recordings.modes import LINEARIZABLE_NAME
 from chaos.checkers.support.uncertainty import CONFIDENCE_PERCENT
 from chaos.report.tables import TextTable, format_table
-from chaos.report.words import NOTHING, format_number, format_sample
+from chaos.report.words import NOTHING, format_number, format_sample, make_printable
 
 QUIET: Final = "none"
 """The value of `CapMapPoint.fault` for the trial without a fault."""
@@ -62,6 +63,27 @@ COLUMNS: Final = (
 )
 
 
+WRITE_COLUMNS: Final = (
+    *COLUMNS[:-1],
+    COLUMNS[-1]._replace(
+        heading="Acknowledged writes lost",
+        subtitle="overwritten without being read",
+        description="lost the most acknowledged writes",
+    ),
+)
+"""The columns for a load that overwrites values, instead of adding to sets."""
+
+
+def is_consistent(dot: CapMapPoint) -> bool:
+    """Whether the result is that of a consistent bucket."""
+    return dot.mode.endswith(LINEARIZABLE_NAME)
+
+
+def describe_row_names(dots: Sequence[CapMapPoint]) -> str:
+    """The heading for the names of the rows, which include N if a user chose the settings."""
+    return "N/R/W" if any(re.search(r"\d/\d+/\d", dot.mode) for dot in dots) else "R/W"
+
+
 def results_under_faults(dots: Sequence[CapMapPoint]) -> list[CapMapPoint]:
     """The results of the trials with a fault; if there are none, those of the fault-free trial."""
     return [dot for dot in dots if dot.fault != QUIET] or list(dots)
@@ -94,10 +116,10 @@ def format_percent(percent: float | None) -> str:
     return format_number(float(percent) if percent < 1 else round(percent), "%")
 
 
-def describe_cap_map(dots: Sequence[CapMapPoint]) -> str:
+def describe_cap_map(dots: Sequence[CapMapPoint], columns: Sequence[CostColumn] = COLUMNS) -> str:
     """Name the worst mode for each cost, and say so if the modes with siblings lost nothing."""
     text = []
-    for column in COLUMNS:
+    for column in columns:
         costs = [column.percent_of(dot) or 0.0 for dot in dots]
         if most := max(costs, default=0.0):
             worst = dots[costs.index(most)]
@@ -105,9 +127,10 @@ def describe_cap_map(dots: Sequence[CapMapPoint]) -> str:
                 f"{worst.mode} {column.description}: {format_percent(most)}{format_sample(most)}"
                 f" (fault: {worst.fault})."
             )
-    with_siblings = (d for d in dots if not d.mode.endswith(LWW) and d.mode != LINEARIZABLE_NAME)
-    if not any(dot.lost for dot in with_siblings):
-        text.append("No additions were lost with siblings.")
+    with_siblings = [dot for dot in dots if not dot.mode.endswith(LWW) and not is_consistent(dot)]
+    if (with_siblings or not dots) and not any(dot.lost for dot in with_siblings):
+        subject = "additions" if columns is COLUMNS else "writes"
+        text.append(f"No {subject} were lost with siblings.")
     return " ".join(text)
 
 
@@ -124,7 +147,7 @@ def describe_sample(dots: Sequence[CapMapPoint]) -> str:
 
 def format_cost(dot: CapMapPoint, column: CostColumn) -> str:
     """Format one percentage. Lost writes also show their sample size, which differs by row."""
-    has_count = column is COLUMNS[-1] and dot.lost_interval is not None
+    has_count = column.name == COLUMNS[-1].name and dot.lost_interval is not None
     return format_percent(column.percent_of(dot)) + (f" of {dot.additions:,}" if has_count else "")
 
 
@@ -158,7 +181,13 @@ def _table(dots: Sequence[CapMapPoint], rows: Sequence[str]) -> TextTable:
         own = by_mode.get(quorum)
         last = by_mode.get(quorum + LWW)
         cells = {column.name: _cell(own, column) for column in COLUMNS}
-        return {"R/W": quorum, **cells, "lost with lww": _cell(last, COLUMNS[-1])}
+        if own is None:
+            cells |= {column.name: _cell(last, column) for column in COLUMNS[:-1]}
+        return {
+            describe_row_names(dots): make_printable(quorum),
+            **cells,
+            "lost with lww": _cell(last, COLUMNS[-1]),
+        }
 
     return format_table(
         f"CAP map: {dots[0].fault}",

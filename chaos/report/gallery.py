@@ -5,6 +5,7 @@ from dataclasses import dataclass
 
 from chaos.checkers.findings import Anomalies, RunJudgement
 from chaos.checkers.recordings.recording import Recording, Trial
+from chaos.report.cap_table import WRITE_COLUMNS
 from chaos.report.charts.availability import draw_availability
 from chaos.report.charts.cap_map import draw_cap_map
 from chaos.report.charts.costs import draw_costs
@@ -33,11 +34,13 @@ def draw_gallery(
 ) -> Gallery:
     """Draw every chart for which the run has data."""
     found = judgement.findings
+    head = recording.trials[0].head if recording.trials else None
     of_run = (
         draw_sla(found.latency_targets, recording.trials),
         draw_healing(found.healing),
         draw_costs(found.costs),
-        draw_cap_map(found.cap_whole_fault),
+        draw_cap_map(found.cap_whole_fault, head),
+        draw_cap_map(found.impact_map, head, WRITE_COLUMNS),
         draw_availability(found.availability),
         draw_staleness(found.staleness),
     )

@@ -12,11 +12,12 @@ from chaos.checkers.findings import (
     ClientImpact,
     Findings,
     Proportion,
+    RunJudgement,
     RunSummary,
     SummaryTable,
     sum_proportions,
 )
-from chaos.checkers.recordings.modes import Conflicts
+from chaos.checkers.recordings.modes import LINEARIZABLE_NAME, Conflicts
 from chaos.checkers.recordings.recording import CONDITION_FAILED, Trial
 from chaos.checkers.recordings.windows import fault_window, whole_fault_window
 from chaos.report.sentences import describe_findings
@@ -75,6 +76,11 @@ def summarize_run(
     )
 
 
+def replace_tables(judgement: RunJudgement, tables: Iterable[SummaryTable]) -> RunJudgement:
+    """The same judgement with other results tables."""
+    return replace(judgement, summary=replace(judgement.summary, tables=tuple(tables)))
+
+
 def _tabulate(
     trial: Trial,
     rows: Sequence[ClientImpact],
@@ -82,7 +88,7 @@ def _tabulate(
     added_modes: Collection[str],
 ) -> SummaryTable:
     consistent = _mode_names([trial], Conflicts.CONSISTENT)
-    labels = {mode: f"consistent ({mode})" for mode in consistent}
+    labels = {mode: f"consistent ({mode})" for mode in consistent if mode == LINEARIZABLE_NAME}
     displayed_labels = labels | dict(mode_labels)
     return SummaryTable(
         trial=make_printable(trial.name),

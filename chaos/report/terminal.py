@@ -23,6 +23,7 @@ from chaos.report.sentences import describe_findings, describe_outcome
 from chaos.report.words import (
     NOTHING,
     SIGNS,
+    count_failures,
     explain_verdict,
     format_count,
     format_number,
@@ -159,9 +160,9 @@ def _body(
 
 def _availability_details(recording: Recording, found: Findings) -> Iterator[RenderableType]:
     if found.availability:
-        yield _heading("Successful requests from the start of the fault")
+        yield _heading("Failed requests from the start of the fault")
         yield from _availability(found.availability, _whole_fault_cell)
-        yield _heading("Successful requests after fault detection (prediction in parentheses)")
+        yield _heading("Failed requests after fault detection (prediction in parentheses)")
         yield from _availability(found.availability, _prediction_cell)
     trials = [trial for trial in recording.trials if times.requests_under_load(trial)]
     for trial in trials[:_TRIALS_MAX]:
@@ -309,13 +310,13 @@ def _cells(cells: Sequence[Availability], format_cell: _CellFormat) -> Table:
 
 
 def _whole_fault_cell(cell: Availability) -> Text:
-    return Text(format_count(cell.headline_count))
+    return Text(format_count(count_failures(cell.headline_count)))
 
 
 def _prediction_cell(cell: Availability) -> Text:
-    text = Text(format_count(cell.count))
+    text = Text(format_count(count_failures(cell.count)))
     if cell.predicted is not None:
-        text.append(f" ({cell.predicted * cell.requests / 100:.0f})", style="dim")
+        text.append(f" ({(100 - cell.predicted) * cell.requests / 100:.0f})", style="dim")
     if not cell.is_as_predicted:
         text.append(f" {SIGNS[Verdict.FAIL]}", style="red")
     return text

@@ -76,6 +76,18 @@ def format_count(count: Proportion) -> str:
     return f"{count.affected}/{count.checked}" if count.checked else NOTHING
 
 
+def shorten_middle(text: str, length_max: int) -> str:
+    """Omit the middle of a long text, because a row's name ends with its settings."""
+    text = make_printable(text)
+    half = length_max // 2
+    return text if len(text) <= length_max else f"{text[: half - 1]}…{text[-half:]}"
+
+
+def count_failures(successes: Proportion) -> Proportion:
+    """The failed requests, which reports show so that 0/40 is a good result everywhere."""
+    return Proportion(successes.checked - successes.affected, successes.checked)
+
+
 def is_nonzero_count(cell: str) -> bool:
     """Whether a table cell is a result of `format_count` with at least one affected request."""
     return re.fullmatch(r"[1-9]\d*/\d+", cell) is not None

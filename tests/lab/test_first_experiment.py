@@ -95,3 +95,18 @@ def test_strict_writes_on_the_minority_side_fail_the_run_and_change_its_conclusi
     verdicts = {rule["rule"]: rule["verdict"] for rule in result["findings"]["rules"]}
     assert verdicts[MINORITY_FAILS.name] == "fail"
     assert "must fail on the minority side, but" in result["summary"]["conclusion"]
+
+
+def test_rows_labelled_sloppy_add_up_to_the_conclusion_and_json_keeps_its_wording(tmp_path):
+    path = simulate(tmp_path, status=0)
+    stored = msgspec.json.decode(path.read_bytes(), type=RunJudgement)
+    assert stored.title == "E49: A partition, for keys with one minority replica (simulated)"
+    assert stored.summary.tables[0].displayed_rows[-1][0] == "default (last write wins)"
+    recording = load_recording(path.parent)
+    shown = CapTradeOff().prepare_for_display(stored, recording)
+    sloppy = [row for row in shown.summary.tables[0].displayed_rows if "sloppy" in row[0]]
+    requests = sum(int(row[2].partition("/")[2]) for row in sloppy)
+    assert f"served all {requests} requests" in shown.summary.conclusion
+    lines = printed(recording, shown, terminal=True)
+    assert "PASS What a partition costs" in lines[0]
+    assert len(lines) + NOTICE_LINES <= SCREEN_LINES

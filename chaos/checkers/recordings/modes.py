@@ -7,6 +7,7 @@ side by side under the same fault.
 """
 
 import enum
+import zlib
 from typing import Final
 
 import msgspec
@@ -65,6 +66,8 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
             whose updates are linearizable.
         pr: how many primaries must reply to a read, even a sloppy one. Not for Redis databases.
         pw: how many primaries must store a write, even a sloppy one. Not for Redis databases.
+        label: the user's name for these settings. Such a mode has a bucket type of its own, which
+            the trial's plan must define, so any `n` works with any `conflicts`.
     """
 
     r: int
@@ -76,10 +79,13 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
     linearizable: bool = False
     pr: int = 0
     pw: int = 0
+    label: str = ""
 
     @property
     def name(self) -> str:
         """The mode's label in tables and charts, e.g. `strict 2/2` (R/W), `sloppy 1/1 lww`."""
+        if self.label:
+            return self._labelled_name
         if self.linearizable or self.conflicts is Conflicts.CONSISTENT:
             return LINEARIZABLE_NAME
         quorum = f"{'sloppy' if self.sloppy else 'strict'} {self.r}/{self.w}"
@@ -90,8 +96,21 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
         return quorum if self.conflicts is Conflicts.SIBLINGS else f"{quorum} {self.conflicts}"
 
     @property
+    def _labelled_name(self) -> str:
+        """The label, followed by N/R/W and any other settings, e.g. `sessions 3/2/2 lww`."""
+        name = f"{self.label} {self.n}/{self.r}/{self.w}"
+        name += f" PR={self.pr}" if self.pr else ""
+        name += f" PW={self.pw}" if self.pw else ""
+        if self.conflicts is Conflicts.CONSISTENT:
+            return f"{name} {LINEARIZABLE_NAME}"
+        name += "" if self.sloppy else " strict"
+        return name if self.conflicts is Conflicts.SIBLINGS else f"{name} {self.conflicts}"
+
+    @property
     def bucket_type(self) -> str:
         """The type of its buckets."""
+        if self.label:
+            return self.slug
         return str(self.conflicts) if self.n == N else f"{self.conflicts}-{self.n}"
 
     @property
@@ -110,6 +129,8 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def slug(self) -> str:
         """The name as part of a bucket's name, e.g. `strict-2-2`."""
+        if self.label:  # it can be long, and contain any character
+            return f"{self.conflicts}-{zlib.crc32(self.name.encode()):08x}"
         return self.name.replace(" ", "-").replace("/", "-").replace("=", "").lower()
 
 

@@ -1,4 +1,4 @@
-"""E50: stale reads end with the partition, and not only when the last hint has been delivered.
+"""E50: stale reads end within two seconds of healing, even if hints are still pending.
 
 A real backlog takes minutes to build. To keep the trials short, the values are large and the nodes
 throttle handoff as they would under heavy load.
@@ -7,23 +7,32 @@ throttle handoff as they would under heavy load.
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from chaos.checkers.findings import (
     Finding,
     HealingCurve,
+    Proportion,
+    RunJudgement,
+    SummaryTable,
     make_measurements,
     make_observation,
+    sum_proportions,
 )
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import SLOPPY
-from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.checkers.rules.coverage import HINT
 from chaos.checkers.rules.staleness import ReadStaleness, check_reads_for_staleness, reads_in_window
 from chaos.checkers.support.counters import counter_increase, hints_held
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
 from chaos.experiments.experiment import Experiment, conclude_each_trial
+from chaos.experiments.measurements.impact import measure_impact
 from chaos.experiments.trial.plan import TrialPlan, load_per_mode
 from chaos.faults.links import preferred_cut
 from chaos.faults.schedule import schedule_after_detection
+from chaos.report.summary import replace_tables
+from chaos.report.words import format_count
 from chaos.workloads.followed_writes import FollowedWrites
 
 PAPER: Final = "paper"
@@ -127,11 +136,42 @@ def _check_guarantee(
     return READS_ARE_FRESH.judge(trial, len(reads), numbers, breaches=breaches, unknown=unknown)
 
 
+def _separate_first_seconds(table: SummaryTable, trial: Trial) -> SummaryTable:
+    """Make "after" the period that the result covers, and report its start in a sentence."""
+    healed_s = trial.head.event_time_s("healed")
+    whole = [row.after for row in measure_impact(trial) if row.after]
+    if healed_s is None or not whole:
+        return table
+    impact = measure_impact(trial, after_from_s=healed_s + FRESH_AFTER_S)
+    covered = [row.after for row in impact if row.after]
+    rows = []
+    for row, after in zip(table.displayed_rows, covered, strict=True):
+        mode, side, failed, _, stale, _, lost = row
+        rows.append(
+            (mode, side, failed, format_count(after.failed), stale, format_count(after.stale), lost)
+        )
+    early_failed = _subtract([part.failed for part in whole], [part.failed for part in covered])
+    early_stale = _subtract([part.stale for part in whole], [part.stale for part in covered])
+    periods = (
+        f"{table.periods} “After” omits the first {FRESH_AFTER_S:g} s after healing, in which"
+        f" {format_count(early_failed)} requests failed and {format_count(early_stale)} reads were"
+        " stale."
+    )
+    return replace(table, displayed_rows=tuple(rows), periods=periods)
+
+
+def _subtract(whole: Sequence[Proportion], part: Sequence[Proportion]) -> Proportion:
+    total = sum_proportions(whole)
+    omitted = sum_proportions(part)
+    return Proportion(total.affected - omitted.affected, total.checked - omitted.checked)
+
+
 class AfterHealing(Experiment):
     """Stale reads end when the partition ends."""
 
     id = "E50"
     name = "after-healing"
+    displayed_title = "Stale reads end within two seconds of healing"
     hypothesis = (
         "In the Dynamo paper's design, reads stay stale after a network partition until hinted"
         " handoff has finished. If a read has its key's hints delivered first, stale reads end with"
@@ -181,3 +221,13 @@ class AfterHealing(Experiment):
             )
             for name, title, is_enabled in variants
         )
+
+    def prepare_for_display(self, judgement: RunJudgement, recording: Recording) -> RunJudgement:
+        trials = {trial.name: trial for trial in recording.trials}
+        tables = [
+            _separate_first_seconds(table, trials[table.trial])
+            for table in judgement.summary.tables
+        ]
+        hypothesis = judgement.hypothesis.replace("with the partition", "within two seconds")
+        judgement = replace(replace_tables(judgement, tables), hypothesis=hypothesis)
+        return super().prepare_for_display(judgement, recording)

@@ -13,10 +13,25 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
-from chaos.checkers.findings import ClientImpact, Finding, Observation, sum_proportions
+import msgspec
+
+from chaos.checkers.findings import (
+    ClientImpact,
+    Finding,
+    Observation,
+    RunJudgement,
+    sum_proportions,
+)
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.modes import BUCKET_TYPES, CONSISTENT, SLOPPY, SLOPPY_LWW, STRICT
-from chaos.checkers.recordings.recording import Placement, Trial
+from chaos.checkers.recordings.modes import (
+    BUCKET_TYPES,
+    CONSISTENT,
+    SLOPPY,
+    SLOPPY_LWW,
+    STRICT,
+    ConsistencyMode,
+)
+from chaos.checkers.recordings.recording import Placement, Recording, Trial
 from chaos.checkers.recordings.windows import Window, fault_window
 from chaos.checkers.rules.coverage import HINT, UNMET
 from chaos.experiments.experiment import Experiment, conclude_each_trial
@@ -26,6 +41,7 @@ from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind, preferred_cut
 from chaos.faults.schedule import schedule_after_detection
+from chaos.report.summary import replace_tables
 from chaos.report.words import format_count
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.serial_updates import SerialUpdates
@@ -45,6 +61,8 @@ _MODE_LABELS: Final = {
     SLOPPY.name: "sloppy, with siblings",
     STRICT.name: "strict, with siblings",
 }
+_RELABELLED: Final = {_MODE_LABELS[SLOPPY_LWW.name]: "sloppy, last write wins"}
+"""The conclusion adds up all sloppy rows, so reports label each of them as sloppy."""
 _SLOPPY_MODES: Final = (SLOPPY_LWW.name, SLOPPY.name)
 
 _BUCKET_TYPES: Final = BUCKET_TYPES | {
@@ -63,17 +81,18 @@ _AFTER_S: Final = 4
 
 
 class _DividedUpdates(SerialUpdates):
-    """Updates of keys with one primary on the minority side, and two on the majority side."""
+    """Updates of keys with as many primaries on the minority side as still make a minority."""
 
     async def prepare(self, clients: Mapping[str, LabClient]) -> None:
         self._last_replies = await self._preload(assign_writers(self.keys, clients))
 
     def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
         minority = set(SIDES[MINORITY])
+        primaries = (self.mode.n - 1) // 2
         divided = [
             key
             for key in self.keys
-            if len(minority.intersection(placements[self.bucket, key].primaries)) == 1
+            if len(minority.intersection(placements[self.bucket, key].primaries)) == primaries
         ]
         self.keys = tuple(divided[:_KEYS])
 
@@ -163,6 +182,8 @@ class CapTradeOff(Experiment):
 
     id = "E49"
     name = "cap"
+    displayed_title = "What a partition costs each quorum setting"
+    footnote = "Each key has one minority replica. Last write wins is the default."
     hypothesis = (
         "During a network partition, sloppy quorums stay available on both sides but return stale"
         " reads, and last write wins loses updates that siblings keep. Strict quorums and"
@@ -186,19 +207,35 @@ class CapTradeOff(Experiment):
     added_modes = frozenset({SLOPPY_LWW.name})
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
-        cut = preferred_cut(cuts)
-        split = Fault.of("split", *SIDES.values(), how=cut)
         # This is also the order of the findings in `summary.json`, so add new modes at the end.
         modes = (SLOPPY, STRICT, CONSISTENT, SLOPPY_LWW)
-        loads = load_per_mode(modes, _DividedUpdates, _RATE_HZ, keys=_CANDIDATE_KEYS)
-        plan = TrialPlan(
-            name="partition",
-            title=f"links {PAST[CutKind(cut)]}",
-            sides=SIDES,
-            cluster={"bucket_types": _BUCKET_TYPES},
-            load=[replace(load, seed=str(seed)) for load in loads],
-            faults=(schedule_after_detection(split, _PARTITION_S),),
-            after_s=_AFTER_S,
-            light_sampling=True,
-        )
-        return (plan,)
+        return (plan_partition(modes, _BUCKET_TYPES, cuts, seed),)
+
+    def prepare_for_display(self, judgement: RunJudgement, recording: Recording) -> RunJudgement:
+        tables = []
+        for table in judgement.summary.tables:
+            rows = [(_RELABELLED.get(mode, mode), *rest) for mode, *rest in table.displayed_rows]
+            tables.append(msgspec.structs.replace(table, displayed_rows=tuple(rows)))
+        return super().prepare_for_display(replace_tables(judgement, tables), recording)
+
+
+def plan_partition(
+    modes: Sequence[ConsistencyMode],
+    bucket_types: Mapping[str, Mapping[str, object]],
+    cuts: Sequence[str],
+    seed: int,
+) -> TrialPlan:
+    """The trial that sends the same updates in each mode while the network is partitioned."""
+    cut = preferred_cut(cuts)
+    split = Fault.of("split", *SIDES.values(), how=cut)
+    loads = load_per_mode(modes, _DividedUpdates, _RATE_HZ, keys=_CANDIDATE_KEYS)
+    return TrialPlan(
+        name="partition",
+        title=f"links {PAST[CutKind(cut)]}",
+        sides=SIDES,
+        cluster={"bucket_types": bucket_types},
+        load=[replace(load, seed=str(seed)) for load in loads],
+        faults=(schedule_after_detection(split, _PARTITION_S),),
+        after_s=_AFTER_S,
+        light_sampling=True,
+    )

@@ -10,13 +10,13 @@ from collections import defaultdict
 from collections.abc import Hashable, Iterator, Mapping, Sequence
 from itertools import groupby
 from math import ceil
-from typing import Final, NamedTuple
+from typing import ClassVar, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from chaos.checkers.findings import CapMapPoint, Findings, Interval, make_observation
+from chaos.checkers.findings import CapMapPoint, Findings, make_observation
 from chaos.checkers.outcomes import RuleOutcome
-from chaos.checkers.recordings.modes import CONSISTENT, Conflicts, ConsistencyMode
+from chaos.checkers.recordings.modes import BUCKET_TYPES, CONSISTENT, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.checkers.recordings.windows import (
     TAIL_S,
@@ -26,11 +26,13 @@ from chaos.checkers.recordings.windows import (
 )
 from chaos.checkers.rules.coverage import HINT, SIBLINGS, UNMET
 from chaos.checkers.rules.staleness import check_reads_for_staleness
-from chaos.checkers.support.uncertainty import Proportion, estimate_proportion
+from chaos.checkers.support.uncertainty import estimate_proportion
 from chaos.experiments.catalogue.halves import SIDES, split_in_halves
+from chaos.experiments.chosen_quorums import ChosenQuorums
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements import additions
 from chaos.experiments.measurements.availability import check_predicted_availability
+from chaos.experiments.measurements.impact import interval_of
 from chaos.experiments.trial.plan import NODES, ClientPlan, LoadSpec, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind, preferred_cut
@@ -121,18 +123,19 @@ _SLOW_HEARTBEATS: Final = {"heartbeat_interval_s": 0.4, "gossip_interval_s": 0.4
 slower to suspect each other when the machine is busy."""
 
 
-def _load(size: _Size, seed: str) -> tuple[LoadSpec, ...]:
+def _load(size: _Size, seed: str, chosen: ChosenQuorums | None) -> tuple[LoadSpec, ...]:
     """The load for all modes: the same requests at the same times, for keys in equal partitions."""
-    with_siblings = [mode for mode in MODES if mode.conflicts is Conflicts.SIBLINGS]
+    set_modes = chosen.modes if chosen else (*MODES, CONSISTENT)
+    register_modes = set_modes
+    if chosen is None:  # each mode with last write wins shares its row with one that keeps siblings
+        register_modes = tuple(mode for mode in set_modes if mode.conflicts is not Conflicts.LWW)
     return tuple(
         dataclasses.replace(flow, seed=f"{seed} {name}")
         for modes, workload, name, keys in (
-            (with_siblings, Registers, REGISTERS, size.registers),
-            (MODES, SetAdd, SETS, size.sets),
+            (register_modes, Registers, REGISTERS, size.registers),
+            (set_modes, SetAdd, SETS, size.sets),
         )
-        for flow in load_per_mode(
-            [*modes, CONSISTENT], workload, _KEY_RATE_HZ * keys, at_random=True, keys=keys
-        )
+        for flow in load_per_mode(modes, workload, _KEY_RATE_HZ * keys, at_random=True, keys=keys)
     )
 
 
@@ -176,16 +179,11 @@ def measure_cap_map_points(
                 keys=len({key for key, _ in asked}),
                 additions=len(added),
                 unavailable_interval=refusals.interval if asked else None,
-                stale_interval=_interval(staleness, is_promised=mode.has_overlapping_quorums)
+                stale_interval=interval_of(staleness, is_promised=mode.has_overlapping_quorums)
                 if asked
                 else None,
-                lost_interval=_interval(losses, is_promised=mode.conflicts is not Conflicts.LWW),
+                lost_interval=interval_of(losses, is_promised=mode.conflicts is not Conflicts.LWW),
             )
-
-
-def _interval(share: Proportion, *, is_promised: bool) -> Interval | None:
-    """The confidence interval; None for a guaranteed 0%, which is not an estimate."""
-    return None if is_promised and not share.percent else share.interval
 
 
 def _additions(trial: Trial, mode: ConsistencyMode) -> Iterator[_Case]:
@@ -227,6 +225,13 @@ def check_set_additions(trial: Trial) -> RuleOutcome:
     return additions.check_no_addition_lost(select_workloads(trial, SETS))
 
 
+def _check_any_set_additions(trial: Trial) -> RuleOutcome:
+    """Like `check_set_additions`, but skipped if every mode uses last write wins."""
+    if all(mode.conflicts is Conflicts.LWW for mode in trial.head.modes):
+        return additions.NO_ADDITION_IS_LOST._replace(needs_cases=False).judge(trial, 0)
+    return check_set_additions(trial)
+
+
 class Matrix(Experiment):
     """The cost of each quorum setting under each fault."""
 
@@ -246,7 +251,7 @@ class Matrix(Experiment):
         " reads with R + W > N are never stale. The keys of the consistent bucket are"
         " linearizable."
     )
-    meets = (SIBLINGS, HINT, UNMET)
+    meets: ClassVar[Sequence[str]] = (SIBLINGS, HINT, UNMET)
     predicted = (
         "A request succeeds if its coordinator can reach R or W of the key's primaries (strict), or"
         " that many nodes of any kind (sloppy)."
@@ -261,11 +266,14 @@ class Matrix(Experiment):
         light: bool = False,
         calm: bool = True,
         rounds: int = 1,
+        chosen: ChosenQuorums | None = None,
     ) -> None:
         """Plan `rounds` trials for each fault, each with other keys and requests.
 
-        `light` uses half the keys, and `calm` adds trials without a fault.
+        `light` uses half the keys, and `calm` adds trials without a fault. `chosen` replaces the
+        built-in modes.
         """
+        self.chosen = chosen
         self._rounds = rounds
         self._has_fault_free_trial = calm
         self._is_light = light
@@ -278,6 +286,8 @@ class Matrix(Experiment):
             chosen += f" --rounds {self._rounds}"
         if self._is_light:
             chosen += " --light"
+        if self.chosen:
+            chosen += f" {self.chosen.options}"
         return f"dynamo chaos matrix{chosen}"
 
     def is_fault_free(self, trial_name: str) -> bool:
@@ -290,11 +300,15 @@ class Matrix(Experiment):
         rounds = dict.fromkeys(names, self._rounds) | {
             CALM: ceil(self._rounds / _ROUNDS_PER_BASELINE)
         }
-        return tuple(
-            _plan(name + suffix, SCENARIOS[name], kind, _load(size, f"{seed}{suffix}"))
+        plans = tuple(
+            _plan(name + suffix, SCENARIOS[name], kind, _load(size, f"{seed}{suffix}", self.chosen))
             for name in names
             for suffix in ("", *(f"-{number + 1}" for number in range(1, rounds[name])))
         )
+        if self.chosen is None:
+            return plans
+        cluster = {"bucket_types": {**BUCKET_TYPES, **self.chosen.bucket_types}}
+        return tuple(dataclasses.replace(plan, cluster=cluster) for plan in plans)
 
     def conclude(self, recording: Recording) -> Findings:
         trials = recording.trials
@@ -308,12 +322,20 @@ class Matrix(Experiment):
         answered = check_predicted_availability(
             [select_workloads(trial, REGISTERS) for trial in trials]
         )
+        omissions = self.chosen.describe_omissions() if self.chosen else []
         return replace(
             answered,
-            observations=(make_observation("{cap}"),),
+            observations=(make_observation("{cap}"), *omissions),
             cap=tuple(detected),
             cap_whole_fault=tuple(whole),
         )
+
+
+class ChosenMatrix(Matrix):
+    """The matrix for a user's own settings, which need not lead to siblings, hints or failures."""
+
+    meets = ()
+    safety = (_check_any_set_additions,)
 
 
 def _plan(name: str, hardship: FaultScenario, kind: CutKind, load: Sequence[LoadSpec]) -> TrialPlan:

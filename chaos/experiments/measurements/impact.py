@@ -3,27 +3,31 @@
 import math
 from collections.abc import Iterator, Mapping, Sequence
 
-from chaos.checkers.findings import ClientImpact, PeriodImpact, Proportion
+from chaos.checkers.findings import CapMapPoint, ClientImpact, Interval, PeriodImpact, Proportion
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Trial
-from chaos.checkers.recordings.windows import Window, whole_fault_window
+from chaos.checkers.recordings.windows import Window, requests_in, whole_fault_window
 from chaos.checkers.rules import consistent_buckets
 from chaos.checkers.rules.last_write_wins import find_lost_updates
 from chaos.checkers.rules.lost_writes import find_lost_writes
 from chaos.checkers.rules.staleness import check_reads_for_staleness
+from chaos.checkers.support import uncertainty
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import key_histories, select_by_conflict_mode
 from chaos.experiments.measurements.availability import load_end_s
 from chaos.report.times import fault_spans, modes_of, requests_under_load
 
 
-def measure_impact(trial: Trial) -> Iterator[ClientImpact]:
-    """The results of each mode and side. A trial without faults has a single side and period."""
+def measure_impact(trial: Trial, *, after_from_s: float = 0.0) -> Iterator[ClientImpact]:
+    """The results of each mode and side. A trial without faults has a single side and period.
+
+    The period after the faults starts no earlier than `after_from_s`.
+    """
     spans = fault_spans(trial)
     disturbed = Window(spans[0].from_s, spans[-1].until_s) if spans else Window(0, math.inf)
     during = whole_fault_window(trial) or disturbed
-    after = Window(disturbed.until_s, math.inf)
+    after = Window(max(disturbed.until_s, after_from_s), math.inf)
     during_s, after_s, disturbed_s = _seconds_under_load(trial, during, after, disturbed)
     load = [op for op in requests_under_load(trial) if op.returned_s >= disturbed.from_s]
     failed = {op.index: not op.is_answered for op in load}
@@ -55,6 +59,53 @@ def measure_impact(trial: Trial) -> Iterator[ClientImpact]:
                 after=measure(later, after_s, writes=later) if spans else None,
                 transition=measure(edges, disturbed_s - during_s, writes=()) if spans else None,
             )
+
+
+def measure_impact_map(trial: Trial, fault: str = "network partition") -> Iterator[CapMapPoint]:
+    """The same counts for all sides together, as points of the CAP map.
+
+    Modes whose lost writes are not counted, such as those of data types, have no point.
+    """
+    requests = requests_in(trial, whole_fault_window(trial)) or requests_under_load(trial)
+    is_failed = {op.index: not op.is_answered for op in requests}
+    is_stale = dict(_check_reads(trial))
+    is_lost = dict(_check_writes(trial))
+    for mode in trial.head.modes:
+        own = [op for op in requests if op.mode == mode.name]
+        reads = [op for op in own if op.index in is_stale]
+        writes = [op for op in trial.operations if op.mode == mode.name and op.index in is_lost]
+        if not (own and writes):
+            continue
+        failed = _estimate(own, is_failed)
+        stale = _estimate(reads, is_stale)
+        lost = _estimate(writes, is_lost)
+        yield CapMapPoint(
+            mode=mode.name,
+            fault=fault,
+            unavailable=failed.percent,
+            stale=stale.percent if reads else None,
+            lost=lost.percent,
+            requests=len(own),
+            keys=len({op.bucket_and_key for op in own}),
+            additions=len(writes),
+            unavailable_interval=failed.interval,
+            stale_interval=interval_of(stale, is_promised=mode.has_overlapping_quorums)
+            if reads
+            else None,
+            lost_interval=interval_of(lost, is_promised=mode.conflicts is not Conflicts.LWW),
+        )
+
+
+def interval_of(share: uncertainty.Proportion, *, is_promised: bool) -> Interval | None:
+    """The confidence interval; None for a guaranteed 0%, which is not an estimate."""
+    return None if is_promised and not share.percent else share.interval
+
+
+def _estimate(
+    requests: Sequence[Operation], is_affected: Mapping[int, bool]
+) -> uncertainty.Proportion:
+    cases = [(op.bucket_and_key, is_affected[op.index]) for op in requests]
+    return uncertainty.estimate_proportion(cases)
 
 
 def _seconds_under_load(trial: Trial, *windows: Window) -> Iterator[float]:

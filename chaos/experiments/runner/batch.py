@@ -193,6 +193,8 @@ def replay_arguments(directory: Path) -> list[str]:
     try:
         words = shlex.split(command)
         typed = words[words.index("chaos") + 1 :]
+        if "--config" in typed[:-1]:
+            typed[typed.index("--config") + 1] = str(files.saved_config_path(runs[0]).absolute())
         name = str(kept.absolute()) if kept.exists() else name
         return ["run", name, *typed[typed.index("--seed") :]] if name else typed
     except ValueError:
@@ -220,8 +222,7 @@ def rebuild_reports(directory: Path, console: Console, *, details: bool = False)
 
 def _report_again(directory: Path, console: Console, *, details: bool) -> RunJudgement:
     recording = load_recording(directory)
-    kept = files.saved_experiment_path(directory, name := recording.run.experiment)
-    [experiment] = [files.read_experiment(kept)] if kept.exists() else find_experiments(name)
+    experiment = files.load_saved_experiment(recording.run, directory)
     try:
         return _report(experiment, recording, directory, console, details=details)
     except (AssertionError, LookupError, RuntimeError, StopIteration, ValueError) as error:
@@ -241,6 +242,8 @@ def _report(
 ) -> RunJudgement:
     files.save_experiment_file(experiment, directory)
     judgement = judge_run(experiment, recording)
-    path = build_report(recording, judgement, directory, find_anomalies(recording))
-    terminal.show_judgement(console, recording, judgement, path, details=details)
-    return judgement
+    displayed = experiment.prepare_for_display(judgement, recording)
+    anomalies = find_anomalies(recording)
+    path = build_report(recording, judgement, directory, anomalies, displayed=displayed)
+    terminal.show_judgement(console, recording, displayed, path, details=details)
+    return displayed

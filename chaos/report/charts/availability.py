@@ -1,4 +1,4 @@
-"""The percentage of requests answered in each mode and on each side, with the prediction."""
+"""The requests that failed in each mode and on each side, with the prediction."""
 
 from collections.abc import Sequence
 
@@ -10,10 +10,18 @@ from chaos.checkers.support.percentage import Percentage
 from chaos.report import style
 from chaos.report.style import Chart, Tooltips
 from chaos.report.tables import format_table
-from chaos.report.words import NOTHING, format_count, format_number, format_sample
+from chaos.report.words import (
+    NOTHING,
+    count_failures,
+    format_count,
+    format_number,
+    format_sample,
+    shorten_middle,
+)
 
 _CELL_IN = 0.38
 _NAMES_IN = 1.85
+_NAME_CHARACTERS_MAX = 24
 _HEAD_IN = 0.72
 _GAP_IN = 0.25
 _COLUMN_IN = 0.98
@@ -23,7 +31,7 @@ _SEEN = 0.05
 
 
 def draw_availability(found: Sequence[Availability]) -> Chart | None:
-    """Draw a grid of answered percentages for each trial. None if nothing was measured."""
+    """Draw a grid of failed requests for each trial. None if nothing was measured."""
     if not found:
         return None
     trials = tuple(dict.fromkeys(cell.trial for cell in found))
@@ -43,17 +51,17 @@ def draw_availability(found: Sequence[Availability]) -> Chart | None:
             box = {"height_in": _CELL_IN * len(modes), "width_in": width_in - _GAP_IN}
             axes = style.add_panel(figure, top_in=top_in, left_in=left_in, **box)
             _draw(axes, cells, modes, columns, tips, named=place == 0)
-            axes.set_title(trial, pad=36)
+            axes.set_title(f"{trial}: failed requests", pad=36)
             left_in += width_in
     return Chart(
         name="availability",
-        heading="Successful requests during the fault: measured and predicted",
+        heading="Failed requests during the fault: measured and predicted",
         description=f"{_in_words(found)} Each cell shows how many requests"
-        " succeeded from the start of the fault; darker cells had more failures. The second line"
+        " failed from the start of the fault; darker cells had more failures. The second line"
         " covers only the time after detection, with the prediction in parentheses.",
         figure=figure,
         tips=tips,
-        data=format_table("Availability", "", map(_row, found)),
+        data=format_table("Failed requests", "", map(_row, found)),
     )
 
 
@@ -117,7 +125,14 @@ def _draw(
             axes, f"{side}\n{action}s", place, (0, 4), ha="center", va="bottom", color=style.MUTED
         )
     for row, mode in enumerate(modes if named else ()):
-        style.write_text(axes, mode, (0, row + 0.5), (-8, 0), ha="right", va="center")
+        style.write_text(
+            axes,
+            shorten_middle(mode, _NAME_CHARACTERS_MAX),
+            (0, row + 0.5),
+            (-8, 0),
+            ha="right",
+            va="center",
+        )
 
 
 def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tooltips) -> None:
@@ -134,13 +149,26 @@ def _draw_cell(axes: Axes, cell: Availability, column: int, row: int, tips: Tool
     tips.attach(box, _row(cell))
     # Cells keep their colours in the dark theme, so their text must too.
     colour = "#ffffff" if cell.headline_percent < _DARK_PERCENT else "#10161d"
-    above = f"{_format_result(cell.headline_percent)}{' ✘' if off else ''}"
-    below = f"{_format_result(cell.measured)} ({format_number(cell.predicted, '%')})"
+    above = f"{_format_result(_failed(cell.headline_percent))}{' ✘' if off else ''}"
+    predicted = format_number(_predicted_failures(cell), "%")
+    below = f"{_format_result(_failed(cell.measured))} ({predicted})"
     for text, up_pt, size in ((above, 4, 9.2), (below, -6.5, 7.6)):
         place = (column + 0.5, row + 0.5)
         style.write_text(
             axes, text, place, (0, up_pt), ha="center", va="center", size=size, color=colour
         )
+
+
+def _failed(succeeded: float) -> float:
+    """The percentage of failed requests, with its counts if they are known."""
+    if isinstance(succeeded, Percentage):
+        failures = count_failures(succeeded.count)
+        return Percentage(failures.affected, failures.checked)
+    return 100 - succeeded
+
+
+def _predicted_failures(cell: Availability) -> float | None:
+    return None if cell.predicted is None else 100 - cell.predicted
 
 
 def _format_result(value: float) -> str:
@@ -150,17 +178,19 @@ def _format_result(value: float) -> str:
 
 
 def _row(cell: Availability) -> dict[str, str]:
+    whole = _failed(cell.headline_percent)
+    detected = _failed(cell.measured)
+    before = None if cell.measured_before is None else _failed(cell.measured_before)
     return {
         "trial": cell.trial,
         "mode": cell.mode,
         "side": cell.side,
         "action": f"{cell.action}s",
-        "whole fault %": f"{cell.headline_percent:.1f}{format_sample(cell.headline_percent)}",
-        "after detection %": f"{cell.measured:.1f}{format_sample(cell.measured)}"
+        "failed in whole fault %": f"{whole:.1f}{format_sample(whole)}",
+        "failed after detection %": f"{detected:.1f}{format_sample(detected)}"
         f"{'' if cell.is_as_predicted else ' ✘'}",
-        "predicted %": format_number(cell.predicted),
+        "predicted %": format_number(_predicted_failures(cell)),
         "tolerance": NOTHING if cell.predicted is None else format_number(cell.tolerance),
         "requests": f"{cell.requests:,}",
-        "before detection %": format_number(cell.measured_before)
-        + format_sample(cell.measured_before),
+        "failed before detection %": format_number(before) + format_sample(before),
     }

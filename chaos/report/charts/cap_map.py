@@ -11,7 +11,7 @@ from matplotlib.figure import Figure
 from matplotlib.lines import Line2D
 
 from chaos.checkers.findings import CapMapPoint
-from chaos.checkers.recordings.modes import LINEARIZABLE_NAME
+from chaos.checkers.recordings.recording import TrialMetadata
 from chaos.checkers.support.uncertainty import CONFIDENCE_PERCENT
 from chaos.report import style
 from chaos.report.cap_table import (
@@ -19,18 +19,21 @@ from chaos.report.cap_table import (
     GUARANTEE_NOTE,
     LWW,
     QUIET,
+    WRITE_COLUMNS,
     CostColumn,
     describe_cap_map,
+    describe_row_names,
     describe_sample,
     format_cells,
     format_cost,
+    is_consistent,
     quorum_name_of,
     rank_quorums,
     results_under_faults,
 )
 from chaos.report.style import Chart, Tooltips
 from chaos.report.tables import format_table
-from chaos.report.words import make_printable
+from chaos.report.words import make_printable, shorten_middle
 
 _HEAD_IN = 0.78
 _ROW_IN = 0.31
@@ -38,8 +41,11 @@ _AXIS_IN = 0.3
 _NOTE_IN = 0.62
 _LEFT_IN = 1.1
 _COLUMN_IN = 2.98
+_CHARACTER_IN = 0.075
+_NAME_CHARACTERS_MAX = 36
+_TITLE_CHARACTERS_MAX = 60
 _GAP_IN = 0.2
-_NAME_LEFT_PT = -73
+_MARGIN_PT = 6.2
 _PERCENT_MAX = 125
 """The end of the axis, which leaves room for the number beside a mark at 100%."""
 
@@ -64,35 +70,45 @@ _LAST_WRITE: Final = _Mark("last write wins", "D", style.LOST, 0.21)
 _ORDERED: Final = _Mark("consistent bucket", "s", style.INK, 0)
 
 
-def draw_cap_map(dots: Sequence[CapMapPoint]) -> Chart | None:
-    """Draw the CAP map; None if there are no results."""
+def draw_cap_map(
+    dots: Sequence[CapMapPoint],
+    head: TrialMetadata | None = None,
+    costs: Sequence[CostColumn] = COLUMNS,
+) -> Chart | None:
+    """Draw the CAP map; None if there are no results. `head` describes one of the trials."""
     if not dots:
         return None
     quiet = {dot.mode: dot for dot in dots if dot.fault == QUIET}
     shown = results_under_faults(dots)
     faults = tuple(dict.fromkeys(dot.fault for dot in shown))
     rows = rank_quorums(shown)
-    lww = [dot for dot in shown if _mark(dot) is _LAST_WRITE]
+    names = [shorten_middle(row, _NAME_CHARACTERS_MAX).replace(" PR=", "\nPR=") for row in rows]
+    longest = max(len(line) for name in names for line in name.splitlines())
+    left_in = max(_LEFT_IN, _CHARACTER_IN * (longest + 2))
+    left_pt = _MARGIN_PT - 72 * left_in
+    modes = {dot.mode for dot in shown}
+    lww = [dot for dot in shown if _mark(dot) is _LAST_WRITE and quorum_name_of(dot) in modes]
     panel_in = _HEAD_IN + _ROW_IN * len(rows) + _AXIS_IN
     figure = style.make_figure(panel_in * len(faults) + _NOTE_IN)
     tips = Tooltips()
     for place, fault in enumerate(faults):
-        columns = _columns(figure, panel_in * place + _HEAD_IN, rows)
-        _name(columns[0], f"CAP map: {'no fault' if fault == QUIET else make_printable(fault)}")
+        columns = _columns(figure, panel_in * place + _HEAD_IN, left_in, names, costs)
+        title = "no fault" if fault == QUIET else shorten_middle(fault, _TITLE_CHARACTERS_MAX)
+        _name(columns[0], f"CAP map: {title}", describe_row_names(dots), left_pt)
         _explain_marks(columns[-1], len(rows), set(map(_mark, shown)), has_calm=bool(quiet))
         for dot in (dot for dot in shown if dot.fault == fault):
-            for axes, column in zip(columns, COLUMNS, strict=True):
-                has_two = any(column.percent_of(dot) is not None for dot in lww)
+            for axes, column in zip(columns, costs, strict=True):
+                has_two = any(column.percent_of(other) is not None for other in lww)
                 y = rows.index(quorum_name_of(dot)) + 0.5 + (_mark(dot).shift if has_two else 0)
                 _draw(axes, y, column, dot, quiet.get(dot.mode), tips)
-    note = _note(shown, has_calm=bool(quiet))
+    note = _note(shown, head, costs, has_calm=bool(quiet))
     style.write_text(
-        columns[0], note, (0, 0), (_NAME_LEFT_PT, -25), "xy", va="top", size=8.4, color=style.MUTED
+        columns[0], note, (0, 0), (left_pt, -25), "xy", va="top", size=8.4, color=style.MUTED
     )
     return Chart(
         name="cap-map",
         heading="CAP map: the cost of each quorum setting during a fault",
-        description=f"{describe_cap_map(dots)} Lower is better. Rows are sorted by"
+        description=f"{describe_cap_map(dots, costs)} Lower is better. Rows are sorted by"
         " failed requests.",
         figure=figure,
         tips=tips,
@@ -101,46 +117,64 @@ def draw_cap_map(dots: Sequence[CapMapPoint]) -> Chart | None:
 
 
 def _mark(dot: CapMapPoint) -> _Mark:
-    if dot.mode == LINEARIZABLE_NAME:
+    if is_consistent(dot):
         return _ORDERED
     return _LAST_WRITE if dot.mode.endswith(LWW) else _SIBLINGS
 
 
-def _note(dots: Sequence[CapMapPoint], *, has_calm: bool) -> str:
+def _note(
+    dots: Sequence[CapMapPoint],
+    head: TrialMetadata | None,
+    costs: Sequence[CostColumn],
+    *,
+    has_calm: bool,
+) -> str:
+    layout = "three primaries among five nodes"
+    sample = describe_sample(dots)
+    if head and ({mode.n for mode in head.modes}, len(head.nodes)) != ({3}, 5):
+        default = "" if describe_row_names(dots) == "N/R/W" else " (3 by default)"
+        layout = f"N{default} primaries among {len(head.nodes)} nodes"
+    if costs is WRITE_COLUMNS:
+        sample = "Lost writes are counted over the whole trial."
+        shown = {dot.mode for dot in dots}
+        if head and (missing := [mode.name for mode in head.modes if mode.name not in shown]):
+            sample += f" Not measured: {make_printable(', '.join(missing))}."
     calm = " Results without faults are 0% unless a hollow marker is shown." if has_calm else ""
     return (
-        "Each key has three primaries among five nodes. A strict quorum counts only primaries. A"
+        f"Each key has {layout}. A strict quorum counts only primaries. A"
         " sloppy quorum counts any node, but must include PR or PW primaries.\n"
         f"Lower is better. Bars are {CONFIDENCE_PERCENT}% confidence intervals. {GUARANTEE_NOTE}\n"
-        f"{describe_sample(dots)}{calm}"
+        f"{sample}{calm}"
     )
 
 
-def _columns(figure: Figure, top_in: float, rows: Sequence[str]) -> list[Axes]:
+def _columns(
+    figure: Figure, top_in: float, names_in: float, rows: Sequence[str], costs: Sequence[CostColumn]
+) -> list[Axes]:
     """Add and return the axes for each cost column. Only the first shows the row names."""
     columns = []
-    names = [row.replace(" PR=", "\nPR=") for row in rows]
-    for place, column in enumerate(COLUMNS):
-        left_in = _LEFT_IN + place * (_COLUMN_IN + _GAP_IN)
+    width_in = _COLUMN_IN - (names_in - _LEFT_IN) / len(costs)
+    for place, column in enumerate(costs):
+        left_in = names_in + place * (width_in + _GAP_IN)
         height_in = _ROW_IN * len(rows)
         axes = style.add_panel(
-            figure, top_in=top_in, height_in=height_in, left_in=left_in, width_in=_COLUMN_IN
+            figure, top_in=top_in, height_in=height_in, left_in=left_in, width_in=width_in
         )
         axes.set_title(column.heading, pad=17)
         style.write_text(axes, column.subtitle, (0, 1), (0, 5), "xy", size=8.6, color=style.MUTED)
         axes.set_xlim(-2, _PERCENT_MAX)
         axes.set_xticks([0, 50, 100], ["0", "50", "100%"])
         axes.set_ylim(len(rows), 0)
-        axes.set_yticks([row + 0.5 for row in range(len(rows))], [] if place else names)
+        axes.set_yticks([row + 0.5 for row in range(len(rows))], [] if place else rows)
         axes.tick_params(axis="y", length=0, labelcolor=style.INK, labelsize=9)
         axes.hlines(range(1, len(rows)), -2, _PERCENT_MAX, color=style.LINE, linewidth=0.5)
         columns.append(axes)
     return columns
 
 
-def _name(axes: Axes, fault: str) -> None:
-    style.write_text(axes, fault, (0, 1), (_NAME_LEFT_PT, 37), "xy", size=11.5, weight="bold")
-    style.write_text(axes, "R/W", (0, 1), (-40, 5), "xy", size=8.6, color=style.MUTED)
+def _name(axes: Axes, fault: str, heading: str, left_pt: float) -> None:
+    style.write_text(axes, fault, (0, 1), (left_pt, 37), "xy", size=11.5, weight="bold")
+    style.write_text(axes, heading, (0, 1), (-40, 5), "xy", size=8.6, color=style.MUTED)
 
 
 def _explain_marks(axes: Axes, rows: int, used: set[_Mark], *, has_calm: bool) -> None:

@@ -16,11 +16,12 @@ from chaos.report import style, times
 from chaos.report.charts.shading import make_fault_row, shade_faults
 from chaos.report.style import Chart, LegendLine, TimeAxisPanel, Tooltips
 from chaos.report.times import TimeBins
-from chaos.report.words import format_count, format_number
+from chaos.report.words import count_failures, format_count, format_number, shorten_middle
 
 _MARKERS = {Outcome.OK: ".", Outcome.INFO: "^", Outcome.FAIL: "x"}
 _SIGNS = {Outcome.OK: "●", Outcome.INFO: "▲", Outcome.FAIL: "✕"}
 _SIZES = {Outcome.OK: 2.6, Outcome.INFO: 3.6, Outcome.FAIL: 3.6}
+_NAME_CHARACTERS_MAX = 36
 _MEANINGS = {Outcome.OK: "succeeded", Outcome.INFO: "unknown", Outcome.FAIL: "rejected"}
 _LATENCY_S_MIN = 0.0002
 _WHOLE_MS_S = 0.01
@@ -53,7 +54,7 @@ def draw_timeline(trial: Trial, notes: Anomalies) -> Chart | None:
             rows,
             from_s=times.chart_start_s(trial),
             until_s=times.trial_end_s(trial),
-            names=times.modes_of(trial),
+            names=_shorten_names(times.modes_of(trial)),
         ),
         tips=tips,
     )
@@ -64,7 +65,7 @@ def _how_to_read(trial: Trial) -> str:
     if times.requests_under_load(trial):
         text = (
             " Each dot shows when a request was sent, and its latency from its scheduled time."
-            " The strips below show the success rate of each mode."
+            " The strips below count each mode's failures, and are darker where more failed."
         )
     if trial.head.faults:
         text += " Faults are shaded, more darkly while they were being injected or healed."
@@ -80,11 +81,13 @@ def _in_words(trial: Trial) -> str:
     for side in times.sides_of(trial):
         answered = times.count_answered(times.requests_of_side(operations, side), counted_in)
         if answered.checked:
-            shares.append(f"{times.side_name(trial, side)} {format_count(answered)}")
+            shares.append(
+                f"{times.side_name(trial, side)} {format_count(count_failures(answered))}"
+            )
     if not shares:
         return f"Clients sent no requests {counted_in.description}."
     when = f" ({counted_in.spans[0].description})" if len(times.fault_spans(trial)) == 1 else ""
-    return f"Success rate {counted_in.description}{when}, across all modes: {', '.join(shares)}."
+    return f"Failed requests {counted_in.description}{when}, across all modes: {', '.join(shares)}."
 
 
 def _repair_in_words(trial: Trial) -> str:
@@ -189,14 +192,14 @@ def _answered_row(trial: Trial, side: str) -> TimeAxisPanel:
         _strips(axes, [bin_ * bins.step_s for bin_ in range(bins.count + 1)], shares)
         shade_faults(axes, trial)
         for place, asked in enumerate(by_mode.values()):
-            share = format_count(times.count_answered(asked, counted_in))
+            share = format_count(count_failures(times.count_answered(asked, counted_in)))
             style.write_text(axes, share, (1, place + 0.5), (8, 0), "x", va="center", size=8.6)
         style.write_text(
             axes, counted_in.description, (1, 1), (8, 5), "xy", size=8, color=style.MUTED
         )
 
     return TimeAxisPanel(
-        f"Success rate, {times.side_name(trial, side)}", _STRIP_IN * len(modes), draw
+        f"Failed requests, {times.side_name(trial, side)}", _STRIP_IN * len(modes), draw
     )
 
 
@@ -234,6 +237,10 @@ def _silence_row(trial: Trial) -> TimeAxisPanel | None:
     )
 
 
+def _shorten_names(names: Iterable[str]) -> list[str]:
+    return [shorten_middle(name, _NAME_CHARACTERS_MAX) for name in names]
+
+
 def _strips(
     axes: Axes, edges_s: Sequence[float], shares: Mapping[str, Sequence[float | None]]
 ) -> None:
@@ -246,7 +253,7 @@ def _strips(
     for place in rows[1:-1]:
         axes.axhline(place, color=style.PAPER, linewidth=1.5)
     axes.set_ylim(len(shares), 0)
-    axes.set_yticks(rows[:-1] + 0.5, list(shares))
+    axes.set_yticks(rows[:-1] + 0.5, _shorten_names(shares))
     axes.tick_params(axis="y", length=0, labelcolor=style.INK)
     axes.spines["left"].set_visible(False)
 

@@ -27,6 +27,7 @@ from chaos.report.charts.staleness import confidence_interval, draw_staleness
 from chaos.report.charts.timeline import draw_timeline
 from chaos.report.style import ANSWERED, Chart, chart_style
 from chaos.report.times import choose_availability_windows, fault_spans, make_bins, sides_of
+from chaos.report.words import format_number
 from tests.unit.chaos.report.synthetic import MODES, cap_dots, judgement_of, recording_of
 
 RECORDING, NOTES = recording_of(rate=60)
@@ -78,8 +79,8 @@ def test_timeline_has_row_per_side_and_metric() -> None:
         "",
         "Latency, side A (n1 n2)",
         "Latency, side B (n3 n4 n5)",
-        "Success rate, side A (n1 n2)",
-        "Success rate, side B (n3 n4 n5)",
+        "Failed requests, side A (n1 n2)",
+        "Failed requests, side B (n3 n4 n5)",
         "Stale reads per second",
         "Acknowledged writes lost per second",
         "Hints stored on all nodes",
@@ -239,6 +240,11 @@ def test_availability_chart_marks_missed_predictions() -> None:
     assert chart.description.startswith("2 of 20 ")
     [axes] = chart.figure.axes
     assert sum(text.get_text().endswith("✘") for text in axes.texts) == 2
+    first = found[0].headline_count
+    assert axes.texts[0].get_text() in {
+        f"{first.checked - first.affected}/{first.checked}",
+        format_number(100 - found[0].headline_percent, "%"),
+    }
     held = [one for one in found if one.is_as_predicted]
     calm = draw_availability(held)
     assert calm is not None
@@ -311,7 +317,9 @@ def test_timeline_has_strip_per_mode() -> None:
     chart = draw_timeline(TRIAL, Anomalies())
     assert chart is not None
     row = next(
-        axes for axes in chart.figure.axes if axes.get_title(loc="left").startswith("Success rate")
+        axes
+        for axes in chart.figure.axes
+        if axes.get_title(loc="left").startswith("Failed requests")
     )
     assert [label.get_text() for label in row.get_yticklabels()] == [mode.name for mode in MODES]
 

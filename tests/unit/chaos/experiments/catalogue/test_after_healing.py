@@ -6,16 +6,18 @@ from msgspec.structs import replace
 from chaos.checkers.findings import Findings
 from chaos.checkers.outcomes import Verdict
 from chaos.checkers.recordings.modes import SLOPPY
+from chaos.checkers.recordings.recording import Trial
 from chaos.experiments.catalogue.after_healing import DEFAULT, PAPER, AfterHealing
+from chaos.experiments.runner.judging import judge_run
 from chaos.report.charts.healing import draw_healing
 from tests.unit.chaos.checkers.histories import HistoryBuilder, fault, marks
 from tests.unit.chaos.experiments.findings import looked
 from tests.unit.chaos.experiments.recordings import recording
 
 
-def findings_for(
+def trial_for(
     name: str, *, stale_s: float = 0.0, pending: float = 50.0, late: float = 0.0
-) -> Findings:
+) -> Trial:
     """A cut from 2 to 12 s, a fresh read at 17 s, and optionally a stale read at `stale_s`."""
     history = HistoryBuilder(mode=SLOPPY)
     written = history.write("tea", at=(5.0, 5.1))
@@ -33,7 +35,11 @@ def findings_for(
         for at_s, held, failed in ((11.9, 100.0, 0.0), (16.1, pending, late))
     ]
     trial = history.trial()
-    return AfterHealing().conclude(recording(replace(trial, head=replace(trial.head, name=name))))
+    return replace(trial, head=replace(trial.head, name=name))
+
+
+def findings_for(name: str, **options: float) -> Findings:
+    return AfterHealing().conclude(recording(trial_for(name, **options)))
 
 
 def verdict_for(name: str, **options: float) -> Verdict:
@@ -71,3 +77,13 @@ def test_chart_counts_the_stale_reads_that_the_guarantee_covers() -> None:
         "1 stale read from 2 s after healing",
         "0 stale reads from 2 s after healing",
     ]
+
+
+def test_table_shows_the_first_two_seconds_separately() -> None:
+    trial = trial_for(DEFAULT, stale_s=13.0)
+    experiment = AfterHealing()
+    stored = judge_run(experiment, recording(trial))
+    [shown] = experiment.prepare_for_display(stored, recording(trial)).summary.tables
+    assert stored.summary.tables[0].rows[0][5] == "1/2"
+    assert shown.displayed_rows[0][5] == "0/1"
+    assert "0/1 requests failed and 1/1 reads were stale" in shown.periods

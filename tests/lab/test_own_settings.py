@@ -1,0 +1,71 @@
+"""The lab measures a user's own settings, and can check such a run again."""
+
+import json
+import shutil
+import sys
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from chaos.cli import main
+from chaos.experiments.runner.batch import replay_arguments
+
+SAMPLE = Path(__file__).parents[2] / "config/cluster.toml"
+
+
+@pytest.fixture(autouse=True)
+def _short_runs(monkeypatch):
+    monkeypatch.setattr("chaos.experiments.catalogue.cap._PARTITION_S", 3)
+    monkeypatch.setattr("chaos.experiments.catalogue.matrix._FAULT_S", 6)
+
+
+def simulate(directory: Path, *words: str) -> tuple[Path, str]:
+    """Run a command that must pass, and return the run's directory and the printed result."""
+    arguments = [*words, "--simulated", "--seed=1", f"--out={directory / 'runs'}"]
+    done = CliRunner().invoke(main, arguments, catch_exceptions=False)
+    assert done.exit_code == 0, done.output
+    [run] = (directory / "runs").iterdir()
+    return run, done.stdout
+
+
+def test_sample_config_shows_which_types_stay_writable(tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    config = Path(shutil.copy(SAMPLE, tmp_path))
+    run, output = simulate(tmp_path, "run", "cap", "--config", str(config))
+    result = output.partition("\nreport ")[0]
+    assert max(map(len, result.splitlines())) <= 80
+    words = " ".join(result.split())
+    assert "Writable on both sides: default, fast-writes, carts and sessions." in words
+    assert "Writes failed on the minority side: fast-reads (" in words
+
+    config.unlink()
+    summary = json.loads((run / "summary.json").read_text())
+    assert CliRunner().invoke(main, ["report", str(run)]).exit_code == 0
+    assert json.loads((run / "summary.json").read_text()) == summary
+    assert Path(replay_arguments(run)[3]).read_text() == SAMPLE.read_text()
+
+
+@pytest.mark.parametrize(
+    ("command", "field"),
+    [("run cap", "impact_map"), ("matrix --fault split --light", "cap_whole_fault")],
+)
+def test_quorums_are_the_rows_of_the_map(tmp_path, command, field):
+    run, _ = simulate(tmp_path, *command.split(), "--quorum=3/1/1", "--quorum=5/3/3")
+    loose, majority = json.loads((run / "summary.json").read_text())["findings"][field]
+    assert (loose["mode"], majority["mode"]) == ("sloppy 3/1/1", "sloppy 5/3/3")
+    assert loose["unavailable"] < majority["unavailable"]
+    assert loose["stale"] > majority["stale"] == 0
+    assert (run / "charts/cap-map.png").exists()
+
+
+def test_experiment_file_report_draws_the_map(tmp_path):
+    file = tmp_path / "mine.toml"
+    file.write_text(
+        'report = []\nfaults = [{ fault = "split n1,n2", lasts_s = 2 }]\n'
+        'quorums = [{ r = "one", w = "all", sloppy_quorum = false }]'
+    )
+    run, _ = simulate(tmp_path, "run", str(file))
+    found = json.loads((run / "summary.json").read_text())["findings"]
+    assert [point["mode"] for point in found["impact_map"]] == ["strict 1/3"]
+    assert (run / "charts/cap-map.png").exists()

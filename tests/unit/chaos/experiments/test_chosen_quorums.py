@@ -1,0 +1,106 @@
+"""The modes that `--config` and `--quorum` select, and the settings that they name or reject."""
+
+from pathlib import Path
+
+import pytest
+from click.testing import CliRunner
+
+from chaos.cli import main
+from chaos.errors import SettingError
+from chaos.experiments.chosen_quorums import ROWS_MAX, ChosenQuorums, choose_quorums
+from chaos.experiments.runner.files import resolve_with_quorums
+from chaos.experiments.trial.deployments.dynamo_nodes import settings_of
+
+SAMPLE = Path(__file__).parents[4] / "config/cluster.toml"
+
+
+def choose(directory: Path, text: str) -> ChosenQuorums:
+    (directory / "cluster.toml").write_text(text)
+    chosen = choose_quorums(directory / "cluster.toml", ())
+    assert chosen is not None
+    return chosen
+
+
+def test_each_bucket_type_and_quorum_gets_a_named_row():
+    chosen = choose_quorums(SAMPLE, ["5/quorum/ALL", " 3 / 1 / 1", "3/1/1"])
+    assert [mode.name for mode in chosen.modes] == [
+        "default 3/2/2",
+        "fast-reads 3/1/3",
+        "fast-writes 3/2/1",
+        "strict 3/2/2 PR=2 PW=2",
+        "carts 3/2/2",
+        "sessions 3/2/2 lww",
+        "sloppy 5/3/5",
+        "sloppy 3/1/1",
+    ]
+
+
+@pytest.mark.parametrize(
+    ("properties", "name"),
+    [
+        ("w = 1, dw = 3", "t 3/2/3"),
+        ("node_confirms = 3", "t 3/3/3"),
+        ("n_val = 5, allow_mult = false", "t 5/3/3 lww"),
+        ("n_val = 5, consistent = true", "t 5/3/3 linearizable"),
+        ("sloppy_quorum = false, r = 'one'", "t 3/1/2 strict"),
+    ],
+)
+@pytest.mark.parametrize("experiment", ["cap", "matrix"])
+def test_lab_cluster_gets_the_effective_settings(tmp_path, properties, name, experiment):
+    chosen = choose(tmp_path, f"[cluster.bucket_types]\nt = {{ {properties} }}")
+    mode = chosen.modes[-1]
+    assert (mode.name, chosen.omissions) == (name, ())
+    plan = resolve_with_quorums(experiment, chosen).plan_trials(["drop"], 1)[0]
+    created = settings_of(plan).cluster.types[mode.bucket_type]
+    assert plan.modes == chosen.modes
+    assert (created["n_val"], created["allow_mult"]) == (mode.n, mode.conflicts == "siblings")
+
+
+@pytest.mark.parametrize(
+    ("text", "named"),
+    [
+        ("bucket_types.t.datatype = 'set'", "Not measured: t, because it holds a data type"),
+        ("bucket_types.t.n_val = 7", "Not measured: t, because its n_val is 7"),
+        ("bucket_types.t.write_once = true", "Not measured: t, because it is write_once"),
+        ("bucket_types.t.notfound_ok = false", "not applied: notfound_ok of t"),
+        ("bucket_types.t.w = 1", "t is measured with dw = 1"),
+        ("partitions = 128", "not applied: [cluster] partitions"),
+        ("\n".join(f"bucket_types.t{n} = {{}}" for n in range(ROWS_MAX)), "Not measured: t11"),
+    ],
+)
+def test_setting_that_is_not_measured_is_named(tmp_path, text, named):
+    [omission] = choose(tmp_path, f"[cluster]\n{text}").omissions
+    assert named in omission
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("bucket_types.t.r = 4", "r cannot exceed"),
+        ("bucket_defaults.n_val = 9", "no bucket type can be measured"),
+        ("bucket_defaults.n = 3", "did you mean n_val"),
+    ],
+)
+def test_impossible_file_is_rejected(tmp_path, text, message):
+    with pytest.raises(SettingError, match=message):
+        choose(tmp_path, f"[cluster]\n{text}")
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        ("run cap --quorum 3/4/1", "R must be between 1 and N (3)"),
+        ("matrix --quorum 3/1/0", "W must be between 1 and N (3)"),
+        ("run cap --quorum 6/3/3", "N must be between 1 and 5"),
+        ("run cap --quorum 2/2", "expected N/R/W"),
+        ("run cap --config missing.toml", "cannot read the file"),
+        ("run cap --config .", "regular file"),
+        ("run half-split --quorum 3/1/1", "apply only to"),
+        ("run paper --quorum 3/1/1", "apply only to"),
+    ],
+)
+def test_impossible_option_is_rejected_before_a_run_starts(tmp_path, words, message):
+    done = CliRunner().invoke(main, [*words.split(), f"--out={tmp_path}"])
+    assert done.exit_code == 2
+    assert message in done.output
+    assert list(tmp_path.iterdir()) == []
