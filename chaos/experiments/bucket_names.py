@@ -38,6 +38,8 @@ def translate_bucket_names(given: Mapping[str, object], where: str) -> dict[str,
         raise SettingError(
             f'{where}the bucket properties mean conflicts = "{conflicts}"; remove conflicts'
         )
+    if given.get("consistent") is False and table.get("conflicts") == Conflicts.CONSISTENT.value:
+        raise SettingError(f"{where}consistent and conflicts contradict each other; remove one")
     if given.get("consistent"):
         table = {"r": CONSISTENT.r, "w": CONSISTENT.w, "sloppy": False} | table
     n = table.get("n", N)

@@ -46,6 +46,22 @@ def test_sample_config_shows_which_types_stay_writable(tmp_path, monkeypatch):
     assert Path(replay_arguments(run)[3]).read_text() == SAMPLE.read_text()
 
 
+def test_conclusion_claims_only_the_keys_and_the_period_that_were_measured(tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    config = tmp_path / "cluster.toml"
+    config.write_text(
+        "[cluster.bucket_types]\n"
+        "one-primary = { pw = 1 }\n"
+        "no-stand-ins = { w = 1, dw = 1, sloppy_quorum = false }\n"
+        "everywhere = { n_val = 5, w = 2, dw = 2, sloppy_quorum = false }\n"
+    )
+    _, output = simulate(tmp_path, "run", "cap", "--config", str(config))
+    words = " ".join(output.split())
+    assert "Writable on both sides: default and everywhere." in words
+    assert "for keys with enough primaries on each: one-primary and no-stand-ins." in words
+    assert "Stale reads during the partition: default" in words
+
+
 @pytest.mark.parametrize(
     ("command", "field"),
     [("run cap", "impact_map"), ("matrix --fault split --light", "cap_whole_fault")],

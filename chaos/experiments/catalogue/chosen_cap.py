@@ -18,7 +18,7 @@ from chaos.checkers.recordings.modes import BUCKET_TYPES, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Recording, Trial
 from chaos.checkers.recordings.windows import requests_in, whole_fault_window
 from chaos.checkers.support.messages import join_words
-from chaos.experiments.catalogue.cap import MAJORITY, MINORITY, CapTradeOff, plan_partition
+from chaos.experiments.catalogue.cap import MAJORITY, MINORITY, SIDES, CapTradeOff, plan_partition
 from chaos.experiments.chosen_quorums import QUORUM_LABEL, ChosenQuorums
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import check_predicted_availability
@@ -36,7 +36,10 @@ class ChosenCapTradeOff(Experiment):
     id = CapTradeOff.id
     name = CapTradeOff.name
     displayed_title = CapTradeOff.displayed_title
-    footnote = "Rows show N/R/W. Most replicas of each key are on the majority side."
+    footnote = (
+        "Rows show N/R/W. Each key has the largest possible minority of its primaries on the"
+        " minority side."
+    )
     hypothesis = (
         "During a network partition, each setting either fails requests or returns stale reads."
     )
@@ -84,11 +87,20 @@ def _describe_failures(trial: Trial) -> Iterator[Observation]:
     writes = [request for request in requests if request.is_write]
     reads = [request for request in requests if not request.is_write]
     writable = []
+    writable_by_placement = []
     for mode in trial.head.modes:
         counts = [_count_failures(writes, mode, side) for side in (MINORITY, MAJORITY)]
-        if all(count.checked and not count.affected for count in counts):
+        if not all(count.checked and not count.affected for count in counts):
+            continue
+        if _can_write_every_key_on_minority_side(mode):
             writable.append(_short_name(mode))
-    yield _list_modes("Writable on both sides", writable)
+        else:
+            writable_by_placement.append(_short_name(mode))
+    if writable or not writable_by_placement:
+        yield _list_modes("Writable on both sides", writable)
+    if writable_by_placement:
+        heading = "Writable on both sides only for keys with enough primaries on each"
+        yield _list_modes(heading, writable_by_placement)
     for action, sent in (("Writes", writes), ("Reads", reads)):
         for side in (MINORITY, MAJORITY):
             failing = [
@@ -98,6 +110,12 @@ def _describe_failures(trial: Trial) -> Iterator[Observation]:
             ]
             if failing:
                 yield _list_modes(f"{action} failed on the {side} side", failing)
+
+
+def _can_write_every_key_on_minority_side(mode: ConsistencyMode) -> bool:
+    """Whether even keys that the load omits have the primaries that a write needs on that side."""
+    needed = mode.pw if mode.sloppy else max(mode.pw, mode.w)
+    return needed <= max(0, mode.n - len(SIDES[MAJORITY]))
 
 
 def _describe_anomalies(trial: Trial) -> Iterator[Observation]:
@@ -110,7 +128,7 @@ def _describe_anomalies(trial: Trial) -> Iterator[Observation]:
             stale.append(_short_name(mode))
         if sum_proportions(row.lost for row in rows).affected:
             lost.append(_short_name(mode))
-    yield _list_modes("Stale reads", stale)
+    yield _list_modes("Stale reads during the partition", stale)
     yield _list_modes("Lost writes", lost)
 
 

@@ -34,6 +34,7 @@ def test_bucket_properties_select_the_mode(keys, name):
         ("n = 3, n_val = 3", "n_val and n are the same setting"),
         ("allow_mult = false, conflicts = 'siblings'", "remove conflicts"),
         ("consistent = true, allow_mult = true", "contradict"),
+        ("consistent = false, conflicts = 'consistent', sloppy = false", "contradict"),
         ("allow_mult = 'no'", "allow_mult must be true or false"),
         ("dw = 4", "dw must be between"),
         ("notfound_ok = false", "cannot measure the property notfound_ok"),
