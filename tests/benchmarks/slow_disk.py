@@ -34,6 +34,7 @@ def delayed_reads(path, read_s):
     """Within the block, each read of the file that misses the page cache takes `read_s`."""
     file, device = os.open(path, os.O_RDWR), os.open("/dev/fuse", os.O_RDWR)
     options = f"fd={device},rootmode={stat.S_IFREG:o},user_id={os.getuid()},group_id={os.getgid()}"
+    options += ",allow_other"  # a node may run as another user
     if LIBC.mount(b"slow_disk", os.fsencode(path), b"fuse", 0, options.encode()):
         raise OSError(ctypes.get_errno(), "this benchmark needs the right to mount", str(path))
     words = [sys.executable, __file__, str(device), str(file), str(read_s)]

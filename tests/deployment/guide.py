@@ -7,7 +7,15 @@ from contextlib import ExitStack, contextmanager
 from functools import partial
 from pathlib import Path
 
-from tests.deployment.hosts import ROOT, container, first_process, network, run, until
+from tests.deployment.hosts import (
+    ROOT,
+    container,
+    first_process,
+    network,
+    run,
+    until,
+    writable_copy,
+)
 
 FRONTS = {"front": "10.0.0.10", "second front": "10.1.0.10"}
 
@@ -16,9 +24,30 @@ _ENVIRONMENT = {"PATH": "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "HOME": 
 
 
 class Machine:
-    def __init__(self, nspawn, namespace):
+    """A system whose files, which the test can reach under `root`, survive a reboot."""
+
+    def __init__(self, namespace, root, mounts, log):
         self.namespace = namespace
-        self._init = first_process(nspawn, "systemd")
+        self.root = root
+        self._options = ("--boot", "--console=passive", *mounts)
+        self._log = log
+        self._running = ExitStack()
+        self._init = None
+
+    def boot(self):
+        nspawn = container(self.namespace, self.root, *self._options, log=self._log)
+        self._init = first_process(self._running.enter_context(nspawn), "systemd")
+
+    def wait_for_boot(self):
+        until(partial(self.do, "systemctl is-active multi-user.target; systemctl is-active ssh"))
+
+    def shut_down(self):
+        self._running.close()
+
+    def reboot(self):
+        self.shut_down()
+        self.boot()
+        self.wait_for_boot()
 
     def do(self, commands):
         """Run commands as root. Exported variables last, as in one shell."""
@@ -40,7 +69,7 @@ class Machine:
         return re.search(r"(?m)^NSpid:.*\s(\d+)$", status)[1]
 
     def destroy(self):
-        """Disconnect the machine and kill it. Its disk is in memory, and is lost too."""
+        """Disconnect the machine and kill it."""
         run("ip", "-n", self.namespace, "link", "set", "eth0", "down")
         os.kill(int(self._init), signal.SIGKILL)
 
@@ -58,6 +87,22 @@ def run_section(machines, page, heading):
     """Run the blocks of one section of the manual, and return what they print."""
     steps = blocks(page, heading, "as root on the ")
     return "".join(machines[FRONTS[front]].do(commands) for front, commands in steps)
+
+
+def replace_first_machine(front, host):
+    """Follow the manual's steps to replace n1 with a new machine, n4, at `host`.
+
+    Returns the last step without running it, because it applies only if n1 is reachable.
+    """
+    steps = blocks("operate/members.md", "Replace a machine at a new address", "as root")
+    start, plan, commit = (commands.replace("10.0.0.4", host) for _, commands in steps)
+    front.do(start)
+    until(lambda: {"n4", "n4-2"} <= set(re.findall(r"[\w-]+", front.do("dynamo cluster status"))))
+    plan_id = re.search(r"(?m)^plan (\w+)", front.do(plan))[1]
+    *required, optional = commit.replace("PLAN", plan_id).splitlines()
+    assert optional.endswith("# skip this if the machine is unreachable")
+    front.do("\n".join(required))
+    return optional
 
 
 def install(debian, software, logs, source=ROOT):
@@ -101,9 +146,17 @@ def _booted(addresses, debian, mounts, logs):
     with ExitStack() as stack:
         machines = {}
         for address, name in stack.enter_context(network(addresses)).items():
-            options = ("--boot", "--console=passive", "--volatile=overlay", *mounts)
-            nspawn = container(name, debian, *options, log=logs / f"{address}.log")
-            machines[address] = Machine(stack.enter_context(nspawn), name)
+            root = stack.enter_context(writable_copy(debian, logs / f"{address}-disk"))
+            machine = Machine(name, root, mounts, logs / f"{address}.log")
+            stack.callback(_save_journal, root, logs / f"{address}.journal")
+            stack.callback(machine.shut_down)
+            machine.boot()
+            machines[address] = machine
         for machine in machines.values():
-            until(partial(machine.do, "systemctl is-active ssh"))
+            machine.wait_for_boot()
         yield machines
+
+
+def _save_journal(root, file):
+    """Keep the nodes' logs, which are needed to investigate a failure, when the disk is gone."""
+    file.write_text(run("journalctl", "--directory", root / "var/log/journal", "-u", "dynamo"))

@@ -5,6 +5,7 @@ import os
 import subprocess
 import time
 from contextlib import ExitStack, contextmanager
+from functools import partial
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
@@ -69,19 +70,47 @@ def _ip(namespace, *commands):
 
 
 @contextmanager
+def writable_copy(root, directory):
+    """A copy of a root file system whose changes are kept in memory until the block ends."""
+    copy = directory / "root"
+    layers = f"lowerdir={root},upperdir={directory}/changes,workdir={directory}/work"
+    with _mounted("tmpfs", directory, "mode=700"):
+        (directory / "changes").mkdir()
+        (directory / "work").mkdir()
+        # A running container sees what is mounted below a shared mount.
+        with _mounted("overlay", copy, f"{layers},shared"):
+            yield copy
+
+
+@contextmanager
+def _mounted(kind, directory, options):
+    directory.mkdir()
+    run("mount", "-t", kind, "-o", options, kind, directory)
+    try:
+        yield
+    finally:
+        run("umount", "--lazy", directory)
+        directory.rmdir()
+
+
+def control_group_trees():
+    """The mount points of the hierarchies in which systemd tracks processes."""
+    mounts = run("findmnt", "-nrt", "cgroup,cgroup2", "-o", "TARGET,FSTYPE").splitlines()
+    return [line.split()[0] for line in mounts if line.endswith(("cgroup2", "/systemd cgroup"))]
+
+
+@contextmanager
 def container(namespace, root, *arguments, log):
     """The process `systemd-nspawn`, which gets SIGTERM at the end.
 
     It has control groups of its own. Else the services of two containers would share theirs.
     """
-    mounts = run("findmnt", "-nrt", "cgroup,cgroup2", "-o", "TARGET,FSTYPE").splitlines()
-    trees = [line.split()[0] for line in mounts if line.endswith(("cgroup2", "/systemd cgroup"))]
     name = f"{namespace}-{time.monotonic_ns()}"  # systemd wants the same in all trees
-    groups = [Path(tree) / name for tree in trees]
+    groups = [Path(tree) / name for tree in control_group_trees()]
     enter = "".join(f"mkdir {group}; echo $$ > {group}/cgroup.procs; " for group in groups)
     command = (
         *("sh", "-ec", f'{enter}exec "$@"', "sh", "systemd-nspawn", "-D", root, "-M", namespace),
-        *("--register=no", "--keep-unit", "--resolv-conf=off"),
+        *("--register=no", "--keep-unit", "--resolv-conf=off", "--link-journal=no"),
         *(f"--network-namespace-path=/run/netns/{namespace}", *arguments),
     )
     environment = os.environ | {"SYSTEMD_NSPAWN_TMPFS_TMP": "0"}
@@ -97,7 +126,14 @@ def container(namespace, root, *arguments, log):
             process.wait(120)
         finally:
             process.kill()
-        run("find", *groups, "-type", "d", "-delete")
+            # A group can be deleted only after its last process has exited.
+            until(partial(_delete_control_groups, groups), within_s=30)
+
+
+def _delete_control_groups(groups):
+    for group in filter(Path.exists, groups):
+        run("find", group, "-type", "d", "-delete")
+    return True
 
 
 def first_process(nspawn, name):
