@@ -60,6 +60,7 @@ from dynamo.errors import (
     CodecError,
     DynamoError,
     OutcomeUnknown,
+    RequestError,
 )
 from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.extensions.paxos.terms import CannotCoordinate, TermRegistry
@@ -184,6 +185,8 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
             # A conditional write that finds a copy of itself reports an unknown outcome.
             if not (request.is_ordinary_conditional_write and type(error) is OutcomeUnknown):
                 error.definite |= attempt.minted_by is None
+            if error.definite and isinstance(error, RequestError):
+                error.acks = 0  # the replicas stored the state that was read, not this update
             raise
         # 5, 6. In an unordered database, a conditional write that has succeeded checks for
         # concurrent writes, and confirms itself.

@@ -64,3 +64,15 @@ async def test_expiry_is_not_confirmed_if_read_of_all_primaries_fails():
         with patch.object(updater, "make_extra_read", side_effect=DeadlineExceeded):
             await request.steps._updater.confirm_expiry(request, request.deadline_s)
         assert request.attempt.settled_ms == 0
+
+
+async def test_acknowledgements_of_a_write_without_the_update_are_not_reported():
+    unmet = QuorumError("W", needed=3, got=2, definite=False, acks=2)
+    async with running() as node:
+        writer = (request := increment(node)).steps._update_writer
+        with (
+            patch.object(type(writer), "store", side_effect=unmet),
+            pytest.raises(QuorumError) as raised,
+        ):
+            await request.steps._coordinate(request)
+        assert (raised.value.definite, raised.value.acks) == (True, 0)
