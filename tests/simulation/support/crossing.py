@@ -159,6 +159,8 @@ class Combination:
             ClusterConfig(**self.cluster_settings)
         except ConfigError:
             return False
+        if "datatype" in self.values and self.values.get("last_write_wins"):
+            return False  # the type can be created, but it rejects every update
         return not type_creation_errors(self.properties)
 
     def world_options(self, options):
