@@ -6,13 +6,14 @@ Users can therefore copy the properties of a bucket type from their cluster's se
 from collections.abc import Mapping
 from typing import Final
 
-from chaos.checkers.recordings.modes import CONSISTENT, Conflicts, N
+from chaos.checkers.recordings.modes import Conflicts, N
 from chaos.errors import SettingError
 from dynamo.core.buckets.property_rules import QUORUM_WORDS, known_property_names
 from dynamo.core.quorums.quorum import quorum_to_replica_count
 
 _SYNONYMS: Final = {"n_val": "n", "sloppy_quorum": "sloppy"}
 _COUNTS: Final = ("r", "w", "pr", "pw", "dw")
+_DEFAULT_COUNTS: Final = {"r": "quorum", "w": "quorum"}
 _FLAGS: Final = ("sloppy_quorum", "allow_mult", "last_write_wins", "dvv_enabled", "consistent")
 _DATATYPES: Final = (Conflicts.COUNTER.value, Conflicts.SET.value)
 
@@ -41,10 +42,11 @@ def translate_bucket_names(given: Mapping[str, object], where: str) -> dict[str,
     if given.get("consistent") is False and table.get("conflicts") == Conflicts.CONSISTENT.value:
         raise SettingError(f"{where}consistent and conflicts contradict each other; remove one")
     if given.get("consistent"):
-        table = {"r": CONSISTENT.r, "w": CONSISTENT.w, "sloppy": False} | table
+        table = {"sloppy": False} | table
     n = table.get("n", N)
     if not isinstance(n, int):
         n = N  # the caller rejects the table
+    given = {**_DEFAULT_COUNTS, **given}
     counts = {name: _resolve_count(given[name], n) for name in _COUNTS if name in given}
     dw = counts.pop("dw", 0)
     if type(dw) is not int or not 0 <= dw <= max(n, 0):

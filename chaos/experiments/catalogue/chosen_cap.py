@@ -78,7 +78,8 @@ class ChosenCapTradeOff(Experiment):
                 check_predicted_availability([trial]),
             ]
         )
-        return msgspec.structs.replace(found, impact_map=tuple(measure_impact_map(trial)))
+        points = measure_impact_map(trial, "a partition, for keys mostly on the majority side")
+        return msgspec.structs.replace(found, impact_map=tuple(points))
 
 
 def _describe_failures(trial: Trial) -> Iterator[Observation]:

@@ -61,7 +61,7 @@ def measure_impact(trial: Trial, *, after_from_s: float = 0.0) -> Iterator[Clien
             )
 
 
-def measure_impact_map(trial: Trial, fault: str = "network partition") -> Iterator[CapMapPoint]:
+def measure_impact_map(trial: Trial, fault: str) -> Iterator[CapMapPoint]:
     """The same counts for all sides together, as points of the CAP map.
 
     Modes whose lost writes are not counted, such as those of data types, have no point.

@@ -22,6 +22,8 @@ def mode_name_of(keys: str) -> str:
         ("r = 2, w = 2, last_write_wins = true, dvv_enabled = false", "sloppy 2/2 lww"),
         ("r = 2, w = 2, datatype = 'set', load.workload = 'updates'", "sloppy 2/2 set"),
         ("consistent = true", "linearizable"),
+        ("w = 1, dw = 1", "sloppy 2/1"),
+        ("n_val = 5, allow_mult = true", "sloppy 3/3 N=5"),
     ],
 )
 def test_bucket_properties_select_the_mode(keys, name):

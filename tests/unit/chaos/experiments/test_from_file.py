@@ -95,7 +95,7 @@ def test_file_with_windows_line_endings_and_encoding_gives_same_plan(read, encod
         (SPLIT, '"kill n1"\n[[faults]]\nfault = "pause n1"', "number 1 and 2: both stop n1"),
         ("pr = 2 ", "pr = 4 ", r"quorums\]\] number 2: pr must not exceed n .*, got 4"),
         ("pr = 2 ", "n = 7 ", "only 5 nodes"),
-        ("r = 2\nw = 2\npr", "w = 2\npr", "number 2: r is missing"),
+        ('fault = "', '# fault = "', "number 1: fault is missing"),
         ("stale_max", "stale_mx", "number 2: expect: .* did you mean 'stale_max'"),
         ("stale_max = 0", "stale_max = 0, stale_min = 1", "stale_min must not exceed"),
         ('= "siblings"', '= "newest"', '"siblings" or "lww"'),
