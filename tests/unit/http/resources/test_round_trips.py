@@ -1,18 +1,22 @@
-"""An entry that is read and sent back changes nothing, whatever the properties of its bucket."""
+"""An entry that is read and sent back changes nothing, whatever the properties of its bucket.
+
+One node with a manual clock shows that the expiry is kept exactly. `tests/simulation/round_trips/`
+adds replicas, siblings, index queries and settings.
+"""
 
 import json
 import random
-from base64 import b64encode
 from uuid import UUID
 
 import pytest
 from msgspec import Raw
 
-from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.bulk.transfers import RedisWrite, RedisWriteBatch
 from dynamo.core.dumps.contents import encode
-from dynamo.core.expiry.ttl import TTL_S_MAX
 from tests.search import sized
+from tests.simulation.round_trips.crossed import FEATURE
+from tests.simulation.support.crossing import PROPERTIES
+from tests.support.entries import DATATYPE_UPDATES, random_entry, random_ttl_s
 from tests.support.http_client import serving_client
 from tests.unit.http.nodes import STARTED_AT_MS, running
 
@@ -26,13 +30,6 @@ OBJECT_TYPES = {
     "latest": {"allow_mult": False},
     "lww": {"last_write_wins": True, "allow_mult": False, "dvv_enabled": False},
     "consistent": {"consistent": True},
-}
-DATATYPE_UPDATES = {
-    "counter": 5,
-    "set": {"add_all": ["a", "b"]},
-    "gset": {"add": "a"},
-    "hll": {"add": "a"},
-    "map": {"update": {"name_register": "ann"}},
 }
 
 
@@ -76,26 +73,6 @@ async def put_in_bulk(client, bucket, entry, query=""):
 WRITERS = [put_version, put_in_bulk]
 
 
-def random_entry(rng):
-    text = "".join(rng.choices('a"\\\n\0é😀', k=rng.randrange(6)))
-    binary = b64encode(rng.randbytes(rng.randrange(6))).decode()
-    content_types = ["application/json", "text/plain; charset=ISO-8859-1", "application/riak_set"]
-    optional = {
-        "content_type": rng.choice(content_types),
-        "content_encoding": "br",
-        "meta": {f"name{number}": rng.choice(["ann", "é", "\udcff"]) for number in range(2)},
-        "indexes": [["age_int", str(rng.randrange(99))], ["tag_bin", "a"], ["tag_bin", "é"]],
-        "links": [["people", "a/b", "friend"]],
-    }
-    entry = rng.choice([{"value": text}, {"value_base64": binary}])
-    entry |= dict(rng.sample(list(optional.items()), rng.randrange(len(optional) + 1)))
-    return entry | rng.choice([{}, {"ttl_s": 0}, {"ttl_s": random_ttl_s(rng)}])
-
-
-def random_ttl_s(rng):
-    return rng.choice([rng.randrange(10**4, 10**6), TTL_S_MAX])
-
-
 def random_properties(rng, kind):
     properties = {"n_val": 1}
     properties |= OBJECT_TYPES.get(kind, {"datatype": kind})
@@ -103,9 +80,7 @@ def random_properties(rng, kind):
         properties["ttl_s"] = random_ttl_s(rng)
     if rng.random() < 0.7:
         properties["ttl_jitter"] = rng.uniform(0, 0.9)
-    if kind != "consistent":
-        properties["eviction"] = rng.choice(list(EvictionPolicy)).value
-    return properties
+    return FEATURE.draw(rng, properties, among=PROPERTIES - {"consistent", "datatype"}).properties
 
 
 async def observe(client, bucket, clock):

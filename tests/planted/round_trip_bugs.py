@@ -1,0 +1,24 @@
+"""Ways in which release 0.12.0 changed the expiry of an entry that was read and sent back."""
+
+from unittest.mock import patch
+
+from msgspec.structs import replace
+
+from dynamo.api import objects
+from dynamo.api.bulk import ObjectPut
+from tests.planted.replacing import replaced
+
+
+def applies_the_default_ttl():
+    return patch.object(objects, "had_expiry", lambda *_: True)
+
+
+def applies_jitter_again():
+    def wrong(options_with_ttl):
+        def with_jitter(put, options):
+            kept = options_with_ttl(put, options)
+            return replace(kept, ttl_jitter=options.ttl_jitter)
+
+        return with_jitter
+
+    return replaced(ObjectPut, "options_with_ttl", wrong)
