@@ -77,7 +77,7 @@ class Machine:
 def blocks(page, heading, marked):
     """What follows `marked` in the comment above each block of a section, and its commands."""
     text = (ROOT / "docs" / page).read_text().partition(f"\n## {heading}\n")[2]
-    pattern = rf"<!-- not run: {marked}(.*?) -->\n```sh\n(.*?)```"
+    pattern = rf"<!-- not run: {marked}(.*?) -->\n *```sh\n(.*?)```"
     found = re.findall(pattern, text.partition("\n## ")[0], re.S)
     assert found
     return found

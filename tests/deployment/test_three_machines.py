@@ -74,3 +74,8 @@ def test_documented_operating_procedures_work(machines):
     follow_steps(printed, lambda step: second_front(f"{step} || exit"))
     until(lambda: "6 nodes on 3 machines, 6 answer" in second_front("dynamo status --check"))
     assert second_front("dynamo get carts bob").strip() == "tea"
+
+    printed = front("dynamo prepare shop --route-by-key")
+    follow_steps(printed, lambda step: front(f"{step} || exit"))
+    assert "route-by-key.lua" in front("cat /etc/haproxy/haproxy.cfg")
+    until(lambda: front(balanced).strip() == "milk")
