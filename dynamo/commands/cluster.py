@@ -8,7 +8,7 @@ import click
 
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
-from dynamo.client.errors import Lost, Refused, Unavailable, Unreachable
+from dynamo.client.errors import Denied, Lost, Refused, Unavailable, Unreachable
 from dynamo.client.reports import fetch_member_list, parse_report
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.machine_names import expand_machine_names, has_machine_names, is_machine
@@ -19,7 +19,7 @@ from dynamo.commands.upgrade import upgrade
 from dynamo.core.cluster.placement import WEIGHT_MAX
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.rebalancing.report import MoveStatus, NodeShare, PlanPreview
-from dynamo.errors import DeadlineExceeded
+from dynamo.errors import DeadlineExceeded, NotReady
 from dynamo.terminal.options import (
     FiniteRange,
     given_credential_options,
@@ -244,7 +244,7 @@ def status(urls: list[str], wait_s: float | None, as_json: bool) -> None:
     continues. Other nodes that are down do not prolong it.
     """
     work = UnfinishedWork()
-    answer = _ask(urls, lambda client: _wait_until_settled(client, wait_s or 0.0, work))
+    answer = asyncio.run(_wait_until_settled(urls, wait_s or 0.0, work))
     now = parse_report(answer, MoveStatus)
     if as_json:
         print_json(answer)
@@ -271,9 +271,13 @@ def abort(urls: list[str]) -> None:
     print_move_status(now)
 
 
+def _new_client(urls: Sequence[str]) -> Client:
+    return Client(urls, timeout_s=TIMEOUT_S, **given_credential_options())
+
+
 def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]) -> JsonObject:
     async def asked() -> JsonObject:
-        async with Client(urls, timeout_s=TIMEOUT_S, **given_credential_options()) as client:
+        async with _new_client(urls) as client:
             return await request(client)
 
     return asyncio.run(asked())
@@ -298,20 +302,32 @@ async def _switch_quorum_unit(client: Client, quorum_unit: str) -> JsonObject:
     return await client.commit_plan(parse_report(answer, PlanPreview).plan)
 
 
-async def _wait_until_settled(client: Client, wait_s: float, work: UnfinishedWork) -> JsonObject:
+async def _wait_until_settled(
+    urls: Sequence[str], wait_s: float, work: UnfinishedWork
+) -> JsonObject:
+    """Poll until nothing is pending, even if the node that is asked restarts during its rebuild.
+
+    A restart changes the password of `local-admin`, so a new client is used after each error.
+    """
     clock_s = asyncio.get_running_loop().time
     until_s = clock_s() + wait_s
+    was_denied = False
     while True:
         try:
-            answer = await client.cluster()
-            now = parse_report(answer, MoveStatus)
-            await _record_work(client, now, work)
-            if clock_s() >= until_s or _is_settled(now, work):
-                return answer
-        except (Unreachable, Lost, Unavailable, DeadlineExceeded):
-            # The node that is asked may itself be the one that is rebuilding.
-            if clock_s() >= until_s or not work.exists:
+            async with _new_client(urls) as client:
+                while True:
+                    answer = await client.cluster()
+                    was_denied = False
+                    now = parse_report(answer, MoveStatus)
+                    await _record_work(client, now, work)
+                    if clock_s() >= until_s or _is_settled(now, work):
+                        return answer
+                    await asyncio.sleep(POLL_S)
+        except (Unreachable, Lost, Unavailable, DeadlineExceeded, NotReady, Denied) as error:
+            is_denied = isinstance(error, Denied)
+            if clock_s() >= until_s or not work.exists or (is_denied and was_denied):
                 raise
+            was_denied = is_denied
         await asyncio.sleep(POLL_S)
 
 

@@ -8,7 +8,7 @@ import pytest
 from click.testing import CliRunner
 
 from dynamo.cli import main
-from dynamo.client.errors import Unreachable
+from dynamo.client.errors import Denied, Unreachable
 from dynamo.commands import cluster
 from dynamo.commands.moves_printing import format_duration
 from dynamo.commands.printing import ExitStatus
@@ -16,6 +16,7 @@ from dynamo.core.cluster.placement import PlacementRole, QuorumUnit
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.quorum_unit import with_quorum_unit
 from dynamo.core.rebalancing.report import move_status_of, preview_of
+from dynamo.errors import NotReady
 from tests.unit.commands.reporting import knows
 from tests.unit.commands.responses import answers
 from tests.unit.core.rebalancing.clusters import SEAT, finished, initial_placement, surveyed
@@ -249,3 +250,30 @@ async def test_status_wait_succeeds_once_work_is_known_to_have_ended(node, monke
 async def test_status_wait_fails_at_once_if_no_node_has_responded(node, monkeypatch):
     done, polls = await wait_through(node, monkeypatch, Unreachable("no node responds"), REBUILDING)
     assert (done.exit_code, polls) == (1, 1)
+
+
+@pytest.mark.parametrize("outage", [[], [Unreachable("no node responds")], [NotReady("no file")]])
+async def test_status_wait_logs_in_again_after_asked_node_restarts(node, monkeypatch, outage):
+    """A client reads its login file once, but a restart changes the password of `local-admin`."""
+    clients = []
+    errors = list(outage)
+
+    async def poll(client):
+        clients.append(client)
+        if len(clients) == 1:
+            return msgspec.to_builtins(move_status_of(REBUILDING))
+        if errors:
+            raise errors.pop()
+        if client is clients[0]:
+            raise Denied(401, "incorrect username or password")
+        return msgspec.to_builtins(move_status_of(surveyed(FOUR)))
+
+    monkeypatch.setattr(cluster, "POLL_S", 0)
+    monkeypatch.setattr(cluster.Client, "cluster", poll)
+    assert (await run(node, "status --wait-s 60")).exit_code == ExitStatus.DONE
+
+
+async def test_status_wait_fails_if_current_login_is_denied(node, monkeypatch):
+    denied = Denied(401, "incorrect username or password")
+    done, polls = await wait_through(node, monkeypatch, REBUILDING, denied, denied, REBUILDING)
+    assert (done.exit_code, polls) == (1, 3)
