@@ -28,7 +28,7 @@ from dynamo.api.memory.budget import MemoryBudget
 from dynamo.api.memory.gate import MemoryGate, group_of
 from dynamo.api.memory.sizes import ValueSizes
 from dynamo.api.rendered_datatypes import RENDERED_TYPES, may_be_redis_string, require_no_datatype
-from dynamo.api.sent_back_entries import had_expiry
+from dynamo.api.sent_back_entries import gets_default_ttl, read_options_for
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Content
@@ -481,12 +481,14 @@ class ObjectService:
         options: RequestOptions,
         scope: RequestScope,
     ) -> PutResult:
-        """Write an entry without `ttl_s`. It gets the bucket's TTL only if it had an expiry."""
+        """Write an entry without `ttl_s`. It stays permanent if it was permanent in this key."""
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + scope.timeout_s
+        seen = context_for_key(key, context or {})
+        read = read_options_for(options, seen)
         try:
-            view = await self._read_before_write(key, options, RequestScope(scope.timeout_s / 2))
-            is_renewed = had_expiry(view, context_for_key(key, context or {}), modified_at_ms)
+            view = await self._read_before_write(key, read, RequestScope(scope.timeout_s / 2))
+            is_renewed = gets_default_ttl(view, seen, modified_at_ms)
         except DynamoError:  # the write needs no read quorum, and keeping the value loses nothing
             is_renewed = False
         remaining_s = deadline_s - clock_s()

@@ -2,14 +2,25 @@
 
 Either the value never expired, and must stay permanent, or the client has removed the field to
 renew the default TTL. The two requests look alike, so only the key's stored values can tell.
+An entry that was read from another key is a new value here, and gets the default TTL.
 """
 
+from msgspec import structs
+
+from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.versioning.siblings import Context
 
 
-def had_expiry(view: ObjectView, context: Context, modified_at_ms: float) -> bool:
-    """Whether the entry with this time had an expiry. If it is gone, its successors decide.
+def read_options_for(options: RequestOptions, context: Context) -> RequestOptions:
+    """The options of the deciding read. Without a context, only a strict read is up to date."""
+    return options if context else structs.replace(options, pr="quorum")
+
+
+def gets_default_ttl(view: ObjectView, context: Context, modified_at_ms: float) -> bool:
+    """Whether the entry with this time had an expiry, or creates the key without its context.
+
+    If the entry has been replaced, its successors decide.
 
     A view that is older than the client's `context` proves nothing: it may lack the write or touch
     that made the value permanent.
@@ -19,5 +30,5 @@ def had_expiry(view: ObjectView, context: Context, modified_at_ms: float) -> boo
     live = [value for _, value in view.values if not value.deleted]
     same = [value for value in live if value.modified_at_ms == modified_at_ms]
     if not live:
-        return view.expired > 0
+        return view.expired > 0 or not context
     return all(value.expires_at_ms is not None for value in same or live)

@@ -10,7 +10,7 @@ from tests.planted.replacing import replaced
 
 
 def applies_the_default_ttl():
-    return patch.object(objects, "had_expiry", lambda *_: True)
+    return patch.object(objects, "gets_default_ttl", lambda *_: True)
 
 
 def applies_jitter_again():

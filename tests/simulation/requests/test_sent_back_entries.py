@@ -47,3 +47,20 @@ def test_entry_stays_permanent_on_a_side_that_has_only_its_expiring_predecessor(
         assert "ttl_s" not in await read_entry(key, current)
 
     in_world(1, replace(OPTIONS, cluster=CLUSTER), run)
+
+
+def test_entry_without_a_context_stays_permanent_on_a_side_that_lacks_its_key():
+    async def run(world):
+        await world.start_all()
+        await asyncio.sleep(1)
+        key = KeyUnderTest(world, b"carts")
+        current, _, outdated = key.primaries
+        key.isolate([outdated, key.others[0]], for_s=10)
+        await asyncio.sleep(5)
+        assert (await key.ask(current, "PUT", b"member", "?ttl_s=0")).status == 204
+        entry = await read_entry(key, current)
+        del entry["context"]
+        await send_back(key, outdated, entry)
+        assert "ttl_s" not in await read_entry(key, outdated)
+
+    in_world(1, replace(OPTIONS, cluster=CLUSTER), run)

@@ -95,7 +95,8 @@ _RESULT: Final = _struct_schema(
 _PUT: Final = _struct_schema(
     bulk.PutItem,
     "A key and its value. An entry with a `modified_at_ms` other than 0 was read, so the bucket's"
-    " default TTL and jitter do not apply to it. `deleted` must not be true.",
+    " default TTL and jitter do not apply to it, except that a copy in a missing key gets the"
+    " default TTL. `deleted` must not be true.",
     ttl_s=TTL_S,
     deleted={"type": "boolean", "enum": [False]},
 )

@@ -155,7 +155,9 @@ async def cache(client):
 async def test_bucket_defaults_apply_only_to_new_entries(
     client, write, fields, query, expected_s, has_jitter
 ):
-    assert await write(client, CACHE, {"value": "x"} | fields, query) is None
+    assert await write(client, CACHE, {"value": "permanent", "ttl_s": 0}) is None
+    _, context = await read(client, CACHE)
+    assert await write(client, CACHE, {"value": "x", "context": context} | fields, query) is None
     entry, _ = await read(client, CACHE)
     if has_jitter:
         assert 0 < abs(entry["ttl_s"] - expected_s) <= expected_s / 2
@@ -172,6 +174,36 @@ async def test_removing_the_ttl_of_an_entry_that_expires_renews_the_default(clie
     assert await write(client, CACHE, entry | {"context": context}) is None
     renewed, _ = await read(client, CACHE)
     assert 500 <= renewed["ttl_s"] <= 1500
+
+
+@pytest.mark.usefixtures("cache")
+@pytest.mark.parametrize("write", WRITERS)
+@pytest.mark.parametrize("copies_context", [False, True])
+async def test_entry_that_is_copied_to_a_missing_key_gets_the_default_ttl(
+    client, write, copies_context
+):
+    origin = "/types/multi/buckets/origin"
+    assert await write(client, origin, {"value": "x"}) is None
+    entry, context = await read(client, origin)
+    if copies_context:
+        entry["context"] = context
+    for _ in ("never written", "deleted"):
+        assert await write(client, CACHE, entry) is None
+        copy, _ = await read(client, CACHE)
+        assert 500 <= copy["ttl_s"] <= 1500
+        assert (await client.ask("DELETE", f"{CACHE}/keys/k", {}, b"")).status == 204
+
+
+@pytest.mark.parametrize("write", WRITERS)
+async def test_entry_that_is_copied_to_a_consistent_bucket_gets_the_default_ttl(
+    node, client, write
+):
+    await node.bucket_types.create(b"one", {"consistent": True, "n_val": 1, "ttl_s": 1000})
+    await node.bucket_types.activate(b"one")
+    bucket = "/types/one/buckets/b"
+    assert await write(client, bucket, {"value": "x", "modified_at_ms": 1}) is None
+    copy, _ = await read(client, bucket)
+    assert 500 <= copy["ttl_s"] <= 1000
 
 
 @pytest.mark.parametrize("write", WRITERS)
