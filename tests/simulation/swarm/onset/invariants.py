@@ -84,7 +84,14 @@ class Invariants:
             )
         reads = request.verb == "get" or request.is_blind_delete
         reads |= isinstance(workload, HttpSet | RedisString)
-        return reads and not history.primaries & self._fault.responsive_from(request.node)
+        responsive = history.primaries & self._fault.responsive_from(request.node)
+        if reads and isinstance(workload, Session) and len(responsive) < MAJORITY:
+            # The slow primaries can have acknowledged a write of the session among themselves.
+            slow = history.primaries - responsive
+            writes = (one for one in history.requests[: request.number] if one.verb != "get")
+            if any(slow <= self._fault.responsive_from(write.node) for write in writes):
+                return True
+        return reads and not responsive
 
     def _was_preempted(self, workload, history, request):
         """Whether a Paxos write lost its term at a coordinator that was slow to reach its peers."""
