@@ -3,6 +3,7 @@
 import asyncio
 
 from chaos.simulation.links import Cut
+from dynamo.storage.memory_engine import SimulatedDisk
 from tests.simulation.support.bottleneck import SLOWEST_BYTES_PER_S
 from tests.simulation.swarm.bottlenecks.plans import RESTARTS
 
@@ -21,12 +22,13 @@ class Events:
 
     Attributes:
         lost_s: the time that repair may have lost through outages.
-        restart_count: each restart may discard the pieces that have been sent.
+        restart_count: each restart or full disk may discard the pieces that have been sent.
     """
 
-    def __init__(self, world, bottleneck, small_writes):
+    def __init__(self, world, bottleneck, small_writes, *, survives_power_cuts):
         self.lost_s = 0.0
         self.restart_count = 0
+        self._ways_to_stop = ("stop", "kill", "power_off" if survives_power_cuts else "kill")
         self._world = world
         self._bottleneck = bottleneck
         self._small_writes = small_writes
@@ -44,6 +46,10 @@ class Events:
                 await self._cut(self._bottleneck.peers)
             elif event == "peer_outage":
                 await self._cut([self._busiest_peer()])
+            elif event == "slow_disk_fills":
+                await self._fill_disks([self._bottleneck.name])
+            elif event == "all_disks_fill":
+                await self._fill_disks(self._world.names)
             elif event == "recovers":
                 self._bottleneck.change_speed(FAST_BYTES_PER_S)
             else:
@@ -70,6 +76,19 @@ class Events:
         await asyncio.sleep(SLOWDOWN_S)
         self._bottleneck.change_speed(usual_bytes_per_s)
 
+    async def _fill_disks(self, names):
+        """Leave the disks only their reserves for a while."""
+        full_s = self._rng.uniform(1, OUTAGE_S_MAX)
+        self.restart_count += 1
+        self._allow_for(full_s)
+        self._world.note_lack_of_space()
+        disks = [self._world.machines[name].disk for name in names]
+        for disk in disks:
+            disk.bytes_max = disk.held_bytes
+        await asyncio.sleep(full_s)
+        for disk in disks:
+            disk.bytes_max = SimulatedDisk().bytes_max
+
     async def _restart(self, name):
         world = self._world
         if world.machines[name].is_retired:
@@ -77,7 +96,7 @@ class Events:
         down_s = self._rng.choice((0, 0.5, 4))
         self.restart_count += 1
         self._allow_for(down_s)
-        how = self._rng.choice(("stop", "kill", "power_off"))
+        how = self._rng.choice(self._ways_to_stop)
         if how == "stop":
             await world.stop(name)
         else:

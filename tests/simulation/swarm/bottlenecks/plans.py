@@ -1,9 +1,12 @@
 """Turns a seed into the plan for a simulation in which one node is behind a slow link."""
 
+import math
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
+from functools import partial
 
 from tests.simulation.support.bottleneck import SLOWEST_BYTES_PER_S
+from tests.simulation.support.crossing import Combination, Feature
 
 PIECES_LEVEL = 12
 """The feature level from which a message can travel in pieces."""
@@ -16,7 +19,27 @@ RESTARTS = ("restart_slow_node", "restart_peer")
 EVENTS = (*RESTARTS, "outage", "peer_outage", "recovers", "slows_down")
 RELEASES = ("current", "mixed", "not_upgraded")
 
+DISK_EVENTS = ("slow_disk_fills", "all_disks_fill")
+HINTLESS_MECHANISMS = ("anti_entropy", "read_repair")
+
 VALUES_MAX = 120
+
+UPDATE_BYTES_MAX = 3_500_000
+"""The most members that fit into one update of a data type."""
+
+TTL_S = 20
+"""Values that expire do so a few seconds after their transfer has begun."""
+
+FEATURE = Feature(
+    excluded={
+        **dict.fromkeys(
+            ("link_bytes_per_s_max", "link_queue_keys_max"),
+            "It limits the links between regions, and this link is within one cluster.",
+        ),
+        "linearizable_reads": "It only makes Redis reads do what those of a consistent bucket do.",
+    },
+    values={"stragglers_s_max": (2.0, 3.0, 10.0), "ttl_s": (TTL_S, 20_000)},
+)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -32,6 +55,8 @@ class BottleneckPlan:
         commit_s: the additional latency of the slow node's disk.
         releases: `mixed` keeps one node on an earlier release, and `not_upgraded` none. In both,
             the cluster is at the feature level `old_level`.
+        combination: the settings, and the properties of the transferred keys' bucket.
+        sibling_count: how many concurrent values share the bytes of each key.
     """
 
     mechanism: str = "anti_entropy"
@@ -46,6 +71,12 @@ class BottleneckPlan:
     releases: str = "current"
     old_level: int = PIECES_LEVEL - 1
     stragglers_s_max: float = 2.0
+    combination: Combination = field(default_factory=Combination)
+    sibling_count: int = 1
+
+    @property
+    def n_val(self):
+        return self.combination.values.get("n_val", 3)
 
     @property
     def total_bytes(self):
@@ -58,7 +89,68 @@ def collection_s(stragglers_s_max):
 
 
 def draw(seed):
-    """The plan for a seed."""
+    """The plan for a seed. One in four keeps the default properties and settings."""
+    plan = _draw_transfers(seed)
+    rng = random.Random(f"{seed}/bottlenecks/crossing")
+    if rng.random() < 0.25:
+        return plan
+    fixed = {"stragglers_s_max": plan.stragglers_s_max}
+    if plan.releases == "current" and plan.value_bytes <= UPDATE_BYTES_MAX:
+        fixed |= rng.choice(({}, {}, {}, {"consistent": True}, {"datatype": "set"}))
+    if rng.random() < 0.3:  # the bucket's default TTL matters most where values expire
+        fixed["ttl_s"] = TTL_S if "expires" in plan.fates else rng.choice(FEATURE.drawn["ttl_s"])
+    combination = FEATURE.draw(rng, fixed, accepts=partial(_can_run, plan))
+    values = combination.values
+    events = plan.events
+    if rng.random() < (0.7 if "eviction" in values else 0.15):
+        events = (rng.choice(DISK_EVENTS), *events)
+    sibling_count = rng.choice((1, 2, 3)) if keeps_siblings(combination.properties) else 1
+    return replace(plan, combination=combination, events=events, sibling_count=sibling_count)
+
+
+def keeps_siblings(properties):
+    """Whether a bucket type with these properties shows concurrent writes as siblings."""
+    has_one_value = {"consistent", "datatype", "last_write_wins", "write_once"} & properties.keys()
+    return bool(properties) and properties.get("allow_mult", True) and not has_one_value
+
+
+def _can_run(plan, combination):
+    """Whether the plan's values can still be written, and must still cross the slow link."""
+    values = combination.values
+    n_val = values.get("n_val", 3)
+    limits = (values.get(name, math.inf) for name in ("object_bytes_max", "siblings_bytes_max"))
+    # A write that is repeated after a timeout can leave a second sibling.
+    uncompressed_bytes = plan.value_bytes * (2 if values.get("compression") else 1)
+    if min(limits) < 2.2 * uncompressed_bytes:
+        return False
+    if "datatype" in values and (
+        values.get("last_write_wins")
+        or values.get("write_once")
+        or not values.get("allow_mult", True)
+    ):
+        return False  # such a bucket rejects every update
+    if "datatype" in values and plan.value_bytes > UPDATE_BYTES_MAX:
+        return False
+    if values.get("replica_timeout_s", math.inf) < 3 * (plan.commit_s + 2 * plan.delay_s):
+        return False  # small writes would time out even on an idle link
+    needed_repairs = {
+        "handoff": {"hinted_handoff"},
+        "read_repair": {"read_repair"},
+    }.get(plan.mechanism, {"anti_entropy"})
+    if {"hints_bytes_max", "hint_age_s_max"} & values.keys():
+        needed_repairs.add("anti_entropy")
+    if needed_repairs & values.keys():
+        return False
+    if values.get("weight") == 0 and (plan.nodes == 3 or plan.mechanism in MOVES):
+        return False  # the last node is the slow one, or the move needs it
+    if n_val < 3 and values.get("consistent"):
+        return False  # no write would succeed without the slow node
+    # A single copy has nothing to be repaired from, and its clients depend on the slow link.
+    is_only_moved = plan.mechanism in ("handoff", *MOVES) and {*plan.fates} == {"kept"}
+    return n_val > 1 or is_only_moved
+
+
+def _draw_transfers(seed):
     rng = random.Random(f"{seed}/bottlenecks")
     mechanism = rng.choice(("handoff", "anti_entropy", "rebuild", *MECHANISMS))
     releases = rng.choices(RELEASES, weights=(8, 1, 1))[0]

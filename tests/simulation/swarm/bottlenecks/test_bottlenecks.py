@@ -5,6 +5,7 @@ import pytest
 from tests.planted import transfer_bugs
 from tests.search import SEARCH, sized
 from tests.simulation.swarm.bottlenecks.plans import (
+    DISK_EVENTS,
     EVENTS,
     FATES,
     MECHANISMS,
@@ -104,7 +105,7 @@ def test_seeds_cover_every_mechanism_fate_event_and_mix_of_releases():
     plans = [draw(seed) for seed in range(200)]
     assert {plan.mechanism for plan in plans} == {*MECHANISMS}
     assert {fate for plan in plans for fate in plan.fates} == {*FATES}
-    assert {event for plan in plans for event in plan.events} == {*EVENTS}
+    assert {event for plan in plans for event in plan.events} == {*EVENTS, *DISK_EVENTS}
     assert {plan.releases for plan in plans} == {*RELEASES}
 
 

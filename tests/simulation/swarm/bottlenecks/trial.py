@@ -1,7 +1,6 @@
 """Checks that repair finishes behind a lasting bottleneck, and that it resurrects nothing."""
 
 import asyncio
-import itertools
 from collections import Counter
 from contextlib import ExitStack, suppress
 
@@ -9,6 +8,7 @@ from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.rebalancing.changes import MembershipChanges
+from dynamo.node.transfers.window import TrafficLane
 from dynamo.rpc.caller import OutgoingConnection
 from dynamo.settings.schema import ClusterConfig
 from tests.planted.replacing import replaced
@@ -20,15 +20,23 @@ from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.bottlenecks.events import FAST_BYTES_PER_S, Events
 from tests.simulation.swarm.bottlenecks.keys import TransferredKey
-from tests.simulation.swarm.bottlenecks.plans import MOVES, collection_s
+from tests.simulation.swarm.bottlenecks.plans import (
+    DISK_EVENTS,
+    HINTLESS_MECHANISMS,
+    MOVES,
+    TTL_S,
+    collection_s,
+)
 from tests.simulation.swarm.bottlenecks.small_writes import SmallWrites
-from tests.simulation.swarm.cluster.trial import Result
+from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS, Result
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
 from tests.support.http_client import PLAIN
 
 SLOW_NODE = "n3"
 LEAVING_NODES = {"peer_leaves": "n4", "slow_node_leaves": SLOW_NODE}
-HINTLESS_MECHANISMS = ("anti_entropy", "read_repair")
+BUCKET_TYPE = "crossed"
+PARTITIONS = 8
+KEYS_TRIED_MAX = 10_000
 ENTRY_NODES = ("n1", "n2")
 POLL_S = 0.5
 STARTED_S = 3.0
@@ -42,9 +50,6 @@ WAVES_S = 30.0
 SOURCES = 3
 """A move compares a partition with each replica, and fetches a key that has changed from each."""
 
-TTL_S = 20
-"""Values that expire do so a few seconds after their transfer has begun."""
-
 STAGED_COPIES_MAX = 8
 """A node may stage each value this often at once: for several peers, senders and versions."""
 
@@ -54,16 +59,24 @@ BEGUN_S_MAX = 20.0
 
 def run_plan(seed, plan, *, keep_all=False):
     """Run and check a plan. The seed determines everything that the plan leaves open."""
+    properties = plan.combination.properties
     options = WorldOptions(
         nodes=plan.nodes,
         seeds=plan.nodes,
-        partitions=8,
+        partitions=PARTITIONS,
         weather=LatencyProfile(spike_s=0.02),
-        cluster=ClusterConfig(stragglers_s_max=plan.stragglers_s_max),
+        cluster=ClusterConfig(
+            stragglers_s_max=plan.stragglers_s_max,
+            bucket_types={BUCKET_TYPE: properties} if properties else {},
+        ),
         keep_all=keep_all,
     )
+    options = plan.combination.world_options(options)
+    excused = BAD_DISK_ERRORS if {*plan.events} & {*DISK_EVENTS} else ()
     with ExitStack() as patches:
-        return in_world(seed, options, lambda world: _Trial(world, plan, patches).run())
+        return in_world(
+            seed, options, lambda world: _Trial(world, plan, patches).run(), excused=excused
+        )
 
 
 async def _meet_fate(key, begun, is_done):
@@ -75,8 +88,10 @@ class _Trial:
     def __init__(self, world, plan, patches):
         self._world = world
         self._plan = plan
+        self._values = plan.combination.values
         self._ports = HttpPorts(world)
         self._keys = []
+        self._created_s = 0.0
         self._violations = []
         self._peak_staged_bytes = 0
         self._seen = Counter(f"bottlenecks: {name}" for name in (plan.mechanism, *plan.events))
@@ -95,9 +110,9 @@ class _Trial:
         text = f"at {self._world.loop.time():.3f} s: {text}"
         self._violations.append(Violation(rule=rule, key=key, text=text))
 
-    def _ask(self, method, path, body):
+    def _ask(self, method, path, body, headers=PLAIN):
         serving = (name for name in ENTRY_NODES if self._world.machines[name].is_serving)
-        return self._ports.ask(next(serving, ENTRY_NODES[0]), method, path, PLAIN, body)
+        return self._ports.ask(next(serving, ENTRY_NODES[0]), method, path, headers, body)
 
     async def run(self):
         world = self._world
@@ -105,13 +120,18 @@ class _Trial:
         world.trace.note_readable_event(str(plan))
         await self._start_cluster()
         self._keys = [*self._choose_keys()]
-        small_key = next(self._key_names("small", is_on_slow_node=True))
+        small_key = next(self._find_keys("small", 3, is_on_slow_node=True))
         self._small_writes = SmallWrites(
-            world, self._ask, key_of(small_key), has_large_writes="overwritten" in plan.fates
+            world, self._ask, small_key, has_large_writes="overwritten" in plan.fates
         )
         await self._prepare_backlog()
         self._bottleneck = Bottleneck(world, SLOW_NODE, plan.bytes_per_s)
-        self._events = Events(world, self._bottleneck, self._small_writes)
+        self._events = Events(
+            world,
+            self._bottleneck,
+            self._small_writes,
+            survives_power_cuts="durability" not in self._values and self._values.get("dw") != 0,
+        )
         if plan.delay_s:
             delay_links(world, SLOW_NODE, plan.delay_s)
         world.machines[SLOW_NODE].stall_s = lambda: plan.commit_s
@@ -132,6 +152,7 @@ class _Trial:
     async def _start_cluster(self):
         world = self._world
         plan = self._plan
+        plan.combination.configure(world)
         if plan.releases != "current":
             for machine in world.machines.values():
                 machine.level_max = plan.old_level
@@ -143,30 +164,35 @@ class _Trial:
                     world.machines[name].level_max = LEVEL_MAX
         await world.start_all()
         await asyncio.sleep(1)
+        may_drop_hints = bool({"hints_bytes_max", "hint_age_s_max"} & self._values.keys())
+        has_hints = plan.mechanism not in HINTLESS_MECHANISMS
         world.switch_repairs(
             {
-                "anti_entropy": plan.mechanism not in ("handoff", "read_repair"),
-                "hinted_handoff": plan.mechanism not in HINTLESS_MECHANISMS,
+                "anti_entropy": may_drop_hints or plan.mechanism not in ("handoff", "read_repair"),
+                "hinted_handoff": has_hints and self._values.get("hinted_handoff", True),
             }
         )
 
-    def _key_names(self, prefix, *, is_on_slow_node):
+    def _find_keys(self, prefix, n_val, *, is_on_slow_node):
         node = self._world.node(ENTRY_NODES[0])
-        for number in itertools.count():
-            name = f"{prefix}{number}"
-            if (SLOW_NODE in primaries(node, key_of(name))) == is_on_slow_node:
-                yield name
+        for number in range(KEYS_TRIED_MAX):
+            key = key_of(f"{prefix}{number}")
+            if (SLOW_NODE in primaries(node, key, n_val)) == is_on_slow_node:
+                yield key
+        raise AssertionError(f"too few keys have {is_on_slow_node=}")
 
     def _choose_keys(self):
         plan = self._plan
         moves_to_slow_node = plan.mechanism in ("rebalance", "peer_leaves")
-        names = self._key_names("k", is_on_slow_node=not moves_to_slow_node)
-        for name, fate in zip(names, plan.fates, strict=False):
-            yield TransferredKey(self._world, self._ask, name, fate, plan.value_bytes)
+        prefix = f"{BUCKET_TYPE}/k" if plan.combination.properties else "k"
+        keys = self._find_keys(prefix, plan.n_val, is_on_slow_node=not moves_to_slow_node)
+        for fate, key in zip(plan.fates, keys, strict=False):
+            yield TransferredKey(self._world, self._ask, key, fate, plan)
 
     async def _create_keys(self):
         for key in self._keys:
-            await key.create(TTL_S)
+            await key.create()
+        self._created_s = self._world.loop.time()
 
     async def _prepare_backlog(self):
         world = self._world
@@ -207,14 +233,20 @@ class _Trial:
             await self._wait_for_read_repairs(batch, is_done)
 
     async def _wait_for_read_repairs(self, keys, is_done):
-        """Wait until the keys have arrived or the link is idle. Each read would add a transfer."""
+        """Wait until the keys have arrived or their repairs have ended. A read adds a transfer."""
         carried = self._bottleneck.bytes_by_peer
         while not is_done.is_set():
             before_bytes = carried.total()
             await asyncio.sleep(IDLE_AFTER_S)
             is_idle = carried.total() - before_bytes < IDLE_BYTES_MAX
-            if is_idle or all(key.is_on_all_primaries() for key in keys):
+            if is_idle or self._has_no_repairs() or all(key.is_on_all_primaries() for key in keys):
                 return
+
+    def _has_no_repairs(self):
+        """Whether the link is known to carry no repair, even if overwrites keep it busy."""
+        links = [node.ctx.slow_links.by_peer.get(SLOW_NODE) for node in self._world.running_nodes()]
+        repair_counts = [link.call_counts[TrafficLane.REPAIR] for link in links if link]
+        return bool(repair_counts) and not any(repair_counts)
 
     async def _repair(self):
         """Whether some version of every remaining key reaches all its primaries in time."""
@@ -241,7 +273,8 @@ class _Trial:
             tasks.create_task(self._run_events(begun))
             fates = {key: tasks.create_task(_meet_fate(key, begun, is_done)) for key in self._keys}
             removals = [fate for key, fate in fates.items() if key.is_removed]
-            extra_s = WAVES_S if plan.mechanism in MOVES else 0.0
+            waves_s = WAVES_S * self._world.cluster.partitions / PARTITIONS
+            extra_s = waves_s if plan.mechanism in MOVES else 0.0
             is_repaired = await self._await_transfers(describe_backlog, self._work_bytes(), extra_s)
             is_done.set()
         return is_repaired
@@ -315,7 +348,8 @@ class _Trial:
         world = self._world
         plan = self._plan
         world.switch_repairs({"anti_entropy": True, "hinted_handoff": True})
-        changed = [key for key in self._keys if key.fate != "kept"]
+        changed = [key for key in self._keys if key.fate != "kept" or plan.sibling_count > 1]
+        is_collecting = self._values.get("tombstone_collection", True)
 
         def describe_backlog():
             if (leaving := LEAVING_NODES.get(plan.mechanism)) in world.names:
@@ -323,7 +357,7 @@ class _Trial:
             if any(node.stores.hints.hint_count for node in world.running_nodes()):
                 return "hints are pending"
             for key in changed:
-                if key.is_removed and holders(world, key.key):
+                if key.is_removed and is_collecting and holders(world, key.key):
                     return f"{key.name} is not collected"
                 if len({*key.clocks()}) > 1:
                     return f"the replicas of {key.name} differ"
@@ -331,6 +365,10 @@ class _Trial:
             return "bytes are still staged" if any(self._staged_bytes()) else ""
 
         collecting_s = 2 * collection_s(plan.stragglers_s_max)
+        expired_s = self._created_s + TTL_S * (1 + self._values.get("ttl_jitter", 0))
+        if "expires" in plan.fates and not is_collecting:
+            await asyncio.sleep(expired_s + 1 - world.loop.time())
+        collecting_s += TTL_S * self._values.get("ttl_jitter", 0)
         is_settled = await self._await_transfers(describe_backlog, plan.total_bytes, collecting_s)
         self._seen["bottlenecks: small writes judged"] += len(self._small_writes.judged_writes())
         if failures := self._small_writes.describe_excess_failures():
@@ -343,6 +381,6 @@ class _Trial:
         self._bottleneck.change_speed(FAST_BYTES_PER_S)
         await self._world.wait_until_healthy()
         for key in self._keys:
-            if (found := await key.read()) != key.expected:
+            if error := await key.describe_error():
                 rule = "resurrected" if key.is_removed else "lost"
-                self._report(rule, f"read {found!r} instead of {key.expected!r}", key.name)
+                self._report(rule, error, key.name)
