@@ -1,29 +1,94 @@
-"""Judges the history of a key that one client has used, one operation at a time.
+"""Judges the history of a key that one client has used, one operation at a time, and its watches.
 
 Every written value has a unique name. Reads may be stale during a fault, so only *fresh* reads,
 which ran on a healthy network, must reflect all acknowledged writes.
 """
 
+import math
 from typing import NamedTuple
 
 LATE_S_MAX = 10
 """How long after its client gave up a write may still take effect. Nodes time out after 4 s."""
 
+CLOCK_ERROR_S_MAX = 0.25
+"""How far the cluster's time may be from the test's. All machines share the host's clock."""
+
+TOO_LARGE = frozenset({"(too large)"})
+"""What a watch shows for a state that does not fit into an event."""
+
+TOO_LARGE_BYTES_MIN = 60_000
+"""An event has at most 64 KiB, which includes the metadata of its values."""
+
 
 class Write(NamedTuple):
-    """A put, or a delete if `name` is None. `seen` has the values of the read that it replaces."""
+    """A put, or a delete if `name` is None. `seen` has the values of the read that it replaces.
+
+    `remaining` has the values in the response to a delete on `/versions`.
+    """
 
     name: str | None
     is_acknowledged: bool
     began_s: float = 0
     ended_s: float = 0
     seen: frozenset[str] = frozenset()
+    ttl_s: float | None = None
+    remaining: frozenset[str] = frozenset()
 
 
 class Read(NamedTuple):
     names: frozenset[str]
     is_fresh: bool = True
     began_s: float = 0
+    ended_s: float = 0
+
+
+class Lifetimes:
+    """When the values of one key expire. A TTL begins at some point during its write."""
+
+    def __init__(self):
+        self._earliest_end_s = {}
+        self._latest_end_s = {}
+
+    def record(self, write):
+        if write.ttl_s is None:
+            return
+        stored_by_s = write.ended_s if write.is_acknowledged else write.ended_s + LATE_S_MAX
+        self._earliest_end_s[write.name] = write.began_s + write.ttl_s - CLOCK_ERROR_S_MAX
+        self._latest_end_s[write.name] = stored_by_s + write.ttl_s + CLOCK_ERROR_S_MAX
+
+    def may_have_expired(self, name, read):
+        return self._earliest_end_s.get(name, math.inf) <= read.ended_s
+
+    def check_read(self, read):
+        """Even a stale read must not return an expired value."""
+        for name in read.names:
+            if self._latest_end_s.get(name, math.inf) < read.began_s:
+                yield f"outlived its expiry: {name}"
+
+    def describe_loss(self, name):
+        return f"expired early: {name}" if name in self._earliest_end_s else f"lost: {name}"
+
+
+def size_of(name):
+    """A name ends with the size of its value in bytes."""
+    return int(name.rpartition("-")[2])
+
+
+def check_watch(shown, found):
+    """Yield the differences between a watch and a read. Both map keys to the names of values.
+
+    `shown` is None if the watch has not received its initial states.
+    """
+    if shown is None:
+        yield "the watch is not synced"
+        return
+    for key in sorted(shown.keys() | found.keys()):
+        watched = shown.get(key, frozenset())
+        read = found.get(key, frozenset())
+        if watched == TOO_LARGE and sum(map(size_of, read)) > TOO_LARGE_BYTES_MIN:
+            continue
+        if watched != read:
+            yield f"the watch shows {sorted(watched)} for {key}, but a read returns {sorted(read)}"
 
 
 def ends_with_stale_read(history, check):
@@ -37,8 +102,11 @@ def check_siblings(history):
     written = set()
     required = {}  # for each acknowledged value: itself, and the puts that may have replaced it
     replaced = set()
+    lifetimes = Lifetimes()
     for event in history:
         if isinstance(event, Write):
+            lifetimes.record(event)
+            yield from (f"not deleted: {name}" for name in event.seen & event.remaining)
             added = {event.name} - {None}
             written |= added
             for name in [name for name in required if required[name] & event.seen]:
@@ -51,8 +119,12 @@ def check_siblings(history):
                 replaced |= event.seen
             continue
         yield from (f"never written: {name}" for name in event.names - written)
+        yield from lifetimes.check_read(event)
         if event.is_fresh:
-            yield from (f"lost: {name}" for name in required if not required[name] & event.names)
+            for name, candidates in required.items():
+                is_excused = any(lifetimes.may_have_expired(one, event) for one in candidates)
+                if not candidates & event.names and not is_excused:
+                    yield lifetimes.describe_loss(name)
             yield from (f"resurrected: {name}" for name in event.names & replaced)
 
 
@@ -62,8 +134,10 @@ def check_register(history):
     latest = None
     recent = []  # the uncertain writes since the last acknowledged put
     overtaken = []  # the earlier ones, which can only win by being late
+    lifetimes = Lifetimes()
     for event in history:
         if isinstance(event, Write):
+            lifetimes.record(event)
             written.add(event.name)
             if not event.is_acknowledged:
                 recent.append(event)
@@ -77,12 +151,21 @@ def check_register(history):
                 recent = []
             continue
         (name,) = event.names or {None}
+        yield from lifetimes.check_read(event)
         if name not in written:
             yield f"never written: {name}"
         elif event.is_fresh:
-            if name not in {latest, *(old.name for old in overtaken + recent)}:
-                yield f"resurrected: {name}" if latest is None else f"lost: {latest}"
-            overtaken = [old for old in overtaken if old.name == name or _may_still_run(old, event)]
+            candidates = {latest, *(old.name for old in overtaken + recent)}
+            winners = candidates & {name}
+            if name is None:
+                winners |= {one for one in candidates if lifetimes.may_have_expired(one, event)}
+            if not winners and latest is None:
+                yield f"resurrected: {name}"
+            elif not winners:
+                yield lifetimes.describe_loss(latest) if name is None else f"lost: {latest}"
+            overtaken = [
+                old for old in overtaken if old.name in winners or _may_still_run(old, event)
+            ]
 
 
 def _may_still_run(abandoned, event):

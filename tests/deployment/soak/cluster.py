@@ -6,15 +6,19 @@ import time
 from base64 import b64encode
 from contextlib import closing, contextmanager
 from http.client import HTTPException, HTTPSConnection
-from itertools import cycle, product
+from itertools import cycle, permutations, product
 
 from tests.deployment.guide import FRONTS
-from tests.deployment.hosts import entered, until
+from tests.deployment.hosts import entered, run, until
 
 ADDRESSES = ("10.0.0.1", "10.0.0.2", "10.0.0.3")
 PORTS = (8098, 8099)
 NODES = list(product(ADDRESSES, PORTS))
-RESOURCES = ("memory_own_bytes", "open_files", "event_loop_tasks")
+RESOURCES = ("memory_own_bytes", "open_files", "event_loop_tasks", "watches", "staged_bytes")
+SLOW_ENDS = ADDRESSES[:2]
+"""The machines that the slow link connects. They never restart, so a leak adds up."""
+SLOW_BYTES_PER_SECOND = 600_000
+"""Four pairs of nodes share this speed. It is enough for the small values only."""
 
 
 class Cluster:
@@ -36,6 +40,39 @@ class Cluster:
             yield self._stopped(ADDRESSES[-1], is_crash=True)
             yield self._partitioned(address, others[:1])
             yield self._stopped(ADDRESSES[-1], is_crash=False)
+
+    @contextmanager
+    def slow_link(self):
+        """Limit the speed between two machines. Their other links, as to the front, stay fast."""
+        for source, target in permutations(SLOW_ENDS):
+            self._control_traffic(
+                source,
+                "qdisc add dev eth0 root handle 1: htb",
+                "class add dev eth0 parent 1: classid 1:1 htb rate 1gbit quantum 65536",
+                f"qdisc add dev eth0 parent 1:1 tbf rate {SLOW_BYTES_PER_SECOND}bps"
+                " burst 16kb latency 200ms",
+                f"filter add dev eth0 parent 1: protocol ip u32 match ip dst {target} flowid 1:1",
+            )
+        yield
+        for source in SLOW_ENDS:
+            self._control_traffic(source, "qdisc delete dev eth0 root")
+
+    def _control_traffic(self, address, *commands):
+        namespace = self._machines[address].namespace
+        run("tc", "-n", namespace, "-batch", "-", input="\n".join(commands) + "\n")
+
+    def measure_slow_link(self, duration_s):
+        """The highest value of each metric of slow links, for the machines at both ends."""
+        highest = dict.fromkeys(product(SLOW_ENDS, ("slow_links_full", "staged_bytes")), 0)
+        until_s = time.monotonic() + duration_s
+        while time.monotonic() < until_s:
+            time.sleep(1)
+            for node in product(SLOW_ENDS, PORTS):
+                statistics = self.read_statistics(node)
+                for (address, metric), value in highest.items():
+                    if address == node[0]:
+                        highest[address, metric] = max(value, statistics.get(metric, 0))
+        return highest
 
     @contextmanager
     def _partitioned(self, address, others):

@@ -3,8 +3,8 @@
 import json
 import socket
 import ssl
-from base64 import b64encode
-from contextlib import closing
+from base64 import b64decode, b64encode
+from contextlib import closing, suppress
 from http.client import HTTPResponse
 
 from tests.deployment.guide import FRONTS
@@ -49,16 +49,29 @@ class Connection:
         pass
 
 
+def values_of(document):
+    """The values in a response of `/versions`, or in an event of a watch."""
+    return [
+        entry["value"].encode() if "value" in entry else b64decode(entry["value_base64"])
+        for entry in document["values"]
+        if not entry.get("deleted")
+    ]
+
+
 class HttpConnection(Connection):
     port = 8098
+    content_type = "application/json"
 
-    def _request(self, method, path, body, statuses, headers=""):
+    def _send_request(self, method, target, body=b"", headers=""):
         head = (
-            f"{method} {path}?timeout=4000 HTTP/1.1\r\nHost: {FRONTS['front']}\r\n{headers}"
+            f"{method} {target} HTTP/1.1\r\nHost: {FRONTS['front']}\r\n{headers}"
             f"Authorization: Basic {b64encode(self._login.encode()).decode()}\r\n"
             f"Content-Type: {self.content_type}\r\nContent-Length: {len(body)}\r\n\r\n"
         )
         self._send(head.encode() + body)
+
+    def _request(self, method, path, body, statuses, headers="", query=""):
+        self._send_request(method, f"{path}?timeout=4000{query}", body, headers)
         with closing(HTTPResponse(self._socket)) as response:
             response.begin()
             content = response.read()
@@ -73,6 +86,7 @@ class HttpConnection(Connection):
 class HttpRegister(HttpConnection):
     """A default bucket."""
 
+    bucket = "files"
     content_type = "application/octet-stream"
     check = staticmethod(check_register)
 
@@ -80,8 +94,9 @@ class HttpRegister(HttpConnection):
         status, content = self._request("GET", f"/buckets/files/keys/{key}", b"", (200, 404))
         return [content] if status == 200 else []
 
-    def put(self, key, value):
-        self._request("PUT", f"/buckets/files/keys/{key}", value, (204,))
+    def put(self, key, value, ttl_s):
+        query = f"&ttl_s={ttl_s}" if ttl_s else ""
+        self._request("PUT", f"/buckets/files/keys/{key}", value, (204,), query=query)
 
     def delete(self, key):
         self._request("DELETE", f"/buckets/files/keys/{key}", b"", (204, 404))
@@ -90,26 +105,57 @@ class HttpRegister(HttpConnection):
 class HttpSiblings(HttpConnection):
     """A bucket with siblings. A write sends the context of the preceding read."""
 
-    content_type = "application/json"
+    bucket = "baskets"
     check = staticmethod(check_siblings)
 
     def read(self, key):
         document = self._request_versions("GET", key, None, (200, 404))
         self._context = document.get("context")
-        return [entry["value"].encode() for entry in document["values"] if "value" in entry]
+        return values_of(document)
 
-    def put(self, key, value):
+    def put(self, key, value, ttl_s):
         entry = {"value": value.decode(), "context": self._context}
+        if ttl_s:
+            entry["ttl_s"] = ttl_s
         self._request_versions("PUT", key, entry, (200,))
 
     def delete(self, key):
         header = f"X-Riak-Vclock: {self._context}\r\n"
         self._request("DELETE", f"/buckets/baskets/keys/{key}", b"", (204, 404), header)
 
+    def delete_versions(self, key):
+        """Delete the values that were read, and return those that remain."""
+        document = self._request_versions("DELETE", key, {"context": self._context}, (200,))
+        # A node that is short of memory omits them.
+        return values_of(document) if "values" in document else []
+
     def _request_versions(self, method, key, entry, statuses):
         body = json.dumps(entry).encode() if entry else b""
         _, content = self._request(method, f"/buckets/baskets/keys/{key}/versions", body, statuses)
         return json.loads(content)
+
+
+class HttpEventStream(HttpConnection):
+    """The connection of a watch."""
+
+    def read_events(self, target):
+        """Yield the events of one response, until it ends."""
+        self._send_request("GET", target)
+        with closing(HTTPResponse(self._socket)) as response:
+            response.begin()
+            # A node responds with 409 until it has learnt of the new feature level.
+            if response.status in (409, 503):
+                raise Unavailable(response.read())
+            assert response.status == 200, (target, response.status, response.read(500))
+            while (line := response.readline()).endswith(b"\n"):
+                yield json.loads(line)
+
+    def interrupt(self):
+        """End the response from another thread."""
+        if connected := self._socket:
+            # The method of the subclass would discard the TLS state while it is in use.
+            with suppress(OSError):
+                socket.socket.shutdown(connected, socket.SHUT_RDWR)
 
 
 class RedisRegister(Connection):
@@ -122,8 +168,9 @@ class RedisRegister(Connection):
         value = self._command(b"GET", key.encode())
         return [] if value is None else [value]
 
-    def put(self, key, value):
-        assert self._command(b"SET", key.encode(), value) == b"+OK"
+    def put(self, key, value, ttl_s):
+        expiry = (b"EX", b"%d" % ttl_s) if ttl_s else ()
+        assert self._command(b"SET", key.encode(), value, *expiry) == b"+OK"
 
     def delete(self, key):
         assert self._command(b"DEL", key.encode()) in (b":0", b":1")

@@ -1,20 +1,27 @@
 import pytest
 
 from tests.deployment.soak.checker import (
+    TOO_LARGE,
     Read,
     Write,
     check_register,
     check_siblings,
+    check_watch,
     ends_with_stale_read,
 )
 
 PUT_A = Write("a", is_acknowledged=True)
 PUT_B = Write("b", is_acknowledged=True)
 DELETE_A = Write(None, is_acknowledged=True, seen={"a"})
+EXPIRING_A = Write("a", is_acknowledged=True, began_s=0, ended_s=2, ttl_s=30)
 
 
 def unanswered(write):
     return write._replace(is_acknowledged=False)
+
+
+def read_at(time_s, *names, is_fresh=True):
+    return Read(set(names), is_fresh, began_s=time_s, ended_s=time_s)
 
 
 @pytest.mark.parametrize("check", [check_register, check_siblings])
@@ -66,3 +73,69 @@ def test_abandoned_write_may_appear_late_if_no_put_has_followed_it():
 @pytest.mark.parametrize(("names", "is_stale"), [({"a"}, False), (set(), True)])
 def test_read_during_a_fault_is_stale_if_it_would_be_wrong_afterwards(check, names, is_stale):
     assert ends_with_stale_read([PUT_A, Read(names, is_fresh=False)], check) == is_stale
+
+
+@pytest.mark.parametrize("check", [check_register, check_siblings])
+@pytest.mark.parametrize(
+    ("history", "violations"),
+    [
+        ([EXPIRING_A, read_at(29, "a"), read_at(33)], []),
+        ([EXPIRING_A, read_at(31), read_at(31, "a")], []),
+        ([EXPIRING_A, read_at(29)], ["expired early: a"]),
+        ([EXPIRING_A, read_at(29, is_fresh=False)], []),
+        ([EXPIRING_A, Read(set(), began_s=29, ended_s=31)], []),
+        ([EXPIRING_A, Read({"a"}, began_s=31, ended_s=40)], []),
+        ([EXPIRING_A, read_at(33, "a")], ["outlived its expiry: a"]),
+        ([EXPIRING_A, read_at(33, "a", is_fresh=False)], ["outlived its expiry: a"]),
+        ([unanswered(EXPIRING_A), read_at(41, "a")], []),
+        ([unanswered(EXPIRING_A), read_at(43, "a")], ["outlived its expiry: a"]),
+        ([EXPIRING_A, PUT_B._replace(seen={"a"}), read_at(33)], ["lost: b"]),
+        ([PUT_B, unanswered(EXPIRING_A._replace(seen={"b"})), read_at(29)], ["lost: b"]),
+        ([PUT_B, unanswered(EXPIRING_A._replace(seen={"b"})), read_at(33)], []),
+    ],
+)
+def test_value_must_expire_neither_early_nor_late(check, history, violations):
+    assert list(check(history)) == violations
+
+
+@pytest.mark.parametrize("check", [check_register, check_siblings])
+def test_expiry_must_not_expose_an_older_value(check):
+    history = [PUT_B, EXPIRING_A._replace(seen={"b"}), read_at(33, "b")]
+    assert len(list(check(history))) == 1
+
+
+def test_sibling_without_a_ttl_must_outlive_an_expiring_one():
+    assert list(check_siblings([PUT_B, EXPIRING_A, read_at(33)])) == ["lost: b"]
+
+
+def test_abandoned_write_that_has_won_may_expire():
+    history = [unanswered(EXPIRING_A), PUT_B._replace(began_s=3), read_at(33), read_at(34)]
+    assert list(check_register(history)) == []
+
+
+@pytest.mark.parametrize(
+    ("remaining", "violations"), [({"b"}, []), ({"a", "b"}, ["not deleted: a"])]
+)
+def test_response_to_a_delete_must_not_contain_a_deleted_value(remaining, violations):
+    history = [PUT_A, PUT_B, DELETE_A._replace(remaining=remaining)]
+    assert list(check_siblings(history)) == violations
+
+
+@pytest.mark.parametrize(
+    ("shown", "found", "is_wrong"),
+    [
+        ({"k": {"a-1", "b-1"}}, {"k": {"a-1", "b-1"}}, False),
+        ({}, {"k": set()}, False),
+        ({"k": TOO_LARGE}, {"k": {"a-300000"}}, False),
+        ({"k": {"a-1"}}, {"k": {"b-1"}}, True),
+        ({"k": {"a-1"}}, {"k": {"a-1", "b-1"}}, True),
+        ({"k": {"a-1"}}, {"k": set()}, True),
+        ({"k": {"a-1"}}, {}, True),
+        ({}, {"k": {"a-1"}}, True),
+        ({"k": TOO_LARGE}, {"k": set()}, True),
+        ({"k": TOO_LARGE}, {"k": {"a-20000"}}, True),
+        (None, {}, True),
+    ],
+)
+def test_watch_must_equal_a_read(shown, found, is_wrong):
+    assert any(check_watch(shown, found)) == is_wrong

@@ -5,7 +5,7 @@ It takes about 25 minutes. Add `-rP` to see the measurements.
 
 import math
 import time
-from itertools import cycle
+from itertools import cycle, product
 
 import pytest
 
@@ -13,43 +13,71 @@ from dynamo.version import VERSION
 from tests.benchmarks.figures import tell
 from tests.deployment.guide import FRONTS, blocks, booted_for_upgrade, run_section
 from tests.deployment.hosts import until
-from tests.deployment.soak.cluster import ADDRESSES, NODES, Cluster
-from tests.deployment.soak.load import Load
+from tests.deployment.soak.cluster import ADDRESSES, NODES, SLOW_ENDS, Cluster
+from tests.deployment.soak.load import LARGE, Load
 from tests.support.releases import BAD_LOG, RELEASES
 
 SOAK_S = 20 * 60
+ROUNDS = 2
+SLOW_LINK_S = 90
 WARM_UP_S = 45
 FAULT_DURATIONS_S = (20, 3, 12)
 SETTLE_S = 2
 HEALTHY_S = 15
-GROWTH_MAX = {"memory_own_bytes": 32e6, "open_files": 5, "event_loop_tasks": 5}
+GROWTH_MAX = {
+    "memory_own_bytes": 32e6,
+    "open_files": 5,
+    "event_loop_tasks": 5,
+    "watches": 0,
+    "staged_bytes": 0,
+}
 PREVIOUS = [release for release in RELEASES.values() if release.version != VERSION][-1]
 
 pytestmark = [pytest.mark.thorough, pytest.mark.linux, pytest.mark.timeout(SOAK_S + 1800)]
 
 
 def upgrade(machines):
+    front = machines[FRONTS["front"]]
+    install = "/opt/dynamo/bin/pip install -q ./dynamo"
     ((_, restart),) = blocks("operate/upgrades.md", "Rolling restart", "needs systemd")
-    for address, machine in machines.items():
-        machine.do("/opt/dynamo/bin/pip install -q ./dynamo")
-        if address in ADDRESSES:
-            machine.do(f"{restart.strip()} || exit")
-    machines[FRONTS["front"]].do("dynamo status --wait-s 120; dynamo cluster upgrade --yes")
+    run_section(machines, "operate/upgrades.md", "Update the systemd unit for 0.13.0")
+    for address in ADDRESSES:
+        machines[address].do(install)
+        machines[address].do(f"{restart.strip()} || exit")
+        assert "DYNAMO_FAILURES_FILE" in machines[address].do("systemctl show dynamo")
+    front.do(install)
+    run_section(machines, "operate/upgrades.md", "Update a prepared directory for 0.13.0")
+    front.do("dynamo status --wait-s 120; dynamo cluster upgrade --yes")
+
+
+def recover(cluster, load):
+    until(cluster.is_connected)
+    load.healthy_since_s = time.monotonic() + SETTLE_S
+    time.sleep(HEALTHY_S)
+    # A later fault can make a watch reconnect, which would erase the evidence of a missed change.
+    load.compare_watches()
 
 
 def inject_faults(cluster, load):
-    until_s = time.monotonic() + SOAK_S
-    for fault, duration_s in zip(cluster.faults(), cycle(FAULT_DURATIONS_S)):
+    """Each round has a slow link and then brief faults. Returns the slow links' measurements."""
+    began_s = time.monotonic()
+    faults = zip(cluster.faults(), cycle(FAULT_DURATIONS_S))
+    slow_links = []
+    for number in range(1, ROUNDS + 1):
         load.healthy_since_s = math.inf
-        with fault:
-            time.sleep(duration_s)
-            if duration_s == max(FAULT_DURATIONS_S):
-                assert not cluster.is_connected(), "the fault had no effect"
-        until(cluster.is_connected)
-        load.healthy_since_s = time.monotonic() + SETTLE_S
-        time.sleep(HEALTHY_S)
-        if time.monotonic() > until_s:
-            return
+        with cluster.slow_link():
+            slow_links.append(cluster.measure_slow_link(SLOW_LINK_S))
+        recover(cluster, load)
+        for fault, duration_s in faults:
+            load.healthy_since_s = math.inf
+            with fault:
+                time.sleep(duration_s)
+                if duration_s == max(FAULT_DURATIONS_S):
+                    assert not cluster.is_connected(), "the fault had no effect"
+            recover(cluster, load)
+            if time.monotonic() > began_s + SOAK_S * number / ROUNDS:
+                break
+    return slow_links
 
 
 def test_upgraded_deployment_keeps_its_data_and_releases_its_resources(debian, tmp_path):
@@ -62,12 +90,14 @@ def test_upgraded_deployment_keeps_its_data_and_releases_its_resources(debian, t
         with load.running():
             upgrade(machines)
             load.healthy_since_s = time.monotonic() + SETTLE_S
-            time.sleep(WARM_UP_S)
+            load.is_upgraded = True
+            with load.watching():
+                time.sleep(WARM_UP_S)
         before = cluster.measure_idle_resources()
         warm_up_counts = {client: client.counts.copy() for client in load.clients}
 
-        with load.running():
-            inject_faults(cluster, load)
+        with load.watching(), load.running():
+            slow_links = inject_faults(cluster, load)
         counts = {client: client.counts - warm_up_counts[client] for client in load.clients}
         after = cluster.measure_idle_resources()
         violations = load.find_violations()
@@ -77,6 +107,10 @@ def test_upgraded_deployment_keeps_its_data_and_releases_its_resources(debian, t
     (tmp_path / "nodes.log").write_text(logs)
     for client in load.clients:
         tell(f"{client.name}: {dict(warm_up_counts[client])}, then {dict(counts[client])}")
+    for watch in load.watches:
+        tell(f"{watch.name}: {dict(watch.counts)}")
+    for highest in slow_links:
+        tell(f"highest values during a slow link: {highest}")
     for subject, used in after.items():
         tell(f"{subject}: {before[subject]} after the warm-up, {used} at the end")
     for key, violation, history in violations:
@@ -84,9 +118,15 @@ def test_upgraded_deployment_keeps_its_data_and_releases_its_resources(debian, t
 
     assert len(violations) == 0
     for client, count in counts.items():
-        assert min(count["puts"], count["deletes"], count["fresh reads"]) > 0, client.name
+        for outcome in client.expected_outcomes:
+            assert count[outcome] > 0, (client.name, outcome)
         assert count["errors"] < count["reads"] / 4, client.name
         assert count["timeouts"] > 0 or not client.impatient_share, client.name
+    for kind in ("states", "large states", "expiries"):
+        assert any(watch.counts[kind] for watch in load.watches), kind
+    for highest, address in product(slow_links, SLOW_ENDS):
+        assert highest[address, "slow_links_full"] > 0, "no slow link was reported"
+        assert highest[address, "staged_bytes"] >= min(LARGE.sizes_bytes), "no value was in pieces"
     for (node, resource), used in after.items():
         assert used <= before[node, resource] + GROWTH_MAX[resource], (node, resource)
     assert not any(task_failures)
