@@ -43,6 +43,7 @@ class WatchClient:
         self.synced = None
         self.unreachable = []
         self._holders = {}
+        self._from_stand_ins = set()
         self._arrivals_s = defaultdict(list)
         self._heard_s = self._world.loop.time()
 
@@ -99,7 +100,8 @@ class WatchClient:
         if not self.is_prefix:
             missing = [name for name in NAMES if name not in self.states]
         elif self.bucket.keeps_permanent_keys and not is_partial:
-            missing = [name for name in PERMANENT if self.state_of(name).content == ()]
+            confirmed = [name for name in PERMANENT if name not in self._from_stand_ins]
+            missing = [name for name in confirmed if self.state_of(name).content == ()]
         else:
             return
         for name in sorted({*missing} - self.failing):
@@ -108,7 +110,8 @@ class WatchClient:
     def _on_state(self, name, event):
         state = State.of(event)
         self._seen["watches: states"] += 1
-        if self.bucket.kind != "counter" and {*(state.content or ())} - self.bucket.written[name]:
+        is_number = self.bucket.kind in ("counter", "hll")
+        if not is_number and {*(state.content or ())} - self.bucket.written[name]:
             self.report("invented", f"nobody wrote {state.content}", name)
         if last := self.states.get(name):
             if state == last and name not in self.failing and self._is_comparable(state):
@@ -118,6 +121,9 @@ class WatchClient:
         self._check_rate(name)
         self.states[name] = state
         self.failing.discard(name)
+        self._from_stand_ins.discard(name)
+        if event.get("primaries") == 0:
+            self._from_stand_ins.add(name)
         self._holders[name] = self._primaries_with(name, state.clock)
 
     def _is_comparable(self, state):
@@ -138,12 +144,16 @@ class WatchClient:
         return bool(self._holders[name] & self._primaries_with(name, last.clock))
 
     def _primaries_with(self, name, clock):
-        """The primaries whose copy includes a clock, each with the time of its last data loss."""
+        """The primaries whose copy includes a clock.
+
+        Each comes with its last data loss and the key's generation, since both end what it had.
+        """
         machines = self._world.machines
         if (watching := machines[self.node].node) is None:
             return set()
+        generation = watching.view.generations.encode_key(self.bucket.key(name))
         return {
-            (primary, machines[primary].lost_s)
+            (primary, machines[primary].lost_s, generation)
             for primary in self.bucket.primaries(watching, name)
             if (node := machines[primary].node)
             and node.view.generations.known == watching.view.generations.known

@@ -3,13 +3,12 @@
 import asyncio
 import itertools
 import json
-import math
 from typing import NamedTuple
 
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key
 from tests.simulation.support.watching import values_in
-from tests.simulation.swarm.watches.plans import KINDS
+from tests.simulation.swarm.watches.plans import LONG_TTLS_S, SHORT_TTL_S
 
 CHANGING = tuple(f"k{number}" for number in range(6))
 PERMANENT = ("k-kept1", "k-kept2")
@@ -18,9 +17,11 @@ PERMANENT = ("k-kept1", "k-kept2")
 UNWRITTEN = "k-unwritten"
 NAMES = (*CHANGING, *PERMANENT, UNWRITTEN)
 
-SHORT_TTL_S = 2
-LONG_TTLS_S = (3000, 6000)
+TTL_TOLERANCE_S = 400
+"""An event and a later read show the same expiry if their TTLs differ by less than this."""
+
 PADDING_BYTES = (10, 50_000, 50_000, 60_000, 70_000)
+REPAIRS_BY_READS = ("hinted_handoff", "hints_before_reads", "read_repair")
 JSON = {"Content-Type": "application/json"}
 
 
@@ -29,7 +30,7 @@ class State(NamedTuple):
 
     Attributes:
         content: the names of its values or members, or its number; None if it is too large.
-        ttls: the remaining lifetime of each value, in thousands of seconds.
+        ttls: the remaining lifetime of each value, in seconds; 0 if it does not expire.
     """
 
     content: tuple | None
@@ -44,16 +45,27 @@ class State(NamedTuple):
             return cls(None, clock)
         if "type" in document:
             value = document["value"]
+            if isinstance(value, dict):
+                value = value.get("members_set", ())
             return cls((value,) if isinstance(value, int) else _names_of(value), clock)
         alive = [one for one in document.get("values", ()) if not one.get("deleted")]
-        ttls = sorted(math.ceil((one.get("ttl_s") or 0) / 1000) for one in alive)
+        ttls = sorted(one.get("ttl_s") or 0 for one in alive)
         tombstone_count = len(document.get("values", ())) - len(alive) if alive else 0
         return cls(_names_of(values_in(document)), clock, tuple(ttls), tombstone_count)
 
     def agrees_with(self, read):
         if self.content is None:
             return read.content != () and self.clock == read.clock
-        return (self.content, self.ttls) == (read.content, read.ttls)
+        if (self.content, len(self.ttls)) != (read.content, len(read.ttls)):
+            return False
+        return all(
+            bool(shown_s) == bool(read_s) and abs(shown_s - read_s) < TTL_TOLERANCE_S
+            for shown_s, read_s in zip(self.ttls, read.ttls, strict=True)
+        )
+
+    def may_come_from(self, clock):
+        """Whether it is no older than a replica's copy. A missing key need not show its clock."""
+        return self.content == () or covers(self.clock, clock)
 
 
 MISSING = State((), {})
@@ -80,17 +92,47 @@ class WatchedBucket:
         self.kind = kind
         self.path = f"/types/{kind}/buckets/b"
         self.written = {name: set() for name in NAMES}
-        self.keeps_permanent_keys = kind != "cache"
+        self.properties = plan.combination_of(kind).properties
+        self.keeps_permanent_keys = self.properties.get("eviction") != "allkeys-random"
+        if "wipe" in plan.causes and self._reads_one_replica:
+            self.keeps_permanent_keys = False
         self.was_restored = False
-        self._is_datatype = "datatype" in KINDS[kind]
+        self._is_datatype = "datatype" in self.properties
         self._world = world
         self._plan = plan
         self._ask = ask
         self._rng = world.rng(f"writes/{kind}")
         self._numbers = itertools.count(1)
 
+    @property
+    def _reads_one_replica(self):
+        return self.properties.get("n_val") == 1 or self.properties.get("r") == "one"
+
+    def unrepaired_clocks(self, name):
+        """The clocks of a key's primaries, if they differ and ordinary reads need not hide that.
+
+        A watch makes ordinary reads, so it is then no more current than they are.
+        """
+        settings = self._plan.settings.values
+        is_exposed = (
+            self._reads_one_replica
+            or self.properties.get("notfound_ok") is False
+            or any(settings.get(switch) is False for switch in REPAIRS_BY_READS)
+        )
+        if self.kind == "consistent" or not is_exposed:
+            return []
+        world = self._world
+        primaries = self.primaries(world.node(world.names[0]), name)
+        clocks = [self.stored_clock(world.node(primary), name) for primary in primaries]
+        return clocks if any(clock != clocks[0] for clock in clocks) else []
+
     def key(self, name):
         return Key(self.kind.encode(), b"b", name.encode())
+
+    def lasting_query(self, *, is_permanent=False):
+        """The query for a write that must outlast the simulation, whatever the default TTL is."""
+        ttl_s = self.properties.get("ttl_s")
+        return "?ttl_s=0" if ttl_s == SHORT_TTL_S or (ttl_s and is_permanent) else ""
 
     def primaries(self, node, name):
         """The key's primaries, as a running node sees them."""
@@ -141,6 +183,8 @@ class WatchedBucket:
             operation = {"increment": 1}
         elif self.kind == "large_set" and not self.written[name]:
             operation = {"add_all": [f"{self._new_value(name)} {'x' * 400}" for _ in range(40)]}
+        elif self.kind == "map":
+            operation = {"update": {"members_set": {"add": self._new_value(name)}}}
         else:
             operation = {"add": self._new_value(name)}
         body = json.dumps(operation).encode()

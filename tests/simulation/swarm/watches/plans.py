@@ -1,7 +1,18 @@
 """Turns a seed into the plan for a simulation in which clients watch keys through faults."""
 
 import random
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
+from functools import partial
+
+from tests.simulation.support.crossing import ENTRIES, PROPERTIES, Combination, Feature
+
+SHORT_TTL_S = 2
+LONG_TTLS_S = (3000, 6000)
+
+FEATURE = Feature(
+    excluded={"linearizable_reads": "Only Redis databases accept it, for Redis commands."},
+    values={"ttl_s": (SHORT_TTL_S, LONG_TTLS_S[0])},
+)
 
 KINDS = {
     "plain": {"allow_mult": False},
@@ -12,8 +23,11 @@ KINDS = {
     "counter": {"datatype": "counter"},
     "set": {"datatype": "set"},
     "large_set": {"datatype": "set"},
+    "gset": {"datatype": "gset"},
+    "hll": {"datatype": "hll"},
+    "map": {"datatype": "map"},
 }
-"""The properties of each bucket type."""
+"""The properties that define each bucket type. A seed draws further ones."""
 
 FAULTS = ("none", "split", "isolate", "one_way", "pause", "kill", "stop", "wipe", "region_cut")
 MOVES = ("join", "leave", "n_val")
@@ -52,6 +66,8 @@ class WatchPlan:
         has_slow_readers: some clients stop reading during each round, and values are large.
         reports_overflow: a node keeps only two changed keys for each watching node.
         has_short_sessions: polls and sessions last seconds instead of minutes.
+        settings: of the nodes and the cluster.
+        properties: further properties, by kind.
     """
 
     nodes: int = 5
@@ -64,11 +80,37 @@ class WatchPlan:
     has_slow_readers: bool = False
     reports_overflow: bool = False
     has_short_sessions: bool = True
+    settings: Combination = field(default_factory=Combination)
+    properties: dict = field(default_factory=dict)
+
+    def combination_of(self, kind):
+        """All properties that are set for a kind of bucket."""
+        return Combination(KINDS[kind] | self.properties.get(kind, {}))
+
+    @property
+    def causes(self):
+        """The faults and events of all rounds."""
+        return {cause for planned in self.rounds for cause in (planned.fault, planned.event)}
 
 
 def draw(seed):
     """The plan for a seed."""
     rng = random.Random(f"{seed}/watches")
+    plan = _draw_with_defaults(rng)
+    settings = FEATURE.draw(rng, among=ENTRIES - PROPERTIES, accepts=partial(_has_room, plan))
+    further = PROPERTIES - {"consistent", "datatype"}
+    properties = {kind: FEATURE.draw(rng, KINDS[kind], among=further).values for kind in plan.kinds}
+    return replace(plan, settings=settings, properties=properties)
+
+
+def _has_room(plan, settings):
+    """Whether every replica can always have a node, and a machine, of its own."""
+    if settings.values.get("weight") == 0 or "machine" in settings.values:
+        return plan.nodes == 5 and not {"leave", "n_val"} <= plan.causes
+    return True
+
+
+def _draw_with_defaults(rng):
     has_regions = rng.random() < 0.12
     has_backlog = not has_regions and rng.random() < 0.35
     has_short_sessions = has_regions or rng.random() < 0.9

@@ -26,7 +26,7 @@ from tests.simulation.swarm.watches.clients import WatchClient
 from tests.simulation.swarm.watches.faults import Fault, Operator
 from tests.simulation.swarm.watches.keys import CHANGING, NAMES, PERMANENT, UNWRITTEN, WatchedBucket
 from tests.simulation.swarm.watches.leftovers import leftovers
-from tests.simulation.swarm.watches.plans import KINDS, SHORT_POLL_S, SHORT_SESSION_S
+from tests.simulation.swarm.watches.plans import SHORT_POLL_S, SHORT_SESSION_S
 
 WRITING_S = 2.5
 
@@ -48,22 +48,23 @@ LOGGED_ERRORS = {"evict": "failed to store a write", "wipe": "key listing failed
 
 def run_plan(seed, plan, *, keep_all=False):
     """Run and check a plan. The seed determines everything that the plan leaves open."""
+    bucket_types = {kind: plan.combination_of(kind).properties for kind in plan.kinds}
     options = WorldOptions(
         nodes=plan.nodes,
         seeds=plan.nodes,
         prefix="eu" if plan.has_regions else "n",
         partitions=8,
         weather=LatencyProfile(spike_s=0.02),
-        cluster=ClusterConfig(bucket_types={kind: KINDS[kind] for kind in plan.kinds}),
+        cluster=ClusterConfig(bucket_types=bucket_types),
         keep_all=keep_all,
     )
+    options = plan.settings.world_options(options)
     if plan.has_regions:
         options = replace(options, settings=replace(options.settings, link_port=LINK_PORT))
     with ExitStack() as patches:
         for change in _patches_of(plan):
             patches.enter_context(change)
-        causes = {cause for planned in plan.rounds for cause in (planned.fault, planned.event)}
-        excused = [error for cause, error in LOGGED_ERRORS.items() if cause in causes]
+        excused = [error for cause, error in LOGGED_ERRORS.items() if cause in plan.causes]
         return in_world(
             seed, options, lambda world: _Trial(world, seed, plan).run(), excused=excused
         )
@@ -134,7 +135,9 @@ class _Trial:
 
     async def _start_clusters(self):
         serve_clients(self._world)
-        self._world.switch_repairs({"anti_entropy": not self._plan.has_backlog})
+        self._plan.settings.configure(self._world)
+        if self._plan.has_backlog:
+            self._world.switch_repairs({"anti_entropy": False})
         if self._globe is None:
             await self._world.start_all()
             await asyncio.sleep(1)
@@ -149,7 +152,8 @@ class _Trial:
     async def _write_initial_values(self):
         for bucket in self._buckets:
             for name in (*PERMANENT, *CHANGING[::2]):
-                assert await bucket.write(self._world.names[0], name)
+                query = bucket.lasting_query(is_permanent=name in PERMANENT)
+                assert await bucket.write(self._world.names[0], name, query)
         await asyncio.sleep(0.1)
         if any(planned.event == "restore" for planned in self._plan.rounds):
             await self._operator.take_dumps()
@@ -259,7 +263,7 @@ class _Trial:
 
     async def _probe(self, bucket, node, name):
         """Write a key. Returns a later read, and what the node's watches had shown before it."""
-        is_written = await bucket.write(node, name)
+        is_written = await bucket.write(node, name, bucket.lasting_query())
         await asyncio.sleep(DELAY_S_MAX)
         shown = {
             client: (client.state_of(name), name in client.failing)
@@ -274,6 +278,14 @@ class _Trial:
         clients = self._clients_at(world.names)
         # The reads below can repair replicas, and their reports would then correct a watch.
         shown = {client: {name: client.state_of(name) for name in NAMES} for client in clients}
+        unrepaired = {
+            (bucket, name): bucket.unrepaired_clocks(name)
+            for bucket in self._buckets
+            for name in NAMES
+        }
+        self._seen["watches: keys judged against one replica"] += sum(
+            map(bool, unrepaired.values())
+        )
         for client in clients:
             client.check_heartbeat()
             if client.synced != "complete":
@@ -281,18 +293,26 @@ class _Trial:
             if client.unreachable:
                 client.report("false partition", str(client.unreachable))
             for name in sorted(client.failing):
-                client.report("no recovery", "the last event is an error", name)
+                # Without `notfound_ok`, a read fails for as long as too few replicas have the key.
+                needs_copies = client.bucket.properties.get("notfound_ok") is False
+                if needs_copies and {} in unrepaired[client.bucket, name]:
+                    del shown[client][name]
+                else:
+                    client.report("no recovery", "the last event is an error", name)
         if any(node.stores.hints.hint_count for node in world.running_nodes()):
             self._seen["watches: convergence judged while hints were pending"] += 1
         for bucket in self._buckets:
             for name in NAMES:
                 read = await self._read_all_replicas(bucket, name)
                 for client in clients:
-                    if client.bucket is bucket and not shown[client][name].agrees_with(read):
-                        client.report("diverged", f"{shown[client][name]} instead of {read}", name)
+                    state = shown[client].get(name)
+                    if client.bucket is not bucket or state is None or state.agrees_with(read):
+                        continue
+                    if not any(map(state.may_come_from, unrepaired[bucket, name])):
+                        client.report("diverged", f"{state} instead of {read}", name)
 
     async def _read_all_replicas(self, bucket, name):
-        query = "" if bucket.kind == "consistent" else "?r=all"
+        query = "" if bucket.kind == "consistent" else "?r=all&notfound_ok=true"
         for _ in range(10):
             if read := await bucket.read(self._rng.choice(self._world.names), name, query):
                 return read
