@@ -5,6 +5,7 @@ import random
 from dataclasses import dataclass, field, replace
 from functools import partial
 
+from dynamo.core.cluster import features
 from tests.simulation.support.bottleneck import SLOWEST_BYTES_PER_S
 from tests.simulation.support.crossing import Combination, Feature
 
@@ -133,6 +134,11 @@ def _can_run(plan, combination):
         return False
     if values.get("replica_timeout_s", math.inf) < 3 * (plan.commit_s + 2 * plan.delay_s):
         return False  # small writes would time out even on an idle link
+    is_too_old = (
+        plan.releases != "current" and plan.old_level < features.Feature.MACHINE_QUORUMS.level
+    )
+    if "quorum_unit" in values and is_too_old:
+        return False  # the releases of that feature level do not have the setting
     needed_repairs = {
         "handoff": {"hinted_handoff"},
         "read_repair": {"read_repair"},
