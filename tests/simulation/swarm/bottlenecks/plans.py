@@ -106,6 +106,8 @@ def draw(seed):
     if rng.random() < (0.7 if "eviction" in values else 0.15):
         events = (rng.choice(DISK_EVENTS), *events)
     sibling_count = rng.choice((1, 2, 3)) if keeps_siblings(combination.properties) else 1
+    # A write that is repeated after an unknown outcome can leave a second sibling.
+    sibling_count = min(sibling_count, values.get("siblings_max", 100) // 2)
     return replace(plan, combination=combination, events=events, sibling_count=sibling_count)
 
 
