@@ -24,7 +24,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import DeadlineExceeded, DynamoError
-from dynamo.node.calls import call, call_all, decode_clock_reply
+from dynamo.node.calls import call, decode_clock_reply
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, immediate_handler
@@ -273,14 +273,23 @@ class _Search:
         Returns the nodes whose answers are certainly complete.
         """
         requests = dict.fromkeys(sorted(nodes), FindCopies(self._key, epoch))
+        replies = asyncio.Queue[tuple[NodeId, ClocksReply | DynamoError]](len(requests))
         if self._waits_for_stragglers:
-            replies = await call_all(self._send, requests, timeout_s)
+            for node, request in requests.items():
+                self._send(node, request, timeout_s, lambda *reply: replies.put_nowait(reply))
+            reply_count = len(requests)
         else:
-            replies = await self._stragglers.call_responsive(requests, timeout_s)
+            for answer in (await self._stragglers.call_responsive(requests, timeout_s)).items():
+                replies.put_nowait(answer)
+            reply_count = replies.qsize()
         complete = set()
-        for node, reply in replies.items():
+        # Each reply is used as it arrives, so that a slow node cannot hide what another one holds.
+        for _ in range(reply_count):
+            node, reply = await replies.get()
             if isinstance(reply, ClocksReply) and await self._fetch(node, reply, timeout_s):
                 complete.add(node)
+            if self._has_all():
+                break
         return complete
 
     async def _fetch(self, node: NodeId, held: ClocksReply, timeout_s: float) -> bool:

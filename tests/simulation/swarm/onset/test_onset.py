@@ -54,6 +54,12 @@ def test_replacing_a_coordinator_with_slow_links_is_safe():
     assert not result.violations, str(result)
 
 
+@pytest.mark.slow
+def test_session_read_uses_a_reply_that_arrives_while_other_primaries_are_silent():
+    result = run_plan(49, OnsetPlan(fault="delay_links", nodes=7, delay_s=1.2, skew_ms=5000))
+    assert not result.violations, str(result)
+
+
 @pytest.mark.thorough
 @pytest.mark.parametrize("delay_s", [0.2, 0.5])
 def test_session_read_waits_for_slow_primaries(delay_s):
