@@ -23,6 +23,7 @@ from dynamo.core.watches.key_states import (
     Showing,
     ShownState,
     choose_showing,
+    incarnation_expiries_ms,
     key_state_of,
 )
 from dynamo.errors import DynamoError
@@ -343,4 +344,5 @@ class KeyFollower:
 def _time_to_expiry_s(view: ObjectView) -> float | None:
     left_ms = [value.left_ms(view.now_ms) for _, value in view.values if not value.deleted]
     expiring_ms = [ms for ms in left_ms if ms is not None]
+    expiring_ms += [ms - view.now_ms for ms in incarnation_expiries_ms(view) if ms > view.now_ms]
     return min(min(expiring_ms) / 1000, _EXPIRY_CHECK_S_MAX) if expiring_ms else None

@@ -15,6 +15,10 @@ therefore causes a read, and no result is older.
 from collections.abc import Hashable
 from typing import Final, NamedTuple
 
+from dynamo.core.datatypes.as_objects import render_value
+from dynamo.core.datatypes.join import decoded_siblings_of
+from dynamo.core.datatypes.members.chunked import is_chunked
+from dynamo.core.datatypes.versions import decode_version, first_expiry_ms
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.versioning.siblings import DottedVersionVector
 
@@ -59,7 +63,33 @@ def key_state_of(view: ObjectView, generation: bytes, *, is_consistent: bool) ->
         return KeyState(generation, clock, None)
     shown = tuple((dot, value.expires_at_ms) for dot, value in view.values)
     seen = None if clock is None else frozenset(clock.entries.items())
-    return KeyState(generation, clock, (generation, shown, seen))
+    return KeyState(generation, clock, (generation, shown, seen, _unexpired_content(view)))
+
+
+def incarnation_expiries_ms(view: ObjectView) -> list[int]:
+    """When the incarnations of a data type expire. Its joined value shows only the last time."""
+    if view.content is None or not view.now_ms:
+        return []
+    expiries_ms = []
+    for value in decoded_siblings_of(view.state):
+        if not value.datatype_state or (first_ms := first_expiry_ms(value)) is None:
+            continue
+        if first_ms == value.expires_at_ms:
+            expiries_ms.append(first_ms)
+        else:
+            ends_ms = [one.expires_at_ms for one in decode_version(value).incarnations]
+            expiries_ms += [at_ms for at_ms in ends_ms if at_ms is not None]
+    return [at_ms for at_ms in expiries_ms if at_ms != view.content.expires_at_ms]
+
+
+def _unexpired_content(view: ObjectView) -> int | None:
+    """A number that changes if a data type loses content because an incarnation expires."""
+    expiries_ms = incarnation_expiries_ms(view)
+    if view.content is None or not expiries_ms:
+        return None
+    if is_chunked(view.content.root):  # its members have not been read
+        return sum(at_ms <= view.now_ms for at_ms in expiries_ms)
+    return hash(render_value(view.values[-1][1], view.content).body)
 
 
 class ShownState(NamedTuple):
