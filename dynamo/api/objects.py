@@ -22,6 +22,7 @@ from dynamo.api.client_source import current_client
 from dynamo.api.conditions import condition_for_key, make_replace_operation, with_attempt
 from dynamo.api.contexts import ContextBinder, context_for_key, is_context_of_other_key
 from dynamo.api.expiry import expires_at_ms
+from dynamo.api.fairness.waits import require_write_is_wanted_after_read
 from dynamo.api.keys import KeyRequest, Work
 from dynamo.api.large_reads import VALUE_BYTES, decode_view_in_steps
 from dynamo.api.memory.budget import MemoryBudget
@@ -364,13 +365,15 @@ class ObjectService:
         attempt: Attempt | None = None,
         sent_back_ms: float = 0,
         is_key_checked: bool = False,
+        is_ttl_inferred: bool = False,
     ) -> Work[PutResult]:
         """Store a value, which replaces what `context` covers.
 
         It expires after the TTL of the request, or else of the bucket. With `may_omit_object`, the
         write succeeds even if the key is too large for `return_object`. `sent_back_ms` is the
         `modified_at_ms` of an entry from an earlier read, which stays permanent if it was.
-        `is_key_checked` skips the check for a data type.
+        `is_key_checked` skips the check for a data type. `is_ttl_inferred` means that the TTL in
+        `options` is not the client's, so it can differ between the attempts of one write.
 
         Raises:
             ConditionFailed: `condition` does not hold. In a consistent bucket also if `context` is
@@ -451,7 +454,8 @@ class ObjectService:
                     attempt,
                     may_omit_object=may_omit_object,
                 )
-            operation = with_attempt(operation, attempt, value, options.ttl_s)
+            requested_ttl_s = None if is_ttl_inferred else options.ttl_s
+            operation = with_attempt(operation, attempt, value, requested_ttl_s)
             return self._object_requests.update(
                 key, operation, read, quorum, scope, attempt
             ).with_result(partial(self._replace_result, at_ms))
@@ -482,8 +486,7 @@ class ObjectService:
         scope: RequestScope,
     ) -> PutResult:
         """Write an entry without `ttl_s`. It stays permanent if it was permanent in this key."""
-        clock_s = asyncio.get_running_loop().time
-        deadline_s = clock_s() + scope.timeout_s
+        began_s = asyncio.get_running_loop().time()
         seen = context_for_key(key, context or {})
         read = read_options_for(options, seen)
         try:
@@ -491,13 +494,10 @@ class ObjectService:
             is_renewed = gets_default_ttl(view, seen, modified_at_ms)
         except DynamoError:  # the write needs no read quorum, and keeping the value loses nothing
             is_renewed = False
-        remaining_s = deadline_s - clock_s()
-        if remaining_s <= 0:
-            raise DeadlineExceeded(definite=True)
-        scope = scope.with_timeout(remaining_s)
+        scope = _scope_after_read(scope, began_s)
         if is_renewed:
             return await put(options, scope, sent_back_ms=0)
-        return await put(structs.replace(options, ttl_s=0), scope)
+        return await put(structs.replace(options, ttl_s=0), scope, is_ttl_inferred=True)
 
     async def _put_unless_datatype(
         self,
@@ -507,14 +507,10 @@ class ObjectService:
         scope: RequestScope,
     ) -> PutResult:
         """Run a write whose value looks like a rendered data type, unless the key holds one."""
-        clock_s = asyncio.get_running_loop().time
-        deadline_s = clock_s() + scope.timeout_s
+        began_s = asyncio.get_running_loop().time()
         view = await self._read_before_write(key, options, RequestScope(scope.timeout_s))
         require_no_datatype(key, view)
-        remaining_s = deadline_s - clock_s()
-        if remaining_s <= 0:
-            raise DeadlineExceeded(definite=True)
-        return await put(scope.with_timeout(remaining_s))
+        return await put(_scope_after_read(scope, began_s))
 
     def _read_before_write(
         self, key: Key, options: RequestOptions, scope: RequestScope
@@ -723,6 +719,16 @@ class ObjectService:
         finally:
             if self._gate.kept:
                 self._gate.release_kept()
+
+
+def _scope_after_read(scope: RequestScope, began_s: float) -> RequestScope:
+    """The scope of a write that first had to read its key. Raises an error if it is now late."""
+    read_s = asyncio.get_running_loop().time() - began_s
+    if read_s >= scope.timeout_s:
+        raise DeadlineExceeded(definite=True)
+    if (client := current_client()) is not None:
+        require_write_is_wanted_after_read(client, read_s)
+    return scope.with_timeout(scope.timeout_s - read_s)
 
 
 def _empty_put_result(request: AnyWriteRequest) -> PutResult:

@@ -18,9 +18,10 @@ def read_options_for(options: RequestOptions, context: Context) -> RequestOption
 
 
 def gets_default_ttl(view: ObjectView, context: Context, modified_at_ms: float) -> bool:
-    """Whether the entry with this time had an expiry, or creates the key without its context.
+    """Whether the entry with this time had an expiry, or is a new value for a missing key.
 
-    If the entry has been replaced, its successors decide.
+    If the entry has been replaced, its successors decide. If the client's context covers the key's
+    tombstones, the client knew that the key was missing, so it has read the entry elsewhere.
 
     A view that is older than the client's `context` proves nothing: it may lack the write or touch
     that made the value permanent.
@@ -30,5 +31,6 @@ def gets_default_ttl(view: ObjectView, context: Context, modified_at_ms: float) 
     live = [value for _, value in view.values if not value.deleted]
     same = [value for value in live if value.modified_at_ms == modified_at_ms]
     if not live:
-        return view.expired > 0 or not context
+        has_read_deletes = all(dot.counter <= context.get(dot.actor, 0) for dot, _ in view.values)
+        return view.expired > 0 or not context or has_read_deletes
     return all(value.expires_at_ms is not None for value in same or live)

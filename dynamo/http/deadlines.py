@@ -3,9 +3,9 @@
 A write gets its timestamp when it starts, so one that was delayed in a proxy or a socket buffer
 could overwrite a newer value. Unlike a connection reset, a deadline passes through every hop.
 
-The deadline is checked when a request is routed, and again after waiting for its password check or
-its body. It does not shorten a write that has started: a client with a wrong clock can safely
-resend a rejected write, but not an interrupted one.
+The deadline is checked when a request is routed, and again after waiting for its password check,
+its body or the read that checks a sent-back entry. It does not shorten a write that has started: a
+client with a wrong clock can safely resend a rejected write, but not an interrupted one.
 """
 
 from collections.abc import Callable

@@ -271,6 +271,15 @@ def record_wait_behind_request(client: WaitingClient, waited_s: float) -> None:
         wait_of(client).record_slow_request(waited_s)
 
 
+def require_write_is_wanted_after_read(client: WaitingClient, read_s: float) -> None:
+    """Check a write that has waited for a read of its key, which counts as an earlier request."""
+    if read_s > NOTICEABLE_DELAY_S:
+        wait = wait_of(client)
+        wait.record_slow_request(read_s)
+        if error := wait.late_write_error():
+            raise error
+
+
 def record_stall_before_response(client: WaitingClient, stalled_s: float) -> None:
     """Record for how long further input has waited for the response that is about to be sent.
 

@@ -1,4 +1,4 @@
-"""An outdated replica cannot make a permanent value expire when its entry is sent back."""
+"""The read that precedes a sent-back entry loses no data, even if it is outdated or slow."""
 
 import asyncio
 import json
@@ -12,7 +12,12 @@ from tests.simulation.support.scenario import in_world
 
 pytestmark = [pytest.mark.simulation]
 
-CLUSTER = ClusterConfig(bucket_types={"carts": {"allow_mult": True, "ttl_s": 1000}})
+CLUSTER = ClusterConfig(
+    bucket_types={
+        "carts": {"allow_mult": True, "ttl_s": 1000},
+        "cache": {"allow_mult": False, "ttl_s": 1000},
+    }
+)
 
 
 async def read_entry(key, node):
@@ -62,5 +67,31 @@ def test_entry_without_a_context_stays_permanent_on_a_side_that_lacks_its_key():
         del entry["context"]
         await send_back(key, outdated, entry)
         assert "ttl_s" not in await read_entry(key, outdated)
+
+    in_world(1, replace(OPTIONS, cluster=CLUSTER), run)
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [{}, {"modified_at_ms": 1}, {"content_type": "application/riak_set"}],
+    ids=["new entry", "sent back", "like a data type"],
+)
+def test_write_that_stalls_past_its_deadline_does_not_replace_a_newer_value(fields):
+    async def run(world):
+        await world.start_all()
+        await asyncio.sleep(1)
+        key = KeyUnderTest(world, b"cache")
+        stalled, other, _ = key.primaries
+        assert (await key.ask(other, "PUT", b"first", "?w=3")).status == 204
+        context = (await read_entry(key, other))["context"]
+        body = json.dumps({"value": "abandoned", "context": context} | fields).encode()
+        headers = {"X-Dynamo-Deadline": world.node(stalled).cluster_ms() + 200}
+        key.isolate([stalled], for_s=0.6)
+        abandoned = asyncio.create_task(key.ask(stalled, "PUT", body, "/versions", headers))
+        await asyncio.sleep(0.3)
+        assert (await key.ask(other, "PUT", b"newer")).status == 204
+        await abandoned
+        await asyncio.sleep(5)
+        assert (await read_entry(key, other))["value"] == "newer"
 
     in_world(1, replace(OPTIONS, cluster=CLUSTER), run)

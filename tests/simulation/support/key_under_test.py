@@ -31,9 +31,9 @@ class KeyUnderTest:
         self.primaries = [*primaries(world.node("n1"), key)]
         self.others = [name for name in world.names if name not in self.primaries]
 
-    async def ask(self, node, method, body=b"", query=""):
+    async def ask(self, node, method, body=b"", query="", headers=PLAIN):
         began_s = self.world.loop.time()
-        reply = await self._ports.ask(node, method, self._path + query, PLAIN, body)
+        reply = await self._ports.ask(node, method, self._path + query, headers, body)
         self.took_s = self.world.loop.time() - began_s
         return reply
 

@@ -194,6 +194,23 @@ async def test_entry_that_is_copied_to_a_missing_key_gets_the_default_ttl(
         assert (await client.ask("DELETE", f"{CACHE}/keys/k", {}, b"")).status == 204
 
 
+@pytest.mark.usefixtures("cache")
+@pytest.mark.parametrize("write", WRITERS)
+@pytest.mark.parametrize("has_read_the_delete", [False, True])
+async def test_entry_for_a_deleted_key_is_new_only_if_its_context_covers_the_delete(
+    client, write, has_read_the_delete
+):
+    assert await write(client, CACHE, {"value": "permanent", "ttl_s": 0}) is None
+    entry, context = await read(client, CACHE)
+    assert (await client.ask("DELETE", f"{CACHE}/keys/k", {}, b"")).status == 204
+    if has_read_the_delete:
+        context = json.loads((await client.get(f"{CACHE}/keys/k/versions")).body)["context"]
+    assert await write(client, CACHE, entry | {"context": context}) is None
+    values = json.loads((await client.get(f"{CACHE}/keys/k/versions")).body)["values"]
+    [stored] = [value for value in values if not value.get("deleted")]
+    assert ("ttl_s" in stored) == has_read_the_delete
+
+
 @pytest.mark.parametrize("write", WRITERS)
 async def test_entry_that_is_copied_to_a_consistent_bucket_gets_the_default_ttl(
     node, client, write
@@ -221,6 +238,28 @@ async def test_entry_keeps_its_retry_fingerprint_without_a_default_ttl(node, cli
         headers = {"Idempotency-Key": key, "X-Dynamo-Attempt": attempt}
         path = "/types/one/buckets/b/keys/k/versions"
         assert (await send(client, "PUT", path, {"value": "x"} | fields, headers)).status == 200
+
+
+async def test_retry_of_a_permanent_entry_succeeds_after_a_write_with_the_default_ttl(node, client):
+    await node.bucket_types.create(b"one", {"consistent": True, "n_val": 1, "ttl_s": 1000})
+    await node.bucket_types.activate(b"one")
+    bucket = "/types/one/buckets/b"
+    assert await put_version(client, bucket, {"value": "permanent", "ttl_s": 0}) is None
+    entry, context = await read(client, bucket)
+    key = str(UUID(int=node.cluster_ms() << 80 | 7 << 76 | 2 << 62))
+
+    async def attempt(number):
+        headers = {"Idempotency-Key": key, "X-Dynamo-Attempt": str(number)}
+        body = entry | {"context": context}
+        return (await send(client, "PUT", f"{bucket}/keys/k/versions", body, headers)).status
+
+    assert await attempt(1) == 200
+    stored, later_context = await read(client, bucket)
+    assert "ttl_s" not in stored
+    assert await put_version(client, bucket, {"value": "later", "context": later_context}) is None
+    later = await read(client, bucket)
+    assert await attempt(2) == 200
+    assert await read(client, bucket) == later
 
 
 @pytest.mark.parametrize("write", WRITERS)
