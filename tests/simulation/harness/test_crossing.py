@@ -34,6 +34,14 @@ def test_every_entry_has_either_values_or_an_explanation():
     assert not VALUES.keys() & EXPLAINED.keys()
 
 
+def test_crossed_features_are_found():
+    assert {module.split(".")[-2] for module in MODULES} >= {
+        "bottlenecks",
+        "round_trips",
+        "watches",
+    }
+
+
 def test_values_of_settings_are_within_their_limits():
     types = NodeConfig.__annotations__ | ClusterConfig.__annotations__
     for name in VALUES.keys() - PROPERTIES:

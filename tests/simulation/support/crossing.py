@@ -109,9 +109,8 @@ EXPLAINED = {
         ),
         "It is only an address.",
     ),
-    **dict.fromkeys(
-        ("http_names", "http_origins"), "It admits or rejects a request before it is routed."
-    ),
+    "http_names": "It admits or rejects a request before it is routed.",
+    "http_origins": "It admits or rejects a request, and changes only its response's headers.",
     **dict.fromkeys(
         ("certs_dir", "http_cert", "http_key", "peer_tls"),
         "TLS wraps real sockets, below the streams that features use and simulations replace.",
