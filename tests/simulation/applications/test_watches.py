@@ -35,7 +35,8 @@ KEYS = [f"list/{number}" for number in range(8)]
 MANY_KEYS = [f"list/{number}" for number in range(40)]
 LARGE = "x" * 70_000
 FAULTS = ("kill", "pause", "split")
-SEEDS = range(SEARCH.seed, SEARCH.seed + sized(3, thorough=40))
+SEEDS = range(sized(3, thorough=40))
+"""These are added to the seed of the search, so that test IDs do not depend on the time."""
 
 
 class Mirror:
@@ -120,6 +121,8 @@ async def run_model(cluster, seed, faults=FAULTS, endpoints=None):
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_dictionary_ends_equal_to_the_bucket(seed):
+    seed += SEARCH.seed
+
     async def test(cluster):
         await run_model(cluster, seed)
 
@@ -143,6 +146,8 @@ def test_model_notices_deletes_that_are_missed_during_a_reconnect(monkeypatch):
 
 @pytest.mark.parametrize("seed", SEEDS[: sized(1, thorough=5)])
 def test_dictionary_of_a_blocking_client_ends_equal_to_the_bucket(seed):
+    seed += SEARCH.seed
+
     def follow(bucket, mirror):
         with suppress(Unreachable):  # the client is closed
             for key, found in bucket.watch(prefix="list/", on_status=mirror.statuses.append):
