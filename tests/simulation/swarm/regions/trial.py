@@ -16,7 +16,7 @@ from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import until
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.rebalancing.changes import MembershipChanges
-from dynamo.errors import DynamoError
+from dynamo.errors import DynamoError, NotReady
 from dynamo.storage.tree_index import state_digest
 from tests.simulation.regions.globe import on_globe, options_of
 from tests.simulation.support.checks import Violation
@@ -265,7 +265,10 @@ async def _calm(globe, troubles):
     if len(worlds) > 1:
         await globe.link(*troubles.members)
         await troubles.resume()
-        await troubles.share()
+        try:
+            await troubles.share()
+        except NotReady:  # its request may have used a connection that the last fault broke
+            await troubles.share()
         await globe.serving(*troubles.members)
     return worlds
 
