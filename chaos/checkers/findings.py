@@ -403,8 +403,8 @@ class Anomalies(msgspec.Struct, frozen=True, kw_only=True):
 class SummaryTable(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     """One trial's formatted results, and a sentence with the measured lengths of its `periods`.
 
-    Reports show `displayed_rows`. Programs read `rows`, whose labels and number stay the same when
-    an experiment relabels a mode or gains one.
+    Reports show `displayed_rows`, after the experiment's `prepare_for_display` has adjusted them.
+    The labels and number of `rows` stay the same when an experiment relabels a mode or gains one.
     """
 
     trial: str
