@@ -5,8 +5,8 @@ from random import Random
 from tests.chaos.support.waiting import wait_until
 
 KB_PER_S = 100
-LARGE_VALUE = Random(0).randbytes(300_000).hex()
-"""Even compressed, it needs over 3 s to cross the link. A message times out after about 1 s."""
+LARGE_VALUE = Random(0).randbytes(200_000).hex()
+"""Even compressed, it needs over 2 s to cross the link. A message times out after about 1 s."""
 
 
 async def test_large_hint_crosses_a_slow_link_without_blocking_it(dynamo_cluster, http):
