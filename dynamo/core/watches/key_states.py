@@ -77,7 +77,8 @@ def incarnation_expiries_ms(view: ObjectView) -> list[int]:
         if first_ms == value.expires_at_ms:
             expiries_ms.append(first_ms)
         else:
-            ends_ms = [one.expires_at_ms for one in decode_version(value).incarnations]
+            incarnations = decode_version(value).incarnations
+            ends_ms = [incarnation.expires_at_ms for incarnation in incarnations]
             expiries_ms += [at_ms for at_ms in ends_ms if at_ms is not None]
     return [at_ms for at_ms in expiries_ms if at_ms != view.content.expires_at_ms]
 

@@ -122,7 +122,7 @@ def check_siblings(history):
         yield from lifetimes.check_read(event)
         if event.is_fresh:
             for name, candidates in required.items():
-                is_excused = any(lifetimes.may_have_expired(one, event) for one in candidates)
+                is_excused = any(lifetimes.may_have_expired(value, event) for value in candidates)
                 if not candidates & event.names and not is_excused:
                     yield lifetimes.describe_loss(name)
             yield from (f"resurrected: {name}" for name in event.names & replaced)
@@ -158,7 +158,9 @@ def check_register(history):
             candidates = {latest, *(old.name for old in overtaken + recent)}
             winners = candidates & {name}
             if name is None:
-                winners |= {one for one in candidates if lifetimes.may_have_expired(one, event)}
+                winners |= {
+                    value for value in candidates if lifetimes.may_have_expired(value, event)
+                }
             if not winners and latest is None:
                 yield f"resurrected: {name}"
             elif not winners:

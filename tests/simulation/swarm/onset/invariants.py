@@ -88,7 +88,8 @@ class Invariants:
         if reads and isinstance(workload, Session) and len(responsive) < MAJORITY:
             # The slow primaries can have acknowledged a write of the session among themselves.
             slow = history.primaries - responsive
-            writes = (one for one in history.requests[: request.number] if one.verb != "get")
+            earlier_requests = history.requests[: request.number]
+            writes = (earlier for earlier in earlier_requests if earlier.verb != "get")
             if any(slow <= self._fault.responsive_from(write.node) for write in writes):
                 return True
         return reads and not responsive

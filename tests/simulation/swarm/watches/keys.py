@@ -48,8 +48,8 @@ class State(NamedTuple):
             if isinstance(value, dict):
                 value = value.get("members_set", ())
             return cls((value,) if isinstance(value, int) else _names_of(value), clock)
-        alive = [one for one in document.get("values", ()) if not one.get("deleted")]
-        ttls = sorted(one.get("ttl_s") or 0 for one in alive)
+        alive = [entry for entry in document.get("values", ()) if not entry.get("deleted")]
+        ttls = sorted(entry.get("ttl_s") or 0 for entry in alive)
         tombstone_count = len(document.get("values", ())) - len(alive) if alive else 0
         return cls(_names_of(values_in(document)), clock, tuple(ttls), tombstone_count)
 
