@@ -1,5 +1,6 @@
 """COMMAND: describes the commands in Redis's format, derived from the command table."""
 
+from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import cached_property
 from typing import Any, Final
@@ -43,15 +44,15 @@ class CommandCatalogue:
 
     @cached_property
     def _descriptions(self) -> dict[bytes, Reply]:
-        def described(name: bytes) -> Reply:
-            below = [
-                described(subcommand)
-                for subcommand in self._rows_by_name
-                if subcommand.startswith(name + b"|")
-            ]
-            return [*_description(self._rows_by_name[name]), below]
-
-        return {name: described(name) for name in self._rows_by_name}
+        """The description of each command, which ends with those of its subcommands."""
+        descriptions: dict[bytes, Reply] = {}
+        subcommands = defaultdict[bytes, list[Reply]](list)
+        for name, row in self._rows_by_name.items():
+            descriptions[name] = [*_description(row), subcommands[name]]
+            container, separator, _ = name.partition(b"|")
+            if separator:
+                subcommands[container].append(descriptions[name])
+        return descriptions
 
     @cached_property
     def _commands(self) -> list[Reply]:

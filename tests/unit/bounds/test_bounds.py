@@ -6,12 +6,15 @@ one factor. What grows with the product of two sizes exceeds them. The costliest
 tried at full size, where one may take a minute.
 """
 
+import gc
+
 import pytest
 
 from dynamo.api import freezes
 from dynamo.core.datatypes import updates
 from dynamo.node import work_budget
 from dynamo.resp import connection, output, plans
+from dynamo.resp.commands.catalogue import CommandCatalogue
 from dynamo.resp.commands.table import COMMANDS
 from tests.search import sized
 from tests.support.redis_client import front_end
@@ -53,6 +56,12 @@ def no_hurry(monkeypatch):
     monkeypatch.setattr(connection, "STALL_S_MAX", 1800.0)
     monkeypatch.setattr(plans, "TIMEOUT_S", 1800.0)
     monkeypatch.setattr(freezes, "FREEZE_S_MIN", 1800.0)  # a profiled iteration can take seconds
+
+
+@pytest.fixture(autouse=True)
+def no_earlier_garbage():
+    """A collection during a request would count the finalizers of earlier tests' objects."""
+    gc.collect()
 
 
 def scaled_settings(monkeypatch, size_bytes):
@@ -151,3 +160,14 @@ async def test_multi_key_command_yields_to_event_loop():
         request = redis_requests.in_database(0, redis_requests.encode_command("MGET", *range(2000)))
         cost = await cost_of(exchange(at.server.port, request, redis_requests.END))
         assert cost.turn_calls < 120_000
+
+
+async def test_cost_of_building_the_command_catalogue_is_linear():
+    """The first COMMAND of a process builds it, so other tests see this cost in some orders."""
+
+    async def build(rows):
+        CommandCatalogue(lambda: rows).count(None, [])
+
+    half = await cost_of(build(COMMANDS[::2]))
+    whole = await cost_of(build(COMMANDS))
+    assert whole.turn_calls < 2.3 * half.turn_calls
