@@ -89,15 +89,21 @@ class TombstoneTally:
             sample = self.samples.setdefault(reason, [])
             sample += islice(keys, SAMPLE_KEYS_MAX - len(sample))
 
-    def waiting_by_reason(self) -> list[WaitingKeys]:
-        """The uncollected keys grouped by the reason for their wait, most frequent first."""
-        return [
-            WaitingKeys(
-                reason=reason,
-                count=count,
-                keys=[KeyName(*key_as_text(decode_key(key))) for key in self.samples[reason]],
-            )
-            for reason, count in sorted(
-                self.counts.items(), key=lambda entry: (-entry[1], entry[0])
-            )
-        ]
+    def waiting_by_reason(self, remaining: int | None = None) -> list[WaitingKeys]:
+        """The uncollected keys grouped by the reason for their wait, most frequent first.
+
+        Keys can be written again or collected after the pass. The groups therefore count at most
+        `remaining` keys in total, and the rarest reasons are reduced first.
+        """
+        if remaining is None:
+            remaining = self.counts.total()
+        waits = []
+        for reason in sorted(self.counts, key=lambda reason: (-self.counts[reason], reason)):
+            count = min(self.counts[reason], remaining)
+            if not count:
+                break
+            remaining -= count
+            sample = self.samples[reason][:count]
+            keys = [KeyName(*key_as_text(decode_key(key))) for key in sample]
+            waits.append(WaitingKeys(reason=reason, count=count, keys=keys))
+        return waits

@@ -234,7 +234,7 @@ class TombstoneCollector(Part):
         waiting = self._waiting or TombstoneTally()
         held = self.tombstone_count
         owned = self._count_owned() if held <= COUNTED_MAX else waiting.owned
-        waits = waiting.waiting_by_reason()
+        waits = waiting.waiting_by_reason(owned)
         # The keys deleted since the last check; before the first check, all keys.
         others = owned - sum(wait.count for wait in waits)
         if others > 0:

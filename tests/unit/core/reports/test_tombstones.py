@@ -26,3 +26,13 @@ def test_reasons_are_sorted_by_frequency_with_sample_keys() -> None:
     assert (first.reason, first.count, len(first.keys)) == ("frequent", 8, SAMPLE_KEYS_MAX)
     assert (second.reason, second.count) == ("rare", 1)
     assert second.keys == [KeyName("default", "b", "0")]
+
+
+def test_reasons_count_no_more_keys_than_remain() -> None:
+    waiting = TombstoneTally()
+    waiting.add_waiting(keys(2), "rare")
+    waiting.add_waiting(keys(8), "frequent")
+    counts = [
+        [wait.count for wait in waiting.waiting_by_reason(remaining)] for remaining in (11, 9, 3, 0)
+    ]
+    assert counts == [[8, 2], [8, 1], [3], []]

@@ -117,6 +117,16 @@ async def test_only_partition_owner_collects() -> None:
     assert len(cluster.holders()) == 3
 
 
+async def test_reasons_do_not_exceed_the_total_if_a_key_was_written_since_the_last_pass() -> None:
+    cluster = Cluster()
+    await cluster.settle()
+    await cluster.delete()
+    assert await cluster.owner.look() == {SETTLING: 1}
+    await cluster.owner.store(cluster.key, LIVE)
+    report = cluster.owner.job.report()
+    assert (report.owned, report.waits) == (0, [])
+
+
 async def test_unchecked_tombstones_are_reported_as_such() -> None:
     cluster = await deleted_everywhere()
     report = cluster.owner.job.report()
