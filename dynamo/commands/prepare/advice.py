@@ -21,7 +21,7 @@ def deployment_warnings(
     directory: Path, before: PreparedCluster | None, site: PreparedCluster, written: WrittenFiles
 ) -> Iterator[str]:
     """The warnings for one run. `before` is None for a new cluster."""
-    for path in written.edited:
+    for path in (*written.edited, *written.unmerged):
         yield (
             f"{directory / path} has local edits and was not changed. Merge"
             f" {directory / path}.new into it, then delete the .new file."

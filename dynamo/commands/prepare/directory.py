@@ -68,6 +68,7 @@ class WrittenFiles:
         nodes: the nodes whose folders were created.
         files: the new or changed files that belong to no node, such as HAProxy's.
         edited: files left unchanged because a user edited them. Each has a FILE.new beside it.
+        unmerged: files whose FILE.new remains from an earlier run.
         expanded: the existing machines that received more processes.
         reduced: the existing machines that now have fewer processes.
         reseeded: the existing machines whose seeds were updated.
@@ -79,6 +80,7 @@ class WrittenFiles:
     nodes: list[str]
     files: list[str] = field(default_factory=list)
     edited: list[str] = field(default_factory=list)
+    unmerged: list[str] = field(default_factory=list)
     expanded: list[str] = field(default_factory=list)
     reduced: list[str] = field(default_factory=list)
     reseeded: list[str] = field(default_factory=list)
@@ -362,6 +364,8 @@ def _fill_draft(
         digests[path] = _digest(os.fsencode(text))
         there = _digest((directory / path).read_bytes()) if (directory / path).exists() else None
         if there and digests[path] in (there, site.digests.get(path)):
+            if there != digests[path] and (directory / f"{path}.new").exists():
+                written.unmerged.append(path)
             continue
         is_edited = there not in (None, site.digests.get(path))
         (written.edited if is_edited else written.files).append(path)

@@ -128,6 +128,15 @@ def test_manual_edits_are_kept_and_applied_to_new_node(shop):
     assert b"server n4 10.0.0.4:6379" in files["haproxy/haproxy.cfg.new"]
 
 
+def test_warning_about_an_edited_file_is_repeated_until_its_new_version_is_deleted(shop):
+    config = shop / "haproxy/haproxy.cfg"
+    config.write_text(config.read_text() + "# mine\n")
+    assert prepare(shop, "10.0.0.4").count("haproxy.cfg.new") == 1
+    assert prepare(shop).count("haproxy.cfg.new") == 1
+    (shop / "haproxy/haproxy.cfg.new").unlink()
+    assert "haproxy.cfg.new" not in prepare(shop)
+
+
 def test_new_balancer_requires_reissued_certificates(shop):
     remedy = prepare(shop, "--balancer", "10.0.0.11", status=1).splitlines()[-1]
     assert CliRunner().invoke(main, shlex.split(remedy)[1:]).exit_code == 0
