@@ -68,7 +68,7 @@ class WrittenFiles:
         nodes: the nodes whose folders were created.
         files: the new or changed files that belong to no node, such as HAProxy's.
         edited: files left unchanged because a user edited them. Each has a FILE.new beside it.
-        unmerged: files whose FILE.new remains from an earlier run.
+        unmerged: edited files whose FILE.new remains from an earlier run, and is still current.
         expanded: the existing machines that received more processes.
         reduced: the existing machines that now have fewer processes.
         reseeded: the existing machines whose seeds were updated.
@@ -362,9 +362,10 @@ def _fill_draft(
     digests = {}
     for path, text in render_shared_files(site, Path(os.path.realpath(directory))).items():
         digests[path] = _digest(os.fsencode(text))
-        there = _digest((directory / path).read_bytes()) if (directory / path).exists() else None
+        there = _digest_of_file(directory / path)
         if there and digests[path] in (there, site.digests.get(path)):
-            if there != digests[path] and (directory / f"{path}.new").exists():
+            is_offered = _digest_of_file(directory / f"{path}.new") == digests[path]
+            if is_offered and there != digests[path]:
                 written.unmerged.append(path)
             continue
         is_edited = there not in (None, site.digests.get(path))
@@ -376,6 +377,10 @@ def _fill_draft(
     )
     write_atomically(draft / SITE_FILE, msgspec.json.format(record) + b"\n")
     return written
+
+
+def _digest_of_file(path: Path) -> str | None:
+    return _digest(path.read_bytes()) if path.exists() else None
 
 
 def _digest(content: bytes) -> str:

@@ -137,6 +137,16 @@ def test_warning_about_an_edited_file_is_repeated_until_its_new_version_is_delet
     assert "haproxy.cfg.new" not in prepare(shop)
 
 
+def test_outdated_new_version_is_not_offered_for_merging(shop):
+    config = shop / "haproxy/haproxy.cfg"
+    config.write_text(config.read_text() + "# mine\n")
+    prepare(shop, "10.0.0.4")
+    shutil.copy(shop / "haproxy/haproxy.cfg.new", config)
+    prepare(shop, "10.0.0.5")
+    config.write_text(config.read_text() + "# mine\n")
+    assert "haproxy.cfg.new" not in prepare(shop)
+
+
 def test_new_balancer_requires_reissued_certificates(shop):
     remedy = prepare(shop, "--balancer", "10.0.0.11", status=1).splitlines()[-1]
     assert CliRunner().invoke(main, shlex.split(remedy)[1:]).exit_code == 0
