@@ -61,6 +61,8 @@ class Feature(enum.Enum):
 
     WATCHES = 12, "a watch"
 
+    KEPT_WRITES = 13, "a default bucket that keeps every write"
+
     def __init__(self, level: int, title: str) -> None:
         self.level = level
         self.title = title

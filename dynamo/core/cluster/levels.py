@@ -16,7 +16,10 @@ from dynamo.version import VERSION
 
 NAME: Final = LEVEL + b"cluster"
 
-LEVEL_MAX: Final = 12
+LEVEL_MIN: Final = 12
+"""The feature level of the previous release, which is the lowest that a node runs at."""
+
+LEVEL_MAX: Final = 13
 """The highest cluster feature level that this release supports."""
 
 _NAMED_MAX: Final = 10

@@ -37,7 +37,7 @@ from dynamo.system.files import sync_directory
 
 log = logging.getLogger(__name__)
 
-FORMAT_OF_LEVEL: Final = {level: level + 5 for level in range(1, 13)}
+FORMAT_OF_LEVEL: Final = {level: level + 5 for level in range(1, 14)}
 """The disk format of each feature level (`docs/reference/formats.md`).
 
 A directory keeps the format of level 1 until the cluster is upgraded.
