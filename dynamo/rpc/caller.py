@@ -14,6 +14,7 @@ from typing import Any
 from msgspec import Struct
 from msgspec.structs import astuple
 
+from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.core.ids import NodeId
 from dynamo.core.sizes import SPARE_ROOM_FRAME_BYTES_MAX
 from dynamo.errors import (
@@ -143,7 +144,7 @@ class OutgoingConnection(PeerConnection):
         self._small_unsent_bytes_max = self._unsent_bytes_max
         self._hello_s = 0.0
         self._is_peer_stopping = False
-        self._level_max = 1
+        self._level_max = LEVEL_MIN
         self._id_holder: NodeIdClaim | None = None
 
     # -- handshake --
@@ -215,7 +216,7 @@ class OutgoingConnection(PeerConnection):
         sent_ms = int((now_s - self._hello_s) * 1000)
         try:
             frame = self._encoder.encode_request(
-                call_id, request, int(timeout_s * 1000) or 1, sent_ms, self._level_max == 1
+                call_id, request, int(timeout_s * 1000) or 1, sent_ms
             )
         except BadRequest as error:
             # The traceback would keep the large request in memory as long as the error exists.
@@ -275,7 +276,7 @@ class OutgoingConnection(PeerConnection):
             return PeerUnreachable(f"{self.node} is shutting down")
         if timeout_s <= 0:
             return PeerUnreachable(f"timed out before the request was sent to {self.node}")
-        if request.level > self._level_max:  # the old peer would disconnect on this message
+        if request.level > self._level_max:
             return PeerUnreachable(
                 f"{self.node} runs an older release that does not support this request"
             )

@@ -147,22 +147,14 @@ class FrameEncoder:
         self._frame_bytes_max = frame_bytes_max
 
     def encode_request(
-        self,
-        call_id: int,
-        request: Request[Any],
-        timeout_ms: int,
-        sent_ms: int,
-        is_level_1: bool = False,
+        self, call_id: int, request: Request[Any], timeout_ms: int, sent_ms: int
     ) -> Frame:
-        """The frame of a request. `is_level_1` omits the fields that release 0.1.0 does not know.
+        """The frame of a request.
 
         Raises:
             BadRequest: the request is too large.
         """
-        fields: object = request
-        if is_level_1 and request.added:
-            fields = msgspec.structs.astuple(request)[: -request.added]
-        content = (call_id, request.wire_number, timeout_ms, sent_ms, fields)
+        content = (call_id, request.wire_number, timeout_ms, sent_ms, request)
         if (name := request.payload_field) and len(getattr(request, name)) >= SPLICED_BYTES_MIN:
             return self._splice_frame(encode_spliced(content), request)
         body = _encode(content)

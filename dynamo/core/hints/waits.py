@@ -17,13 +17,13 @@ _DELIVERY_ROUND_TRIPS: Final = 3
 """A delivery takes two round trips. The third allows for their variation."""
 
 
-def hint_wait_ms(level: int, time_left_s: float, hedge_delay_s: float) -> int:
+def hint_wait_ms(time_left_s: float, hedge_delay_s: float) -> int:
     """How long the next step of a read may wait, so that waiting never makes it fail.
 
     As in the wait for primaries, a reserve is kept. Unlike that wait, this one is needed in a
     healthy cluster, so a timeout that is shorter than the reserve does not disable it.
     """
-    if level < LEVEL or time_left_s <= 0:
+    if time_left_s <= 0:
         return 0
     spare_s = time_left_s - RESERVED_DELAYS * hedge_delay_s
     return int(1000 * max(spare_s, _SHARE_OF_SHORT_TIMEOUT * time_left_s))

@@ -108,7 +108,6 @@ class StatesReply(Reply):
     fence=EpochCheck.NONE,
     is_write=False,
     awaits=Precondition.CONFIRMED,
-    added=1,
     has_large_reply=True,
 )
 class ReadStates(Request[StatesReply]):
@@ -205,7 +204,6 @@ class RangePage(Reply):
     fence=EpochCheck.KNOWN,
     is_write=False,
     awaits=Precondition.CONFIRMED,
-    level=2,
     has_large_reply=True,
 )
 class ReadRange(Request[RangePage]):
@@ -224,7 +222,7 @@ class ReadRange(Request[RangePage]):
     epoch: int
 
 
-@request(225, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+@request(225, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class ReadPartitionDigest(Request[DigestsReply]):
     """Reads one digest of all the keys that the peer durably holds in a partition.
 

@@ -6,8 +6,8 @@
 
 Frames, the checks of senders and receivers, and the type of the reply follow from it. A message
 travels as the array of its fields. A receiver skips fields that it does not know, and gives missing
-ones their defaults, so new fields go to the end. A node of feature level 1 does neither, so a
-request that such a node knows declares in `added` how many fields to omit for it.
+ones their defaults, so new fields go to the end. A new request declares the feature `level`
+that introduces it, since the previous release cannot serve it.
 
 Nested values (siblings, contexts, facts) are bytes in encodings of their own. Code that uses them
 decodes and checks them; code that only stores or compares them does not need to.
@@ -18,6 +18,8 @@ from collections.abc import Callable
 from typing import Annotated, Any, ClassVar, Generic, TypeVar, get_args
 
 import msgspec
+
+from dynamo.core.cluster.levels import LEVEL_MIN
 
 PROTOCOL_VERSION = 7
 
@@ -105,7 +107,6 @@ class Request(Message, Generic[R]):
     is_step: ClassVar[bool]
     has_large_reply: ClassVar[bool]
     level: ClassVar[int]
-    added: ClassVar[int]
     replies: ClassVar[frozenset[type[Reply]]]
 
 
@@ -123,8 +124,7 @@ def request(
     awaits: Precondition,
     is_step: bool = False,
     has_large_reply: bool = False,
-    level: int = 1,
-    added: int = 0,
+    level: int = LEVEL_MIN,
     or_else: tuple[type[Reply], ...] = (),
 ) -> Callable[[type[_Request]], type[_Request]]:
     """Declare a request.
@@ -139,7 +139,6 @@ def request(
         has_large_reply: its reply can be large enough to block a slow link, on which it is
             therefore fetched in pieces (`node/peers/slow_links/`).
         level: it is sent only to nodes whose release supports this feature level.
-        added: the number of trailing fields that are omitted for a node of level 1.
         or_else: other possible types of reply, which the layer that sends the request hides from
             its callers.
     """
@@ -160,7 +159,6 @@ def request(
         cls.level = level
         cls.is_step = is_step
         cls.has_large_reply = has_large_reply
-        cls.added = added
         _enter(cls, number, REQUESTS)
         return cls
 

@@ -21,7 +21,7 @@ class Ticket(Struct, frozen=True, array_like=True, gc=False):
     since_ms: int
 
 
-@request(140, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+@request(140, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class ChangeTickets(Request[Done]):
     """Registers and withdraws the waits of blocked clients (`Ticket`) at their keys' primary.
 
@@ -37,7 +37,7 @@ class ChangeTickets(Request[Done]):
     withdrawn: Items[int]
 
 
-@request(141, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+@request(141, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class WakeTickets(Request[Done]):
     """Wakes clients that wait in blocking pops, because the sender has an element for each.
 

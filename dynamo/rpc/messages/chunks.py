@@ -30,7 +30,7 @@ class TransferKind(enum.IntEnum):
     REFILL = 3
 
 
-@request(210, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+@request(210, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class OfferChunks(Request[Done]):
     """Puts encoded chunks into the peer's cache, ahead of the write that needs them."""
 
@@ -55,9 +55,7 @@ class MissingChunksReply(Reply):
     took_ms: int = 0
 
 
-@request(
-    212, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.STATES, is_step=True, level=4
-)
+@request(212, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.STATES, is_step=True)
 class StoreChunks(Request[MissingChunksReply]):
     """Sends chunks of a large collection to the peer, before the root record that needs them.
 
@@ -84,7 +82,6 @@ class ChunksReply(Reply):
     is_write=False,
     awaits=Precondition.STATES,
     is_step=True,
-    level=4,
     has_large_reply=True,
 )
 class ReadChunks(Request[ChunksReply]):
@@ -108,9 +105,7 @@ class ReadChunks(Request[ChunksReply]):
     pace: TransferKind = TransferKind.NONE
 
 
-@request(
-    217, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, is_step=True, level=5
-)
+@request(217, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, is_step=True)
 class StoreCollectionHint(Request[Done]):
     """Stores a large collection's root record, without its chunks, as a hint for `target`.
 
@@ -122,7 +117,7 @@ class StoreCollectionHint(Request[Done]):
     target: str
 
 
-@request(215, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=4)
+@request(215, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING)
 class RegionStoreChunks(Request[MissingChunksReply]):
     """Like `StoreChunks`, at one primary in another region. `origin` is the shared bucket's id."""
 
@@ -132,7 +127,7 @@ class RegionStoreChunks(Request[MissingChunksReply]):
     chunks: Items[bytes]
 
 
-@request(216, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+@request(216, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class RegionReadChunks(Request[ChunksReply]):
     """Like `ReadChunks`, at any primary in another region. `origin` is the shared bucket's id."""
 

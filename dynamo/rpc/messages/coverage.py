@@ -94,7 +94,6 @@ class RowsPage(Reply):
     is_write=False,
     awaits=Precondition.NOTHING,
     is_step=True,
-    level=3,
     has_large_reply=True,
 )
 class FindRows(Request[RowsPage]):
@@ -135,7 +134,7 @@ class KeysCounted(Reply):
     rest: bytes
 
 
-@request(239, fence=EpochCheck.PARTITION, is_write=False, awaits=Precondition.NOTHING, level=4)
+@request(239, fence=EpochCheck.PARTITION, is_write=False, awaits=Precondition.NOTHING)
 class CountKeys(Request[KeysCounted]):
     """Counts one page of the peer's keys that `ListKeys` would list.
 

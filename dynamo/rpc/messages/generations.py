@@ -14,7 +14,7 @@ class GenerationsStored(Reply):
     may_lack: bool
 
 
-@request(235, fence=EpochCheck.ALL, is_write=True, awaits=Precondition.NOTHING, level=4)
+@request(235, fence=EpochCheck.ALL, is_write=True, awaits=Precondition.NOTHING)
 class StoreGenerations(Request[GenerationsStored]):
     """Asks a node to store the generation numbers of buckets, which each flush raises.
 
@@ -35,7 +35,7 @@ class GenerationReply(Reply):
     number: int
 
 
-@request(237, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=4)
+@request(237, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING)
 class RegionGeneration(Request[GenerationReply]):
     """Asks another region's `Flusher` to store a bucket's generation number.
 

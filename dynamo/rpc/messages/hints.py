@@ -26,7 +26,7 @@ class AnnouncementReceived(Reply):
     reaches_sender: bool = True
 
 
-@request(190, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=11)
+@request(190, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class AnnounceHints(Request[AnnouncementReceived]):
     """Tells a replica for which keys the sender holds hints (`core/hints/`).
 
@@ -56,7 +56,7 @@ class HintsDelivered(Reply):
     blocked: Items[int]
 
 
-@request(191, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=11)
+@request(191, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class DeliverHints(Request[HintsDelivered]):
     """Asks a holder to deliver the sender's hints of these keys now, by ordinary handoff."""
 

@@ -20,9 +20,7 @@ class MembersSelected(Reply):
     is_merging: bool = False
 
 
-@request(
-    205, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.STATES, is_step=True, level=4
-)
+@request(205, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.STATES, is_step=True)
 class SelectMembers(Request[MembersSelected]):
     """Runs packed queries on the members of a large collection, at the cluster time `now_ms`.
 

@@ -28,14 +28,14 @@ class DelayReply(Reply):
     delay_ms: int
 
 
-@request(146, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=5)
+@request(146, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class CompareDelay(Request[DelayReply]):
     """Asks for the peer's delay, and tells it whether the sender lags."""
 
     is_lagging: bool
 
 
-@request(52, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=2)
+@request(52, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class ReportLineage(Request[Done]):
     """Reports the latest point in the history of the sender's disk (`core/cluster/lineage.py`)."""
 
@@ -75,7 +75,6 @@ class GossipGroups(Reply):
     fence=EpochCheck.NONE,
     is_write=False,
     awaits=Precondition.NOTHING,
-    level=8,
     has_large_reply=True,
 )
 class GossipCompare(Request[GossipGroups]):
@@ -154,7 +153,7 @@ class LevelPrepared(Reply):
     members: Items[str]
 
 
-@request(49, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=2)
+@request(49, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING)
 class PrepareLevel(Request[LevelPrepared]):
     """Asks the peer to start rejecting releases that do not support a feature level."""
 
@@ -168,7 +167,7 @@ class WallClock(Reply):
     wall_ms: int
 
 
-@request(30, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=2)
+@request(30, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class AskTime(Request[WallClock]):
     """Reads the peer's wall clock (`node/membership/cluster_time.py`)."""
 
@@ -181,12 +180,12 @@ class RedisAddress(Reply):
     port: Annotated[int, msgspec.Meta(ge=0, le=65535)]
 
 
-@request(61, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+@request(61, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class AskRedisAddress(Request[RedisAddress]):
     """Asks whether the peer takes Redis clients (`node/extensions/redis_addresses.py`)."""
 
 
-@request(62, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=5)
+@request(62, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class WithdrawRedisAddress(Request[Done]):
     """Announces that the sender is about to stop, so Redis clients should not be sent to it."""
 
@@ -194,7 +193,7 @@ class WithdrawRedisAddress(Request[Done]):
 ACTOR_TOKEN_BYTES = 16
 
 
-@request(254, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=8)
+@request(254, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class DepositActorToken(Request[Done]):
     """Asks the peer to hold a token while the sender restarts (`node/stores/actor_tickets.py`)."""
 
@@ -208,7 +207,7 @@ class ActorTokenVerdict(Reply):
     is_valid: bool
 
 
-@request(252, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=8)
+@request(252, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class RedeemActorToken(Request[ActorTokenVerdict]):
     """Asks the peer to confirm and forget the token that the sender deposited."""
 

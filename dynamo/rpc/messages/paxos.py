@@ -19,7 +19,7 @@ class PromisesReply(Reply):
     floor_us: Annotated[int, Meta(ge=0)]
 
 
-@request(151, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.NOTHING, level=4)
+@request(151, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.NOTHING)
 class ReadPromises(Request[PromisesReply]):
     """Asks for the Paxos terms that a node has promised for these partitions."""
 
@@ -27,7 +27,7 @@ class ReadPromises(Request[PromisesReply]):
     epoch: int
 
 
-@request(152, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+@request(152, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class EndTerm(Request[PromisesReply]):
     """Asks a node to stop coordinating a partition. It answers when its updates have ended."""
 

@@ -28,7 +28,7 @@ class SubscriptionChanges(Reply):
     has_more: bool
 
 
-@request(130, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+@request(130, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class PollSubscriptions(Request[SubscriptionChanges]):
     """A long poll that is answered when the receiver's pub/sub subscriptions change.
 
@@ -41,7 +41,7 @@ class PollSubscriptions(Request[SubscriptionChanges]):
     is_first: bool
 
 
-@request(132, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+@request(132, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class DeliverMessages(Request[Done]):
     """Messages for the subscribers of a node.
 
@@ -56,7 +56,7 @@ class DeliverMessages(Request[Done]):
     messages: Items[tuple[bytes, bytes]]
 
 
-@request(135, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+@request(135, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class RegionDeliver(Request[Done]):
     """Messages on shared channels, for the subscribers of all nodes of another region."""
 
@@ -70,6 +70,6 @@ class ChannelPrefixes(Reply):
     prefixes: Items[bytes]
 
 
-@request(133, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=4)
+@request(133, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class RegionChannels(Request[ChannelPrefixes]):
     """Asks another region which channels it shares with this one."""

@@ -49,7 +49,7 @@ class RegionPingReply(Reply):
     offer: bytes = b""
 
 
-@request(160, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+@request(160, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class RegionPing(Request[RegionPingReply]):
     """Checks that another region answers, and asks for its status."""
 
@@ -69,7 +69,7 @@ class SharedBucketsReply(Reply):
     authority: str = ""
 
 
-@request(161, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+@request(161, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class RegionShares(Request[SharedBucketsReply]):
     """Asks what a region shares with the asker."""
 
@@ -86,7 +86,7 @@ class RegionStored(Reply):
     lack_chunks: Items[int] = field(default_factory=list)
 
 
-@request(162, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=3)
+@request(162, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING)
 class RegionPut(Request[Done | RegionStored]):
     """Replicates keys to another region, which merges their `states` into its primaries.
 
@@ -116,7 +116,7 @@ class LargeStateProgress(Reply):
     took_ms: int = 0
 
 
-@request(202, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=4)
+@request(202, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING)
 class RegionPutPiece(Request[LargeStateProgress]):
     """A piece of a large state (`regions/sending/pieces.py`), which the receiving node relays.
 
@@ -139,7 +139,7 @@ class RegionPutPiece(Request[LargeStateProgress]):
     data: bytes
 
 
-@request(163, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+@request(163, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class RegionSessionSearch(Request[CopyReply]):
     """Searches another region for a version of a key that a session saw; see `SessionEntry`."""
 
@@ -167,7 +167,7 @@ class OwnersReply(Reply):
     epoch: int = ANY_EPOCH
 
 
-@request(164, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+@request(164, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class RegionOwners(Request[OwnersReply]):
     """Asks another region which of its nodes anti-entropy should compare each partition with.
 
@@ -177,7 +177,7 @@ class RegionOwners(Request[OwnersReply]):
     origin: bytes = b""
 
 
-@request(165, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.NOTHING, level=3)
+@request(165, fence=EpochCheck.ALL, is_write=False, awaits=Precondition.NOTHING)
 class RegionReadTrees(Request[DigestsReply]):
     """Like `ReadTrees`, for a shared bucket in another region. The receiver relays it to `node`.
 
@@ -192,9 +192,7 @@ class RegionReadTrees(Request[DigestsReply]):
     epoch: int = ANY_EPOCH
 
 
-@request(
-    166, fence=EpochCheck.KEYS, is_write=False, awaits=Precondition.NOTHING, is_step=True, level=3
-)
+@request(166, fence=EpochCheck.KEYS, is_write=False, awaits=Precondition.NOTHING, is_step=True)
 class RegionReadDigests(Request[DigestsReply]):
     """Reads the digests of a node's copies of some keys. The receiver relays it to `node`.
 
@@ -217,7 +215,7 @@ class BarrierReached(Reply):
     is_done: bool
 
 
-@request(167, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+@request(167, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class RegionBarrier(Request[BarrierReached]):
     """Asks a region to send all writes of a shared bucket that the asker lacks.
 
@@ -251,7 +249,7 @@ class RegionClocks(Reply):
     stragglers_ms: int
 
 
-@request(168, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+@request(168, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class RegionClockPoll(Request[RegionClocks]):
     """Asks a region to read the clocks of all its nodes (`node/tombstones/rounds.py`)."""
 
@@ -265,7 +263,7 @@ class CollectionBlockers(Reply):
     reasons: Items[str]
 
 
-@request(169, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+@request(169, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class RegionTombstoneCheck(Request[CollectionBlockers]):
     """Asks whether a region has held these deleted or expired keys unchanged since a clock poll.
 
@@ -281,7 +279,7 @@ class RegionTombstoneCheck(Request[CollectionBlockers]):
     clocks_ms: Items[int]
 
 
-@request(170, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING, level=3)
+@request(170, fence=EpochCheck.NONE, is_write=True, awaits=Precondition.NOTHING)
 class RegionCollectTombstones(Request[TombstonesKept]):
     """Asks another region to collect these tombstones at all primaries, as `TombstoneCollect`."""
 
@@ -297,7 +295,7 @@ class PausedActors(Reply):
     actors: Items[bytes]
 
 
-@request(171, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+@request(171, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class RegionPausedActors(Request[PausedActors]):
     """Asks for the actors created while a region was paused (`regions/actor_renewal.py`).
 
@@ -326,7 +324,7 @@ class ComparisonProgress(Reply):
     problem: str = ""
 
 
-@request(172, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+@request(172, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class ReadComparisonProgress(Request[ComparisonProgress]):
     """Reads a peer's progress in comparing a shared bucket with another region.
 
@@ -345,7 +343,7 @@ class DeliveryProgress(Reply):
     at_ms: int
 
 
-@request(173, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+@request(173, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class ReadDeliveryProgress(Request[DeliveryProgress]):
     """Asks up to which time a peer's writes have reached a region."""
 
@@ -367,9 +365,7 @@ class RegionChangeReadiness(Reply):
     report: bytes
 
 
-@request(
-    174, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, is_step=True, level=3
-)
+@request(174, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, is_step=True)
 class ReadChangeReadiness(Request[RegionChangeReadiness]):
     """Reads a peer's `RegionChangeReadiness`.
 
@@ -379,7 +375,7 @@ class ReadChangeReadiness(Request[RegionChangeReadiness]):
     prefix: bytes
 
 
-@request(175, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=3)
+@request(175, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class StoreRollbackCounters(Request[Done]):
     """Asks a peer to store the regions' rollback counters. Answered once they are durable."""
 

@@ -44,9 +44,7 @@ class CopyReply(Reply):
 
 @reply(194)
 class CopyAfterHintWait(CopyReply):
-    """The `CopyReply` to a traced read that has waited for hints. Sent from feature level 11.
-
-    It is a separate reply because a node of level 1 rejects a `CopyReply` with an unknown field.
+    """The `CopyReply` to a traced read that has waited for hints.
 
     Attributes:
         awaited_hints: JSON (`core/receipts.py`).
@@ -90,7 +88,6 @@ class TracedWait(Struct, array_like=True, frozen=True):
     awaits=Precondition.STATES,
     is_step=True,
     or_else=(LargeCopyReply, LargeCopyAfterHintWait),
-    added=4,
     has_large_reply=True,
 )
 class ReplicaGet(Request[CopyReply | CopyAfterHintWait]):
@@ -104,11 +101,11 @@ class ReplicaGet(Request[CopyReply | CopyAfterHintWait]):
         ballot: the Paxos ballot of a linearizable update (`node/extensions/paxos/`); b"" if the
             read needs no Paxos promise.
         shows_stalled: include writes that are waiting for a stalled disk, since stand-ins may have
-            acknowledged them. Requires feature level 7.
+            acknowledged them.
         hint_wait_ms: how long the peer may first wait for the key's hints to be delivered to it.
-            Only reads for clients wait. Requires feature level 11.
+            Only reads for clients wait.
         hint_grace_ms: for how much of that time the peer also waits for a holder that is a
-            straggler, because the read could lose data. Requires feature level 12.
+            straggler, because the read could lose data.
     """
 
     key: bytes
@@ -121,7 +118,7 @@ class ReplicaGet(Request[CopyReply | CopyAfterHintWait]):
     hint_grace_ms: int = 0
 
 
-@request(2, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.STATES, is_step=True, added=1)
+@request(2, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.STATES, is_step=True)
 class ReplicaPut(Request[Done]):
     """Merges `state` into the peer's copy of `key`. Answered once it is durable.
 
@@ -164,15 +161,14 @@ class CopiesReply(Reply):
     is_write=False,
     awaits=Precondition.CLOCKS,
     is_step=True,
-    added=3,
     has_large_reply=True,
 )
 class ReplicaGets(Request[CopiesReply]):
     """A batch of `ReplicaGet`s, none for a hint. Large states are skipped.
 
-    `ballots` is empty if no key has one. With `skips_stalled` (feature level 7), keys with a write
-    that is waiting for a stalled disk are skipped too. So are keys whose hints have not arrived
-    within `hint_wait_ms`.
+    `ballots` is empty if no key has one. With `skips_stalled`, keys with a write that is waiting
+    for a stalled disk are skipped too. So are keys whose hints have not arrived within
+    `hint_wait_ms`.
     """
 
     keys: Items[bytes]
@@ -193,9 +189,7 @@ class PutsFailed(Reply):
     definite: Items[bool]
 
 
-@request(
-    40, fence=EpochCheck.KEYS, is_write=True, awaits=Precondition.STATES, is_step=True, added=1
-)
+@request(40, fence=EpochCheck.KEYS, is_write=True, awaits=Precondition.STATES, is_step=True)
 class ReplicaPuts(Request[Done | PutsFailed]):
     """A batch of `ReplicaPut`s, none for a hint. `stamps` is empty if no key has one."""
 
@@ -205,15 +199,9 @@ class ReplicaPuts(Request[Done | PutsFailed]):
     stamps: Items[bytes] = field(default_factory=list)
 
 
-@request(
-    247, fence=EpochCheck.KEYS, is_write=True, awaits=Precondition.STATES, is_step=True, level=9
-)
+@request(247, fence=EpochCheck.KEYS, is_write=True, awaits=Precondition.STATES, is_step=True)
 class HintPuts(Request[Done | PutsFailed]):
-    """A batch of `ReplicaPut`s that are all hints for the node `stands_in_for`.
-
-    This is not a field of `ReplicaPuts`, because an older node would skip the field, and store the
-    hints as its own copies.
-    """
+    """A batch of `ReplicaPut`s that are all hints for the node `stands_in_for`."""
 
     keys: Items[bytes]
     states: Items[bytes]
@@ -247,7 +235,6 @@ class CopyPartReply(Reply):
     is_write=False,
     awaits=Precondition.STATES,
     is_step=True,
-    added=1,
     has_large_reply=True,
 )
 class ReplicaGetPart(Request[CopyPartReply]):
@@ -268,7 +255,7 @@ class ReplicaGetPart(Request[CopyPartReply]):
     ballot: bytes = b""
 
 
-@request(21, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.STATES, added=1)
+@request(21, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.STATES)
 class ReplicaPutPart(Request[Done]):
     """One part of a state that is too large for one message.
 
@@ -316,9 +303,7 @@ class PutDone(Reply):
 
 @reply(248)
 class PutDoneAtPrimaries(PutDone):
-    """A `PutDone` for a put that may belong to a session. Sent from feature level 10.
-
-    It is a separate reply because a node of level 1 rejects a `PutDone` with an unknown field.
+    """A `PutDone` for a put that may belong to a session.
 
     Attributes:
         primary_acks: how many primaries are known to have stored the write.
@@ -329,7 +314,7 @@ class PutDoneAtPrimaries(PutDone):
     primary_acks: int
 
 
-@request(4, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING, added=2)
+@request(4, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING)
 class ForwardPut(Request[PutDone | PutDoneAtPrimaries], omit_defaults=True):
     """Asks a primary of `key` to coordinate a write.
 
@@ -337,15 +322,14 @@ class ForwardPut(Request[PutDone | PutDoneAtPrimaries], omit_defaults=True):
         key: encoded key.
         value: encoded value.
         context: encoded context of the client; b"" if it sent none.
-        quorum: n, w, pw, dw, node_confirms, sloppy (0 or 1), and from feature level 9
-            preferred_acks unless it is 0.
+        quorum: n, w, pw, dw, node_confirms, sloppy (0 or 1), and preferred_acks unless it is 0.
         policy: the bucket's conflict policy, a `Conflicts` number.
         return_state: return the state after the write.
         trace: return a receipt.
         epoch: the epoch of the sender's placement.
         is_blind: the client sent no context, so `context` comes from its session token or from a
             read made for it.
-        waited_ms: how much of its grace period the request has used. 0 below feature level 8.
+        waited_ms: how much of its grace period the request has used.
     """
 
     payload_field = "value"
@@ -371,7 +355,7 @@ class UpdateDone(Reply):
         results: encoded; one for each operation.
         clock: the key's encoded clock after the update.
         receipt: see `PutDone`.
-        primary_acks: see `PutDoneAtPrimaries`. 0 below feature level 10.
+        primary_acks: see `PutDoneAtPrimaries`.
     """
 
     acks: int
@@ -381,7 +365,7 @@ class UpdateDone(Reply):
     primary_acks: int = 0
 
 
-@request(44, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING, level=2)
+@request(44, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING)
 class ForwardUpdate(Request[UpdateDone]):
     """Asks a primary of `key` to coordinate an update of a data type.
 
@@ -431,9 +415,7 @@ class ClocksReply(Reply):
     may_lack: bool
 
 
-@request(
-    31, fence=EpochCheck.KEY, is_write=False, awaits=Precondition.CLOCKS, is_step=True, level=2
-)
+@request(31, fence=EpochCheck.KEY, is_write=False, awaits=Precondition.CLOCKS, is_step=True)
 class FindCopies(Request[ClocksReply]):
     """Asks what the peer holds of an encoded key, as its own copy or as hints."""
 
@@ -454,7 +436,7 @@ class LastWinnerReply(Reply):
     is_running: bool
 
 
-@request(242, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.NOTHING, level=6)
+@request(242, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.NOTHING)
 class ReadLastWinner(Request[LastWinnerReply]):
     """Asks another coordinator of an encoded key for its last conditional write.
 
@@ -465,7 +447,7 @@ class ReadLastWinner(Request[LastWinnerReply]):
     epoch: int
 
 
-@request(243, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.NOTHING, level=7)
+@request(243, fence=EpochCheck.KNOWN, is_write=False, awaits=Precondition.NOTHING)
 class Probe(Request[Done]):
     """Checks how promptly the peer could serve a read, or with `flushes` a write."""
 
@@ -473,7 +455,7 @@ class Probe(Request[Done]):
     flushes: bool
 
 
-@request(244, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING, level=7)
+@request(244, fence=EpochCheck.KEY, is_write=True, awaits=Precondition.NOTHING)
 class RelayPut(Request[Done]):
     """Asks the peer to send a `ReplicaPut` to `primary`, and to return that node's reply."""
 

@@ -29,7 +29,7 @@ class AskReport(Request[ReportReply]):
     key: bytes
 
 
-@request(51, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=2)
+@request(51, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class LogClientRequestId(Request[Done]):
     """Asks a replica to log the id of a client's request, with the version that it holds.
 

@@ -20,16 +20,14 @@ class SpaceForKey(Reply):
     is_short: bool
 
 
-@request(
-    230, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, is_step=True, level=5
-)
+@request(230, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, is_step=True)
 class ReadSpace(Request[SpaceForKey]):
     """Asks a replica how much space it has for `key`, an encoded key."""
 
     key: bytes
 
 
-@request(232, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=5)
+@request(232, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class AllowDiskReserve(Request[Done]):
     """Lets the writes of an encoded key use the replica's disk reserve for a short time.
 

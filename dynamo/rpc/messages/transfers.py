@@ -19,7 +19,7 @@ class PieceStored(Reply):
     is_taken: bool
 
 
-@request(261, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=12)
+@request(261, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class StorePiece(Request[PieceStored]):
     """Stages a piece of an encoded request in the peer's memory, where it has no effect.
 
@@ -55,7 +55,7 @@ class EnclosedReply(Reply):
     size_bytes: int
 
 
-@request(263, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=12)
+@request(263, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class EnclosedCall(Request[EnclosedReply]):
     """Has the peer handle another request, with that request's own checks.
 
@@ -80,7 +80,7 @@ class Piece(Reply):
     data: bytes
 
 
-@request(265, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=12)
+@request(265, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class ReadPiece(Request[Piece]):
     """Reads a piece of a staged reply."""
 
@@ -89,7 +89,7 @@ class ReadPiece(Request[Piece]):
     size_bytes: int
 
 
-@request(266, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=12)
+@request(266, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class DropTransfer(Request[Done]):
     """Frees a staged request or reply that is no longer needed."""
 

@@ -22,7 +22,7 @@ class InterestsUpdated(Reply):
     holds_hints: bool
 
 
-@request(272, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=12)
+@request(272, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class UpdateInterests(Request[InterestsUpdated | UnknownWatchSession]):
     """Changes what the sender watches. An interest is a name, and whether it is a prefix.
 
@@ -52,7 +52,7 @@ class ChangeReport(Reply):
     holds_hints: bool
 
 
-@request(274, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=12)
+@request(274, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING)
 class PollChanges(Request[ChangeReport | UnknownWatchSession]):
     """Waits for the next changes, and confirms the report with the number `sequence`."""
 

@@ -9,7 +9,6 @@ import pytest
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
@@ -34,11 +33,9 @@ OPTIONS = WorldOptions(
 )
 
 
-def with_n3_down(scenario, nodes=5, level=LEVEL_MAX, excused=(), **options):
+def with_n3_down(scenario, nodes=5, excused=(), **options):
     async def run(world):
         stalls = Stalls(world)
-        for machine in world.machines.values():
-            machine.level_max = level
         await world.start_all()
         await lasting_faults.down(world)
         await scenario(world)
@@ -90,18 +87,17 @@ def hint_messages(monkeypatch):
     return sent
 
 
-@pytest.mark.parametrize(("level", "messages"), [(HintPuts.level - 1, 4), (HintPuts.level, 1)])
-def test_hints_share_a_message_only_at_their_feature_level(hint_messages, level, messages):
+def test_hints_share_a_message(hint_messages):
     async def scenario(world):
         keys = keys_with(world, n2="n3")
         assert await put_batch(world, keys, W3) == [None] * 4
-        assert (len(hint_messages), slow_path_count(world)) == (messages, 0)
+        assert (len(hint_messages), slow_path_count(world)) == (1, 0)
         assert [hints(world, key) for key in keys] == [[("n2", "n3")]] * 4
         assert not misplaced_copies(world, keys)
         await world.start_all()
         await until(lambda: not convergence_problems(world, keys), within_s=10, every_s=0.2)
 
-    with_n3_down(scenario, level=level)
+    with_n3_down(scenario)
 
 
 def test_acknowledgement_as_primary_does_not_count_for_a_rejected_hint():

@@ -300,10 +300,9 @@ def test_client_port_response_suggests_rpc_port(answer):
         FrameDecoder(4096).feed(answer)
 
 
-@pytest.mark.parametrize("is_level_1", [False, True])
-def test_large_state_is_framed_without_a_copy(is_level_1):
+def test_large_state_is_framed_without_a_copy():
     request = ReplicaPut(b"k", bytes(MIB // 2), "")
-    frame = FrameEncoder(MIB).encode_request(7, request, 1000, 0, is_level_1)
+    frame = FrameEncoder(MIB).encode_request(7, request, 1000, 0)
     assert any(piece is request.state for piece in frame.pieces)
     [body] = FrameDecoder(MIB).feed(b"".join(frame.pieces))
     assert parse_request(body) == (7, 1000, 0, request)

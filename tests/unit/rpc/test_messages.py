@@ -1,11 +1,13 @@
 from pathlib import Path
+from typing import get_args
 
 import msgpack
 import msgspec
 import pytest
 
+from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.errors import ProtocolError
-from dynamo.rpc.frames import FrameEncoder, parse_reply, parse_request
+from dynamo.rpc.frames import FrameDecoder, FrameEncoder, parse_reply, parse_request
 from dynamo.rpc.messages.base import (
     LIST_LEN_MAX,
     REPLIES,
@@ -19,8 +21,8 @@ from dynamo.rpc.messages.base import (
 from dynamo.rpc.messages.replicas import ReplicaPut
 
 MESSAGES = {**REQUESTS, **REPLIES}
-_LINES = Path(__file__).with_name("level-1-messages.txt").read_text().splitlines()[1:]
-LEVEL_1 = {int(number): rest for number, *rest in map(str.split, _LINES)}
+_LINES = Path(__file__).with_name("level-12-messages.txt").read_text().splitlines()[1:]
+RELEASED = {int(number): rest for number, *rest in map(str.split, _LINES)}
 
 
 def parsed(number, fields):
@@ -29,32 +31,37 @@ def parsed(number, fields):
     return parse_reply(msgpack.packb([1, number, fields]))[1]
 
 
-def test_message_encoding_at_feature_level_1_is_stable():
+@pytest.mark.parametrize("number", RELEASED)
+def test_released_message_keeps_its_number_and_field_positions(number):
+    name, names, sample = RELEASED[number]
+    fields = msgpack.unpackb(bytes.fromhex(sample))
+    message = parsed(number, fields)
+    assert type(message).__name__ == name
+    assert (",".join(message.__struct_fields__[: len(fields)]) or "-") == names
     encoder = FrameEncoder(2**20)
-    for number, (name, names, sample) in LEVEL_1.items():
-        message = parsed(number, msgpack.unpackb(bytes.fromhex(sample)))
-        assert type(message).__name__ == name
-        fields = message.__struct_fields__
-        added = message.added if number in REQUESTS else 0
-        assert (",".join(fields[: len(fields) - added]) or "-") == names
-        sent = (
-            encoder.encode_request(1, message, 1, 0, is_level_1=True)
-            if number in REQUESTS
-            else encoder.encode_reply(1, message)
-        )
-        assert sent.hex().endswith(sample), name
+    if number in REQUESTS:
+        frame = encoder.encode_request(1, message, 1, 0)
+    else:
+        frame = encoder.encode_reply(1, message)
+    [body] = FrameDecoder(2**20).feed(frame)
+    assert msgpack.unpackb(body)[-1][: len(fields)] == fields
 
 
-def test_newer_requests_declare_their_feature_level():
-    assert {number for number, cls in REQUESTS.items() if cls.level == 1} <= LEVEL_1.keys()
+def test_only_requests_of_the_previous_release_are_sent_at_its_feature_level():
+    sent = {number for number, cls in REQUESTS.items() if cls.level <= LEVEL_MIN}
+    assert sent == RELEASED.keys() & REQUESTS.keys()
 
 
 def test_wrong_field_type_is_rejected():
     others = [7, True, "x", b"x", 1.5, None, [[]], {}]
-    for number, (_, _, sample) in LEVEL_1.items():
+    for number, (_, _, sample) in RELEASED.items():
         fields = msgpack.unpackb(bytes.fromhex(sample))
+        declared = msgspec.structs.fields(MESSAGES[number])
         for position, field in enumerate(fields):
+            is_nullable = type(None) in get_args(declared[position].type)
             for wrong in others:
+                if wrong is None and is_nullable:
+                    continue
                 if type(wrong) is not type(field) or wrong == [[]]:
                     with pytest.raises(ProtocolError):
                         parsed(number, [*fields[:position], wrong, *fields[position + 1 :]])

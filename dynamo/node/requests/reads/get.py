@@ -105,8 +105,7 @@ class Reader:
                     trace_recorder=trace_recorder,
                     ballot=request.attempt.ballot,
                     has_session=request.session is not None,
-                    hint_wait_ms=request.hint_wait_ms(ctx, stragglers, self._view.level, until_s),
-                    level=self._view.level,
+                    hint_wait_ms=request.hint_wait_ms(ctx, stragglers, until_s),
                     primary_wait=request.new_primary_wait(
                         ctx, stragglers, quorum, route.preference
                     ),

@@ -187,7 +187,7 @@ class ReadBatches:
         message.skips_stalled = is_sloppy and stragglers.is_hedging
         delay_s = stragglers.delay_s
         time_left_s = deadline_s - self._ctx.loop.time()
-        message.hint_wait_ms = hint_wait_ms(self._view.level, time_left_s, delay_s)
+        message.hint_wait_ms = hint_wait_ms(time_left_s, delay_s)
         call = HedgedCall(
             self._ctx,
             self._latencies,
@@ -416,9 +416,8 @@ class ReadBatches:
             ballot=ballot,
             has_session=request.session is not None,
             hint_wait_ms=request.hint_wait_ms(
-                self._ctx, self._senders.stragglers, self._view.level, request.deadline_s
+                self._ctx, self._senders.stragglers, request.deadline_s
             ),
-            level=self._view.level,
             primary_wait=request.new_primary_wait(
                 self._ctx, self._senders.stragglers, request.read, read.route.preference
             ),

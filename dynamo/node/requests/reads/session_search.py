@@ -17,7 +17,6 @@ import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import Final
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.encoding.session_tokens import HOME_BYTES, SessionEntry, SessionState
 from dynamo.core.ids import NodeId
@@ -49,10 +48,10 @@ Abroad = Mapping[str, Callable[[], Awaitable[Siblings]]]
 def home_region_id(view: ClusterView, key: bytes) -> bytes:
     """The id by which a session token records that this region has stored a key.
 
-    Empty if the key's bucket is not shared with other regions, or the feature level is too low.
+    Empty if the key's bucket is not shared with other regions.
     """
     region_config = view.regions.region_config
-    if view.level < Feature.REGIONAL_TOKENS.level or not key.startswith(region_config.prefixes):
+    if not key.startswith(region_config.prefixes):
         return b""
     return bytes.fromhex(region_config.me)[:HOME_BYTES]
 

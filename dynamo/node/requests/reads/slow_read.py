@@ -21,7 +21,6 @@ from typing import Any
 
 from dynamo.core.cluster.preference_list import Route
 from dynamo.core.encoding.codec import clock_of, encode_siblings
-from dynamo.core.hints.implied_grace import GRACE_LEVEL, limit_implying_grace
 from dynamo.core.hints.waits import limit_without_grace_ms
 from dynamo.core.ids import NodeId
 from dynamo.core.objects.dead_keys import is_dead
@@ -110,7 +109,6 @@ class SlowPathRead:
         *,
         has_session: bool = False,
         hint_wait_ms: int = 0,
-        level: int = 1,
         primary_wait: PrimaryWait | None = None,
     ) -> None:
         """Prepare the read; `start` sends it.
@@ -126,7 +124,6 @@ class SlowPathRead:
             ballot: the Paxos ballot to send with the read; empty if there is none.
             has_session: the result goes into a session token, which may name only durable writes.
             hint_wait_ms: how long a replica may wait for the key's hints before it answers.
-            level: the cluster's feature level.
             primary_wait: applies the majority rule, if the request could lose data. The holders
                 of the key's hints then get the same grace period.
 
@@ -151,7 +148,6 @@ class SlowPathRead:
         self.primary_wait = primary_wait
         self._ballot = ballot
         self._hint_wait_ms = hint_wait_ms
-        self._level = level
         self._hint_wait = self._compute_hint_wait()
         self._stands_in_for: dict[NodeId, NodeId | None] = dict(route.slots)
         self.began_s = ctx.stopwatch_s()
@@ -266,8 +262,6 @@ class SlowPathRead:
         if not grace_ms:
             usual_ms = limit_without_grace_ms(stragglers.delay_s, stragglers.greatest_distance_s)
             limit_ms = min(limit_ms, usual_ms)
-        if self._level < GRACE_LEVEL:
-            return limit_implying_grace(limit_ms, grace_ms), 0
         return limit_ms, grace_ms
 
     def _accepts_size(self, size_bytes: int) -> bool:

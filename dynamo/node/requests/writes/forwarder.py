@@ -12,7 +12,6 @@ from functools import partial
 from itertools import takewhile
 from typing import Any
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.preference_list import Route
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import N_MAX
@@ -301,18 +300,12 @@ class WriteForwarder:
         request.reply_trace = partial(QuorumTrace, coordinator=node, forwarded_by=me)
         if request.trace is not None:
             request.trace.record_forward(node, me)
-        dw = w.dw
-        preferred = []
+        quorum = [w.n, w.w, w.pw, w.dw, w.node_confirms, int(w.sloppy)]
         if w.preferred_acks and not request.attempt.waives_preferred_acks:
-            if self._view.level >= Feature.PREFERRED_ACKS.level:
-                preferred = [w.preferred_acks]
-            else:
-                dw = w.preferred_acks
-        quorum = [w.n, w.w, w.pw, dw, w.node_confirms, int(w.sloppy), *preferred]
+            quorum.append(w.preferred_acks)
         message: ForwardWrite = (to_message or request.steps.to_message)(request, quorum, epoch)
-        if self._view.level >= Feature.SHARED_GRACE.level:
-            began_s = min(request.began_s, request.first_step_began_s)
-            message.waited_ms = int(1000 * (self._ctx.stopwatch_s() - began_s))
+        began_s = min(request.began_s, request.first_step_began_s)
+        message.waited_ms = int(1000 * (self._ctx.stopwatch_s() - began_s))
         return message
 
 

@@ -2,15 +2,12 @@
 
 import pytest
 
-from dynamo.core.hints.waits import LEVEL, UnfinishedDeliveries, hint_wait_ms
+from dynamo.core.hints.waits import UnfinishedDeliveries, hint_wait_ms
 
 
-@pytest.mark.parametrize(
-    ("level", "time_left_s", "expected_ms"),
-    [(LEVEL, 2, 1625), (LEVEL, 0.2, 50), (LEVEL, -1, 0), (LEVEL - 1, 60, 0)],
-)
-def test_wait_is_limited_by_the_timeout_and_the_feature_level(level, time_left_s, expected_ms):
-    assert hint_wait_ms(level, time_left_s, hedge_delay_s=0.125) == expected_ms
+@pytest.mark.parametrize(("time_left_s", "expected_ms"), [(2, 1625), (0.2, 50), (-1, 0)])
+def test_wait_is_limited_by_the_timeout(time_left_s, expected_ms):
+    assert hint_wait_ms(time_left_s, hedge_delay_s=0.125) == expected_ms
 
 
 @pytest.mark.parametrize(
