@@ -53,7 +53,7 @@ def test_only_requests_of_the_previous_release_are_sent_at_its_feature_level():
 
 
 def test_wrong_field_type_is_rejected():
-    others = [7, True, "x", b"x", 1.5, None, [[]], {}]
+    others = [7, True, "x", b"x", 1.5, None, [{}], {}]
     for number, (_, _, sample) in RELEASED.items():
         fields = msgpack.unpackb(bytes.fromhex(sample))
         declared = msgspec.structs.fields(MESSAGES[number])
@@ -62,7 +62,7 @@ def test_wrong_field_type_is_rejected():
             for wrong in others:
                 if wrong is None and is_nullable:
                     continue
-                if type(wrong) is not type(field) or wrong == [[]]:
+                if type(wrong) is not type(field) or wrong == [{}]:
                     with pytest.raises(ProtocolError):
                         parsed(number, [*fields[:position], wrong, *fields[position + 1 :]])
 
