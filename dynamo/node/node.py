@@ -12,7 +12,7 @@ from typing import Protocol
 
 from dynamo.core.cluster.backups import BackupInterval
 from dynamo.core.cluster.facts import MEMBER, Fact
-from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN, level_fact
 from dynamo.core.cluster.membership import member_fact_name
 from dynamo.core.reports.members import StartupWait
 from dynamo.errors import (
@@ -45,10 +45,7 @@ CHECK_S = 0.5
 JOIN_RETRY_S = 0.1
 
 CONNECT_BACK_WAIT_S_MAX = 2.0
-"""How long a starting node waits for its peers to connect back to it.
-
-A peer that runs release 0.4.0 may pause for a second before it connects.
-"""
+"""How long a starting node waits for its peers to connect back to it."""
 
 LATE_CLIENTS_WAIT_S = 0.25
 """How long a stopping node keeps its ports open after it has withdrawn its Redis address.
@@ -176,6 +173,8 @@ class Node(NodeAssembly):
         check_settings(self.view)
         self._actor_keeper.load_ticket()
         self.view.on_change.append(self._on_fact)
+        # A new node stores this fact before any other, because data without it counts as old.
+        self.view.merge_fact(level_fact(LEVEL_MIN))
         self.view.on_n_val_change.append(self.stores.trees.on_properties_changed)
         self.view.on_return.append(self._versions.forget_all_detached_writes)
         await check_not_running_elsewhere(

@@ -85,6 +85,10 @@ class PeerProcessRegistry:
         claims = self._id_holders.get(node)
         return next(reversed(claims)).process.program if claims else None
 
+    def processes(self) -> list[PeerProcess]:
+        """The process at the other end of each connection, as of its handshake."""
+        return [claim.process for claims in self._id_holders.values() for claim in claims]
+
     def disconnect_below_level(self, level: int) -> None:
         """End the connections of peers whose release does not support this feature level."""
         self.disconnect_unwanted(lambda claim: claim.process.program.can < level)

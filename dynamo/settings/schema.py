@@ -316,11 +316,10 @@ class NodeConfig:
             different zones where possible. Applies when the node joins; to change it later, use
             `dynamo cluster change --zone`.
         machine: Name of the machine, if several nodes share it. Such nodes fail together, so they
-            are assigned different keys. Set automatically by `dynamo serve --processes`. Requires
-            feature level 2.
+            are assigned different keys. Set automatically by `dynamo serve --processes`.
         weight: This node's share of the data, relative to other nodes. 0 makes it a gateway, which
-            serves clients but stores no partitions and requires feature level 2. Applies when the
-            node joins; to change it later, use `dynamo cluster change --weight`.
+            serves clients but stores no partitions. Applies when the node joins; to change it
+            later, use `dynamo cluster change --weight`.
         join: How a new node joins the cluster. With "auto", it is admitted automatically. With
             "ask", it waits for `dynamo cluster change`, for example so that it can replace another
             node.
@@ -378,7 +377,7 @@ class NodeConfig:
             disabled.
         hints_before_reads: Delivers a key's pending hints before the key is read, so that stale
             reads end with a network partition. If disabled, reads can be stale until handoff has
-            finished, as in the Dynamo paper. Requires `hinted_handoff` and feature level 11.
+            finished, as in the Dynamo paper. Requires `hinted_handoff`.
         handoff_interval_s: Interval between checks for hints whose target has become reachable, in
             seconds.
         hints_bytes_max: Maximum total size of stored hints, in bytes. Further hints are rejected.

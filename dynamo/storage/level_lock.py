@@ -3,6 +3,8 @@
 from dataclasses import dataclass
 from typing import Protocol
 
+from dynamo.core.cluster.levels import LEVEL_MIN
+
 
 class FeatureLevelLock(Protocol):
     """The feature level of a node's data. On disk it is the data directory's format version."""
@@ -23,7 +25,7 @@ class FeatureLevelLock(Protocol):
 class MemoryFeatureLevelLock:
     """A `FeatureLevelLock` for simulated disks."""
 
-    level: int = 1
+    level: int = LEVEL_MIN
 
     def raise_level(self, level: int) -> None:
         self.level = level

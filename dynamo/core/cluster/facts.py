@@ -164,7 +164,6 @@ class FactRegistry:
     Attributes:
         size_bytes: the total size of all facts.
         groups: a hash tree over the facts.
-        uses_groups: whether `hash` is the root of that tree, which requires feature level 8.
     """
 
     def __init__(
@@ -176,9 +175,7 @@ class FactRegistry:
         """
         self._joins = joins or {}
         self._facts: dict[bytes, Fact] = {}
-        self._hash: bytes | None = None
         self.groups = FactGroups()
-        self.uses_groups = False
         self.size_bytes = 0
         for fact in facts:
             self.merge(fact)
@@ -237,7 +234,6 @@ class FactRegistry:
             names,
             [hashlib.blake2b(encoded_fact, digest_size=16).digest() for encoded_fact in encoded],
         )
-        self._hash = None
 
     def growth_bytes(self, fact: Fact) -> int:
         """By how much `replace(fact)` would enlarge the registry; may be negative."""
@@ -247,12 +243,7 @@ class FactRegistry:
     @property
     def hash(self) -> bytes:
         """A 16-byte hash of all facts."""
-        if self.uses_groups:
-            return self.groups.hash_of(ROOT).to_bytes(16)
-        if self._hash is None:
-            joined = b"".join(map(self.groups.digest_of, sorted(self._facts)))
-            self._hash = hashlib.blake2b(joined, digest_size=16).digest()
-        return self._hash
+        return self.groups.hash_of(ROOT).to_bytes(16)
 
     def fingerprint(self, name: bytes) -> bytes | None:
         """An 8-byte hash of the named fact, or None if the fact is unknown."""

@@ -9,8 +9,7 @@ explicit).
     JOINING --(taken in)--> MEMBER --(operator)--> LEAVING --(data moved)--> REMOVED
 
 State, weight and zone mirror the placement (`placement.py`), which alone determines where keys are
-stored. Records must be readable at feature level 1, so they omit the machine, and a gateway's
-record has weight 1.
+stored. Records omit the machine, and a gateway's record has weight 1.
 """
 
 import enum

@@ -51,7 +51,6 @@ from typing import Annotated, Final, NamedTuple
 import msgspec
 
 from dynamo.core.cluster.facts import PLACEMENT, Fact
-from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount
 from dynamo.core.cluster.zones import FailureDomains, failure_domains_of
 from dynamo.core.ids import NodeId, is_node_id
@@ -128,13 +127,8 @@ class PlacementMember(NamedTuple):
         """Whether partitions are assigned to this member."""
         return self.state is PlacementRole.STAYS and self.weight > 0
 
-    @property
-    def required_level(self) -> int:
-        """The lowest cluster level that supports this member's machine and weight."""
-        return Feature.MACHINES.level if self.machine or not self.weight else 1
-
     def msgpack_fields(self) -> tuple[object, ...]:
-        """The fields for msgpack. An empty `machine` is omitted, as release 0.1.0 rejects it."""
+        """The fields for msgpack. An empty `machine` is omitted, as in stored placements."""
         return self if self.machine else self[:-1]
 
 

@@ -9,7 +9,6 @@ from abc import ABC, abstractmethod
 from functools import partial
 
 from dynamo.core.cluster.backups import BackupInterval, backup_window_s
-from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import decode_key
 from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.wording import list_nodes
@@ -197,7 +196,7 @@ class NodeAssembly(LowerLayers, ABC):
             stores.engine,
             stores.trees,
             stores.objects,
-            may_store=lambda: self._level_lock.level >= Feature.STORED_TREES.level,
+            may_store=lambda: True,
         )
         self.upgrade.on_prepared.append(self.tree_checkpointer.wake)
         self._report_requests = ReportCollector(view, send, ctx.clock_s)
@@ -227,7 +226,7 @@ class NodeAssembly(LowerLayers, ABC):
             self.maintenance.orphans,
             fetch_promises=self.terms.acceptor.fetch_promises,
             chunk_progress=self._chunk_precopier.progress,
-            on_founding=self.upgrade.raise_level_of_new_cluster,
+            on_founding=self.upgrade.set_level_of_new_cluster,
             planner=planner,
         )
         self._decommissioner = self.rebalancing.decommissioner

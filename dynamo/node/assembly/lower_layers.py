@@ -230,7 +230,6 @@ class LowerLayers:
             send,
             publisher,
             links.instances,
-            seeds=links.seeds.keys(),
             level_max=level_max,
         )
         self.bucket_properties = BucketPropertyEditor(view, publisher)

@@ -14,7 +14,6 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.placement import NAME, PlacementMember, PlacementRole, QuorumUnit
 from dynamo.core.rebalancing.lanes import alignment_at
 from dynamo.core.rebalancing.move_progress import OBSTACLE_CHARS_MAX, ChunkProgress, MoveProgress
@@ -77,7 +76,7 @@ class RebalancingParts:
         *,
         fetch_promises: FetchPromises,
         chunk_progress: Callable[[], ChunkProgress],
-        on_founding: Callable[[int, bool], Awaitable[None]],
+        on_founding: Callable[[], Awaitable[bool]],
         planner: PlacementComputeRunner,
     ) -> None:
         self._view = view
@@ -130,23 +129,14 @@ class RebalancingParts:
             PartitionInventory(ctx, stores, budget, page_bytes_max=puller.page_bytes_max),
         ]
 
-    @property
-    def _awaits_level(self) -> bool:
-        """Whether this node's `machine` setting or weight of 0 needs a higher feature level."""
-        return self._view.level < self._seat.required_level
-
     def _progress(self) -> MoveProgress:
         self.voter.store_disk_id()
         seat = self._seat
         copying = self.incoming_moves
         size = self._engine.size
-        if self._awaits_level:
-            seat = PlacementMember(max(seat.weight, 1), seat.zone, state=PlacementRole.WAITS)
-        may_share_disk = seat.machine and self._view.level >= Feature.MACHINE_QUORUMS.level
         return MoveProgress(
             epoch=self._view.ring.epoch,
             seat=seat._replace(voter=self.voter.disk_id),
-            awaits_level=self._awaits_level,
             born_ms=placement.born_ms if (placement := self._view.ring.placement) else None,
             copied=frozenset(copying.copied_partitions),
             chunks=self._chunk_progress(),
@@ -162,7 +152,7 @@ class RebalancingParts:
             room_bytes=max(size.room_bytes, 0),
             wants_machine_quorums=self._wants_machine_quorums,
             spread_stage=self._spread_verifier.stage,
-            disk_space=self._engine.disk_space if may_share_disk else None,
+            disk_space=self._engine.disk_space if seat.machine else None,
         )
 
     def _warn_if_setting_is_overridden(self) -> None:
@@ -179,10 +169,6 @@ class RebalancingParts:
         """Why this node cannot make progress in a membership change; "" if nothing has failed."""
         if self.decommissioner.is_dismissed:
             return self._orphans.obstacle or self.decommissioner.obstacle
-        if self._awaits_level and self._view.me not in self._view.ring.nodes:
-            setting = "machine" if self._seat.machine else "weight of 0"
-            level = self._seat.required_level
-            return f"requires feature level {level} for its {setting}; run `dynamo cluster upgrade`"
         return self.incoming_moves.obstacle or self._move_driver.obstacle
 
     async def try_found_cluster(self) -> None:
@@ -199,10 +185,11 @@ class RebalancingParts:
             or any(progress.epoch for progress in told.values())
         ):
             return
+        # An empty node of the previous release omits its machine until it has learnt the level.
         ready = {
             node: progress
             for node, progress in told.items()
-            if progress.seat.voter or node == view.me
+            if (progress.seat.voter and not progress.awaits_level) or node == view.me
         }
         self._founding_tries += 1
         is_late = self._founding_tries > FOUNDING_TRIES
@@ -212,32 +199,18 @@ class RebalancingParts:
         if self.progress_poller.has_no_seed_answered(ready):
             ready = {view.me: ready[view.me]}
         born_ms = max(self._wall_ms(), 1)
-        awaiting = {node for node, progress in ready.items() if progress.awaits_level}
         counts_machines = any(progress.wants_machine_quorums for progress in ready.values())
-        await self._on_founding(born_ms, bool(awaiting) or counts_machines)
-        if counts_machines and view.level < Feature.MACHINE_QUORUMS.level:
-            if self._founding_tries == FOUNDING_TRIES + 1:
-                log.warning(
-                    "cluster creation is waiting: with machine quorums, all nodes must support"
-                    " feature level 10, and a second seed node must be reachable"
-                )
-            return
         members = {
             node: progress.seat._replace(state=PlacementRole.STAYS)
             for node, progress in ready.items()
-            if node not in awaiting
         }
-        # A node whose machine or weight needs a higher feature level reports these settings only
-        # after the level is raised, so wait for its next report.
-        if awaiting and not is_late:
-            return
-        if view.me in awaiting or not any(seat.takes_partitions for seat in members.values()):
+        if not any(seat.takes_partitions for seat in members.values()):
             if self._founding_tries == FOUNDING_TRIES + 1:
                 log.warning(
-                    "cluster creation is waiting: with machines or gateways, all nodes must"
-                    " support feature level 2, at least one must have a weight above 0, and a"
-                    " second seed node must be reachable"
+                    "cluster creation is waiting: at least one node must have a weight above 0"
                 )
+            return
+        if not await self._on_founding():
             return
         deal = partial(
             founding_placement,

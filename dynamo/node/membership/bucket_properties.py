@@ -3,8 +3,6 @@
 from collections.abc import Mapping
 
 from dynamo.core.cluster.facts import Fact
-from dynamo.core.cluster.features import Feature
-from dynamo.core.expiry.ttl import lifetime_of
 from dynamo.core.ids import BUCKET_BYTES_MAX, Bucket, NodeId
 from dynamo.errors import BadRequest
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
@@ -24,7 +22,6 @@ class BucketPropertyEditor:
 
         Raises:
             BadRequest: the changes are not valid.
-            LevelTooLow: they set a TTL, and the cluster is at feature level 1.
             OutcomeUnknown: the change is not on this node's disk yet, but is in effect.
         """
         if len(bucket.bucket) > BUCKET_BYTES_MAX:
@@ -33,12 +30,6 @@ class BucketPropertyEditor:
                 f" {len(bucket.bucket)}"
             )
         fact = self._view.properties.change_fact(bucket, changes, self._view.me)
-        current = self._view.properties.properties_of(bucket)
-        if current is not None and lifetime_of(changes).ttl_s not in (
-            0,
-            current.default_lifetime.ttl_s,
-        ):
-            self._view.require_feature(Feature.EXPIRY)
         check_inherited_quorums(self._view.properties, bucket, changes)
         check_shares(self._view, bucket, fact)
         return await self._publish(fact)

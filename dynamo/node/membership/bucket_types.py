@@ -23,9 +23,7 @@ from collections.abc import Mapping
 
 from dynamo.core.buckets.bucket_types import decode_type
 from dynamo.core.cluster.facts import TYPE, Fact, decode_fact, encode_fact
-from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.membership import member_fact_name
-from dynamo.core.expiry.ttl import lifetime_of
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.core.reports.bucket_types import TypeStatus
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown, ProtocolError
@@ -87,7 +85,6 @@ class BucketTypeManager(Part):
         Raises:
             BadRequest: the type is not valid or is active, there are too many types, or another
                 node created it again meanwhile.
-            LevelTooLow: it has a TTL at feature level 1, or is `consistent` below level 6.
             NotReady: this node is activating the type.
             OutcomeUnknown: the type was created again, but another node may be activating the old
                 version; or the type is not on this node's disk yet.
@@ -95,10 +92,6 @@ class BucketTypeManager(Part):
         registry = self._view.properties
         is_anew = registry.is_type_created_at_run_time(name)
         fact = registry.type_creation_fact(name, {**self._type_defaults, **given}, self._view.me)
-        if lifetime_of(given).ttl_s:
-            self._view.require_feature(Feature.EXPIRY)
-        if decode_type(fact).given.get("consistent"):
-            self._view.require_feature(Feature.CONSISTENT_BUCKETS)
         self._check_not_activating(fact)
         await self._publisher.publish(fact)
         if is_anew:

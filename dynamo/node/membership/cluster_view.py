@@ -26,7 +26,7 @@ from dynamo.core.cluster.facts import (
     FactRegistry,
 )
 from dynamo.core.cluster.features import Feature
-from dynamo.core.cluster.levels import decode_level
+from dynamo.core.cluster.levels import LEVEL_MIN, decode_level
 from dynamo.core.cluster.membership import (
     MemberRecord,
     Membership,
@@ -55,7 +55,7 @@ FACTS_MAX = 12_288
 """An upper bound on the number of current members. As `peers_max`, it selects all peers."""
 
 BUCKET_HISTORY_MAX = 100_000
-"""How many buckets can ever be flushed, and how many can ever have properties, from level 8."""
+"""How many buckets can ever be flushed, and how many can ever have properties."""
 
 
 class ClusterView:
@@ -93,14 +93,12 @@ class ClusterView:
         )
         self.membership = Membership()
         self.properties = properties
-        self.users = UserRegistry(
-            may_compact=lambda: (
-                self.level >= Feature.LONG_HISTORY.level and self.peers() <= self.reachable
-            )
-        )
+        self.users = UserRegistry(may_compact=lambda: self.peers() <= self.reachable)
         self.regions = RegionFacts()
         self.generations = GenerationRegistry(self.regions)
-        self.level = 1
+        properties.add_built_in_redis_type()
+        properties.remembered_max = self.generations.flushed_max = BUCKET_HISTORY_MAX
+        self.level = LEVEL_MIN
         self.ring = Ring(partitions)
         self.reachable: set[NodeId] = {me}
         self.lagging: set[NodeId] = set()
@@ -200,14 +198,8 @@ class ClusterView:
         elif kind == GENERATION:
             self.facts.replace(fact := self.generations.apply(fact))
         elif kind == LEVEL:
-            self.level = decode_level(fact)
+            self.level = max(decode_level(fact), LEVEL_MIN)
             self.facts.replace(fact)
-            if self.level >= Feature.LONG_HISTORY.level:
-                self.facts.uses_groups = True
-                self.properties.remembered_max = self.generations.flushed_max = BUCKET_HISTORY_MAX
-            if self.level >= Feature.REDIS.level:
-                self.properties.add_built_in_redis_type()
-                self._n_vals = self._overrides = None
         else:
             # Facts of unknown kinds come from newer releases. Pass them on, for rolling upgrades.
             self.facts.replace(fact)

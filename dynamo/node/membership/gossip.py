@@ -8,7 +8,7 @@ have all of them. Facts are sent in batches, so that neither an event loop nor a
 for long. A new fact starts the next round immediately, so a change reaches all nodes within a few
 round trips.
 
-From feature level 8, nodes with many facts first descend a hash tree, and list only the groups of
+Nodes with many facts first descend a hash tree, and list only the groups of
 facts that differ (`core/cluster/fact_groups.py`).
 """
 
@@ -37,7 +37,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.connection import PeerWarnings
-from dynamo.rpc.messages.base import LIST_LEN_MAX, R, Reply, Request
+from dynamo.rpc.messages.base import R, Reply, Request
 from dynamo.rpc.messages.membership import (
     GossipCompare,
     GossipDigest,
@@ -190,8 +190,7 @@ class Gossip(Part):
         facts = self._view.facts
         if offer.view_hash == facts.hash:
             return GossipDigest([], [])
-        # A joining node may receive a long history before it learns the feature level.
-        if (facts.uses_groups or len(facts) > LIST_LEN_MAX) and facts.groups.should_split(ROOT):
+        if facts.groups.should_split(ROOT):
             return self.on_compare(GossipCompare([ROOT]))
         return GossipDigest(*facts.digest())
 

@@ -102,7 +102,7 @@ class LagMonitor(Part):
             self._note(node, is_lagging=now_s - self._peer_reported_at_s[node] < LEASE_S)
         is_busy = now_s - due_s >= BUSY_S
         delay_s = max(0.0 if is_busy else self._delay_s(), self._placement_wait_s(now_s))
-        if view.level < CompareDelay.level or not (was_lagging or delay_s > DELAY_S_MAX):
+        if not (was_lagging or delay_s > DELAY_S_MAX):
             detector.check(delay_s, (), now_s, is_needed=False)
             self._delays_s.clear()
             self._comparisons = 0

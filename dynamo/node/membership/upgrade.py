@@ -17,15 +17,19 @@ No older release ever gets a message or a value of the new level:
 
 Every step can be repeated. If one is interrupted, the cluster keeps serving at its old feature
 level.
+
+A new cluster needs neither the check nor the preparation, because it has no data and no older
+member to wait for. Its founder publishes the level before the first placement, and no node serves
+without a placement.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence, Set
-from contextlib import suppress
+from collections.abc import Callable, Mapping, Sequence
 
 from dynamo.core.cluster.facts import LEVEL, Fact
 from dynamo.core.cluster.levels import (
+    LEVEL_MIN,
     ReleaseInfo,
     describe_node_problems,
     describe_upgrade_blockers,
@@ -72,7 +76,6 @@ class LevelUpgrader(Part):
         publisher: FactPublisher,
         instances: PeerProcessRegistry,
         *,
-        seeds: Set[NodeId],
         level_max: int,
     ) -> None:
         self.level_max = level_max
@@ -82,8 +85,6 @@ class LevelUpgrader(Part):
         self._instances = instances
         self._send = send
         self._publisher = publisher
-        self._seeds = seeds
-        self._founded_ms = 0
         self._is_due = asyncio.Event()
         instances.on_enter.append(lambda program: self._follow(program.at))
         view.on_change.append(self._on_fact)
@@ -92,17 +93,12 @@ class LevelUpgrader(Part):
         return {PrepareLevel: immediate_handler(self._on_prepare)}
 
     def jobs(self) -> Mapping[str, Job]:
-        return {"level": self._step}
+        return {"level": self._retry_lock}
 
     def metrics(self) -> Sequence[Metric]:
         return [
             Gauge(
                 "cluster_level", "current feature level of the cluster", lambda: self._view.level
-            ),
-            Gauge(
-                "level_due",
-                "1 while this node is about to raise the feature level of a newly created cluster",
-                lambda: int(self._is_level_due()),
             ),
             Gauge(
                 "level_max",
@@ -178,56 +174,28 @@ class LevelUpgrader(Part):
 
     # -- a new cluster ---------------------------------------------------------------------------
 
-    def _is_level_due(self) -> bool:
-        """Whether this node has founded the cluster, and is about to raise its feature level.
+    async def set_level_of_new_cluster(self) -> bool:
+        """Give the cluster that this node is about to found the highest level that it can have.
 
-        The node's own feature level does not show this, because it rises before the other nodes
-        learn of it.
+        Absent seeds are not awaited. This node may therefore be a member of a cluster at a lower
+        level that has lost its disk and is cut off. It cannot raise that cluster's level later,
+        because the two reject each other (`core/cluster/peer_admission.py`).
+
+        Returns:
+            Whether the cluster may be founded now.
         """
-        placement = self._view.ring.placement
-        if not self._founded_ms or placement is None or placement.born_ms != self._founded_ms:
-            return False
-        return self._seeds <= placement.members.keys()
-
-    async def raise_level_of_new_cluster(self, born_ms: int, is_needed: bool) -> None:
-        """Raise a cluster founded here to the highest feature level, once all seeds are in it.
-
-        Until then, this node may be a member of an older cluster that has lost its disk and is cut
-        off. If a node's settings need the higher level (`is_needed`), two seeds are enough.
-        """
-        self._founded_ms = born_ms
-        there = {self._view.me, *self._view.peers()}
-        is_enough = is_needed and len(self._seeds & there) > 1
-        await self._run_if_all_seeds_are_in(self._seeds if is_enough else there)
-        self._is_due.set()
-
-    async def _run_if_all_seeds_are_in(self, members: Set[NodeId]) -> None:
-        if any(
-            release and release.can < self.level_max for release in self.member_releases().values()
-        ):
-            self._founded_ms = 0  # some nodes run an older version, so the operator must decide
-        elif self._seeds <= members:
-            with suppress(LevelTooLow, OutcomeUnknown):  # `_step` tries again
-                await self.raise_cluster_level()
-                self._founded_ms = 0
-
-    async def _step(self) -> None:
-        """Retry what has failed: locking older versions out, or raising a new cluster's level."""
-        await self._is_due.wait()
-        self._is_due.clear()
-        await asyncio.sleep(RETRY_S)
-        view = self._view
-        self._follow(view.level)
-        placement = view.ring.placement
-        if view.level >= self.level_max:
-            self._founded_ms = 0
-        if not self._founded_ms:
-            return
-        if placement is None:
-            self._is_due.set()
-        elif placement.born_ms == self._founded_ms:
-            self._is_due.set()
-            await self._run_if_all_seeds_are_in(placement.members.keys())
+        processes = self._instances.processes()
+        if any(peer.statement and peer.statement.born_ms is not None for peer in processes):
+            return False  # gossip is about to deliver the placement of that peer's cluster
+        if all(peer.program.can >= self.level_max for peer in processes):
+            try:
+                self._prepare(self.level_max)
+                if self._view.level < self.level_max:
+                    await self._publisher.publish(level_fact(self.level_max), peers_max=FACTS_MAX)
+            except (StorageError, OutcomeUnknown) as error:
+                log.warning("failed to store the feature level", extra={"reason": str(error)})
+                return False
+        return True
 
     # -- every node ------------------------------------------------------------------------------
 
@@ -238,7 +206,7 @@ class LevelUpgrader(Part):
         return LevelPrepared(sorted(self._view.peers()))
 
     def _on_fact(self, fact: Fact) -> None:
-        if fact.name[:1] == LEVEL:
+        if fact.name[:1] == LEVEL and self._view.level > LEVEL_MIN:
             log.info("cluster feature level set", extra={"cluster_level": self._view.level})
             self._follow(self._view.level)
 
@@ -252,6 +220,12 @@ class LevelUpgrader(Part):
                 extra={"reason": str(error)},
             )
             self._is_due.set()
+
+    async def _retry_lock(self) -> None:
+        await self._is_due.wait()
+        self._is_due.clear()
+        await asyncio.sleep(RETRY_S)
+        self._follow(self._view.level)
 
     def _prepare(self, level: int) -> None:
         if level > self._lock.level:

@@ -1,7 +1,6 @@
 """Publishes changes to user accounts, and reports which nodes have not received them."""
 
 from dynamo.core.cluster.facts import Fact, encode_fact
-from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send, call_all
@@ -27,10 +26,8 @@ class UserPublisher:
         """Store a user's record and send it to all members. Returns those that did not reply.
 
         Raises:
-            LevelTooLow: the cluster's feature level does not support user accounts.
             DynamoError: as `FactPublisher.publish`.
         """
-        self._view.require_feature(Feature.USERS)
         await self._publisher.publish(fact, peers_max=0)
         message = GossipExchange([encode_fact(fact)], [])
         requests = dict.fromkeys(sorted(self._view.peers()), message)

@@ -121,7 +121,6 @@ class LocalReports:
             hidden_writes=sum(hidden.writes for hidden in self.hidden_writes()),
             pacing_rate=round(recorder.read_metric("pacing_rate")),
             serves=self._is_serving(),
-            is_level_due=bool(recorder.read_metric("level_due")),
             duplicates=self.duplicate_node_ids(),
             strangers=self._gate.nodes_of_other_clusters,
             rivals=self._gate.split_brain_nodes,

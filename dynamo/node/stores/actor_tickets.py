@@ -24,7 +24,6 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, DynamoError, Overloaded, StorageError
 from dynamo.node.calls import DONE, await_commit
@@ -139,7 +138,7 @@ class ActorKeeper:
 
     async def deposit_token(self) -> None:
         """Deposit a token with one peer, if the actor is worth keeping."""
-        if self._view.level < Feature.KEPT_ACTORS.level or not self._dots.is_worth_keeping:
+        if not self._dots.is_worth_keeping:
             return
         if not self._is_disk_synced:  # a power cut could keep the ticket and lose earlier commits
             return

@@ -10,8 +10,6 @@ from collections.abc import Sequence
 import msgspec
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.cluster.facts import Fact
-from dynamo.core.cluster.features import Feature
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
@@ -80,8 +78,7 @@ class Stores(Part):
             engine, partition_of, ctx.rng, derived_tables, owner, self.trees.index
         )
         self.objects.is_flushed = view.generations.is_flushed
-        self.objects.unverified.may_persist = lambda: view.level >= Feature.UNVERIFIED_KEYS.level
-        view.on_change.append(self._apply_feature_level)
+        self.objects.shortened = (_REDIS_KEY_PREFIX,)
         self.hints = HintStore(
             engine,
             partition_of,
@@ -99,10 +96,6 @@ class Stores(Part):
             has_anti_entropy=ctx.config.anti_entropy,
             on_begin=self.catch_up_tracker.note_bulk_page,
         )
-
-    def _apply_feature_level(self, _fact: Fact) -> None:
-        if self._view.level >= Feature.COMPACT_RECORDS.level:
-            self.objects.shortened = (_REDIS_KEY_PREFIX,)
 
     def metrics(self) -> Sequence[Metric]:
         hints = self.hints

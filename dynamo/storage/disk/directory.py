@@ -24,6 +24,7 @@ from typing import Final
 
 import lmdb
 
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.cluster.lineage import OF_FORMAT_2
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError, StorageError
@@ -37,13 +38,10 @@ from dynamo.system.files import sync_directory
 
 log = logging.getLogger(__name__)
 
-FORMAT_OF_LEVEL: Final = {level: level + 5 for level in range(1, 14)}
-"""The disk format of each feature level (`docs/reference/formats.md`).
+FORMAT_OF_LEVEL: Final = {level: level + 5 for level in range(1, LEVEL_MAX + 1)}
+"""The disk format of each feature level (`docs/reference/formats.md`)."""
 
-A directory keeps the format of level 1 until the cluster is upgraded.
-"""
-
-FORMAT_VERSION: Final = FORMAT_OF_LEVEL[1]
+FORMAT_VERSION: Final = FORMAT_OF_LEVEL[LEVEL_MIN]
 """The format of new directories, and what `migrate` makes of older ones."""
 
 _FORMAT_WITHOUT_LINEAGE: Final = 2

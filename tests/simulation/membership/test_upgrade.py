@@ -8,7 +8,7 @@ import pytest
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import WorldOptions, until
-from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.health_summary import Severity
 from dynamo.errors import LevelTooLow, OutcomeUnknown, PeerUnreachable
@@ -16,7 +16,7 @@ from dynamo.node.calls import call
 from dynamo.rpc.messages.membership import PrepareLevel
 from tests.simulation.support.asking import get, put, seen_in
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.upgrades import KEY, at_level_1, install, levels, upgrade
+from tests.simulation.support.upgrades import KEY, at_previous_level, install, levels, upgrade
 
 pytestmark = pytest.mark.simulation
 
@@ -41,13 +41,23 @@ def test_new_cluster_reaches_highest_feature_level_before_serving():
     in_world(1, THREE, scenario)
 
 
-def test_new_cluster_raises_feature_level_once_missing_seed_joins():
+@pytest.mark.parametrize("present", [["n1"], ["n1", "n2"]], ids=["alone", "two seeds"])
+def test_new_cluster_serves_at_highest_feature_level_while_a_seed_is_absent(present):
     async def scenario(world):
-        await world.start("n1")
-        await world.wait_until_healthy()
-        assert levels(world) == {1}
+        await asyncio.gather(*map(world.start, present))
+        await until(lambda: world.machines["n1"].is_serving, within_s=10, every_s=1e-3)
+        assert levels(world) == {LEVEL_MAX}
         await world.start_all()
-        await until(lambda: levels(world) == {LEVEL_MAX}, within_s=5)
+        assert (levels(world), locks(world)) == ({LEVEL_MAX}, [LEVEL_MAX] * 3)
+
+    in_world(1, THREE, scenario)
+
+
+def test_founder_sets_no_level_while_connected_to_a_member_of_a_cluster():
+    async def scenario(world):
+        await at_previous_level(world)
+        assert not await world.call("n1", lambda node: node.upgrade.set_level_of_new_cluster())
+        assert (levels(world), locks(world)) == ({LEVEL_MIN}, [LEVEL_MIN] * 3)
 
     in_world(1, THREE, scenario)
 
@@ -74,27 +84,27 @@ def test_new_cluster_is_not_healthy_until_feature_level_is_raised(late_s):
 
 def test_cluster_founded_with_older_release_requires_manual_upgrade():
     async def scenario(world):
-        world.machines["n2"].level_max = 1
+        world.machines["n2"].level_max = LEVEL_MIN
         await world.start_all()
         await install(world, "n2", LEVEL_MAX)
         await asyncio.sleep(5)
-        assert (levels(world), locks(world)) == ({1}, [1, 1, 1])
+        assert (levels(world), locks(world)) == ({LEVEL_MIN}, [LEVEL_MIN] * 3)
 
     in_world(1, THREE, scenario)
 
 
 def test_nodes_can_be_downgraded_until_upgrade_command():
     async def scenario(world):
-        await at_level_1(world)
+        await at_previous_level(world)
         await asyncio.sleep(10)
-        assert (levels(world), locks(world)) == ({1}, [1, 1, 1])
-        with pytest.raises(LevelTooLow, match="expiry requires feature level 2"):
-            world.node("n1").view.require_level(2, "expiry")
-        await install(world, "n3", 1)
+        assert (levels(world), locks(world)) == ({LEVEL_MIN}, [LEVEL_MIN] * 3)
+        with pytest.raises(LevelTooLow, match=f"requires feature level {LEVEL_MAX}"):
+            world.node("n1").view.require_level(LEVEL_MAX, "a new feature")
+        await install(world, "n3", LEVEL_MIN)
         await install(world, "n3", LEVEL_MAX)
         await upgrade(world)
         assert (levels(world), locks(world)) == ({LEVEL_MAX}, [LEVEL_MAX] * 3)
-        world.node("n1").view.require_level(2, "expiry")
+        world.node("n1").view.require_level(LEVEL_MAX, "a new feature")
 
     in_world(1, THREE, scenario)
 
@@ -102,21 +112,24 @@ def test_nodes_can_be_downgraded_until_upgrade_command():
 @pytest.mark.parametrize("trouble", ["old", "dead", "frozen"])
 def test_upgrade_fails_and_names_old_or_down_node(trouble):
     async def scenario(world):
-        await at_level_1(world, old=["n3"] if trouble == "old" else [])
+        await at_previous_level(world, old=["n3"] if trouble == "old" else [])
         if trouble != "old":
             (world.crash if trouble == "dead" else world.pause)("n3")
         with pytest.raises(LevelTooLow, match="n3 runs" if trouble == "old" else "n3 is down"):
             await upgrade(world)
-        assert (levels(world), locks(world)) == ({1}, [1, 1, 1])
+        assert (levels(world), locks(world)) == ({LEVEL_MIN}, [LEVEL_MIN] * 3)
 
     in_world(1, THREE, scenario)
 
 
-def test_feature_level_2_request_is_not_sent_to_older_release():
+def test_request_of_a_higher_level_is_not_sent_to_older_release(monkeypatch):
+    monkeypatch.setattr(PrepareLevel, "level", LEVEL_MAX)
+    request = PrepareLevel(LEVEL_MAX)
+
     async def scenario(world):
-        await at_level_1(world, old=["n3"])
+        await at_previous_level(world, old=["n3"])
         with pytest.raises(PeerUnreachable, match="older release"):
-            await world.call("n1", lambda node: call(node.dispatch.send, "n3", PrepareLevel(2), 1))
+            await world.call("n1", lambda node: call(node.dispatch.send, "n3", request, 1))
 
     in_world(1, THREE, scenario)
 
@@ -130,7 +143,7 @@ def test_upgrade_can_be_retried_after_crash_at_any_step(victim):
         return locks(world), [node.view.level for node in world.running_nodes()]
 
     async def scenario(world, steps):
-        await at_level_1(world)
+        await at_previous_level(world)
         running = asyncio.create_task(upgrade(world))
         await asyncio.sleep(0.0001)
         for _ in range(steps):
@@ -140,7 +153,7 @@ def test_upgrade_can_be_retried_after_crash_at_any_step(victim):
         world.crash(victim)
         with contextlib.suppress(ProcessDied, LevelTooLow, OutcomeUnknown):
             await running
-        assert levels(world) == {1} or locks(world) == [LEVEL_MAX] * 3
+        assert levels(world) == {LEVEL_MIN} or locks(world) == [LEVEL_MAX] * 3
         seen = seen_in(await get(world, "n3", KEY, ReadQuorum(n=3, r=2)))
         assert seen.values == {"before"}
         await put(world, "n3", KEY, "after", WriteQuorum(n=3, w=2), context=seen.context)
@@ -160,7 +173,7 @@ def test_older_release_cannot_join_upgraded_cluster():
     async def scenario(world):
         await world.start_all()
         old = world.machines[world.add_machine()]
-        old.level_max = 1
+        old.level_max = LEVEL_MIN
         await world.start(old.name)
         await until(lambda: old.gave_up is not None, within_s=10)
         assert f"level {LEVEL_MAX}" in old.gave_up
@@ -171,12 +184,12 @@ def test_older_release_cannot_join_upgraded_cluster():
 
 def test_upgrade_fails_if_a_peer_reports_a_member_that_is_not_prepared():
     async def scenario(world):
-        await at_level_1(world)
+        await at_previous_level(world)
         record = world.node("n2").view.my_record
         world.node("n2").view.publish_member_record(replace(record, node_id="n9"))
         with pytest.raises(OutcomeUnknown, match="n9"):
             await upgrade(world)
-        assert levels(world) == {1}
+        assert levels(world) == {LEVEL_MIN}
 
     in_world(1, THREE, scenario)
 
@@ -192,34 +205,22 @@ def test_wiped_node_adopts_cluster_feature_level():
     in_world(1, THREE, scenario)
 
 
-@pytest.mark.parametrize("settings", [{}, {"machine": "m1"}], ids=["plain", "with a machine"])
-def test_isolated_wiped_founder_does_not_raise_feature_level(settings):
+@pytest.mark.parametrize("seeds", [1, 3])
+def test_isolated_wiped_founder_does_not_upgrade_its_former_cluster(seeds):
     async def scenario(world):
-        await at_level_1(world)
-        world.machines["n1"].settings = settings
+        await at_previous_level(world)
         for name in world.names:
             world.crash(name)
         world.wipe("n1")
         await world.start("n1")
-        await asyncio.sleep(15)
+        await until(lambda: world.machines["n1"].is_serving, within_s=10)
         await asyncio.gather(world.start("n2"), world.start("n3"))
         await asyncio.sleep(15)
-        assert (levels(world), locks(world)) == ({1}, [1, 1, 1])
-
-    in_world(1, THREE, scenario, excused=["gossiped record rejected"])
-
-
-def test_sole_seed_node_does_not_upgrade_its_former_cluster_after_wipe():
-    async def scenario(world):
-        await at_level_1(world)
-        for name in world.names:
-            world.crash(name)
-        world.wipe("n1")
-        await world.start("n1")
-        await until(lambda: world.machines["n1"].is_serving, within_s=5)
-        await asyncio.gather(world.start("n2"), world.start("n3"))
-        await asyncio.sleep(3)
-        assert locks(world) == [LEVEL_MAX, 1, 1]
+        assert locks(world) == [LEVEL_MAX, LEVEL_MIN, LEVEL_MIN]
         assert "empty data directory" in world.machines["n1"].gave_up
+        world.crash("n1")
+        world.wipe("n1")
+        await world.start_all()
+        assert (levels(world), locks(world)) == ({LEVEL_MIN}, [LEVEL_MIN] * 3)
 
-    in_world(1, replace(THREE, seeds=1), scenario)
+    in_world(1, replace(THREE, seeds=seeds), scenario)

@@ -5,10 +5,7 @@ import pytest
 from chaos.simulation.world import WorldOptions
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
-from dynamo.core.users.registry import UserRegistry
-from dynamo.errors import LevelTooLow
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.upgrades import at_level_1
 
 pytestmark = pytest.mark.simulation
 
@@ -52,15 +49,5 @@ def test_user_changes_merge_after_partition_and_survive_restarts():
             assert {name: user.info.grants for name, user in node.view.users.users.items()} == {
                 "stays": [WRITE]
             }
-
-    in_world(1, THREE, scenario)
-
-
-def test_creating_user_fails_at_feature_level_1():
-    async def scenario(world):
-        await at_level_1(world)
-        with pytest.raises(LevelTooLow):
-            await publish(world, "n1", create("app"))
-        assert world.node("n1").view.users.users == UserRegistry().users
 
     in_world(1, THREE, scenario)

@@ -1,6 +1,6 @@
 """Installs other versions on simulated nodes and raises the feature level."""
 
-from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.quorums.quorum import WriteQuorum
 from tests.simulation.support.asking import key_of, put
 
@@ -17,10 +17,10 @@ async def install(world, name, level_max):
     await world.start_all()
 
 
-async def at_level_1(world, *, old=()):
-    """A cluster that older programs have founded; all but `old` have been replaced since."""
+async def at_previous_level(world, old=()):
+    """A cluster that the previous release has founded; all but `old` have been replaced since."""
     for machine in world.machines.values():
-        machine.level_max = 1
+        machine.level_max = LEVEL_MIN
     await world.start_all()
     await put(world, "n1", KEY, "before", WriteQuorum(n=3, w=3))
     for name in world.names:
