@@ -13,7 +13,6 @@ from dynamo.core.buckets import property_settings
 from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.operations import READ_KEY, Delete, Outcome
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.quorums.quorum import do_quorums_overlap
@@ -59,14 +58,12 @@ class DatabaseService:
 
         Raises:
             NotReady: the node has not joined yet.
-            LevelTooLow: the cluster is at feature level 1.
             BadRequest: the cluster has its own bucket type `redis`, which is inactive or has sloppy
                 quorums.
         """
         node = self._node
         if not node.is_serving:
             raise NotReady("this node is starting or stopping")
-        node.view.require_feature(Feature.REDIS)
         if not node.properties.is_built_in_type(REDIS_TYPE):
             own = node.properties.properties_of((REDIS_TYPE, b""))
             if own is None or own.sloppy_quorum:
@@ -163,13 +160,9 @@ class DatabaseService:
         """Remove all keys; see `Flusher.flush`.
 
         A database that accepts writes on both sides of a network partition is flushed even if nodes
-        are unreachable: the reachable keys are deleted one by one. Below feature level 4, all
-        databases are flushed that way.
+        are unreachable: the reachable keys are deleted one by one.
         """
         node = self._node
-        if node.view.level < Feature.FLUSH.level:
-            await self._delete_listed(databases)
-            return
         try:
             await node.flusher.flush(databases)
         except NotReady:

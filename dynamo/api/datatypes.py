@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 from dataclasses import replace
-from itertools import repeat
 from operator import attrgetter
 from typing import NamedTuple
 
@@ -11,7 +10,6 @@ from dynamo.api.contexts import ContextBinder, context_for_key
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects import ObjectService
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
-from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.scripts import require_scripts_within_size
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import plain_object_placeholder
@@ -19,14 +17,10 @@ from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery, Mem
 from dynamo.core.datatypes.members.selector import select_members
 from dynamo.core.datatypes.operations import (
     NEEDS_ORDER,
-    Operation,
     ReadKey,
     Refusal,
     Update,
-    feature_needing_level_3,
-    feature_needing_ordered_db,
     is_plain_set,
-    may_set_expiry_time,
     touch_with_remaining_ttl,
 )
 from dynamo.core.encoding.codec import bind_context_to_key, encode_context
@@ -78,7 +72,7 @@ class DatatypeView(NamedTuple):
 class DatatypeService:
     """Requests for single keys of data types.
 
-    All raise `LevelTooLow`, `UnknownBucketType`, `QuorumTooLarge`, and what `Coordinator` raises.
+    All raise `UnknownBucketType`, `QuorumTooLarge`, and what `Coordinator` raises.
     """
 
     def __init__(self, node: Node, buckets: BucketService, objects: ObjectService) -> None:
@@ -102,7 +96,6 @@ class DatatypeService:
 
         For a key that holds only plain objects, the content has the kind `OBJECT`.
         """
-        self._node.view.require_feature(Feature.DATA_TYPES)
         view = await self._objects.get(key, options, scope, query)
         content = view.content
         selected = view.selected
@@ -128,8 +121,7 @@ class DatatypeService:
         return bool(linearizable) and key[:2] in linearizable
 
     def require_linearizable_reads(self, key: Key) -> None:
-        """Raise unless the feature level and the key's database allow linearizable reads."""
-        self._node.view.require_feature(Feature.ORDERING, "linearizable_reads")
+        """Raise unless the key's database allows linearizable reads."""
         if key[:2] not in self._node.modes.ordered:
             raise BadRequest(f"linearizable_reads {NEEDS_ORDER}; set that property to false")
 
@@ -143,22 +135,14 @@ class DatatypeService:
         primary may coordinate it if the read and write quorums overlap. The bucket's TTL is not
         applied.
         """
-        view = self._node.view
         if len(update.operations) > 1:
             require_scripts_within_size(update.operations)
-        if view.level < Feature.ORDERING.level:
-            for operation in update.operations:
-                view.require_feature(Feature.DATA_TYPES)
-                if feature := feature_needing_ordered_db(operation):
-                    view.require_feature(Feature.ORDERING, feature)
-                if feature := feature_needing_level_3(operation):
-                    view.require_feature(Feature.SORTED_SETS, feature)
         read, write = _update_quorums(self._properties(key.bucket_type, key.bucket), options)
         # In an ordered (linearizable) Redis database, the coordinator itself decides whether the
         # update must go through the key's first primary.
         needs_first_primary = False
         if options is not NO_OPTIONS or key[:2] not in self._node.modes.ordered:
-            overwrites = all(map(_only_overwrites, update.operations, repeat(view.level)))
+            overwrites = all(map(is_plain_set, update.operations))
             needs_first_primary = not (overwrites and do_quorums_overlap(read, write))
         request: AnyUpdateRequest = self._node.coordinator.update(
             key,
@@ -200,7 +184,6 @@ class DatatypeService:
         """
         node = self._node
         properties = self._properties(key.bucket_type, key.bucket)
-        node.view.require_feature(Feature.DATA_TYPES)
         at_ms = expires_at_ms(node, properties, options)
         operations = update.operations
         if return_content:
@@ -282,17 +265,6 @@ def _update_quorums(
     if options.pr is None and read.pr > write.pw:
         read = replace(read, pr=write.pw)
     return read, write
-
-
-def _only_overwrites(operation: Operation, level: int) -> bool:
-    """Whether an operation only overwrites its key (a plain SET), and so needs no ordering.
-
-    At feature level 2 a concurrent update can drop an expiry, so there a SET with an expiry does
-    not count.
-    """
-    return is_plain_set(operation) and (
-        level >= Feature.MERGED_EXPIRY.level or not may_set_expiry_time(operation)
-    )
 
 
 def _raise_refusal(applied: AppliedUpdate, by_stand_ins: bool) -> None:

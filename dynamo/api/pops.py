@@ -10,7 +10,6 @@ from typing import Final, NamedTuple
 
 from dynamo.api.databases import DatabaseService
 from dynamo.api.memory.answers import AnswerMemoryReservation
-from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.pops import PopRequest
 from dynamo.core.datatypes.operations import READ_KEY, Outcome, Refusal
 from dynamo.core.ids import Key
@@ -68,12 +67,10 @@ class PopRunner:
         """Pop, or return None when the time is up. An attempt that has begun is always finished.
 
         Raises:
-            LevelTooLow: the pop may block, and older nodes could not wake it.
             DynamoError: an attempt has failed, or the waiter was ended.
         """
         if not request.wait_s:
             return await self._pop_first_available(request, client)
-        self._node.view.require_feature(Feature.BLOCKING_POPS)
         until_s = self._clock_s() + request.wait_s
         waiter = client.waiter
         if popped := await self._with_retries(self._pop_first_available, request, client, until_s):

@@ -6,13 +6,12 @@ from typing import NamedTuple
 
 from dynamo.api.logins import ConnectionOrigin, LoginChecker, LoginCredentials
 from dynamo.core.cluster.facts import USER, Fact
-from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.channels import Topic, answer_pubsub_command
 from dynamo.core.commands.command import Words
 from dynamo.core.commands.patterns import GlobPattern
 from dynamo.core.commands.replies import Reply
 from dynamo.core.support.work_units import WorkCounter
-from dynamo.core.users.channels import NO_CHANNELS, ChannelGrants
+from dynamo.core.users.channels import ChannelGrants
 from dynamo.core.users.permissions import Permission
 from dynamo.errors import NotReady
 from dynamo.node.extensions.pubsub.broker import Delivery, Subscriber
@@ -48,15 +47,14 @@ class PubSub:
         node.view.on_change.append(self._on_fact)
 
     def require_usable(self) -> None:
-        """Raise `NotReady` or `LevelTooLow` unless clients may use channels."""
+        """Raise `NotReady` unless clients may use channels."""
         if not self._node.is_serving:
             raise NotReady("this node is starting or stopping")
         self._broker.cluster_subscriptions()
 
     def channel_grants_for_script(self, credentials: LoginCredentials | None) -> ChannelGrants:
         """The channels that a script of this user may use."""
-        is_usable = self._node.view.level >= Feature.PUBSUB.level
-        return self._logins.allowed_channels(credentials) if is_usable else NO_CHANNELS
+        return self._logins.allowed_channels(credentials)
 
     def publish(
         self, channel: bytes, message: bytes, pending: list[asyncio.Event], work: WorkCounter

@@ -6,7 +6,6 @@ from typing import Final
 
 from dynamo.api.buckets import BucketService
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
-from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import Completeness, RangeQuery
 from dynamo.core.queries.rows import decode_row_term
@@ -65,13 +64,13 @@ class QueryService:
     ) -> AsyncGenerator[list[bytes], None]:
         """The query's first `max_rows` rows, or all, in order and in pages (`KeyLister.find_rows`).
 
+        The following errors are all raised before the first page.
+
         Raises:
-            LevelTooLow: the feature level is below 3. All errors here precede the first page.
             UnknownBucketType: the bucket's type is not active.
             BadRequest: `term_regex` is not valid, or the terms are integers.
             QuorumTooLarge: `options` requires more than N replicas.
         """
-        self._view.require_feature(Feature.QUERIES)
         properties = self._buckets.properties(*bucket)
         self._view.regions.check_bucket_is_served(query.bucket)
         terms = None

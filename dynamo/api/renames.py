@@ -18,7 +18,6 @@ from contextlib import suppress
 
 from dynamo.api.memory.answers import AnswerMemoryReservation
 from dynamo.api.operations import OperationRunner, combined_error_of
-from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Content, Kind
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, TOO_MANY
 from dynamo.core.datatypes.operations import (
@@ -60,10 +59,7 @@ class RenameCommand:
         try:
             if old == new:
                 _require_found(*await self._apply(old, READ_KEY))
-            elif (
-                old[:2] in node.modes.ordered
-                and node.view.level >= Feature.RENAME_CHECKS_SOURCE.level
-            ):
+            elif old[:2] in node.modes.ordered:
                 await self._run_ordered(old, new, holder=node.ctx.rng.getrandbits(62))
             else:
                 [seen] = await self._apply(old, ReadKey(EVERY_MEMBER))

@@ -4,11 +4,9 @@ from msgspec import Struct
 
 from dynamo.api.buckets import BucketService
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Bucket
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.ledger import retry_window_ms
-from dynamo.errors import NotReady
 from dynamo.node.node import Node
 
 
@@ -48,25 +46,11 @@ class RetryService:
         return not founded_ms - margin_ms <= attempt.time_ms <= node.cluster_ms() + margin_ms
 
     def require_known_level(self) -> None:
-        """Raise `NotReady` if other nodes may already offer retries, but this one cannot yet.
-
-        If this node ignored the key of a first attempt, another node would apply the retry too.
-        All nodes prepare for a level before any node uses it (`node/membership/upgrade.py`).
-        """
-        node = self._node
-        level = Feature.RETRYABLE_WRITES.level
-        if node.view.level < level <= node.upgrade.own_release().at:
-            raise NotReady(
-                "the feature level is being raised; try again, and run `dynamo cluster upgrade` if"
-                " this persists"
-            )
+        """Do nothing: every supported feature level offers retries."""
 
     def why_unsupported(self, bucket: Bucket) -> str:
         """The reason why a bucket's writes cannot be retried, or an empty string if they can."""
-        view = self._node.view
         properties = self._properties(*bucket)
-        if view.level < (level := Feature.RETRYABLE_WRITES.level):
-            return f"retries require feature level {level} (run `dynamo cluster upgrade`)"
         if properties.consistent:
             return ""
         # Deletes in the following buckets are data type updates, which cannot be cancelled.

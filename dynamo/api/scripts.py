@@ -13,7 +13,6 @@ from typing import Final
 
 from dynamo.api.databases import DatabaseService
 from dynamo.core.buckets.property_settings import SCRIPTS_BUCKET
-from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.scripts import SOURCE_BYTES_MAX, script_sha1
 from dynamo.core.datatypes import content
 from dynamo.core.datatypes.content import Kind
@@ -43,10 +42,6 @@ class ScriptStore:
         self._cache = OrderedDict[bytes, bytes]()
         self._cache_bytes = 0
         self._clock_s = asyncio.get_running_loop().time
-
-    def require_usable(self) -> None:
-        """Raise `LevelTooLow` unless the cluster's feature level supports scripts."""
-        self._node.view.require_feature(Feature.SCRIPTS)
 
     def cached_source(self, sha: bytes) -> bytes | None:
         """The source of a script, if it is in this node's cache."""

@@ -5,7 +5,6 @@ from typing import Final
 
 from dynamo.api.password_checks import PasswordChecker
 from dynamo.core.cluster.facts import Fact
-from dynamo.core.cluster.features import Feature
 from dynamo.core.users.changes import UserChange, UserChanged, UserInfo, UserList
 from dynamo.core.users.grant_warnings import warnings_about_user_change
 from dynamo.core.users.passwords import (
@@ -15,7 +14,6 @@ from dynamo.core.users.passwords import (
     hash_generated_password,
     is_generated,
 )
-from dynamo.core.users.permissions import OF_CHANNELS, Permission
 from dynamo.errors import BadRequest
 from dynamo.node.node import Node
 
@@ -28,7 +26,6 @@ class UserAdmin:
     def __init__(
         self, node: Node, passwords: PasswordChecker, secret_bytes: Callable[[int], bytes]
     ) -> None:
-        self._view = node.view
         self._registry = node.view.users
         self._properties = node.properties
         self._publisher = node.user_publisher
@@ -78,12 +75,6 @@ class UserAdmin:
     async def _publish(
         self, name: str, fact: Fact, change: UserChange, password: str | None
     ) -> UserChanged:
-        for grant in change.grant:
-            if grant.permission in (Permission.SCRIPT, Permission.INDEX):
-                # Release 0.2.0 would keep this grant, but could neither show nor revoke it.
-                self._view.require_feature(Feature.SCRIPTS, f"granting {grant.permission}")
-            if grant.permission in OF_CHANNELS:
-                self._view.require_feature(Feature.PUBSUB, f"granting {grant.permission}")
         unaware = await self._publisher.publish(fact)
         user = self._registry.users.get(name)
         return UserChanged(

@@ -2,17 +2,15 @@
 
     storage key  "large:" | encoded key        in the table `META`
     record       checksum | size of the state (8 bytes) | 20 zero bytes | summary
-                 checksum | size of the state (8 bytes) | encoded clock      up to release 0.10.0
+                 checksum | size of the state (8 bytes) | encoded clock      old format
 
 A summary is the state without its bodies (`core/objects/summaries.py`). For a state that has no
 summary, the record ends after the state's clock.
 
 The record is stored in the batch of its object. It is only advisory, because it may be missing,
 damaged or outdated. So it is trusted only if the index of the hash trees has the digest of its
-clock. `node/repair/summary_builder.py` and the scrubber correct the records.
-
-Both formats use the same row, so that after a rollback the older release replaces or removes a
-summary whenever it changes the object. To that release, the newer format is an outdated clock.
+clock. `node/repair/summary_builder.py` and the scrubber correct the records, and replace
+those in the old format.
 """
 
 from collections.abc import Callable, Collection, Iterable, Sequence

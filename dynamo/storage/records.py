@@ -82,7 +82,7 @@ def next_storage_key(storage_key: bytes) -> bytes:
 def seal(storage_key: bytes, key: bytes, payload: bytes, shorten: bool = False) -> bytes:
     """Build the record of `key`: its payload with a checksum that is bound to `storage_key`.
 
-    With `shorten` (feature level 5), the payload is stored in a compact encoding if one of
+    With `shorten`, the payload is stored in a compact encoding if one of
     `short_forms.py` matches it.
     """
     if len(storage_key) == KEY_BYTES_MAX:

@@ -14,11 +14,9 @@ class Table(enum.StrEnum):
     HINT_ORDER = "hint_order"
     TREES = "trees"
     TOMBSTONES = "tombstones"
-    # Older releases refuse a log that names a table unknown to them. So each of these tables stays
-    # empty until the cluster has reached the feature level that introduced it.
-    EXPIRIES = "expiries"  # from feature level 2
-    TERMS = "terms"  # from feature level 3
-    CHUNKS = "chunks"  # from feature level 4
+    EXPIRIES = "expiries"
+    TERMS = "terms"
+    CHUNKS = "chunks"
 
 
 TableKeys = Mapping[Table, Sequence[bytes]]

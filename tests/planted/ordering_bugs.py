@@ -262,7 +262,7 @@ def expiry_not_written():
 
 @contextmanager
 def updates_merge():
-    """Nothing is ordered, as at level 3."""
+    """Nothing is ordered."""
     with _always(UpdateModeSelector, "mode_of", UpdateMode.MERGE), claims_without_a_term():
         yield
 

@@ -16,7 +16,6 @@ from dynamo.api.objects import ObjectService
 from dynamo.api.watches.topics import WatchTopics
 from dynamo.api.watches.watch import EventRenderer, Watch
 from dynamo.core.cluster.facts import GENERATION, PROPERTIES, REGIONS, TYPE, USER, Fact
-from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Bucket, NodeId, encode_bucket
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.core.users.permissions import Permission
@@ -107,12 +106,10 @@ class WatchService:
         """Check that a watch could be opened now.
 
         Raises:
-            LevelTooLow: the cluster's feature level does not allow watches.
             UnknownBucketType: the bucket's type does not exist.
             NotReady: this node is stopping.
             Overloaded: this node has too many watches.
         """
-        self._view.require_feature(Feature.WATCHES)
         self._buckets.properties(*bucket)
         if self._is_stopping:
             raise NotReady("this node is stopping")

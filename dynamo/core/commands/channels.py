@@ -10,7 +10,6 @@ from dynamo.core.datatypes.operations import Script
 from dynamo.core.support.work_units import WorkCounter
 from dynamo.core.users.channels import ChannelGrants
 from dynamo.core.users.permissions import Permission
-from dynamo.errors import LevelTooLow
 
 CHANNEL_BYTES_MAX: Final = 1024
 MESSAGE_BYTES_MAX: Final = 8 * 2**20
@@ -118,7 +117,6 @@ class ScriptChannels:
     def __init__(
         self, script: Script, subscriptions: Callable[[], ClusterSubscriptions], work: WorkCounter
     ) -> None:
-        """`subscriptions` raises `LevelTooLow` if the cluster's feature level has no pub/sub."""
         self.messages: list[tuple[bytes, bytes]] = []
         self._script = script
         self._cluster_subscriptions = subscriptions
@@ -127,11 +125,8 @@ class ScriptChannels:
 
     def call(self, words: Words) -> Reply:
         """Answer a script's `redis.call` of PUBLISH or PUBSUB."""
-        try:
-            subscriptions = self._cluster_subscriptions()
-            grants = ChannelGrants(self._script.granted)
-        except LevelTooLow as error:
-            raise unsupported_error(str(error)) from None
+        subscriptions = self._cluster_subscriptions()
+        grants = ChannelGrants(self._script.granted)
         match [words[0].lower(), *words[1:]]:
             case [b"pubsub", _, *_]:
                 # This CPU work is not counted, since scripts have a time limit.

@@ -53,9 +53,9 @@ class Kind(enum.StrEnum):
     STRING = "string"
     HASH = "hash"
     ZSET = "zset"
-    """A sorted set. It needs feature level 3."""
+    """A sorted set."""
     LIST = "list"
-    """A Redis list. Only ordered (linearizable) updates change it, so it needs feature level 4."""
+    """A Redis list. Only ordered (linearizable) updates change it."""
     OBJECT = "object"
     """A plain object, which was written without operations."""
 
@@ -84,7 +84,7 @@ class Text(_Entry, frozen=True, tag=1):
 
 
 class Claim(Text, frozen=True, tag=4):
-    """A conditional assignment, such as SET NX, that found no value. It needs feature level 3.
+    """A conditional assignment, such as SET NX, that found no value.
 
     Several coordinators can each store a claim at the same time. At most one of these is then
     confirmed as the winner.
@@ -278,7 +278,7 @@ class Content(Struct, array_like=True, gc=False):
         created_at_ms: if two kinds were created concurrently, the later one wins.
         expires_at_ms: by the cluster's time; None if never.
         named_by: the update that last set or cleared the expiry. None if no update has done so, and
-            always below feature level 3. Release 0.2.0 ignores this field.
+            always in encoding 2 (`versions.py`).
     """
 
     kind: Kind

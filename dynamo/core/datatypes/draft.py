@@ -299,11 +299,7 @@ class Draft(ListEditor):
     def _expire(self, content: Content, at_ms: int | None) -> None:
         self.is_changed = True
         content.expires_at_ms = None if at_ms is None else min(at_ms, NEVER_MS)
-        content.named_by = (
-            ExpiryDot(*self.dot, self.update_context.now_ms)
-            if self.update_context.encoding >= 3
-            else None
-        )
+        content.named_by = ExpiryDot(*self.dot, self.update_context.now_ms)
         if at_ms is not None and at_ms <= self.update_context.now_ms:
             self._delete()
 

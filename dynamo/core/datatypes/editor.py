@@ -154,7 +154,7 @@ class ContentEditor:
         """
         times_ms = [entry.time_ms + 1 for entry in old.entries if isinstance(entry, Text)]
         is_claim = (is_claim or self.claims_texts) and not self.update_context.is_ordered
-        made = Claim if is_claim and self.update_context.encoding >= 3 else Text
+        made = Claim if is_claim else Text
         self.has_claims |= made is Claim
         # A conditional write (`Claim`, such as SET NX) gets the time at which its read began. With
         # the current time, a claim that lost its race but was applied late could outrank a newer

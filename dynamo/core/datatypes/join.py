@@ -135,14 +135,14 @@ def join(versions: Sequence[DatatypeVersion], now_ms: int) -> Content | None:
 def incarnations_of(versions: Sequence[DatatypeVersion], now_ms: int) -> list[Content]:
     """Join the versions into the key's incarnations (lifetimes), expired or not, sorted by expiry.
 
-    `now_ms` matters only if all versions were written at feature level 2.
+    `now_ms` matters only if all versions have encoding 2 (`versions.py`).
     """
     if not versions or (len(versions) == 1 and len(versions[0].incarnations) < 2):
         return list(versions[0].incarnations) if versions else []
     if all(version.level < 3 for version in versions):
         return (
             [incarnation]
-            if (incarnation := IncarnationJoiner(versions).join_by_level_2_rules(now_ms))
+            if (incarnation := IncarnationJoiner(versions).join_single_lifetime(now_ms))
             else []
         )
     return IncarnationJoiner(without_cancelled_versions(versions)).joined_incarnations()

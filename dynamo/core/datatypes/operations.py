@@ -48,7 +48,7 @@ class ReadKey(_Operation, frozen=True, tag="Look"):
     """Reads the key. Result: its content after the earlier operations, and the cluster time.
 
     For a large collection, `Result.found` has no readable members, and the result carries the
-    answer to `query`. Nodes below feature level 4 have no large collections, and ignore `query`.
+    answer to `query`.
     """
 
     query: MemberQuery | None = None
@@ -101,7 +101,7 @@ class CheckVersion(_Operation, frozen=True):
 
 
 class RenameLock(CheckVersion, frozen=True, tag="Hold"):
-    """A `CheckVersion` with which a RENAME locks or unlocks its old key. Needs feature level 5.
+    """A `CheckVersion` with which a RENAME locks or unlocks its old key.
 
     It is the first operation of its update, and `holder` identifies the RENAME. Without `expected`,
     it locks the key: other linearizable updates of it wait. With `expected`, it unlocks the key.
@@ -134,8 +134,8 @@ class Touch(_Operation, frozen=True):
         expires_at_ms: by the cluster's time; None if never.
         only_if: conditions that must all hold; in order, they are EXPIRE's NX, XX, GT and LT.
         returns_old: the key must be a string or missing, and the result has it in `found`.
-        ttl_ms: if given, the key expires so long after the update takes effect. Nodes of release
-            0.2.0 ignore it, so `expires_at_ms` has the same expiry by the sender's clock.
+        ttl_ms: if given, the key expires so long after the update takes effect. `expires_at_ms`
+            then has the same expiry by the sender's clock.
     """
 
     expires_at_ms: int | None
@@ -151,7 +151,7 @@ class Restore(_Operation, frozen=True):
 
 
 class MergeDumped(_Operation, frozen=True):
-    """Restores a key from its state in a dump (`core/dumps/restoring.py`). Needs feature level 5.
+    """Restores a key from its state in a dump (`core/dumps/restoring.py`).
 
     It is the only operation of its update. Result: the restore's outcome, in `reason`.
     """
@@ -322,7 +322,7 @@ class Confirm(_Operation, frozen=True):
 
 
 class Script(_Operation, frozen=True):
-    """Runs a Lua script, whose Redis commands are applied as operations. Needs feature level 3.
+    """Runs a Lua script, whose Redis commands are applied as operations.
 
     Result: 1 if the script counts as a conditional write that only one client may win, and in
     `packed` the bytes of its reply.
@@ -345,7 +345,7 @@ class Script(_Operation, frozen=True):
 
 
 class ObjectOperation(_Operation, frozen=True):
-    """The base of operations on plain objects (feature level 6). Result: an `ObjectResult`.
+    """The base of operations on plain objects. Result: an `ObjectResult`.
 
     Each is the only operation of its update. All are for consistent buckets
     (`core/consistent_buckets.py`), except a `ReplaceObject` without `is_ordered`.
@@ -366,8 +366,7 @@ class ReplaceObject(ObjectOperation, frozen=True):
         context: the dots that the client has seen; None if it has sent no context.
         notfound_ok: `ReadQuorum.notfound_ok` for the read before the write.
         basic_quorum: `ReadQuorum.basic_quorum` for the read before the write.
-        attempt: identifies a retryable write to a consistent bucket. It is None below feature
-            level 8, where older releases ignore the extra field.
+        attempt: identifies a retryable write to a consistent bucket.
     """
 
     value: bytes
@@ -453,7 +452,7 @@ class Update(Struct, frozen=True, array_like=True):
 
 
 class GroupUpdate(Update, frozen=True):
-    """One update with the operations of several linearizable commands. Needs feature level 5.
+    """One update with the operations of several linearizable commands.
 
     The whole update is refused wherever a command might get a different result if it ran alone.
     """
@@ -513,7 +512,7 @@ class ObjectResult(Struct, array_like=True):
         mismatch: the part of the condition that did not hold, so that nothing was changed.
         is_from_stand_ins: no primary has answered the read.
         state: the encoded state to show the client; b"" if there is none, or it is too large.
-        is_replay: an earlier attempt has already performed the write (feature level 8).
+        is_replay: an earlier attempt has already performed the write.
         expires_at_ms: in a replay, when the written version expires; None if never.
     """
 
@@ -657,22 +656,17 @@ def is_list_push(operation: Operation) -> bool:
     return type(operation) in (PushElements, InsertElement)
 
 
-def is_single_winner_write(operation: Operation, level: int) -> bool:
+def is_single_winner_write(operation: Operation, _level: int = 0) -> bool:
     """Whether this is a conditional write, such as SET NX, that only one client may win.
 
-    Only a region that is configured to decide such writes may run it. From feature level 4 on, the
-    result is False for a script, which is judged by the commands that it actually ran.
+    Only a region that is configured to decide such writes may run it. The result is False for a
+    script, which is judged by the commands that it actually ran.
     """
-    if type(operation) is Script:
-        return level < 4 and not operation.is_read_only
-    return allows_only_one_winner(operation)
+    return type(operation) is not Script and allows_only_one_winner(operation)
 
 
 def feature_needing_ordered_db(operation: Operation) -> str | None:
-    """The feature's name for error messages, if the operation needs an ordered update; else None.
-
-    Ordered (linearizable) updates need feature level 4.
-    """
+    """The feature's name for error messages if the operation must be ordered; else None."""
     match operation:
         case ListOperation() | Pop(kind=Kind.LIST) | Restore(Content(kind=Kind.LIST)):
             return "modifying a list"
@@ -682,16 +676,4 @@ def feature_needing_ordered_db(operation: Operation) -> str | None:
             return "a floating-point increment"
         case CheckVersion():
             return "WATCH"
-    return None
-
-
-def feature_needing_level_3(operation: Operation) -> str | None:
-    """The feature's name for error messages, if the operation needs feature level 3; else None."""
-    match operation:
-        case Pop(kind=Kind.SET):
-            return "SPOP"
-        case AddScores() | Trim() | Pop() | Remove(kind=Kind.ZSET):
-            return "a sorted set"
-        case Restore(content) if content.kind is Kind.ZSET:
-            return "a sorted set"
     return None

@@ -17,10 +17,8 @@ class UpdateContext(NamedTuple):
             as alive, because that read may have missed a TTL extension.
         settled_ms: an expiry up to this time is final: no update can extend that TTL any more
             (`updates.py`).
-        encoding: the format of the value to write, numbered by the feature level that introduced it
-            (`versions.py`). It is the cluster's feature level. But it is at most 3 if the quorums
-            make each update see all acknowledged ones, since the merge metadata of level 4 is then
-            not needed.
+        encoding: the encoding of the value to write (`versions.py`): 3 if the quorums make each
+            update see all acknowledged ones, and otherwise 4, which adds merge metadata.
         deletes_win: a delete also cancels concurrent updates of its key (`merging/deletes.py`).
         is_remote: whether an actor is in another region. Conditional writes (such as SET NX)
             compete only within one region.
@@ -32,7 +30,7 @@ class UpdateContext(NamedTuple):
             (`core/versioning/stamps.py`).
         generation: the generation of the key's bucket, which each FLUSHDB changes
             (`core/objects/generations.py`).
-        compresses: the feature level and the bucket's properties allow a compressed value.
+        compresses: the bucket's properties allow a compressed value.
         retry_window_ms: how long a ledger keeps its entries (`core/retries/ledger.py`).
     """
 

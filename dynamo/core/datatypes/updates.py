@@ -49,7 +49,6 @@ from dynamo.core.datatypes.operations import (
     Script,
     Update,
     allows_only_one_winner,
-    feature_needing_level_3,
 )
 from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.versions import (
@@ -192,8 +191,8 @@ class _StateBefore:
         state: the stored siblings.
         values: the decoded siblings; empty for a blind write.
         replaced: the writes that the new value replaces.
-        update_context: the update's `UpdateContext`. Its `encoding` is raised if a sibling or an
-            operation needs a higher feature level.
+        update_context: the update's `UpdateContext`. Its `encoding` is raised to the highest one
+            among the siblings.
         content: the visible content; the update changes it in place.
         member_count: the number of top-level members in `content` before the update.
         expires_at_ms: the expiry time of `content` before the update.
@@ -216,17 +215,15 @@ class _StateBefore:
         self.values = values
         self.replaced: Context = state.version_vector()
         self._versions = versions = datatype_versions_of(values, update_context.workspace)
-        # Another writer may have learned of a higher feature level before this node.
-        level = max([update_context.encoding, *[version.level for version in versions]])
-        if level < 3 and any(map(feature_needing_level_3, update.operations)):
-            level = 3  # the node that accepted the request has seen level 3
+        # A key never returns to a lower encoding, which would drop its merge metadata.
+        encoding = max([update_context.encoding, *[version.level for version in versions]])
         self.update_context = (
             update_context
-            if level == update_context.encoding
-            else update_context._replace(encoding=level)
+            if encoding == update_context.encoding
+            else update_context._replace(encoding=encoding)
         )
         incarnations = incarnations_of(versions, update_context.now_ms)
-        if level >= 4:
+        if encoding >= 4:
             self._versions = deletes.with_key_creations(versions)
             self._reset_finder = resets.ResetFinder(versions, incarnations)
         shown = visible_incarnations(incarnations, update_context.read_at_ms, update_context.now_ms)
@@ -298,7 +295,6 @@ class _StateBefore:
         If it is too large, expired incarnations and optional counter resets are left out.
         """
         update_context = self.update_context
-        level = self.update_context.encoding
         shown = [] if draft.content is None else [draft.content]
         if self._overlay is not None:
             shown = self._overlay.split_into_incarnations(draft.content, INCARNATIONS_MAX - 1)
@@ -306,12 +302,8 @@ class _StateBefore:
             stamp = update_context.stamping.stamp
         else:
             stamp = inherited_stamps(version.stamp for version in self._versions)
-        whole = least = DatatypeVersion(seen, shown, level, stamp=stamp)
-        if (
-            draft.expired
-            and level >= 3
-            and (kept := _unsettled(draft.expired, update_context.settled_ms))
-        ):
+        whole = least = DatatypeVersion(seen, shown, update_context.encoding, stamp=stamp)
+        if draft.expired and (kept := _unsettled(draft.expired, update_context.settled_ms)):
             surplus = max(len(kept) + len(shown) - INCARNATIONS_MAX, 0)
             # If there are too many expired lifetimes, drop from the second oldest on. The oldest
             # stays, since the other side of a network split holds it too, and may extend it.
@@ -324,7 +316,7 @@ class _StateBefore:
             )
             whole = self._with_origins(whole, draft)._replace(resets=needed + spent)
             least = whole._replace(incarnations=shown, resets=needed)
-        if update_context.workspace is not None and level >= 3:
+        if update_context.workspace is not None:
             for incarnation in whole.incarnations:
                 forms.choose_inline_or_chunked(
                     incarnation,

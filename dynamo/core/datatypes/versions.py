@@ -1,15 +1,17 @@
 """Encodes a data type as an ordinary sibling `Value`, so replication needs no special case.
 
-    level   datatype_state                                         body
-    2       the dots that its writer had seen, by actor            the `Content`
-    3       an array: the same, and the earliest time at           an array: a `Content` for each
-            which one of its incarnations expires                  incarnation (lifetime)
-    4       that array, then `origins`, `ended` and `resets`       the same
-            of `DatatypeVersion`
+    encoding  datatype_state                                       body
+    2         the dots that its writer had seen, by actor          the `Content`
+    3         an array: the same, and the earliest time at         an array: a `Content` for each
+              which one of its incarnations expires                incarnation (lifetime)
+    4         that array, then `origins`, `ended` and `resets`     the same
+              of `DatatypeVersion`
 
 Both are MessagePack. The value expires with the last of its incarnations. A tombstone has no body,
-and below feature level 4 its `datatype_state` is as at level 2. In an ordered (linearizable)
-database at level 4, a stamp (`core/versioning/stamps.py`) precedes the state.
+and its `datatype_state` is the same in encodings 2 and 3. In an ordered (linearizable) database, a
+stamp (`core/versioning/stamps.py`) precedes the state.
+
+Updates write encoding 3 or 4. Stored data and dumps can also hold live values in encoding 2.
 
 The body of a large collection is only its root record (*head*, `core/chunks/heads.py`).
 
@@ -39,7 +41,7 @@ DEPTH_MAX: Final = 32
 
 _HEAD_START: Final = b"\x92"  # msgpack's array of two marks a chunked body; a `Content` is longer
 _T = TypeVar("_T")
-_LEVEL_BY_FIRST_BYTE: Final = {b"\x92": 3, b"\x95": 4}  # msgpack's arrays of 2 and 5 items
+_ENCODING_BY_FIRST_BYTE: Final = {b"\x92": 3, b"\x95": 4}  # msgpack's arrays of 2 and 5 items
 
 pack = msgspec.msgpack.Encoder().encode
 
@@ -82,7 +84,7 @@ class KeyCreations(msgspec.Struct, frozen=True, array_like=True, gc=False):
 _unpack_content = make_unpacker(Content, "the content of a data type")
 _unpack_seen = make_unpacker(dict[Actor, int], "the clock of a data type")
 _unpack_state = make_unpacker(tuple[dict[Actor, int], int | None], "the state of a data type")
-_unpack_state_of_level_4 = make_unpacker(
+_unpack_state_with_resets = make_unpacker(
     tuple[
         dict[Actor, int], int | None, KeyCreations | None, KeyCreations | None, list[CounterReset]
     ],
@@ -100,10 +102,10 @@ class DatatypeVersion(NamedTuple):
     Attributes:
         seen: the key's clock at the write. An entry that the clock covers and the version lacks has
             been removed.
-        incarnations: sorted by expiry; none in a tombstone, and one at level 2.
-        level: the feature level whose rules the writer followed.
+        incarnations: sorted by expiry; none in a tombstone, and one in encoding 2.
+        level: the encoding, which also selects the rules by which the version is joined.
         written_at_ms: the time of the write; `encode_version` takes it as an argument.
-        origins: the updates that created the key; None below level 4, and in a tombstone.
+        origins: the updates that created the key; None below encoding 4, and in a tombstone.
         ended: the creations of the key that deletes have cancelled, with all their updates.
         resets: the removed counter totals that their actors may still add to (`merging/resets.py`).
         stamp: its ordering stamp; for an unordered write, the stamps of the values it replaced.
@@ -121,14 +123,14 @@ class DatatypeVersion(NamedTuple):
 
 def encode_version(version: DatatypeVersion, now_ms: int) -> Value:
     """Encode a version as the `Value` to store, with the write time `now_ms`."""
-    seen, incarnations, level, _, origins, ended, resets, stamp = version
+    seen, incarnations, encoding, _, origins, ended, resets, stamp = version
     first_ms = last_ms = incarnations[0].expires_at_ms if incarnations else None
     if len(incarnations) > 1:
         first_ms, last_ms = (end(incarnations, key=_end_ms).expires_at_ms for end in (min, max))
     state: object = dict(seen)
-    if level >= 4:
+    if encoding >= 4:
         state = state, first_ms, origins, ended, resets
-    elif level == 3 and incarnations:
+    elif encoding == 3 and incarnations:
         state = state, first_ms
     for incarnation in incarnations:
         if type(incarnation.root.children) is ChunkedMembers:
@@ -136,7 +138,7 @@ def encode_version(version: DatatypeVersion, now_ms: int) -> Value:
             form = CHUNKED
             break
     else:
-        body = pack(incarnations if level >= 3 else incarnations[-1]) if incarnations else b""
+        body = pack(incarnations if encoding >= 3 else incarnations[-1]) if incarnations else b""
         form = ""
     packed = pack(stamp) + pack(state) if stamp else pack(state)
     return make_value(body, form, "", (), (), (), now_ms, last_ms, packed, not incarnations)
@@ -150,7 +152,7 @@ def decode_version(value: Value, workspace: ChunkWorkspace | None = None) -> Dat
     Raises:
         CodecError: the value is not a valid data type.
     """
-    stamp, level, state = _parts_of(value)
+    stamp, encoding, state = _parts_of(value)
     at_ms = value.modified_at_ms
     incarnations: list[Content] = []
     if not value.deleted:
@@ -158,32 +160,32 @@ def decode_version(value: Value, workspace: ChunkWorkspace | None = None) -> Dat
             incarnations = _unpack_head(value.body, workspace)
         else:
             incarnations = (
-                _unpack_incarnations(value.body) if level >= 3 else [_unpack_content(value.body)]
+                _unpack_incarnations(value.body) if encoding >= 3 else [_unpack_content(value.body)]
             )
         last = incarnations[0] if len(incarnations) == 1 else max(incarnations, key=_end_ms)
         last.expires_at_ms = value.expires_at_ms  # a touch may have changed the value's expiry
-    if level >= 4:
-        seen, _, origins, ended, resets = _unpack_state_of_level_4(state)
-        return DatatypeVersion(seen, incarnations, level, at_ms, origins, ended, resets, stamp)
-    seen = _unpack_state(state)[0] if level == 3 else _unpack_seen(state)
-    return DatatypeVersion(seen, incarnations, level, at_ms, None, None, (), stamp)
+    if encoding >= 4:
+        seen, _, origins, ended, resets = _unpack_state_with_resets(state)
+        return DatatypeVersion(seen, incarnations, encoding, at_ms, origins, ended, resets, stamp)
+    seen = _unpack_state(state)[0] if encoding == 3 else _unpack_seen(state)
+    return DatatypeVersion(seen, incarnations, encoding, at_ms, None, None, (), stamp)
 
 
 def _parts_of(value: Value) -> tuple[bytes, int, bytes]:
-    """Split a value's `datatype_state` into (stamp, format level, encoded state)."""
+    """Split a value's `datatype_state` into (stamp, encoding, encoded state)."""
     stamp = b""
     state = value.datatype_state
     if len(state) > 1 and state[0] == STAMPED:
         end = 2 + state[1]
         stamp = state[2:end]
         state = state[end:]
-    return stamp, _LEVEL_BY_FIRST_BYTE.get(state[:1], 2), state
+    return stamp, _ENCODING_BY_FIRST_BYTE.get(state[:1], 2), state
 
 
 def required_level_of(value: Value) -> int:
     """The lowest feature level at which a cluster can store this value of a data type."""
-    stamp, level, _ = _parts_of(value)
-    return 4 if stamp else level
+    stamp, encoding, _ = _parts_of(value)
+    return 4 if stamp else encoding
 
 
 def first_expiry_ms(value: Value) -> int | None:
@@ -192,10 +194,10 @@ def first_expiry_ms(value: Value) -> int | None:
     Raises:
         CodecError: the value is malformed.
     """
-    _, level, state = _parts_of(value)
-    if value.deleted or level < 3:
+    _, encoding, state = _parts_of(value)
+    if value.deleted or encoding < 3:
         return None if value.deleted else value.expires_at_ms
-    return (_unpack_state if level == 3 else _unpack_state_of_level_4)(state)[1]
+    return (_unpack_state if encoding == 3 else _unpack_state_with_resets)(state)[1]
 
 
 def cancelled_creations_of(value: Value) -> KeyCreations | None:
@@ -204,8 +206,8 @@ def cancelled_creations_of(value: Value) -> KeyCreations | None:
     Raises:
         CodecError: the value is malformed.
     """
-    _, level, state = _parts_of(value)
-    return _unpack_state_of_level_4(state)[3] if level >= 4 else None
+    _, encoding, state = _parts_of(value)
+    return _unpack_state_with_resets(state)[3] if encoding >= 4 else None
 
 
 def resets_of(value: Value) -> Sequence[CounterReset]:
@@ -214,8 +216,8 @@ def resets_of(value: Value) -> Sequence[CounterReset]:
     Raises:
         CodecError: the value is malformed.
     """
-    _, level, state = _parts_of(value)
-    return _unpack_state_of_level_4(state)[4] if level >= 4 else ()
+    _, encoding, state = _parts_of(value)
+    return _unpack_state_with_resets(state)[4] if encoding >= 4 else ()
 
 
 def pack_content(content: Content) -> bytes:

@@ -8,8 +8,7 @@ nothing across keys. The client carries it, so neither nodes nor application ser
     token    base64url of: version (1 byte) | number of keys (1 byte) | entries, oldest first
     entry    hash of the key (8 bytes) | primaries (1 byte) | u16 length | context (`codec/`)
 
-In version 2 each entry ends with a prefix of the id of the primaries' region (4 bytes). Only a
-cluster at feature level 4 sets it.
+In version 2 each entry ends with a prefix of the id of the primaries' region (4 bytes).
 """
 
 import base64

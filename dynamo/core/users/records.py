@@ -77,7 +77,7 @@ class UserRecord(msgspec.Struct, frozen=True, array_like=True):
         return replace(self, entries=tuple(sorted(entries.items())))
 
     def without_revoked_grants(self) -> "UserRecord":
-        """This user, with a floor in place of the revoked grants. Requires feature level 8."""
+        """This user, with a floor in place of the revoked grants."""
         entries = dict(self.entries)
         revoked = [name for name, entry in self.entries if _is_grant(name) and entry.is_revoked]
         if revoked:

@@ -206,8 +206,8 @@ class UserRegistry:
             )
         if _usage(size_bytes, self._sizes_bytes | {name: size_bytes}) > HISTORY_FACTOR:
             raise BadRequest(
-                "too many revoked grants are stored: start or remove the nodes that are down, run"
-                " `dynamo cluster upgrade` if the feature level is below 8, and try again"
+                "too many revoked grants are stored: start or remove the nodes that are down, and"
+                " try again"
             )
 
     def name_usage(self) -> float:

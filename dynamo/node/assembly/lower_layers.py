@@ -135,7 +135,7 @@ class LowerLayers:
         self.view = view = ClusterView(ctx.me, ctx.cluster.partitions, properties)
         self._facts = FactStore(engine, view.facts)
         self.stores = Stores(ctx, view, engine)
-        self.modes = UpdateModeSelector(view, self.stores.objects, self._level_lock)
+        self.modes = UpdateModeSelector(view, self.stores.objects)
         self._lineage_tracker = LineageTracker(view, engine, lineage, started)
         self._votes = VoteRecord(engine)
 
@@ -202,7 +202,7 @@ class LowerLayers:
         send = self.dispatch.send
         self.time = ClusterTime(view, send, ctx.stopwatch_s, ctx.wall_ms)
         self.cluster_ms = self.time.now_ms
-        acceptor = Acceptor(view, stores, self._level_lock, send)
+        acceptor = Acceptor(view, stores, send)
         self.terms = TermRegistry(ctx, view, self.time, stores.objects, self.stragglers, acceptor)
         self.replica = Replica(ctx, self.time, stores, acceptor)
         self.awaited_hints = AwaitedHints(ctx, view, send, self.stragglers)

@@ -1,9 +1,9 @@
 """Polls the peers for their Redis addresses, so that this node can direct clients to them.
 
 A peer's answer changes whenever it loses or regains its quorums, and is valid only while the peer
-is reachable. So addresses are polled, not gossiped. Below feature level 3 no peer is asked.
+is reachable. So addresses are polled, not gossiped.
 
-From feature level 5 on, a node that is about to stop also notifies its peers.
+A node that is about to stop also notifies its peers.
 """
 
 import asyncio
@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.ids import Address, NodeId
 from dynamo.errors import DynamoError
@@ -79,7 +78,7 @@ class RedisAddresses(Part):
 
     async def withdraw(self) -> None:
         """Tell the reachable nodes that this node accepts no more clients; await their replies."""
-        if self.own and self._view.level >= WithdrawRedisAddress.level:
+        if self.own:
             requests = dict.fromkeys(sorted(self._view.reachable), WithdrawRedisAddress())
             await call_all(self._send, requests, INTERVAL_S)
 
@@ -95,8 +94,7 @@ class RedisAddresses(Part):
         return RedisAddress(*self.own) if self.own and self.is_ready() else RedisAddress("", 0)
 
     async def _step(self) -> None:
-        if self._view.level >= Feature.SENTINEL.level:
-            self._ask_next()
+        self._ask_next()
         await asyncio.sleep(time_to_next_tick_s(INTERVAL_S))
 
     def _is_steady(self, node: NodeId) -> bool:

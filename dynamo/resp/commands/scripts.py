@@ -21,7 +21,6 @@ def evaluate(client: RedisClient, words: Words) -> CommandPlan:
     """EVAL script count [key ...] [argument ...], EVALSHA with a SHA-1, and their _RO forms."""
     scripts = client.api.scripts
     name = words[0].lower()
-    scripts.require_usable()
     count = parse_integer(words[2])
     if count > len(words) - 3:
         raise Failure("ERR Number of keys can't be greater than number of args")
@@ -78,7 +77,6 @@ def prefetch_script(
     async def fetch() -> None:
         if check is not None:
             await check
-        scripts.require_usable()
         client.api.logins.charge_for_keys(
             client.credentials, client.origin, 1
         )  # the fetch reads one key
@@ -90,7 +88,6 @@ def prefetch_script(
 async def load(client: RedisClient, words: Words) -> Reply:
     """SCRIPT LOAD script."""
     scripts = client.api.scripts
-    scripts.require_usable()
     await scripts.store(words[2], TIMEOUT_S)
     return scripts.add_to_cache(words[2])
 
@@ -99,7 +96,6 @@ async def exists(client: RedisClient, words: Words) -> Reply:
     """SCRIPT EXISTS sha [sha ...]."""
     scripts = client.api.scripts
     shas = [word.lower() for word in words[2:]]
-    scripts.require_usable()
     await scripts.fetch_into_cache(shas, TIMEOUT_S)
     return [scripts.cached_source(sha) is not None for sha in shas]
 
@@ -108,7 +104,6 @@ async def flush(client: RedisClient, words: Words) -> Reply:
     """SCRIPT FLUSH [ASYNC | SYNC]."""
     if [word.upper() for word in words[2:]] not in ([], [b"ASYNC"], [b"SYNC"]):
         raise Failure(SYNTAX)
-    client.api.scripts.require_usable()
     await client.api.scripts.flush(TIMEOUT_S)
     return OK
 

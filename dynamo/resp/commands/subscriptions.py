@@ -4,7 +4,7 @@ A message is published when the reply to its command is rendered. That is after 
 of its pipeline and all writes of its MULTI, and never if its EXEC fails.
 
 Sentinel channels are local to the node, which sends each client its own message on them. They need
-neither a grant nor a feature level, and wait for no peer.
+no grant, and wait for no peer.
 """
 
 from collections.abc import Awaitable, Sequence

@@ -19,7 +19,7 @@ _ADVICE: Final = re.compile(r"\bempty (data_dir|(data )?directory|one)\b")
 def explain_how_to_empty(directory: Path) -> Iterator[None]:
     """Append the exact steps to a `StartupError` that advises starting with an empty directory.
 
-    The advice is recognized by its text, because it can come from a peer that runs any release.
+    The advice is recognized by its text, because it can come from a peer.
     """
     try:
         yield

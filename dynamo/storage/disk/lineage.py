@@ -149,7 +149,7 @@ def encode_lineage(lineage: Lineage) -> bytes:
 
 
 def _decode_lineage(content: bytes) -> Lineage:
-    # A file that release 0.1.0 has written lacks these fields.
+    # The oldest data directories lack these fields.
     fields = {"ticks": {}, "seen": {}, "shut_out": ""} | json.loads(content)
     return Lineage(
         directory=bytes.fromhex(fields["directory"]),

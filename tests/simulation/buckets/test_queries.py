@@ -1,18 +1,19 @@
-"""Queries for terms and prefixes, through lagging replicas, damage, moves and upgrades."""
+"""Queries for terms and prefixes, through lagging replicas, damage, moves and index builds."""
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.queries.query import Completeness, term_query
 from dynamo.core.queries.rows import key_name_in_row
 from dynamo.core.values import Value
-from dynamo.errors import LevelTooLow, QuorumError
+from dynamo.errors import QuorumError
+from dynamo.node.calls import await_commit
 from dynamo.node.extensions.coverage import queries
 from dynamo.node.extensions.coverage.index_builder import IndexBuilder
 from dynamo.node.extensions.coverage.query_answers import LocalRangeQueryHandler
@@ -22,7 +23,6 @@ from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.upgrades import install, upgrade
 
 pytestmark = pytest.mark.simulation
 
@@ -171,18 +171,25 @@ def test_stale_index_entry_is_removed_unless_pending_write_needs_it(is_written_a
     in_world(1, replace(UNREPAIRED, commit_s=(0.2, 0.2), settings=settings), scenario)
 
 
+async def stop_and_remove_indexes(world):
+    """Leave disks like those of a data directory that has never had secondary indexes."""
+    for node in world.running_nodes():
+        engine = node.stores.engine
+        rows = [DeleteRow(Table.TERMS, key) for key in engine.keys(Table.TERMS, b"", None, 1000)]
+        await await_commit(partial(engine.commit, [*rows, DeleteRow(Table.META, b"terms")]))
+    for name in world.names:
+        await world.stop(name)
+
+
 def test_index_build_finishes_soon_after_the_last_damaged_record_is_repaired():
     async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max = 2
         await world.start_all()
-        for name in world.names:
-            await install(world, name, LEVEL_MAX)
         await store(world, "k", "ann", w=3)
-        stores = world.node("n1").stores
-        storage_key = stores.objects.storage_key(encode_key(key_of("k")))
+        storage_key = world.node("n1").stores.objects.storage_key(encode_key(key_of("k")))
+        await stop_and_remove_indexes(world)
         world.corrupt("n1", Table.OBJECTS, storage_key, world.rng("rot"))
-        await upgrade(world)
+        await world.start_all()
+        stores = world.node("n1").stores
         await asyncio.sleep(10)
         assert not stores.terms.is_complete
         await store(world, "k", "ann", at="n2", w=3)
@@ -191,37 +198,36 @@ def test_index_build_finishes_soon_after_the_last_damaged_record_is_repaired():
     in_world(1, UNREPAIRED, scenario, excused=["failed to read the local copy"])
 
 
-def test_query_finds_all_values_written_before_upgrade():
+def test_query_finds_all_values_written_before_index_build():
     async def slowly(it):
         await asyncio.sleep(5)
         await index_all(it)
 
     async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max = 2
         await world.start_all()
-        for name in world.names:
-            await install(world, name, LEVEL_MAX)
         for name in ("a1", "a2", "b"):
             await store(world, name, "ann", w=3)
+        await stop_and_remove_indexes(world)
+        with replaced(IndexBuilder, "_index_all", lambda _: slowly):
+            await world.start_all()
+            await query_during_build(world)
+
+    async def query_during_build(world):
         assert not entries(world, "n1")
         assert sorted(await begun_with(world, b"a")) == [b"a1", b"a2"]
-        with pytest.raises(LevelTooLow):
-            await found(world, "ann")
-        await upgrade(world)
         await store(world, "a2", "bob", w=3)
         with pytest.raises(QuorumError) as refused:
             await found(world, "ann")
         assert "still being indexed" in refused.value.reason
-        await install(world, "n1", LEVEL_MAX)
+        await world.stop("n1")
+        await world.start_all()
         await until(
             lambda: all(n.stores.terms.is_complete for n in world.running_nodes()), within_s=10
         )
         assert (await found(world, "ann"), await found(world, "bob")) == (["a1", "b"], ["a2"])
 
     index_all = IndexBuilder._index_all
-    with replaced(IndexBuilder, "_index_all", lambda _: slowly):
-        in_world(1, THREE, scenario)
+    in_world(1, THREE, scenario)
 
 
 @pytest.mark.slow

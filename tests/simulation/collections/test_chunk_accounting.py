@@ -192,19 +192,6 @@ def test_hint_delivery_does_not_wait_for_lagging_primary():
         await until(lambda: not hints(world, KEY), within_s=ONLY_HINTS.settings.replica_timeout_s)
 
 
-def test_large_collection_is_not_hinted_below_feature_level_5():
-    async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max = 4
-        await world.start_all()
-        await down(world, "n3")
-        assert await redis(world, "n1", HSET) == [1]
-        await asyncio.sleep(1)
-        assert not hints(world, KEY)
-
-    in_world(1, ONLY_HINTS, scenario)
-
-
 @pytest.mark.parametrize("by", ["hint", "anti-entropy", "refill", "move"])
 def test_background_transfers_are_throttled_on_sender_and_receiver(slow_pacers, by):
     settings = replace(

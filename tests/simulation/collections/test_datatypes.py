@@ -18,17 +18,16 @@ from dynamo.core.datatypes.operations import (
     GetAndDelete,
     Remove,
     SetText,
-    Update,
 )
-from dynamo.core.encoding.codec import decode_siblings, has_expiry_or_datatype
+from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.errors import DeadlineExceeded, DynamoError, LevelTooLow, QuorumError, RequestError
+from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, RequestError
 from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.hints.hints import HintStore
 from tests.planted import datatype_bugs as bugs
 from tests.planted.replacing import replaced
-from tests.simulation.support.asking import delete, get, key_of, put
+from tests.simulation.support.asking import delete, get, key_of
 from tests.simulation.support.copies import convergence_problems, copies_by_node, holders, primaries
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.datatypes import update, value_in
@@ -246,24 +245,3 @@ def test_fully_deleted_counter_is_not_read_or_listed():
         return await world.call("n1", look)
 
     assert in_world(1, THREE, scenario) == (2, False, [])
-
-
-def test_feature_level_1_rejects_data_types_and_keeps_old_tombstone_format():
-    async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max = 1
-        await world.start_all()
-        for ask in (
-            lambda on: on.read(KEY, NO_OPTIONS, 1.0),
-            lambda on: on.update(KEY, Update((PLUS_ONE,)), NO_OPTIONS, 1.0),
-            lambda on: on.apply_operations(KEY, Update((PLUS_ONE,)), NO_OPTIONS, 1.0),
-        ):
-            with pytest.raises(LevelTooLow, match="dynamo cluster upgrade"):
-                await world.call("n1", lambda node, ask=ask: ask(Api(node).datatypes))
-        assert not holders(world, KEY)
-        written = await put(world, "n1", KEY, "plain", ALL[1], return_state=True)
-        await delete(world, "n1", KEY, *ALL, context=written.state.context())
-        [(_, tombstone)] = (await get(world, "n1", KEY, ALL[0])).dots()
-        assert not has_expiry_or_datatype(tombstone)
-
-    in_world(1, THREE, scenario)

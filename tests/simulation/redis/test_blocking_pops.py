@@ -153,13 +153,6 @@ def test_idle_waiters_send_no_per_waiter_messages():
         assert await pops == [None] * 300
 
 
-def test_lists_and_blocking_pops_require_feature_level_4():
-    @story(level=3)
-    async def _(world, first, *_):
-        for command in "BZPOPMIN k 1", "RPUSH k 1":
-            assert "requires feature level 4" in await run_command(world, first, command)
-
-
 def test_blocking_pop_is_not_retried_after_lost_reply():
     lost = []
 

@@ -9,7 +9,6 @@ from chaos.simulation.links import Cut
 from chaos.simulation.world import until
 from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
 from dynamo.core.dumps.contents import DumpCursor, DumpPageRequest, KeySelection
@@ -24,14 +23,12 @@ from tests.simulation.support.copies import copies_by_node, holders, primaries
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.redis_scenarios import (
     KEY,
-    MERGING,
     THREE,
     cut_off,
     paused_in_its_read,
     run_command,
     story,
 )
-from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
 
 pytestmark = pytest.mark.simulation
@@ -45,7 +42,7 @@ SLIDING = Key(b"sliding", b"b", b"k")
 HOUR_MS = 3_600_000
 
 
-at_each_level = pytest.mark.parametrize("level", [2, MERGING, LEVEL_MAX])
+in_both_modes = pytest.mark.parametrize("merges", [True, False], ids=["merged", "ordered"])
 
 
 def size_bytes(world, key=KEY):
@@ -126,9 +123,9 @@ def test_recreated_key_is_extended_only_if_partition_heals_in_time(split_s, coun
         assert await read() == count
 
 
-@at_each_level
-def test_paused_incr_does_not_undo_persist(level):
-    @story(level=level)
+@in_both_modes
+def test_paused_incr_does_not_undo_persist(merges):
+    @story(merges=merges)
     async def _(world, first, second, third):
         await run_command(world, first, "SET k 1000 PX 3000")
         until_s = world.loop.time() + 3.1
@@ -140,9 +137,9 @@ def test_paused_incr_does_not_undo_persist(level):
         assert await run_command(world, third, "GET k") in ("1000", "1001")
 
 
-@at_each_level
-def test_one_fast_clock_does_not_expire_hash(level):
-    @story(level=level)
+@in_both_modes
+def test_one_fast_clock_does_not_expire_hash(merges):
+    @story(merges=merges)
     async def _(world, first, second, third):
         await redis(world, second, "HSET k user alice", "EXPIRE k 1800")
         world.crash(third)
@@ -181,9 +178,9 @@ def test_isolated_fast_clock_does_not_destroy_members():
         assert found.content.value == [b"new", b"old"]
 
 
-@pytest.mark.parametrize("level", [MERGING, LEVEL_MAX])
-def test_late_ttl_extension_is_not_acknowledged(level):
-    @story(level=level)
+@in_both_modes
+def test_late_ttl_extension_is_not_acknowledged(merges):
+    @story(merges=merges)
     async def _(world, first, second, _third):
         await run_command(world, first, "SET k v PX 200")
         extending = asyncio.create_task(run_command(world, first, "PERSIST k"))
@@ -192,15 +189,15 @@ def test_late_ttl_extension_is_not_acknowledged(level):
         await asyncio.sleep(1.0)
         world.resume(first)
         reply = await extending
-        assert reply.startswith("ERR outcome unknown") if level == MERGING else reply == 0
+        assert reply.startswith("ERR outcome unknown") if merges else reply == 0
 
 
 # -- expiry belongs to the key -------------------------------------------------------------------
 
 
-@at_each_level
-def test_incr_concurrent_with_set_preserves_ttl(level):
-    @story(HASTY, level)
+@in_both_modes
+def test_incr_concurrent_with_set_preserves_ttl(merges):
+    @story(HASTY, merges=merges)
     async def _(world, first, second, third):
         await asyncio.gather(
             run_command(world, second, "SET k 10 EX 2"), run_command(world, first, "INCR k")
@@ -252,10 +249,10 @@ def test_losing_conditional_write_does_not_change_value_or_expiry(claim, read):
         assert not {"OK", "1"} & set(answers)
 
 
-@at_each_level
+@in_both_modes
 @pytest.mark.usefixtures("without_hedging")
-def test_only_one_set_nx_succeeds_when_delayed_beyond_its_ttl(level):
-    @story(level=level)
+def test_only_one_set_nx_succeeds_when_delayed_beyond_its_ttl(merges):
+    @story(merges=merges)
     async def _(world, first, *others):
         world.pause(first)
         replies = asyncio.gather(
@@ -267,9 +264,9 @@ def test_only_one_set_nx_succeeds_when_delayed_beyond_its_ttl(level):
         assert await run_command(world, first, "PTTL k") > 900
 
 
-@pytest.mark.parametrize(("level", "reply"), [(MERGING, None), (LEVEL_MAX, "OK")])
-def test_set_nx_with_past_expiry_succeeds_only_if_commands_are_ordered(level, reply):
-    @story(level=level)
+@pytest.mark.parametrize(("merges", "reply"), [(True, None), (False, "OK")])
+def test_set_nx_with_past_expiry_succeeds_only_if_commands_are_ordered(merges, reply):
+    @story(merges=merges)
     async def _(world, first, *_):
         assert await run_command(world, first, "SET k v NX PXAT 1") == reply
 
@@ -320,21 +317,14 @@ def test_ttls_do_not_use_stale_time_after_suspend(is_alone):
             )
 
 
-def test_clocks_are_synchronized_before_upgrade_enables_expiry():
-    async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max = 1
-        await world.start_all()
+def test_restarted_node_with_slow_clock_sets_ttl_by_cluster_time():
+    @story()
+    async def _(world, *_):
+        await world.stop("n1")
         world.set_clock("n1", -HOUR_MS)
-        for name in world.names:
-            await world.stop(name)
-            world.machines[name].level_max = 3
-            await world.start_all()
-        await world.call("n2", lambda node: node.upgrade.raise_cluster_level())
+        await world.start_all()
         assert await run_command(world, "n1", "SET k v EX 1800") == "OK"
         assert await run_command(world, "n2", "TTL k") == 1800
-
-    in_world(1, THREE, scenario)
 
 
 def test_clock_disagreement_between_two_nodes_rejects_only_ttl_writes():
@@ -437,9 +427,9 @@ def test_counter_grows_only_after_a_crash(is_planned, growth_bytes):
 
 
 @pytest.mark.parametrize(("add", "pop"), [("ZADD k 1 m", "ZPOPMIN k"), ("SADD k m", "SPOP k 1")])
-@pytest.mark.parametrize("level", [MERGING, LEVEL_MAX])
-def test_two_coordinators_do_not_pop_same_member(add, pop, level):
-    @story(level=level)
+@in_both_modes
+def test_two_coordinators_do_not_pop_same_member(add, pop, merges):
+    @story(merges=merges)
     async def _(world, first, second, third):
         await run_command(world, first, add)
         await asyncio.sleep(0.1)
@@ -452,7 +442,7 @@ def test_two_coordinators_do_not_pop_same_member(add, pop, level):
         world.resume(third)
         replies = await pops
         assert sum(reply[:1] == ["m"] for reply in replies) <= 1
-        assert any("outcome unknown" in reply for reply in replies) == (level == MERGING)
+        assert not any("outcome unknown" in reply for reply in replies)  # pops need a Paxos term
 
 
 # -- who coordinates -----------------------------------------------------------------------------

@@ -5,7 +5,7 @@ import asyncio
 import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
-from chaos.simulation.world import WorldOptions, until
+from chaos.simulation.world import WorldOptions
 from dynamo.errors import DeadlineExceeded
 from dynamo.node.calls import call
 from dynamo.node.extensions.pubsub import feed
@@ -24,9 +24,6 @@ def in_cluster(story):
         for machine in world.machines.values():
             machine.settings = {"redis_port": 6379}
         await world.start_all()
-        await until(
-            lambda: all(node.view.level >= 4 for node in world.running_nodes()), within_s=30
-        )
         await asyncio.sleep(0.1)
         await story(world)
 

@@ -5,10 +5,8 @@ import asyncio
 import pytest
 
 from dynamo.api.databases import DATABASES
-from dynamo.core.cluster.levels import LEVEL_MAX
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.redis_scenarios import (
-    MERGING,
     cut_off,
     paused_in_its_read,
     run_command,
@@ -45,9 +43,9 @@ async def race(world, nodes, before, loser, *winners):
     ],
     ids=["swap", "extension", "release"],
 )
-@pytest.mark.parametrize("level", [MERGING, LEVEL_MAX])
-def test_losing_script_does_not_change_winning_value_or_expiry(loser, level):
-    @story(level=level)
+@pytest.mark.parametrize("merges", [True, False], ids=["merged", "ordered"])
+def test_losing_script_does_not_change_winning_value_or_expiry(loser, merges):
+    @story(merges=merges)
     async def _(world, *nodes):
         winner = evaluate(SWAP, "k", "old", "won", "PX", 100_000)
         reply = await race(world, nodes, "SET k old PX 50000", loser, winner)
@@ -58,7 +56,7 @@ def test_losing_script_does_not_change_winning_value_or_expiry(loser, level):
 
 
 def test_concurrent_increment_scripts_both_succeed_in_merging_mode():
-    @story(level=MERGING)
+    @story(merges=True)
     async def _(world, *nodes):
         count = evaluate(COUNT, "k", 1, 100_000)
         assert await race(world, nodes, "SET k 0", count, count) == 1

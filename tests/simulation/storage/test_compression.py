@@ -1,7 +1,6 @@
-"""Values are compressed from level 5, once for all replicas, and clients see no difference."""
+"""Values are compressed once for all replicas, and clients see no difference."""
 
 import asyncio
-from contextlib import suppress
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -10,17 +9,15 @@ import pytest
 from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.encoding import codec
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest, DynamoError
+from dynamo.errors import BadRequest
 from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.records import PARTITION_BYTES, unseal
 from dynamo.storage.tables import Table
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
-from tests.simulation.support.upgrades import install, levels, upgrade
 from tests.simulation.swarm.cluster.plan_overrides import with_quorums, with_troubles
 from tests.simulation.swarm.cluster.plans import draw_steady
 from tests.simulation.swarm.cluster.trial import run_plan_in_world
@@ -67,24 +64,14 @@ async def change(world, key, **properties):
     await world.call("n1", lambda node: node.bucket_properties.change(Bucket(*key[:2]), properties))
 
 
-async def at_level_4(world):
-    for machine in world.machines.values():
-        machine.level_max = 4
-    await world.start_all()
-    for name in world.names:
-        await install(world, name, LEVEL_MAX)
-
-
-async def upgraded(world):
-    await upgrade(world)
-    await until(lambda: levels(world) == {LEVEL_MAX}, within_s=5)
-
-
-def test_compression_requires_feature_level_5():
+def test_compression_property_applies_only_to_later_writes():
     async def scenario(world):
-        await at_level_4(world)
+        await world.start_all()
+        for key in (OBJECT, STRING):
+            await change(world, key, compression=False)
         assert await written(world) == [False, False]
-        await upgraded(world)
+        for key in (OBJECT, STRING):
+            await change(world, key, compression=True)
         assert await compressed(world) == [False, False]
         assert await written(world) == [True, True]
         await world.ask(
@@ -101,7 +88,7 @@ def test_compression_requires_feature_level_5():
 
 
 @pytest.mark.parametrize("expiry", [(), ("EX", "99")])
-def test_strings_are_stored_in_compact_format_from_feature_level_5(expiry):
+def test_strings_are_stored_in_compact_format(expiry):
     text = make_incompressible_text(200)
 
     async def saved_bytes(world, name):
@@ -112,10 +99,10 @@ def test_strings_are_stored_in_compact_format_from_feature_level_5(expiry):
         return 8 + len(unseal(place, PARTITION_BYTES, record)[1]) - len(record)
 
     async def scenario(world):
-        await at_level_4(world)
-        assert await saved_bytes(world, "n1") == 0
-        await upgraded(world)
-        await install(world, "n1", LEVEL_MAX)
+        await world.start_all()
+        assert await saved_bytes(world, "n1") >= 95
+        await world.stop("n1")
+        await world.start_all()
         assert await saved_bytes(world, "n2") >= 70  # the clock has two actors
         assert await RedisSocket(world, "n1").ask("FLUSHDB") == "OK"
         await until(lambda: not world.machines["n1"].disk.count(Table.OBJECTS), within_s=9)
@@ -126,24 +113,16 @@ def test_strings_are_stored_in_compact_format_from_feature_level_5(expiry):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
-def test_invariants_hold_when_compression_is_enabled_during_partitions(seed, monkeypatch):
+def test_invariants_hold_for_compressed_values_during_partitions(seed, monkeypatch):
     plan = with_troubles(with_quorums(draw_steady(seed), 2, sloppy=True), "split", "isolate")
-    troubles = replace(plan.troubles, at_once=1, pause_s=2.0, lasts_s=1.0)  # an upgrade needs all
+    troubles = replace(plan.troubles, at_once=1, pause_s=2.0, lasts_s=1.0)
     plan = replace(plan, troubles=troubles, trouble_s=12.0)
     decompressed = Mock(wraps=codec.values.decompress_body)
     monkeypatch.setattr(codec.values, "decompress_body", decompressed)
 
-    async def upgrade_soon(world):
-        await asyncio.sleep(2)
-        assert not decompressed.called
-        while levels(world) != {LEVEL_MAX}:
-            with suppress(DynamoError):
-                await upgrade(world)
-            await asyncio.sleep(0.1)
-
     async def scenario(world):
-        await at_level_4(world)
-        result, _ = await asyncio.gather(run_plan_in_world(world, seed, plan), upgrade_soon(world))
+        await world.start_all()
+        result = await run_plan_in_world(world, seed, plan)
         assert not result.violations
         assert decompressed.called
 

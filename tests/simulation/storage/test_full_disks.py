@@ -11,7 +11,6 @@ from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Update
 from dynamo.core.ids import Bucket, Key, encode_key
@@ -52,11 +51,10 @@ TEXT = make_incompressible_text(10_000)
 BODY = TEXT.encode()
 
 
-def story(options=THREE, level=LEVEL_MAX):
+def story(options=THREE):
     def run(steps):
         async def scenario(world):
             for machine in world.machines.values():
-                machine.level_max = level
                 machine.disk.bytes_max = DISK_BYTES
             await world.start_all()
             await steps(world)
@@ -133,10 +131,9 @@ async def replaced(world, count=1):
 # -- expired keys --------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("level", [3, LEVEL_MAX])
 @pytest.mark.slow
-def test_expired_keys_free_space_while_node_is_down(level):
-    @story(level=level)
+def test_expired_keys_free_space_while_node_is_down():
+    @story()
     async def _(world):
         await only(world, "n1", "n2")
         for number in range(3 * DISK_BYTES // len(BODY)):

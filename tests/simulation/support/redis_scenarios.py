@@ -5,7 +5,6 @@ import asyncio
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions, until
 from dynamo.api.databases import DATABASES
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Key
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import redis
@@ -14,18 +13,21 @@ from tests.simulation.support.scenario import in_world
 THREE = WorldOptions(nodes=3, partitions=8, weather=LatencyProfile(spike_share=0))
 KEY = Key(*DATABASES[0], b"k")
 
-MERGING = 3
-"""The last level at which a strict database merges concurrent commands."""
 
+def story(options=THREE, *, merges=False, **more):
+    """Runs a story in a started world. It gets the primaries of `KEY` too.
 
-def story(options=THREE, level=LEVEL_MAX, **more):
-    """Runs a story in a started world. It gets the primaries of `KEY` too."""
+    With `merges`, the database of `KEY` merges concurrent commands instead of ordering them.
+    """
 
     def run(steps):
         async def scenario(world):
-            for machine in world.machines.values():
-                machine.level_max = level
             await world.start_all()
+            if merges:
+                sloppy = {"sloppy_quorum": True}
+                await world.call(
+                    "n1", lambda node: node.bucket_properties.change(DATABASES[0], sloppy)
+                )
             await steps(world, *primaries(world.node("n1"), KEY))
 
         in_world(1, options, scenario, **more)

@@ -3,15 +3,17 @@
 import asyncio
 import logging
 from random import Random
+from unittest.mock import AsyncMock
 
 import pytest
 
 from dynamo.api import keys
+from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.ids import Bucket, Key, generation_tag
 from dynamo.core.support.metrics import values_by_name
 from dynamo.core.values import Value
-from dynamo.errors import OutcomeUnknown, QuorumError
+from dynamo.errors import NotReady, OutcomeUnknown, QuorumError
 from dynamo.node.requests.scope import RequestScope
 from dynamo.resp import plans
 from dynamo.resp.commands.table import COMMANDS
@@ -75,8 +77,6 @@ async def test_err_code_is_used_only_where_redis_also_fails():
     async with front_end() as at:
         assert {reply.code for reply in await at.client.pipeline(*only_here)} == {"UNSUPPORTED"}
         assert {reply.code for reply in await at.client.pipeline(*in_redis_too)} == {"ERR"}
-        at.node.view.level = 1
-        assert (await at.client.ask("SET", "a", 1)).code == "UNSUPPORTED"
 
 
 async def test_reset_clears_connection_state():
@@ -150,9 +150,10 @@ async def test_tryagain_is_returned_only_without_side_effects(errors, commands, 
             assert await at.client.ask("KEYS", "*") == [b"old"]
 
 
-async def test_flush_deletes_keys_individually_below_feature_level_4():
+async def test_sloppy_database_is_flushed_key_by_key_if_atomic_flush_is_unavailable(monkeypatch):
     async with front_end() as at:
-        at.node.view.level = 3
+        await at.node.bucket_properties.change(DATABASES[0], {"sloppy_quorum": True})
+        monkeypatch.setattr(at.node.flusher, "flush", AsyncMock(side_effect=NotReady("too few")))
         assert await at.client.pipeline(("SET", "a", 1), ("FLUSHDB",), ("DBSIZE",)) == [
             "OK",
             "OK",
@@ -258,23 +259,6 @@ async def test_flushall_empties_only_redis_databases():
         assert replies == ["OK", "OK", "OK", 0, "OK", 0]
         for key in others:
             assert (await at.api.objects.get(key, NO_OPTIONS, RequestScope(5))).exists
-
-
-async def test_key_commands_are_rejected_at_feature_level_1():
-    async with front_end() as at:
-        at.node.view.level = 1
-        assert "dynamo cluster upgrade" in await at.client.ask("SET", "a", 1)
-        assert await at.client.ask("PING") == "PONG"
-
-
-async def test_sorted_sets_and_pops_are_rejected_at_feature_level_2():
-    async with front_end() as at:
-        at.node.view.level = 2
-        writes = ("ZADD", "a", 1, "m"), ("ZREM", "a", "m"), ("ZPOPMIN", "a"), ("SPOP", "a")
-        assert all(
-            "requires feature level 3" in reply for reply in await at.client.pipeline(*writes)
-        )
-        assert await at.client.ask("EXISTS", "a") == 0
 
 
 async def test_node_reports_loading_before_join():

@@ -129,12 +129,6 @@ async def test_large_keys_cannot_grow_in_sloppy_database():
         assert await at.client.pipeline(("SREM", "k", "a"), ("SCARD", "k")) == [1, 101]
 
 
-async def test_error_below_feature_level_4_suggests_upgrade():
-    async with front_end() as at:
-        at.node.view.level = 3
-        assert "cluster upgrade" in await at.client.ask("SADD", "k", *NAMES, "more")
-
-
 async def test_sets_and_maps_are_paginated_over_http(tmp_path):
     async with front_end() as at, serving(at.node) as server, serving_client(at.node) as http:
         at.url = f"http://127.0.0.1:{server.port}"

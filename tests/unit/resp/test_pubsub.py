@@ -7,7 +7,7 @@ import pytest
 from dynamo.core.commands import channels
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
-from dynamo.errors import BadRequest, LevelTooLow
+from dynamo.errors import BadRequest
 from dynamo.node.extensions.pubsub import broker, table
 from dynamo.resp import mailbox, output
 from tests.support.redis_client import CLOSED, HeldUpdates, front_end
@@ -85,21 +85,6 @@ async def test_exec_with_failed_reply_reports_unknown_outcome(monkeypatch):
             ("MULTI",), ("PUBLISH", "c", "m"), ("COMMAND",), ("EXEC",)
         )
         assert replies[-1].startswith("ERR outcome unknown")
-
-
-async def test_only_sentinel_subscriptions_work_below_feature_level_4():
-    async with front_end() as at:
-        at.node.view.level = 3
-        for words in (
-            ("PUBLISH", "c", "m"),
-            ("SUBSCRIBE", "c"),
-            ("PUBSUB", "NUMPAT"),
-            ("EVAL", ANNOUNCE, 1, "k"),
-        ):
-            assert "dynamo cluster upgrade" in await at.client.ask(*words)
-        with pytest.raises(LevelTooLow):
-            await at.api.users.create("web", UserChange(grant=[Grant(PUBLISH)]))
-        assert await at.client.ask("PSUBSCRIBE", "*") == [b"psubscribe", b"*", 1]
 
 
 async def test_grants_cover_channel_or_prefix():

@@ -8,7 +8,6 @@ from dynamo.api import scripts
 from dynamo.core.datatypes import updates
 from dynamo.core.users.changes import UserChange
 from dynamo.core.users.permissions import Grant, Permission
-from dynamo.errors import LevelTooLow
 from tests.support.redis_client import front_end
 
 COUNT = "return redis.call('incrby', KEYS[1], ARGV[1])"
@@ -105,15 +104,6 @@ async def test_script_is_limited_by_user_grants():
         assert "read-only" in await call("set", "k", 3, name="EVAL_RO")
         await at.client.ask("AUTH", "local-admin", "of this start")
         assert await call("get", "k", name="EVAL_RO") == b"1"
-
-
-async def test_scripting_is_rejected_at_feature_level_2():
-    async with front_end() as at:
-        at.node.view.level = 2
-        for words in (("EVAL", COUNT, 0), ("EVALSHA", sha(COUNT), 0), ("SCRIPT", "LOAD", COUNT)):
-            assert "UNSUPPORTED a script requires feature level 3" in await at.client.ask(*words)
-        with pytest.raises(LevelTooLow):
-            await at.api.users.create("web", UserChange(grant=[Grant(Permission.SCRIPT)]))
 
 
 @pytest.mark.script_limit

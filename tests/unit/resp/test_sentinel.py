@@ -1,6 +1,7 @@
 """A node as a Sentinel. Its peers exist only in what the tests tell it of them."""
 
 from collections import Counter
+from unittest.mock import Mock
 
 import pytest
 
@@ -8,6 +9,7 @@ from chaos.clusters.local.ports import free_ports
 from dynamo.api.logins import ConnectionOrigin
 from dynamo.api.readiness import FrontEnd
 from dynamo.core.ids import Address, Bucket
+from dynamo.errors import BadRequest
 from dynamo.resp import connection, failover
 from tests.support.redis_client import CLOSED, front_end
 from tests.unit.http.nodes import add_members
@@ -196,10 +198,11 @@ async def test_starting_node_closes_sentinel_connection():
         assert await at.client.ask(*ADDRESS) == CLOSED
 
 
-async def test_sentinel_suggests_upgrade_at_feature_level_1():
+async def test_sentinel_explains_why_no_node_serves_databases(monkeypatch):
     async with sentinel() as at:
-        at.node.view.level = 1
-        assert "dynamo cluster upgrade" in await at.client.ask(*ADDRESS)
+        unusable = Mock(side_effect=BadRequest("activate the bucket type"))
+        monkeypatch.setattr(at.api.databases, "require_usable", unusable)
+        assert "activate the bucket type" in await at.client.ask(*ADDRESS)
 
 
 async def test_node_keeps_clients_while_half_the_members_are_reachable():

@@ -24,7 +24,7 @@ from dynamo.core.versioning.siblings import Context, join_contexts
 def with_key_creations(versions: Sequence[DatatypeVersion]) -> list[DatatypeVersion]:
     """Fill in each version's `origins` (the updates that created the key).
 
-    Below feature level 4, origins are derived from the entries, which an update is about to change.
+    In encodings 2 and 3, origins are derived from the entries, which an update is about to change.
     """
     return [
         version._replace(origins=_origins_of(version)) if version.incarnations else version
@@ -105,7 +105,7 @@ def origins_after_update(
 def _origins_of(version: DatatypeVersion) -> KeyCreations:
     """The updates that created a version's key.
 
-    Below feature level 4 they are not stored, so the version's first entry is used instead.
+    Encodings 2 and 3 do not store them, so the version's first entry is used instead.
     """
     if version.origins is not None:
         return version.origins

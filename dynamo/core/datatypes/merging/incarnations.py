@@ -22,7 +22,7 @@ When the link is back these are five incarnations. A read at 9 adds up the last 
    so an expiry never uncovers an older value. A hidden string expires no later than the visible
    one.
 
-Versions of feature level 2 do not record who set the expiry. Among themselves they keep their rule:
+Versions in encoding 2 do not record who set the expiry. Among themselves they follow another rule:
 an entry expires with the last version that has it.
 """
 
@@ -56,7 +56,7 @@ class _ExpiryRank(enum.IntEnum):
 
     REPLACED = 0  # another version has overwritten this expiry
     NONE = 1  # no update has set an expiry
-    INHERITED = 2  # set at feature level 2, which did not record the update that set it
+    INHERITED = 2  # set in encoding 2, which does not record the update that set it
     NAMED = 3
 
 
@@ -150,8 +150,8 @@ class IncarnationJoiner:
             (incarnation for incarnation in incarnations if incarnation.root.exists), key=_order
         )
 
-    def join_by_level_2_rules(self, now_ms: int) -> Content | None:
-        """Join by the rules of feature level 2, where a key has a single lifetime.
+    def join_single_lifetime(self, now_ms: int) -> Content | None:
+        """Join by the rules of encoding 2, where a key has a single lifetime.
 
         Returns the content of the newest data type without expired entries; None if it is empty.
         """

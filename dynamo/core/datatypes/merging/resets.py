@@ -12,7 +12,7 @@ a read of one version does not need this module, and a join first rebases all ve
 reset of each run.
 
 A run with no changes since its reset is *spent*. A version that drops the reset removes the whole
-run in a join, including later increments, as below feature level 4. That is harmless once the run's
+run in a join, including later increments, as in encodings 2 and 3. That is harmless once the run's
 actor has seen the reset, so each actor drops the resets of its own spent runs. If the actor never
 writes again, others drop them once they are a day older than the *settled* time, up to which all
 updates are known (`../updates.py`), or at once while disk space is short.

@@ -34,8 +34,8 @@ class JoinResult(NamedTuple):
 
     Attributes:
         root: the joined tree, which may share nodes with the inputs.
-        holders: the indexes of the trees that have a surviving entry. Only feature level 2 uses
-            this, so large collections need not fill it.
+        holders: the indexes of the trees that have a surviving entry. Only encoding 2 uses this,
+            so large collections need not fill it.
     """
 
     root: ContentNode

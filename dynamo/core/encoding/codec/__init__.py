@@ -7,19 +7,19 @@ clock can be read without the values (Dynamo §4.4, §4.7):
     clock      per actor, sorted: actor (8 bytes) | counter (u64) | live values (u32)
     context    version (1 byte) | per actor, sorted: actor (8 bytes) | counter (u64) | CRC-32
                version 1 names all actors, version 2 only the actors of live values (`ShortContext`)
-               version 3 (feature level 5): a hash of the key (8 bytes), then version 1 or 2
+               version 3: a hash of the key (8 bytes), then version 1 or 2
     value      u32 length of the head (its header) | head (msgpack) | state of a data type | body
     head       content type, encoding, metadata, links, indexes, time, deleted; a value that expires
-               or has a state (level 2) has its expiry time and the state's length before `deleted`
-               `deleted` is nil in a live value with a compressed body (`compression.py`, level 5)
+               or has a state has its expiry time and the state's length before `deleted`
+               `deleted` is nil in a live value with a compressed body (`compression.py`)
                the width of the content type's length records the conflict policy of the write:
                str 32 for siblings, str 16 for the latest value, the shortest form for none. These
-               are the same text to every msgpack decoder, so the policy needs no feature level
-               a retryable write (level 8) has its alias directly before `deleted`:
+               are the same text to every msgpack decoder
+               a retryable write has its alias directly before `deleted`:
                C4 09 | actor (8 bytes) | attempt number (u8)
-    order      stands in the place of that state in an object of a consistent bucket (level 6):
+    order      stands in the place of that state in an object of a consistent bucket:
                C4 24 | stamp (36 bytes) | C1 | version: actor (8 bytes), counter (u64)
-               a ledger may follow (`core/retries/ledger.py`, level 8)
+               a ledger may follow (`core/retries/ledger.py`)
 
 Numbers are big-endian. Values stand in the order of the clock, newest first for each actor. The
 empty state is b"", and so is its clock.

@@ -26,7 +26,7 @@ from dynamo.core.encoding.codec.stamps import STAMPED, match_stamped_head, match
 from dynamo.core.values import TOUCH_TYPE, VALUE_ENTRIES_MAX
 from dynamo.errors import CodecError
 
-_STATE_OF_LEVEL_4: Final = 0x95  # first byte of a level 4 data type state (`datatypes/versions.py`)
+_ENCODING_4_START: Final = 0x95  # first byte of a data type's state (`datatypes/versions.py`)
 
 UNDECIDED: Final = -1
 """Returned by `latest_stored_expiry_ms` if siblings may change each other's expiry.
@@ -34,7 +34,7 @@ UNDECIDED: Final = -1
 The caller must then decode the siblings.
 """
 
-_MAY_CANCEL_SIBLINGS: Final = (_STATE_OF_LEVEL_4, STAMPED)
+_MAY_CANCEL_SIBLINGS: Final = (_ENCODING_4_START, STAMPED)
 
 
 class _IndexedHead(msgspec.Struct, array_like=True, gc=False):
@@ -160,7 +160,7 @@ def single_value_death_ms(encoded: bytes) -> int | None:
     try:
         if usual := match_stamped_value(encoded):
             at = usual.end()
-            if usual[1] is None or encoded[at + 1 + encoded[at]] == _STATE_OF_LEVEL_4:
+            if usual[1] is None or encoded[at + 1 + encoded[at]] == _ENCODING_4_START:
                 return None
             return int.from_bytes(usual[1]) or 1
         if (single := single_value_header(encoded)) is None:
@@ -170,7 +170,7 @@ def single_value_death_ms(encoded: bytes) -> int | None:
             at = ONE_VALUE_HEADER_BYTES + U32_BYTES + length_at(encoded, ONE_VALUE_HEADER_BYTES)[0]
             if encoded[at] == STAMPED:
                 at += 2 + encoded[at + 1]
-            if encoded[at] == _STATE_OF_LEVEL_4:
+            if encoded[at] == _ENCODING_4_START:
                 return None
     except (IndexError, CodecError):
         return None

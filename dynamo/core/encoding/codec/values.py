@@ -43,10 +43,10 @@ def encode_value(
     policy: Conflicts | None = None,
     alias: Dot | None = None,
 ) -> bytes:
-    """Encode a value. `compress` (feature level 5) compresses its body if that saves enough.
+    """Encode a value. `compress` compresses its body if that saves enough.
 
     If `policy` is given, that conflict policy is recorded instead of `value.policy`. An `alias`
-    (feature level 8) lets a retry cancel the value.
+    lets a retry cancel the value.
 
     Raises:
         BadRequest: too many entries of metadata, links or indexes.

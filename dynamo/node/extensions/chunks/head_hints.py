@@ -10,7 +10,6 @@ Such a hint is not a copy of the write: it never counts towards W, and reads ign
 from functools import reduce
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
-from dynamo.core.cluster.features import Feature
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.versioning.siblings import EMPTY, Siblings
@@ -50,8 +49,6 @@ class CollectionHints(Part):
         return {StoreCollectionHint: self._keep}
 
     def _keep(self, request: StoreCollectionHint, incoming: IncomingCall) -> None:
-        if incoming.node == self._view.me:
-            self._view.require_feature(Feature.LARGE_COLLECTION_HINTS)
         if not is_node_id(request.target):
             raise BadRequest(f"{request.target!r:.80} is not a valid node id")
         self._replica.check_accepts_writes()

@@ -10,7 +10,6 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from dynamo.core.buckets.property_settings import DATABASES
-from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Bucket, encode_bucket
 from dynamo.core.objects.generations import (
     NUMBER_MAX,
@@ -51,7 +50,6 @@ class Flusher(Part):
         """Remove all keys of some buckets.
 
         Raises:
-            LevelTooLow: the cluster's feature level does not support flushes yet.
             BadRequest: too many different buckets have been flushed in this cluster.
             NotReady: too few nodes answer, or a region does not; nothing was removed.
             OutcomeUnknown: a failure came after the flush had begun, and the flush may still take
@@ -81,7 +79,6 @@ class Flusher(Part):
     def _check(self, buckets: Sequence[Bucket]) -> None:
         view = self._view
         known = self._generations.known
-        view.require_feature(Feature.FLUSH)
         for bucket in buckets:
             view.regions.check_bucket_is_served(encoded := encode_bucket(bucket))
             is_full = len(known) >= self._generations.flushed_max

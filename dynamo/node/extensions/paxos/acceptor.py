@@ -22,7 +22,6 @@ from dynamo.node.part import Handler, Handlers, IncomingCall, Job, Part, immedia
 from dynamo.node.stores.stores import Stores
 from dynamo.rpc.messages.paxos import PromisesReply, ReadPromises
 from dynamo.rpc.messages.replicas import ReplicaGet
-from dynamo.storage.level_lock import FeatureLevelLock
 
 FETCH_S_MAX: Final = 2.0
 RETRY_S: Final = 0.5
@@ -35,15 +34,12 @@ class Acceptor(Part):
         coordinators: by partition, the node that has last read under the promised term.
     """
 
-    def __init__(
-        self, view: ClusterView, stores: Stores, level_lock: FeatureLevelLock, send: Send
-    ) -> None:
+    def __init__(self, view: ClusterView, stores: Stores, send: Send) -> None:
         self.promises = stores.promises
         self.coordinators: dict[int, NodeId] = {}
         self._view = view
         self._partition_of = view.ring.partition_of
         self._refill = stores.refill
-        self._lock = level_lock
         self._send = send
         # The partitions and nodes whose promises the current refill has fetched.
         self._fetched_promises: set[tuple[int, NodeId]] = set()
@@ -133,8 +129,6 @@ class Acceptor(Part):
         Raises:
             DynamoError: that node or the disk failed.
         """
-        if self._lock.level < ReadPromises.level:
-            return
         request = ReadPromises(list(partitions), self._view.ring.epoch)
         theirs = await call(self._send, source, request, FETCH_S_MAX)
         if len(theirs.terms) != len(partitions):

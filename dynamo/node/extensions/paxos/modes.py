@@ -6,7 +6,6 @@ from typing import Final
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.cluster.facts import LEVEL, PROPERTIES, REGIONS, TYPE, Fact
-from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.operations import (
     ObjectOperation,
     Update,
@@ -18,7 +17,6 @@ from dynamo.core.ids import Key, encode_bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum, are_strict_majority_quorums
 from dynamo.errors import BadRequest, QuorumTooLarge
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.storage.level_lock import FeatureLevelLock
 from dynamo.storage.objects import ObjectStore
 
 _DATABASES: Final = frozenset(DATABASES)
@@ -30,8 +28,8 @@ class UpdateMode(enum.Enum):
     Attributes:
         MERGE: the update is merged with concurrent updates, as in a CRDT.
         CLAIM: like MERGE, for a conditional write with one winner, such as SET NX. It needs a Paxos
-            term, which keeps it from succeeding concurrently with an ordered update while a new
-            feature level or new bucket properties spread through the cluster.
+            term, which keeps it from succeeding concurrently with an ordered update while new
+            bucket properties spread through the cluster.
         OVERWRITE: a plain SET in an ordered (linearizable) database.
         ORDERED: any other update in an ordered database, and each in a consistent bucket.
     """
@@ -49,19 +47,15 @@ class UpdateMode(enum.Enum):
 class UpdateModeSelector:
     """Tracks which Redis databases are ordered (their updates are linearizable).
 
-    That depends on the feature level, the database's properties, and whether it is shared with
-    other regions.
+    That depends on the database's properties, and on whether it is shared with other regions.
 
     Attributes:
         ordered: the databases whose updates are ordered, by type and name.
         linearizable: the databases that have the property `linearizable_reads`.
     """
 
-    def __init__(
-        self, view: ClusterView, objects: ObjectStore, level_lock: FeatureLevelLock
-    ) -> None:
+    def __init__(self, view: ClusterView, objects: ObjectStore) -> None:
         self._view = view
-        self._lock = level_lock
         self._renew_actor = objects.dot_generator.renew_actor
         self.ordered: dict[tuple[bytes, bytes], Properties] = {}
         self.linearizable: set[tuple[bytes, bytes]] = set()
@@ -93,10 +87,9 @@ class UpdateModeSelector:
     def conditional_writes_need_term(self, key: Key) -> bool:
         """Whether conditional writes of this key, such as SET NX, need a Paxos term.
 
-        In a Redis database they do once this node has prepared for the feature level that brings
-        ordered updates. All nodes have prepared before the first of them orders an update.
+        They do in every Redis database, since another node may already be ordering its updates.
         """
-        return key[:2] in _DATABASES and self._lock.level >= Feature.ORDERING.level
+        return key[:2] in _DATABASES
 
     def _on_fact(self, fact: Fact) -> None:
         if fact.name[:1] not in (LEVEL, PROPERTIES, TYPE, REGIONS):
@@ -112,8 +105,7 @@ class UpdateModeSelector:
         self.ordered = {
             database: properties
             for database, properties in known.items()
-            if view.level >= Feature.ORDERING.level
-            and _has_majorities(properties)
+            if _has_majorities(properties)
             and view.regions.region_config.share_of(encode_bucket(database)) is None
         }
         if before.keys() - self.ordered.keys():

@@ -16,7 +16,6 @@ from collections.abc import Callable, Collection, Iterable, Sequence, Set
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple, TypeAlias
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.channels import ClusterSubscriptions, Topic
 from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
@@ -133,8 +132,7 @@ class Broker(Part):
         ]
 
     def cluster_subscriptions(self) -> ClusterSubscriptions:
-        """The cluster's subscriptions. Raises `LevelTooLow` if its feature level has no pub/sub."""
-        self._view.require_feature(Feature.PUBSUB)
+        """The cluster's subscriptions. The first call starts polling the peers for them."""
         self.polls.start()
         return self.table
 

@@ -4,7 +4,6 @@ import asyncio
 from collections.abc import Mapping, Set
 from typing import Final
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.commands.channels import Topic
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
@@ -54,7 +53,7 @@ class SubscriptionPoller(Part):
         self._poll_all()
 
     def _poll_all(self) -> None:
-        if not self._is_started or self._view.level < Feature.PUBSUB.level:
+        if not self._is_started:
             return
         for node in sorted(self._nodes_in_table - self._view.peers()):
             self._nodes_in_table.remove(node)

@@ -1,8 +1,8 @@
 """Evicts a key: replaces its values by a tombstone on the reachable replicas.
 
 A value is never dropped without a change of the clock, so equal clocks still mean equal states. The
-tombstone is an ordinary delete with a dot of its own, which every release can merge, repair and
-collect.
+tombstone is an ordinary delete with a dot of its own, which is merged, repaired and collected like
+any other.
 
 1. The other replicas report their clocks, and this node fetches the versions that it lacks
    (`replica_survey.py`). Eviction is decided on the merged state, so the key stays if a client has
@@ -27,7 +27,6 @@ from typing import TypeVar
 
 from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.chunks.heads import bytes_with_chunks
-from dynamo.core.cluster.features import Feature
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.objects.conflicts import has_non_tombstone_value
@@ -161,11 +160,7 @@ class Evictor:
         # In a bucket with eviction (a cache), the tombstone also wins against concurrent writes of
         # a data type. A cache may lose a write, but must not show a stale value.
         is_cache = eviction_policy_of(self._view, key) is not EvictionPolicy.NONE
-        tombstone = tombstone_for(
-            merged,
-            wins=is_cache and self._view.level >= Feature.WINNING_DELETES.level,
-            has_expired=has_expired,
-        )
+        tombstone = tombstone_for(merged, wins=is_cache, has_expired=has_expired)
 
         def update(own: Siblings, actor: Actor, floor: int) -> Siblings:
             return own.write(actor, tombstone, merged.version_vector(), floor)

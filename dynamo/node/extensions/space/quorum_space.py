@@ -15,7 +15,7 @@ count machines, and whose stand-ins all share a machine with a primary. They pro
 too, so they are asked for their free space if the primaries do not suffice.
 
 Sizes are estimates, and reserve nothing. A wrong estimate causes an error, but never loses a stored
-write. Below feature level 5, a coordinator knows only its own space.
+write.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -139,8 +139,6 @@ class QuorumDiskSpaceChecker(Part):
         self, request: ReadSpace | AllowDiskReserve, nodes: Iterable[NodeId]
     ) -> Mapping[NodeId, object]:
         view = self._view
-        if view.level < request.level:
-            return {}
         requests = {node: request for node in nodes if node != view.me and node in view.reachable}
         return await call_all(self._send, requests, ASK_S_MAX)
 

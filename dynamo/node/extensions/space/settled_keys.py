@@ -17,7 +17,6 @@ the writes that began before it can no longer leave hints.
 from collections.abc import Collection
 from typing import Any, Final
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.core.versioning.siblings import DottedVersionVector
 from dynamo.node.calls import Send, call_all, decode_clock_reply
@@ -52,10 +51,8 @@ class SettledKeyChecker:
         primaries = set(view.primaries(key))
         members = {view.me, *view.peers()}
         is_recent = self._clock_s() < self._placed_at_s + self._stragglers_s_max
-        if (
-            view.level < Feature.SETTLED_READS.level
-            or not members - {view.me} <= view.reachable - view.lagging
-            or (is_recent and members != primaries)
+        if not members - {view.me} <= view.reachable - view.lagging or (
+            is_recent and members != primaries
         ):
             return False
         # Leave at least half of the time for the rewrite.

@@ -27,7 +27,6 @@ from copy import copy
 from operator import attrgetter
 from typing import Final
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.operations import GroupUpdate, can_be_grouped
 from dynamo.core.quorums.quorum import majority
 from dynamo.node.context import NodeContext
@@ -175,7 +174,6 @@ class UpdateGrouper:
         view = self._view
         return (
             request.mode is _ORDERED
-            and view.level >= Feature.GROUPED_UPDATES.level
             and not (request.is_alone or (is_begun and request.on_done is None))
             and not (request.session or request.known or update.context or update.is_atomic)
             and not (sender and (sender.is_relay or sender.message.epoch != view.ring.epoch))

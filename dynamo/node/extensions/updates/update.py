@@ -34,7 +34,6 @@ from typing import Final
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import WorkSliceExceeded
-from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.preference_list import Route
 from dynamo.core.cluster.route_rules import ALL_SLOTS, BELOW_QUORUM
 from dynamo.core.datatypes.operations import (
@@ -302,7 +301,7 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         if request.members:  # a group is not retried; each of its members is
             return False
         is_decided = request.mode.is_stamped or request.object_operation is not None
-        if not is_decided or self._view.level < Feature.FLUSH_WITHOUT_REPLAY.level:
+        if not is_decided:
             return True
         copies_flushed_key = Restore in map(type, request.change.operations)
         return getattr(request.error, "definite", False) and not copies_flushed_key

@@ -12,7 +12,6 @@ from typing import Final
 from dynamo.core.buckets.property_settings import SCRIPTS_BUCKET
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import ChunkWorkspace
-from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes import updates
 from dynamo.core.datatypes.operations import (
     Delete,
@@ -94,14 +93,12 @@ def records_exact_resets(
 ) -> bool:
     """Whether a counter reset of this encoded key records exactly the increments that it saw.
 
-    From feature level 4 on, it does if the update's read can miss acknowledged updates: in a shared
-    bucket, or without majority quorums.
+    It does if the update's read can miss acknowledged updates: in a shared bucket, or without
+    majority quorums.
     """
     region_config = view.regions.region_config
     is_shared = bool(region_config.prefixes) and region_config.share_of(key) is not None
-    return view.level >= Feature.EXACT_RESETS.level and (
-        is_shared or not are_strict_majority_quorums(read, write)
-    )
+    return is_shared or not are_strict_majority_quorums(read, write)
 
 
 class Updater:
@@ -154,10 +151,7 @@ class Updater:
         Unless the quorums are strict majorities, only a read of all primaries proves that no
         replica has extended the TTL of the expired data.
         """
-        if (
-            are_strict_majority_quorums(request.read, request.write)
-            or self._view.level < Feature.MERGED_EXPIRY.level
-        ):
+        if are_strict_majority_quorums(request.read, request.write):
             return False
         primaries = self._view.preference_list(request.encoded, request.write.n).primaries
         if self._view.reachable.issuperset(primaries) and updates.has_droppable_data(
@@ -299,7 +293,6 @@ class Updater:
         )
         now_ms = time.synchronised_now_ms() if needs_time else time.now_ms()
         since_read_s = self._clock_s() - (request.attempt.sends_until_s - self._stragglers_s_max)
-        level = self._view.level
         workspace = self._workspace_for(request, update, held, before)
         stamping = (
             paxos_steps.assign_stamp(self._terms, request, before)
@@ -310,17 +303,16 @@ class Updater:
             self._estimate_round_trip(request.attempt, since_read_s)
             if request.attempt.hold:
                 update = paxos_steps.apply_rename_lock(request, request.attempt.hold, stamping)
-        if stamping is not None or not records_exact_resets(
+        needs_merge_metadata = stamping is None and records_exact_resets(
             self._view, request.encoded, request.read, request.write
-        ):
-            level = min(level, 3)
+        )
         properties = self._view.properties.properties_of(request.key[:2])
         compresses = properties is not None and properties.compression
         return update, UpdateContext(
             now_ms=now_ms,
             read_at_ms=now_ms - round(1000 * since_read_s),
             settled_ms=request.attempt.settled_ms,
-            encoding=level,
+            encoding=4 if needs_merge_metadata else 3,
             deletes_win=deletes_win,
             is_remote=self._view.regions.is_actor_of_other_region,
             is_space_short=self._replica.space.is_near and self._replica.space.is_below_target,
@@ -328,7 +320,7 @@ class Updater:
             stamping=stamping,
             workspace=workspace,
             generation=generation,
-            compresses=compresses and self._view.level >= Feature.COMPRESSION.level,
+            compresses=compresses,
             retry_window_ms=self._retry_window_ms,
         )
 
@@ -396,9 +388,7 @@ class Updater:
         if all(map(makes_no_members, update.operations)) and not root_chunk_ids_in_siblings(before):
             return None
         refusal = ""
-        if self._view.level < Feature.LARGE_COLLECTIONS.level:
-            refusal = "larger keys require feature level 4 (run `dynamo cluster upgrade`)"
-        elif request.write.sloppy:
+        if request.write.sloppy:
             refusal = (
                 "larger keys cannot be stored on stand-ins (set the bucket's sloppy_quorum to"
                 " false)"

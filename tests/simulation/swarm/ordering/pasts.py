@@ -1,6 +1,6 @@
 """What has happened to keys before their commands must be linearizable.
 
-upgrade   they were written at level 3, and during the switch to the highest
+upgrade   they were written at the lowest feature level, and during the switch to the highest
 loosen    their databases were loosened and made strict again, while clients wrote
 backup    all nodes were put back to backups, each of another moment
 dump      an older dump was restored into the cluster

@@ -23,12 +23,10 @@ KEY = Key(b"redis", b"0", b"k")
 BOTH_PLACES = pytest.mark.parametrize("rank", [0, 1], ids=["coordinator", "forwarder"])
 
 
-def story(scenario, level=None):
+def story(scenario):
     """The scenario gets the world, and the primaries of the key `k`."""
 
     async def run(world):
-        for machine in world.machines.values() if level else ():
-            machine.level_max = level
         await world.start_all()
         await asyncio.sleep(1)
         await redis(world, "n1", "DEL k")  # begins the term
@@ -138,13 +136,6 @@ class TestMembers:
                 pushed, popped = await send(world, nodes[rank], [f"RPUSH k {'x' * 900}", "LPOP k"])
                 assert (popped, terms_begun(world)) == (job, terms)
             assert pushed.startswith("OOM")
-
-    def test_commands_are_not_grouped_below_feature_level_5(self, send):
-        async def scenario(world, nodes):
-            assert sorted(await send(world, nodes[1], ["INCR k"] * 6)) == [*range(1, 7)]
-            assert not shared(world)
-
-        story(scenario, level=4)
 
 
 def test_group_size_is_bounded():

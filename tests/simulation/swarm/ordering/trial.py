@@ -18,6 +18,7 @@ from dataclasses import replace
 
 from chaos.simulation.world import until
 from dynamo.api.databases import DATABASES
+from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.core.ids import Key, encode_key
 from dynamo.node.membership.cluster_time import CHECK_S, INTERVAL_S
 from tests.simulation.support.checks import Outcome, Violation
@@ -87,7 +88,7 @@ class OrderingTrial:
         world, plan = self.world, self.plan
         world.trace.note_readable_event(str(plan))
         for machine in world.machines.values() if plan.past == "upgrade" else ():
-            machine.level_max = 3
+            machine.level_max = LEVEL_MIN
         await world.start_all()
         self.keys = [self._new_key() for _ in range(plan.keys)]
         if plan.past:

@@ -57,7 +57,7 @@ def test_removal_merges_leaves():
 
 
 def test_shared_member_keeps_expiry_of_each_sibling():
-    """Only the rule of level 2 asks which siblings hold a member."""
+    """Only the rule of encoding 2 asks which siblings hold a member."""
     actors = itertools.count(1)
     one, other = model.Replica(actors, 0, 2), model.Replica(actors, 0, 2)
     one.run(Add(Kind.SET, (b"shared",)), 0, touch=[Touch(100)])

@@ -86,8 +86,8 @@ class Twins:
         self.workspaces = [ChunkWorkspace(self.chunks, rng.choice((20, 20, 60))) for _ in range(3)]
         self.skews_ms = [rng.choice((0, 0, 30, 1500)) for _ in range(3)]
         self.kinds = rng.sample([Kind.SET, Kind.HASH, Kind.MAP, Kind.ZSET], rng.choice((1, 1, 2)))
-        self.level, self.expires = rng.choice((3, 4)), rng.random() < 0.5
-        self.deletes_win = self.level == 4 and rng.random() < 0.3
+        self.encoding, self.expires = rng.choice((3, 4)), rng.random() < 0.5
+        self.deletes_win = self.encoding == 4 and rng.random() < 0.3
         self.confirms = []
 
     def step(self):
@@ -114,7 +114,7 @@ class Twins:
             self.workspaces[at],
         )
         settled_ms = self.rng.choice((0, 0, now_ms))
-        moment = updates.UpdateContext(now_ms, now_ms, settled_ms, self.level, self.deletes_win)
+        moment = updates.UpdateContext(now_ms, now_ms, settled_ms, self.encoding, self.deletes_win)
 
         def after(state, workspace):
             actor, its = b"replica%d" % at, moment._replace(workspace=workspace)

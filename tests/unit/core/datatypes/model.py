@@ -31,6 +31,7 @@ from dynamo.core.datatypes.operations import (
     Update,
 )
 from dynamo.core.versioning.siblings import EMPTY
+from tests.unit.core.datatypes.encodings import apply_update
 
 STEPS = 24
 
@@ -114,8 +115,8 @@ def is_dead(state, now_ms):
 class Replica:
     """`past` is the commands that it has heard of; unlike its state, it is never collected."""
 
-    def __init__(self, actors, skew_ms, level=3):
-        self.level, self.deletes_win, self.is_remote = level, False, lambda _actor: False
+    def __init__(self, actors, skew_ms, encoding=3):
+        self.encoding, self.deletes_win, self.is_remote = encoding, False, lambda _actor: False
         self.actors, self.skew_ms, self.state, self.past = actors, skew_ms, EMPTY, frozenset()
         self.restart()
 
@@ -129,9 +130,9 @@ class Replica:
         """Returns the dot of the write; None if there was none."""
         before, update = self.state, Update((operation, *touch), context)
         moment = updates.UpdateContext(
-            now_ms, now_ms, settled_ms, self.level, self.deletes_win, self.is_remote
+            now_ms, now_ms, settled_ms, self.encoding, self.deletes_win, self.is_remote
         )
-        after = updates.state_after_update(before, self.actor, self.floor, update, moment, 2**20)
+        after = apply_update(before, self.actor, self.floor, update, moment, 2**20)
         self.state, self.floor = after.state, self.floor + 1
         return (
             None
@@ -162,9 +163,9 @@ class Loose:
     def __init__(self, rng, mixes=MIXES):
         self.rng, self.actors, self.now_ms = rng, itertools.count(1), 1000
         self.replicas = [Replica(self.actors, rng.choice((-30, 0, 30, 1500))) for _ in range(3)]
-        self.levels = rng.choice(((2, 3, 3), (3, 4), (4,), (4,)))
+        self.encodings = rng.choice(((2, 3, 3), (3, 4), (4,), (4,)))
         for replica in self.replicas:
-            replica.level = rng.choice(self.levels)
+            replica.encoding = rng.choice(self.encodings)
         self.names = rng.choice(mixes)
         self.flying, self.history, self.by_dot = [], [], {}
         self.removed_by, self.seen_by_a_removal = defaultdict(set), set()
@@ -185,7 +186,9 @@ class Loose:
             one.restart()
         elif choice < 0.89 and other is not one:
             other.take(one.state, one.past)
-            self.replicas[self.replicas.index(one)] = Replica(self.actors, one.skew_ms, one.level)
+            self.replicas[self.replicas.index(one)] = Replica(
+                self.actors, one.skew_ms, one.encoding
+            )
         else:
             self.synchronise()
             if all(is_dead(one.state, self.now_ms + one.skew_ms) for one in self.replicas):
@@ -241,9 +244,9 @@ class Loose:
         for number, command in enumerate(self.history):
             is_replaced = self.removed_by[number] or number in self.added_again
             is_add = command.name.startswith("add") and not is_replaced
-            # Below level 4, a removal may also drop the increments that it has not seen.
+            # Below encoding 4, a removal may also drop the increments that it has not seen.
             is_reset = any(command.path[: len(path)] == path for path in removals)
-            if self.levels == (4,):
+            if self.encodings == (4,):
                 is_reset = number in self.seen_by_a_removal
             is_increment = command.name.startswith("increment") and not is_reset
             if (is_add or is_increment) and number not in shown:
@@ -296,7 +299,7 @@ def strict(rng):
     upgrade_at, highest = rng.randrange(-STEPS, 2 * STEPS), rng.choice((3, 4))
     for number in range(STEPS):
         for replica in replicas:
-            replica.level = highest if number >= upgrade_at else 2
+            replica.encoding = highest if number >= upgrade_at else 2
         at, asked = rng.sample(replicas, 2)
         receiver = rng.choice([other for other in replicas if other is not at])
         now_ms += rng.choice((0, 0, 1, 15))
@@ -357,9 +360,9 @@ def racing(rng):
     actors, now_ms = itertools.count(1), 1000
     replicas = [Replica(actors, 0) for _ in range(3)]
     if rng.random() < 0.7:
-        replicas[0].level = rng.choice((2, 3))
+        replicas[0].encoding = rng.choice((2, 3))
         replicas[0].run(SetText(b"0", expires_at_ms=rng.choice((None, 1500))), now_ms - 10)
-        replicas[0].level = 3
+        replicas[0].encoding = 3
         for other in replicas:
             other.take(replicas[0].state)
     named = set()

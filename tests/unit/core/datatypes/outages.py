@@ -15,9 +15,9 @@ from tests.unit.core.datatypes.model import STEPS, Broken, Replica, commands_in,
 WINDOW_MS = 4000
 
 
-def regions(rng, level=4):
+def regions(rng, encoding=4):
     actors = itertools.count(1)
-    return [Replica(actors, rng.choice((0, 0, 2000, -3000)), level) for _ in range(3)]
+    return [Replica(actors, rng.choice((0, 0, 2000, -3000)), encoding) for _ in range(3)]
 
 
 def gossip(rng, replicas, fraction):

@@ -25,7 +25,7 @@ from dynamo.core.datatypes.operations import (
     Touch,
     Update,
 )
-from dynamo.core.datatypes.updates import MEMBERS_MAX, UpdateContext, state_after_update
+from dynamo.core.datatypes.updates import MEMBERS_MAX, UpdateContext
 from dynamo.core.datatypes.versions import unpack_content
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.expiry.expiry_times import context_of_expired_values
@@ -33,6 +33,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest, CodecError
 from tests.unit.core.datatypes import model
+from tests.unit.core.datatypes.encodings import apply_update
 
 NOW_MS = 1000
 STRING, HASH, SET, MAP = Kind.STRING, Kind.HASH, Kind.SET, Kind.MAP
@@ -42,9 +43,9 @@ class Copy:
     def __init__(self, name=b"a", state=EMPTY):
         self.actor, self.state = name * 8, state
 
-    def run(self, *operations, bytes_max=2**20, now_ms=NOW_MS, level=3, **options):
-        update, moment = Update(operations, **options), UpdateContext(now_ms, now_ms, 0, level)
-        self.updated = state_after_update(self.state, self.actor, 0, update, moment, bytes_max)
+    def run(self, *operations, bytes_max=2**20, now_ms=NOW_MS, encoding=3, **options):
+        update, moment = Update(operations, **options), UpdateContext(now_ms, now_ms, 0, encoding)
+        self.updated = apply_update(self.state, self.actor, 0, update, moment, bytes_max)
         self.state = self.updated.state
         return [result.refusal or result.number for result in self.updated.results]
 
@@ -251,7 +252,7 @@ def test_parse_number_rejects_non_canonical_forms(text):
 
 def test_damaged_content_raises_only_codec_error():
     copy, rng = Copy(), Random(2)
-    copy.run(Add(MAP, (b"x",), (b"s_set",)), AddInteger(MAP, 1, (b"n_counter",)), level=2)
+    copy.run(Add(MAP, (b"x",), (b"s_set",)), AddInteger(MAP, 1, (b"n_counter",)), encoding=2)
     [value] = decoded_siblings_of(copy.state)
     refused = 0
     for _ in range(500):
@@ -292,32 +293,32 @@ def test_conditional_touch_ignores_equal_expiry(condition):
     assert Copy().run(SetText(b"", expires_at_ms=5000), Touch(5000, (condition,))) == [1, 0]
 
 
-@pytest.mark.parametrize("level", [2, 3])
-def test_overwrite_with_slow_clock_outranks_replaced_value(level):
+@pytest.mark.parametrize("encoding", [2, 3])
+def test_overwrite_with_slow_clock_outranks_replaced_value(encoding):
     """So it also hides what that one hid."""
     hidden, fast = Copy(b"a"), Copy(b"b")
-    hidden.run(Assign(HASH, {b"f": b"hidden"}), now_ms=NOW_MS, level=level)
-    fast.run(Assign(HASH, {b"f": b"replaced"}), now_ms=NOW_MS + 500, level=level)
+    hidden.run(Assign(HASH, {b"f": b"hidden"}), now_ms=NOW_MS, encoding=encoding)
+    fast.run(Assign(HASH, {b"f": b"replaced"}), now_ms=NOW_MS + 500, encoding=encoding)
     slow = Copy(b"c", fast.state)
-    slow.run(Assign(HASH, {b"f": b"last"}), now_ms=NOW_MS - 500, level=level)
+    slow.run(Assign(HASH, {b"f": b"last"}), now_ms=NOW_MS - 500, encoding=encoding)
     assert slow.merged(hidden).value == {b"f": b"last"}
 
 
-def test_writes_at_feature_level_2_use_old_format():
+def test_encoding_2_is_stable():
     copy = Copy()
-    copy.run(SetText(b"1", "missing", NOW_MS + 1), level=2)
-    copy.run(AddInteger(STRING, 1), Touch(9000), now_ms=NOW_MS + 1, level=2)
+    copy.run(SetText(b"1", "missing", NOW_MS + 1), encoding=2)
+    copy.run(AddInteger(STRING, 1), Touch(9000), now_ms=NOW_MS + 1, encoding=2)
     [value] = decoded_siblings_of(copy.state)
     run = [2, copy.actor, 2, 1, 1]
     assert msgpack.unpackb(value.body) == ["string", [[run], {}], NOW_MS + 1, 9000, None]
     assert msgpack.unpackb(value.datatype_state) == {copy.actor: 2}
 
 
-def test_siblings_from_feature_level_2_keep_values_and_expiry():
+def test_siblings_in_encoding_2_keep_values_and_expiry():
     """There an entry expires with the last sibling that has it."""
     setting, counting = Copy(b"a"), Copy(b"b")
-    setting.run(SetText(b"10", expires_at_ms=5000), level=2)
-    counting.run(AddInteger(STRING, 1), level=2)
+    setting.run(SetText(b"10", expires_at_ms=5000), encoding=2)
+    counting.run(AddInteger(STRING, 1), encoding=2)
     values = decoded_siblings_of(setting.merged(counting).state)
     shown = [content_of(values, now_ms) for now_ms in (4999, 5000)]
     assert [(one.value, one.expires_at_ms) for one in shown] == [(b"11", None), (b"1", None)]
@@ -399,9 +400,9 @@ def test_increment_is_kept_when_preceding_set_loses_conflict():
     assert (content.value, content.expires_at_ms) == (b"6", 9000)
 
 
-def test_ttl_from_feature_level_2_survives_concurrent_creation():
+def test_ttl_in_encoding_2_survives_concurrent_creation():
     old, new = Copy(), Copy(b"b")
-    old.run(Add(SET, (b"a",)), Touch(9000), level=2)
+    old.run(Add(SET, (b"a",)), Touch(9000), encoding=2)
     old.run(Add(SET, (b"b",)))
     new.run(Add(SET, (b"c",)))
     assert old.merged(new).content.expires_at_ms == 9000

@@ -157,11 +157,11 @@ def test_counter_with_extended_ttl_is_independent_of_sibling_order():
     assert content_of(values, 17_002).value == content_of(values[::-1], 17_002).value == b"4353"
 
 
-def test_delete_wins_policy_applies_to_key_from_feature_level_3():
+def test_delete_wins_policy_applies_to_key_in_encoding_3():
     eu, us = regions(deletes_win=True)
-    eu.level = 3
+    eu.encoding = 3
     eu.run(Assign(Kind.HASH, {b"user": b"ann"}), 1000)
-    eu.level = 4
+    eu.encoding = 4
     us.take(eu.state)
     eu.run(Assign(Kind.HASH, {b"user": b"saved"}), 2000)
     us.run(Delete(), 3000)

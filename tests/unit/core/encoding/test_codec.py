@@ -161,7 +161,7 @@ def test_value_encoding_is_stable() -> None:
     assert encode_value(value) == len(head).to_bytes(4) + head + b"body"
 
 
-def test_value_encoding_at_feature_level_2_is_stable() -> None:
+def test_encoding_of_expiry_and_datatype_state_is_stable() -> None:
     value = Value(
         body=b"b", content_type="", modified_at_ms=1, expires_at_ms=2, datatype_state=b"s"
     )
@@ -397,10 +397,10 @@ def test_failed_encode_does_not_affect_next_value() -> None:
 
 # -- tombstones ----------------------------------------------------------------------------------
 
-LEVEL_4_MARKS = b"\x95", b"\xc4"
-"""How a data type's state of level 4 begins, without a stamp and with one."""
+ENCODING_4_MARKS = b"\x95", b"\xc4"
+"""How a data type's state in encoding 4 begins, without a stamp and with one."""
 
-level_4_values = st.builds(replace, values, datatype_state=st.sampled_from(LEVEL_4_MARKS))
+encoding_4_values = st.builds(replace, values, datatype_state=st.sampled_from(ENCODING_4_MARKS))
 STAMPED_VALUE = Value(body=b"x", content_type="", modified_at_ms=2**40, datatype_state=b"\xc4\0")
 
 
@@ -408,8 +408,8 @@ def state_with(value: Value) -> bytes:
     return encode_siblings(EMPTY.write(A, encode_value(value), {}, 0))
 
 
-single_states = (values | level_4_values | st.just(STAMPED_VALUE)).map(state_with)
-value_lists = st.lists((values | level_4_values).map(encode_value), max_size=4).map(tuple)
+single_states = (values | encoding_4_values | st.just(STAMPED_VALUE)).map(state_with)
+value_lists = st.lists((values | encoding_4_values).map(encode_value), max_size=4).map(tuple)
 valued_entries = st.tuples(st.integers(4, 2**63), value_lists)
 valued_states = st.dictionaries(actors, valued_entries, max_size=3).map(
     lambda drawn: Siblings(entries=drawn)
@@ -424,7 +424,7 @@ def test_stored_expiry_matches_decoded_values(state: Siblings) -> None:
     typed = [one for one in values if one.datatype_state and not one.deleted]
     if None in instants and any(one.expires_at_ms is not None for one in typed):
         wanted = UNDECIDED
-    may_record_delete = any(one.datatype_state.startswith(LEVEL_4_MARKS) for one in values)
+    may_record_delete = any(one.datatype_state.startswith(ENCODING_4_MARKS) for one in values)
     if may_record_delete and instants and len(values) > 1:
         wanted = UNDECIDED
     assert latest_stored_expiry_ms(encode_siblings(state)) == wanted

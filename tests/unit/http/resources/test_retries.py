@@ -5,7 +5,6 @@ from uuid import UUID
 
 import pytest
 
-from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.ids import Key, encode_key
 from dynamo.core.retries.limits import LANES_MAX
 from dynamo.core.users.permissions import Permission
@@ -252,18 +251,6 @@ async def test_retry_of_data_type_write_is_rejected(client, send):
     for headers in {}, {"If-Match": "*"}:
         assert outcome(await send("DELETE", LATEST, 2, b"", headers)) == (409, "false")
     assert (await client.get(path)).body == b"1"
-
-
-@pytest.mark.parametrize("path", [ONE, MANY])
-async def test_nothing_is_retried_below_level_8(node, client, send, monkeypatch, path):
-    node.view.level = 7
-    assert not json.loads((await client.get(path.replace("keys/k", "retries"))).body)["supported"]
-    # This node has prepared for level 8, so other nodes may have switched to it.
-    assert outcome(await send("PUT", path, 1)) == (503, "true")
-    assert (await send("DELETE", path, None)).status == 404
-    monkeypatch.setattr(node.upgrade, "own_release", lambda: ReleaseInfo("0.8.0", 8, 7))
-    assert "not-retryable" in (await send("PUT", path, 1)).headers["x-dynamo-warning"]
-    assert outcome(await send("PUT", path, 2)) == (409, "false")
 
 
 def numbered(number):

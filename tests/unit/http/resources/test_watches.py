@@ -305,14 +305,6 @@ async def test_stopping_node_ends_its_watches(store):
     assert await store.status("key=k") == 200
 
 
-async def test_watch_below_feature_level_12_says_how_to_upgrade(store):
-    store.node.view.level = 11
-    response = await store.client.get(f"{B}/watch?key=k")
-    assert response.status == 409
-    assert "feature level 12" in response.text
-    assert "dynamo cluster upgrade" in response.text
-
-
 async def test_node_that_has_not_joined_rejects_watches():
     async with running(joins=False) as node, serving_store(node) as store:
         assert await store.status("key=k") == 503
