@@ -29,7 +29,6 @@ class UnverifiedKeys:
     Attributes:
         keys: each encoded key, with a number that rises whenever a lost record of it is replaced.
         added: an event that is set at each such replacement.
-        may_persist: whether the cluster's feature level allows storing this list on disk.
     """
 
     def __init__(self, engine: Engine, is_lost: Callable[[bytes], bool]) -> None:
@@ -38,7 +37,6 @@ class UnverifiedKeys:
         rows = engine.scan(Table.META, _PREFIX, prefix_range_end(_PREFIX), sys.maxsize)
         self.keys = {key: 0 for row, key in rows if row == _meta_row_key(key)}
         self.added = asyncio.Event()
-        self.may_persist: Callable[[], bool] = lambda: True
 
     def mark_verified(self, key: bytes) -> None:
         """Mark a key as verified. If the commit fails, it is verified again after a restart.
@@ -54,8 +52,7 @@ class UnverifiedKeys:
     ) -> Callable[[], None]:
         """Add to the list, in the same batch, the keys whose lost records these changes replace."""
         keys = [change.key for change in changes if change.after and self._is_lost(change.key)]
-        if keys and self.may_persist():
-            batch += [PutRow(Table.META, _meta_row_key(key), key) for key in keys]
+        batch += [PutRow(Table.META, _meta_row_key(key), key) for key in keys]
         return partial(self._add, keys)
 
     def _add(self, keys: Sequence[bytes]) -> None:

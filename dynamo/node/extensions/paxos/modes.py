@@ -5,7 +5,7 @@ from typing import Final
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import DATABASES
-from dynamo.core.cluster.facts import LEVEL, PROPERTIES, REGIONS, TYPE, Fact
+from dynamo.core.cluster.facts import PROPERTIES, REGIONS, TYPE, Fact
 from dynamo.core.datatypes.operations import (
     ObjectOperation,
     Update,
@@ -59,6 +59,7 @@ class UpdateModeSelector:
         self._renew_actor = objects.dot_generator.renew_actor
         self.ordered: dict[tuple[bytes, bytes], Properties] = {}
         self.linearizable: set[tuple[bytes, bytes]] = set()
+        self._refresh()
         view.on_change.append(self._on_fact)
 
     def mode_of(self, key: Key, update: Update, read: ReadQuorum, write: WriteQuorum) -> UpdateMode:
@@ -92,8 +93,10 @@ class UpdateModeSelector:
         return key[:2] in _DATABASES
 
     def _on_fact(self, fact: Fact) -> None:
-        if fact.name[:1] not in (LEVEL, PROPERTIES, TYPE, REGIONS):
-            return
+        if fact.name[:1] in (PROPERTIES, TYPE, REGIONS):
+            self._refresh()
+
+    def _refresh(self) -> None:
         view = self._view
         before = self.ordered
         known = {

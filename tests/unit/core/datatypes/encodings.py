@@ -2,9 +2,9 @@
 
 import math
 
+from dynamo.core.datatypes import updates
 from dynamo.core.datatypes.content import Claim, Kind, Text
 from dynamo.core.datatypes.join import datatype_versions_of, decoded_siblings_of
-from dynamo.core.datatypes.updates import state_after_update
 from dynamo.core.datatypes.versions import encode_version
 from dynamo.core.encoding.codec import encode_value
 
@@ -13,9 +13,9 @@ def apply_update(before, actor, minted_count, update, context, bytes_max):
     """Like `state_after_update`, but `context.encoding` may also be 2."""
     if context.encoding > 2 or any(version.level > 2 for version in _versions_of(before)):
         context = context._replace(encoding=max(context.encoding, 3))
-        return state_after_update(before, actor, minted_count, update, context, bytes_max)
+        return updates.state_after_update(before, actor, minted_count, update, context, bytes_max)
     context = context._replace(encoding=3, settled_ms=math.inf)  # keeps no expired incarnations
-    after = state_after_update(before, actor, minted_count, update, context, bytes_max)
+    after = updates.state_after_update(before, actor, minted_count, update, context, bytes_max)
     if after.state is before:
         return after
     [version] = _versions_of(after.state)
