@@ -16,7 +16,7 @@ from tests.support.processes import free_base_port, unpack
 
 pytestmark = pytest.mark.cluster
 
-SAMPLE = Path(__file__).with_name("format-2.tar.xz")
+SAMPLE = Path(__file__).with_name("archives") / "format-2.tar.xz"
 
 
 async def test_cluster_starts_from_format_2_data(tmp_path: Path) -> None:

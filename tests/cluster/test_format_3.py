@@ -17,7 +17,7 @@ from tests.support.processes import free_base_port, unpack
 
 pytestmark = pytest.mark.cluster
 
-SAMPLE = Path(__file__).with_name("format-3.tar.xz")
+SAMPLE = Path(__file__).with_name("archives") / "format-3.tar.xz"
 
 VALUES = {
     **{f"k{number}": b"v%d" % number for number in range(4)},

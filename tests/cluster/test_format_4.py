@@ -27,7 +27,7 @@ from tests.support.processes import eventually, free_base_port, unpack
 
 pytestmark = pytest.mark.cluster
 
-SAMPLE = Path(__file__).with_name("format-4.tar.xz")
+SAMPLE = Path(__file__).with_name("archives") / "format-4.tar.xz"
 
 SINGLE = (1, 2, 3, 6, 8, 10, 11, 12, 13, 14, 15, 18, 21, 26, 32)
 

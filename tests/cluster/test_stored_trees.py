@@ -86,7 +86,7 @@ async def test_stored_trees_match_rebuild_after_crashes_during_checkpoints(tmp_p
 
 
 async def test_upgrade_stores_trees_for_old_format_data(tmp_path):
-    unpack(Path(__file__).with_name("format-2.tar.xz"), tmp_path)
+    unpack(Path(__file__).with_name("archives") / "format-2.tar.xz", tmp_path)
     port, copy = free_base_port(3), tmp_path / "copy"
     async with LocalCluster(tmp_path / "data", base_port=port, command=COMMAND) as cluster:
         node = cluster.nodes["n1"]
