@@ -43,9 +43,9 @@ class MembershipChanges(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
         accept_loss: Confirms data loss. It must be the number of partitions that contain keys whose
             replicas are all on dead members.
         quorum_unit: Whether R, W and DW count nodes or distinct machines. This moves no data, and
-            cannot be combined with other changes. Requires feature level 10.
+            cannot be combined with other changes.
         align: Whether to move partitions so that each node replicates with few nodes of other
-            machines. This can move most of the data. Requires feature level 10.
+            machines. This can move most of the data.
     """
 
     join: Sequence[NodeId] = ()
@@ -55,7 +55,7 @@ class MembershipChanges(msgspec.Struct, frozen=True, kw_only=True, forbid_unknow
     weight: Mapping[NodeId, int] = msgspec.field(default_factory=dict)
     zone: Mapping[NodeId, str] = msgspec.field(default_factory=dict)
     accept_loss: Annotated[int, msgspec.Meta(ge=0)] = 0
-    # Releases up to 0.9.0 reject unknown fields. An unset field is neither sent nor in a plan's ID.
+    # An unset field is neither sent nor in a plan's ID.
     quorum_unit: UnitName | msgspec.UnsetType = msgspec.UNSET
     align: bool | msgspec.UnsetType = msgspec.UNSET
 
@@ -70,10 +70,8 @@ class CommitPlanRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True)
     plan: str
 
 
-def planned_placement(
-    changes: MembershipChanges, survey: ClusterMoveProgress, level: int = 1
-) -> Placement:
-    """Compute the next placement, which starts to apply these changes at feature level `level`.
+def planned_placement(changes: MembershipChanges, survey: ClusterMoveProgress) -> Placement:
+    """Compute the next placement, which starts to apply these changes.
 
     Raises:
         BadRequest: the changes are invalid, or would lose data.
@@ -104,7 +102,7 @@ def planned_placement(
     ):
         after = transitions.begin_moves(placement, members, wanted)
     else:
-        alignment = default_alignment(survey, level)
+        alignment = default_alignment(survey)
         after = transitions.begin_rebalance(placement, members, changes.replace, alignment)
     if dead:
         _check_loss(after, survey, changes.accept_loss)

@@ -16,7 +16,6 @@ from functools import lru_cache
 from itertools import permutations, product
 from typing import Final
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.placement import Replicas
 from dynamo.core.cluster.zones import FailureDomains, spread_over_domains
 from dynamo.core.ids import NodeId
@@ -33,7 +32,7 @@ class Alignment(enum.Enum):
     """Which copies an assignment places in lanes."""
 
     NONE = enum.auto()
-    """None, which gives the assignment of releases up to 0.9.0."""
+    """None: the assignment ignores lanes."""
 
     MOVING = enum.auto()
     """Those that have to move, and those of partitions that have two copies on one machine."""
@@ -44,10 +43,10 @@ class Alignment(enum.Enum):
 
 def alignment_at(level: int) -> Alignment:
     """The alignment that every node of a cluster at this feature level can compute."""
-    return Alignment.MOVING if level >= Feature.LANES.level else Alignment.NONE
+    return Alignment.MOVING
 
 
-def default_alignment(survey: ClusterMoveProgress, level: int) -> Alignment:
+def default_alignment(survey: ClusterMoveProgress) -> Alignment:
     """The alignment of a rebalance for which no operator has requested one.
 
     While copies share machines, aligning also moves data between existing nodes. That happens only
@@ -56,14 +55,14 @@ def default_alignment(survey: ClusterMoveProgress, level: int) -> Alignment:
     """
     sites = survey.placement.failure_domains
     if all(len({sites[node] for node in row}) == len(row) for row in survey.placement.replicas):
-        return alignment_at(level)
+        return Alignment.MOVING
     node_counts = Counter(sites.values())
     for node, progress in survey.progress_by_node.items():
         if progress.held_bytes > _FORMING_BYTES_MAX:
             return Alignment.NONE
         if node in sites and progress.room_bytes < progress.held_bytes * node_counts[sites[node]]:
             return Alignment.NONE
-    return alignment_at(level)
+    return Alignment.MOVING
 
 
 def can_align(sites: Sequence[FailureDomains], copies: int) -> bool:

@@ -56,15 +56,13 @@ class MoveProgress:
     Attributes:
         epoch: the epoch of the placement that it uses; 0 if it has none.
         seat: the placement entry that it would get as a new member.
-        awaits_level: its settings need a higher feature level than the cluster has, so `seat` omits
-            them for now.
+        awaits_level: `seat` omits its `machine` or its weight of 0 for now. An empty node of
+            release 0.13.0 reports this until it has learned the cluster's feature level.
         born_ms: when its cluster was founded; None if it has no placement.
         copied: the moving partitions that it has fully copied from their old replicas.
-        chunks: its progress in copying the chunks of large collections. Releases up to 0.4.0 ignore
-            it.
+        chunks: its progress in copying the chunks of large collections.
         copy_s: the time that it takes to copy one partition; 0.0 if it has not copied any.
         copy_bytes_per_s: its copy rate in its last large partition move; 0 if there was none.
-            Release 0.1.0 ignores it.
         obstacle: why its part in a cluster change last failed, as a phrase to print after the
             node's name; or "".
         failing: the members that it cannot reach, or from which its last attempt to copy failed.
@@ -76,7 +74,7 @@ class MoveProgress:
         room_bytes: the free space on its disk.
         wants_machine_quorums: its configuration sets `quorum_unit` to `machine`.
         spread_stage: its stage in this epoch, while the quorum unit is MACHINE_PENDING.
-        disk_space: the disk that it may share; None without a `machine`, or below feature level 10.
+        disk_space: the disk that it may share; None without a `machine`.
     """
 
     epoch: int

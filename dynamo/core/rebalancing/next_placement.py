@@ -27,7 +27,6 @@ def next_automatic_placement(
     may_switch_some: bool,
     overdue: Collection[NodeId] = (),
     wave_bytes_max: int = WAVE_BYTES_MAX,
-    level: int = 1,
 ) -> Placement | None:
     """The placement that the cluster should propose next; None if no change is needed.
 
@@ -40,11 +39,10 @@ def next_automatic_placement(
         overdue: joining nodes that have been unreachable for too long. They are set to wait, and
             get no partitions.
         wave_bytes_max: the maximum amount of data that one node copies in one wave.
-        level: the cluster's feature level.
     """
     placement = survey.placement
     after = _next_placement(
-        survey, n_vals, overdue, level, may_admit=may_admit, may_switch_some=may_switch_some
+        survey, n_vals, overdue, may_admit=may_admit, may_switch_some=may_switch_some
     )
     if after is not None:
         return split_into_waves(after, survey, wave_bytes_max)
@@ -61,7 +59,6 @@ def _next_placement(
     survey: ClusterMoveProgress,
     n_vals: NVals,
     overdue: Collection[NodeId],
-    level: int,
     *,
     may_admit: bool,
     may_switch_some: bool,
@@ -85,7 +82,7 @@ def _next_placement(
             placement,
             with_enough_staying_members(members, placement),
             {},
-            default_alignment(survey, level),
+            default_alignment(survey),
         )
 
     copied = [
@@ -105,7 +102,7 @@ def _next_placement(
             placement,
             members,
             counts_during_resize(placement.counts, n_vals),
-            default_alignment(survey, level),
+            default_alignment(survey),
         )
 
     # If a Paxos proposal was abandoned half way, decide that epoch now. Otherwise the proposal

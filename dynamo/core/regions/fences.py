@@ -7,8 +7,7 @@ refused    Another region has removed this one, or has found that it runs on out
            answers, until the refusing region is removed here.
 
 Writes to such a bucket would never reach the other regions, and reads may show what those regions
-have deleted. A dump still works. Release 0.4.0 refuses only writes, and 0.3.0 stores these facts
-and ignores them.
+have deleted. A dump still works.
 """
 
 from collections.abc import Set

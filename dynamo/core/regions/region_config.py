@@ -110,7 +110,7 @@ class ShareStage(enum.IntEnum):
 def _always_encoded(default: _V) -> _V:
     """A field default that is encoded despite `omit_defaults`.
 
-    Nodes at feature level 3 always encode these fields, and nodes compare the bytes.
+    Stored shares contain these fields, and nodes compare the bytes.
     """
     return msgspec.field(default_factory=lambda: default)
 
@@ -118,8 +118,8 @@ def _always_encoded(default: _V) -> _V:
 class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     """A bucket or bucket type that is replicated between regions.
 
-    A share that uses nothing of feature level 4 is encoded as at level 3, since nodes compare the
-    bytes.
+    Nodes compare the encoded bytes, also with stored ones, so a new field must be omitted while it
+    has its default.
 
     Attributes:
         prefix: the prefix of its encoded keys.
@@ -133,9 +133,9 @@ class Share(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
         since: the `version` with which this region began to share it.
         version: counts the changes of this entry.
         deletes_win: whether a delete in this region also cancels the concurrent updates of what it
-            deletes. Regions need not agree on it. Needs feature level 4.
+            deletes. Regions need not agree on it.
         era: changes when this region joins it, so that the region's earlier flushes of the bucket
-            do not count (`core/objects/generations.py`). Needs feature level 4.
+            do not count (`core/objects/generations.py`).
     """
 
     prefix: Annotated[bytes, msgspec.Meta(min_length=2)]

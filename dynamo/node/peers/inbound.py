@@ -1,7 +1,7 @@
 """Checks each request from a peer, and dispatches it to its handler."""
 
 from collections.abc import Callable
-from typing import Any, Final
+from typing import Any
 
 from dynamo.errors import NotReady
 from dynamo.node.membership.cluster_view import ClusterView
@@ -13,16 +13,8 @@ from dynamo.node.peers.cold_reads import defer_if_space_short, handle_when_fetch
 from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.node.peers.hint_wait import HintWait
 from dynamo.rpc.messages.base import EpochCheck, Request
-from dynamo.rpc.messages.membership import GossipCompare, GossipExchange, GossipOffer, Heartbeat
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.storage.objects import ObjectStore
-
-_ALLOWED_FROM_REMOVED: Final = frozenset({Heartbeat, GossipOffer, GossipCompare, GossipExchange})
-"""The messages still accepted from a removed node.
-
-A removed node that runs release 0.1.0 is not rejected in the handshake, and learns of its removal
-only by gossip.
-"""
 
 
 class InboundRequestGate:
@@ -80,7 +72,7 @@ class InboundRequestGate:
 
     def _answer(self, request: Request[Any], incoming: IncomingCall) -> None:
         peer = incoming.node
-        if self._view.is_removed(peer) and type(request) not in _ALLOWED_FROM_REMOVED:
+        if self._view.is_removed(peer):
             raise NotReady(f"{peer} was removed from the cluster")
         if request.is_write and self._own_record.removed:
             raise NotReady(f"{self._view.me} was removed from the cluster")

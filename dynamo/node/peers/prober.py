@@ -41,7 +41,7 @@ class Prober:
         ctx: NodeContext,
         send: Send,
         peers: Peers,
-        message_for: Callable[[NodeId], Request[Done]],
+        make_message: Callable[[], Request[Done]],
         timeout_s: float,
     ) -> None:
         self.log = ProbeLog()
@@ -49,7 +49,7 @@ class Prober:
         self._ctx = ctx
         self._send = send
         self._peers = peers
-        self._message_for = message_for
+        self._make_message = make_message
         self._timeout_s = timeout_s
         self._waiters = defaultdict[NodeId, dict[OnProbed, float]](dict)
 
@@ -65,7 +65,7 @@ class Prober:
         if (sending_s := self._peers.activity_of(node).bulk_sending_s) > 0:
             overdue.excuse_until(now_s + sending_s)
         self._ctx.counters.straggler_probes += 1
-        self._send(node, self._message_for(node), self._timeout_s, self._on_reply)
+        self._send(node, self._make_message(), self._timeout_s, self._on_reply)
         return True
 
     def subscribe(self, node: NodeId, since_s: float, on_probed: OnProbed) -> None:
@@ -110,14 +110,9 @@ class Probers:
         timeout_s = ctx.config.replica_timeout_s
 
         def disk_prober(*, flushes: bool) -> Prober:
-            def message_for(node: NodeId) -> Request[Done]:
-                if view.level < Probe.level and node != ctx.me:
-                    return Heartbeat()
-                return Probe(view.ring.epoch, flushes)
-
-            return Prober(ctx, send, peers, message_for, timeout_s)
+            return Prober(ctx, send, peers, lambda: Probe(view.ring.epoch, flushes), timeout_s)
 
         ping_timeout_s = max(timeout_s, PING_TIMEOUT_S_MIN)
-        self.pings = Prober(ctx, send, peers, lambda _node: Heartbeat(), ping_timeout_s)
+        self.pings = Prober(ctx, send, peers, Heartbeat, ping_timeout_s)
         self.reads = disk_prober(flushes=False)
         self.writes = disk_prober(flushes=True)

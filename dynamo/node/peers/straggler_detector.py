@@ -43,7 +43,6 @@ from dynamo.node.peers.prober import Prober, Probers
 from dynamo.node.peers.request_watcher import Check, Question, RequestWatcher
 from dynamo.node.peers.silent_peers import SilentPeers
 from dynamo.rpc.messages.base import R, Request
-from dynamo.rpc.messages.replicas import Probe
 from dynamo.rpc.peers import Peers
 
 SPARE_WITNESSES: Final = 8
@@ -110,8 +109,8 @@ class StragglerDetector:
 
     @property
     def is_hedging(self) -> bool:
-        """Whether the settings and the feature level allow hedging."""
-        return self._ctx.config.hedge_delay_s > 0 and self._view.level >= Probe.level
+        """Whether the settings allow hedging."""
+        return self._ctx.config.hedge_delay_s > 0
 
     @property
     def delay_s(self) -> float:
@@ -362,9 +361,9 @@ class StragglerDetector:
 
     def _has_view_changed(self) -> bool:
         view = self._view
-        if self._checked_view == (view.reachable, view.ring, view.level):
+        if self._checked_view == (view.reachable, view.ring):
             return False
-        self._checked_view = set(view.reachable), view.ring, view.level
+        self._checked_view = set(view.reachable), view.ring
         return True
 
     def _overdue(self, prober: Prober, node: NodeId, now_s: float) -> Overdue | None:

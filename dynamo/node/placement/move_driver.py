@@ -133,7 +133,6 @@ class MoveDriver(Part):
             may_switch_some=now_s - self._changed_s >= SWITCH_S,
             overdue=self._overdue_joiners(survey, now_s),
             wave_bytes_max=self._wave_bytes_max,
-            level=self._view.level,
         )
         proposed = await self._planner.run(compute)
         if proposed is None:

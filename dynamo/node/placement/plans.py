@@ -11,7 +11,6 @@ from typing import Final
 
 import msgspec
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.changes import MembershipChanges, check_voter_quorum, planned_placement
@@ -84,11 +83,10 @@ class MembershipPlanner(Part):
 
         Raises:
             BadRequest: the changes are invalid, or would lose data.
-            LevelTooLow: the cluster's feature level does not support them.
             Overloaded: too many plans are being computed.
         """
         if changes.align is False:
-            # A node of an earlier release may commit the plan, and would reject the field.
+            # The default must give the same plan ID whether or not it is explicit.
             changes = msgspec.structs.replace(changes, align=msgspec.UNSET)
         survey = await self._progress_poller.poll_cluster()
         _, preview = await self._compute_plan(changes, survey)
@@ -135,21 +133,14 @@ class MembershipPlanner(Part):
         self, changes: MembershipChanges, survey: ClusterMoveProgress
     ) -> tuple[Placement, PlanPreview]:
         """The placement that starts the membership changes, and a preview of their effect."""
-        level = self._view.level
 
         def compute() -> tuple[Placement, PlanPreview]:
-            after = planned_placement(changes, survey, level)
+            after = planned_placement(changes, survey)
             preview = preview_of(
-                _id_of(changes, survey.placement, after, level), after, survey.progress_by_node
+                _id_of(changes, survey.placement, after), after, survey.progress_by_node
             )
             return split_into_waves(after, survey, self._wave_bytes_max), preview
 
-        if 0 in changes.weight.values():
-            self._view.require_feature(Feature.MACHINES)
-        if changes.quorum_unit == "machine":
-            self._view.require_feature(Feature.MACHINE_QUORUMS)
-        if changes.align is True:
-            self._view.require_feature(Feature.LANES)
         if self._planning_count >= PLANNING_MAX:
             raise Overloaded(
                 f"{self._view.me} is already computing {PLANNING_MAX} plans; try again later"
@@ -178,7 +169,7 @@ class MembershipPlanner(Part):
             raise BadRequest(f"{error}; check the cluster status and try again") from error
 
 
-def _id_of(changes: MembershipChanges, now: Placement, after: Placement, level: int) -> str:
+def _id_of(changes: MembershipChanges, now: Placement, after: Placement) -> str:
     seats = [
         (placement is now, node, seat.weight, seat.zone, seat.state, *filter(None, [seat.machine]))
         for placement in (now, after)
@@ -186,7 +177,6 @@ def _id_of(changes: MembershipChanges, now: Placement, after: Placement, level: 
         if seat.state is not PlacementRole.GONE
     ]
     inputs: list[object] = [changes, seats, now.n_max]
-    if after.machines and level >= Feature.LANES.level:
-        # The same changes move different partitions at lower levels.
-        inputs.append("lanes")
+    if after.machines:
+        inputs.append("lanes")  # any node may commit the plan, so all must compute the same ID
     return hashlib.blake2b(msgspec.json.encode(inputs), digest_size=4).hexdigest()

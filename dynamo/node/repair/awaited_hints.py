@@ -23,7 +23,6 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from dynamo.core.hints.announced_keys import AnnouncedKeys
-from dynamo.core.hints.implied_grace import GRACE_LEVEL, implied_grace_ms, may_have_unstated_grace
 from dynamo.core.hints.key_filter import KeyFilter
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.timing import RESERVED_DELAYS
@@ -114,18 +113,16 @@ class AwaitedHints(Part):
         grace_s: float,
         on_ended: OnWaitEnded,
         traced: list[AwaitedHint] | None = None,
-        trusts_probes: bool = False,
     ) -> bool:
         """See `HintWait.wait`.
 
         For the traced read of one key, the result of each holder is first appended to `traced`.
-        For `trusts_probes`, see `HolderWait`.
         """
         if self.wait_count >= WAITS_MAX:
             return False
         ctx = self._ctx
         began_s = ctx.stopwatch_s()
-        wait = HolderWait(set(holders), began_s, began_s + grace_s, trusts_probes)
+        wait = HolderWait(set(holders), began_s, began_s + grace_s)
         announced = {holder: self.by_holder[holder] for holder in holders}
         versions = {holder: keys.version for holder, keys in announced.items()}
         missing = set[bytes]()
@@ -171,7 +168,7 @@ class AwaitedHints(Part):
                 trace(holder, None)
             on_ended(missing)
 
-        if grace_s <= 0 and not trusts_probes and self._holders.are_known_to_be_overdue(holders):
+        if grace_s <= 0 and self._holders.are_known_to_be_overdue(holders):
             limit_s = 0
         self.wait_count += 1
         timer = ctx.loop.call_later(limit_s, end)
@@ -226,19 +223,12 @@ class AwaitedHints(Part):
         time_left_s = incoming.deadline_s - self._ctx.clock_s()
         spare_s = max(time_left_s - RESERVED_DELAYS * self._stragglers.delay_s, time_left_s / 2)
         limit_s = min(limit_ms / 1000, spare_s)
-        grace_ms, trusts_probes = self._grace_of(request, limit_ms)
-        if self.wait(holders, limit_s, grace_ms / 1000, resume, traced, trusts_probes):
+        # A batch has no grace period: it skips its late keys, which are then read singly.
+        grace_ms = request.hint_grace_ms if type(request) is ReplicaGet else 0
+        if self.wait(holders, limit_s, grace_ms / 1000, resume, traced):
             return True
         self._ctx.counters.hint_waits_failed += len(set[bytes]().union(*holders.values()))
         return False
-
-    def _grace_of(self, request: Request[Any], limit_ms: int) -> tuple[int, bool]:
-        """A read's grace period in milliseconds, and whether it may have one that is unstated."""
-        if type(request) is not ReplicaGet:  # a batch skips its late keys, which are read singly
-            return 0, False
-        if self._view.level >= GRACE_LEVEL or request.hint_grace_ms:
-            return request.hint_grace_ms, False
-        return implied_grace_ms(limit_ms), may_have_unstated_grace(limit_ms)
 
 
 def _outcome_of(reply: HintsDelivered | DynamoError | None) -> HintWaitOutcome:

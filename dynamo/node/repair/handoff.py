@@ -44,7 +44,6 @@ from dynamo.node.streaming.state_puller import UNIT_BYTES
 from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.base import Done, Reply
 from dynamo.rpc.messages.replicas import ReplicaPut
-from dynamo.rpc.messages.transfers import EnclosedCall
 from dynamo.storage.hints.hint_format import HintRow, first_rows_within
 
 log = logging.getLogger(__name__)
@@ -215,10 +214,10 @@ class Handoff(Part):
                 if began_after and (not rows or rows[0].sequence > newest):
                     after = began_after = 0
                     continue
-                began_s = self._clock_s()
                 self.progress.record_attempt(target)
                 outcomes = await self._deliver_some(rows)
-                self._record_failure(rows[0], max(outcomes), began_s)
+                if (cause := _STALL_CAUSES.get(max(outcomes))) is not None:
+                    self.progress.record_failure(target, cause)
                 delivered += outcomes.count(DeliveryOutcome.DELIVERED)
                 after = rows[len(outcomes) - 1].sequence
                 if DeliveryOutcome.UNANSWERED in outcomes:
@@ -245,16 +244,6 @@ class Handoff(Part):
             return [DeliveryOutcome.DELIVERED]
         async with self._slot_for(rows):
             return await self._deliver_batch(rows, awaits_drops=True)
-
-    def _record_failure(self, first: HintRow, worst: DeliveryOutcome, began_s: float) -> None:
-        """Record why a batch that began with `first` has failed, if it has."""
-        cause = _STALL_CAUSES.get(worst)
-        link = self._slow_links.link_to(first.target)
-        if cause is StallCause.NO_REPLY and link and self._view.level < EnclosedCall.level:
-            is_too_large = first.size_bytes > link.window.size_bytes and link.blocked_s >= began_s
-            cause = StallCause.VALUE_TOO_LARGE if is_too_large else cause
-        if cause is not None:
-            self.progress.record_failure(first.target, cause, first.key)
 
     def batch_bytes(self, receiver: NodeId) -> int:
         """The size limit for the hints that are sent to a node together."""
@@ -317,7 +306,7 @@ class Handoff(Part):
             end(DeliveryOutcome.DELIVERED)
 
         def drop() -> None:
-            self.progress.record_delivery(target, key)
+            self.progress.record_delivery(target)
             if receivers != (target,):
                 self._counters.hints_rehomed += 1
             if awaits_drop:
@@ -368,7 +357,7 @@ class Handoff(Part):
                     self._send, node, key, clock, self._replica_timeout_s
                 ):
                     return False
-            self.progress.record_delivery(target, key)
+            self.progress.record_delivery(target)
             self._hints.remove_delivered(target, key, state, _log_failed_drop)
             return True
         return False
@@ -485,7 +474,7 @@ class Handoff(Part):
                 await self._pacer.admit()
             with self.progress.copying_collection(target):
                 await self._deliver_collection_hint(node, target, key)
-        self.progress.record_delivery(target, key)
+        self.progress.record_delivery(target)
         if receivers != (target,):
             self._counters.hints_rehomed += 1
         self._hints.remove_delivered(target, key, state, _log_failed_drop)

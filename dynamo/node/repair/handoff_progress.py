@@ -20,21 +20,14 @@ STALLED_AFTER_S: Final = 20.0
 OUTAGE_S_MIN: Final = 30.0
 """A target that has been unreachable for this long gets a fresh start when it returns."""
 
-_LASTING_CAUSES: Final = (StallCause.VALUE_TOO_LARGE, StallCause.REJECTED)
-"""These also make later attempts time out: the value blocks the link, or others keep sending it."""
-
 
 @dataclass(slots=True)
 class _Attempts:
-    """The attempts since the latest delivery to one target.
-
-    If the hint of `oversized_key` cannot cross the link, only its own delivery ends them.
-    """
+    """The attempts since the latest delivery to one target."""
 
     began_s: float
     reachable_at_s: float
     cause: StallCause = StallCause.UNKNOWN
-    oversized_key: bytes = b""
 
 
 class HandoffProgress:
@@ -51,20 +44,17 @@ class HandoffProgress:
         now_s = self._clock_s()
         self._attempts.setdefault(target, _Attempts(now_s, now_s)).reachable_at_s = now_s
 
-    def record_delivery(self, target: NodeId, key: bytes = b"") -> None:
-        """Note that the hint of a key was delivered."""
-        attempts = self._attempts.get(target)
-        if attempts is not None and attempts.oversized_key in (b"", key):
-            del self._attempts[target]
+    def record_delivery(self, target: NodeId) -> None:
+        """Note that a hint was delivered."""
+        self._attempts.pop(target, None)
 
-    def record_failure(self, target: NodeId, cause: StallCause, key: bytes = b"") -> None:
-        """Note why the latest attempt, which began with the hint of `key`, has failed."""
+    def record_failure(self, target: NodeId, cause: StallCause) -> None:
+        """Note why the latest attempt has failed."""
         attempts = self._attempts.get(target)
         if attempts is None:
             return
-        if cause is StallCause.VALUE_TOO_LARGE:
-            attempts.oversized_key = key
-        if cause is not StallCause.NO_REPLY or attempts.cause not in _LASTING_CAUSES:
+        # A rejection also makes later attempts time out, because others keep sending the value.
+        if cause is not StallCause.NO_REPLY or attempts.cause is not StallCause.REJECTED:
             attempts.cause = cause
 
     @contextmanager

@@ -90,8 +90,8 @@ class HintAnnouncer(Part):
 
     @property
     def is_enabled(self) -> bool:
-        """Whether the repair switches and the feature level allow early deliveries."""
-        return self._ctx.repairs.delivers_hints_early and self._view.level >= AnnounceHints.level
+        """Whether the repair switches allow early deliveries."""
+        return self._ctx.repairs.delivers_hints_early
 
     def is_announced(self, target: NodeId) -> bool:
         """Whether every replica that awaits the hints for `target` has been told about them."""
@@ -110,8 +110,6 @@ class HintAnnouncer(Part):
             return EarlyDelivery.HANDOFF_DISABLED
         if not self._ctx.repairs.hints_before_reads:
             return EarlyDelivery.DISABLED
-        if self._view.level < AnnounceHints.level:
-            return EarlyDelivery.LEVEL_TOO_LOW
         if not self._can_deliver(target):
             return EarlyDelivery.UNREACHABLE
         if not self.is_announced(target):

@@ -39,14 +39,12 @@ class HolderWait:
     Attributes:
         awaited: the holders that have not replied.
         grace_ends_s: equal to `began_s` unless the read could lose data.
-        trusts_probes: a holder that answers probes is awaited even if it is overdue.
         served_from_s: for each holder, when a stalled local disk no longer hides its hints.
     """
 
     awaited: set[NodeId]
     began_s: float
     grace_ends_s: float
-    trusts_probes: bool
     served_from_s: dict[NodeId, float] = field(default_factory=dict)
 
 
@@ -102,8 +100,6 @@ class HintHolders:
     def _find_stragglers(self, wait: HolderWait) -> Set[NodeId]:
         asked_s = dict.fromkeys(wait.awaited, wait.began_s)
         stragglers = set(self._stragglers.find(asked_s, _WITNESSES).stragglers)
-        if wait.trusts_probes:
-            return stragglers
         for holder in sorted(wait.awaited):
             if self._watcher.ask(Question(self._is_overdue, holder)):
                 stragglers.add(holder)

@@ -128,11 +128,10 @@ class RequestLog(Part):
         return lines <= per_s_max
 
     def _tell_replicas(self, request_id: str, key: Key) -> None:
-        if self._view.level >= LogClientRequestId.level:
-            for node, stands_in_for in self._slots(key):
-                encoded = self._view.generations.encode_key(key)
-                message = LogClientRequestId(request_id, encoded, stands_in_for or "")
-                self._send(node, message, _TELL_S_MAX, lambda _node, _reply: None)
+        for node, stands_in_for in self._slots(key):
+            encoded = self._view.generations.encode_key(key)
+            message = LogClientRequestId(request_id, encoded, stands_in_for or "")
+            self._send(node, message, _TELL_S_MAX, lambda _node, _reply: None)
 
     def _slots(self, key: Key) -> Sequence[Slot]:
         properties = self._view.properties.properties_of((key.bucket_type, key.bucket))

@@ -2,8 +2,8 @@
 
 A verdict needs a report from every node, and every node is scraped. So that the number of messages
 grows linearly, only the *reporter*, the reachable node with the lowest id, collects the reports.
-Each side of a network partition has its own reporter. If the reporter is slow or runs an older
-release, there is no shared verdict, and the caller collects the reports itself.
+Each side of a network partition has its own reporter. If the reporter is slow, there is no shared
+verdict, and the caller collects the reports itself.
 """
 
 from collections.abc import Awaitable, Callable

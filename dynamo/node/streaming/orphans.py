@@ -267,8 +267,6 @@ class OrphanCleaner(Part):
         return True
 
     async def _has_root(self, node: NodeId, partition: int, root: int) -> bool:
-        if self._view.level < ReadPartitionDigest.level:
-            return False
         held = await call(self._send, node, ReadPartitionDigest(partition), self._call_timeout_s)
         return held.digests == [root]
 
@@ -339,18 +337,14 @@ class OrphanCleaner(Part):
 
     async def _confirmed_by(self, node: NodeId, digests: dict[bytes, int]) -> dict[bytes, int]:
         """Send a primary the keys whose digests differ there. Returns the keys that it now has."""
-        keys = list(digests)
-        held: list[int] = []
-        count = len(keys)
-        while batch := keys[len(held) : len(held) + count]:
-            reply = await call(self._send, node, ReadDigests(batch), self._call_timeout_s)
-            count = len(reply.digests)  # release 0.1.0 returns only the first 32
-            if not 0 < count <= len(batch):
-                raise ProtocolError("invalid reply to a digest request")
-            held += reply.digests
+        if not digests:
+            return {}
+        reply = await call(self._send, node, ReadDigests(list(digests)), self._call_timeout_s)
+        if len(reply.digests) != len(digests):
+            raise ProtocolError("invalid reply to a digest request")
         return {
             key: ours
-            for (key, ours), theirs in zip(digests.items(), held, strict=True)
+            for (key, ours), theirs in zip(digests.items(), reply.digests, strict=True)
             if ours == theirs or await self._given(node, key)
         }
 

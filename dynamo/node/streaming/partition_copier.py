@@ -6,7 +6,7 @@ keys of all buckets, so the result does not depend on which `n_val` it knows.
 
 The list is in the order of hashes, so its first page is a random sample. If this node lacks most of
 the sample's keys in some range of storage keys, it streams that range (`range_streamer.py`) and
-then starts the list again. Streaming is not available at feature level 1.
+then starts the list again.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -29,7 +29,7 @@ from dynamo.node.streaming.primaries import is_primary_per_key
 from dynamo.node.streaming.range_streamer import RangeStreamer, range_to_stream
 from dynamo.node.streaming.state_puller import StatePuller
 from dynamo.node.transfers.slow_links import RepairTimeout
-from dynamo.rpc.messages.anti_entropy import ListPartition, PartitionPage, ReadRange
+from dynamo.rpc.messages.anti_entropy import ListPartition, PartitionPage
 from dynamo.storage.ranges import StorageKeyRange, range_with_prefix
 from dynamo.storage.records import partition_prefix
 
@@ -113,8 +113,6 @@ class PartitionCopier:
         if not self._objects.has_free_space:
             cursor.is_sampled = True
             cursor.to_stream = None
-        if cursor.to_stream is not None and not self._streamer.can_stream_from(source):
-            cursor.to_stream = None
         if cursor.to_stream is not None:
             fetched, cursor.to_stream = await self._streamer.fetch_page(source, cursor.to_stream)
             return fetched
@@ -122,7 +120,7 @@ class PartitionCopier:
         await self._budget.charge_page_and_pause(
             partition, len(page.keys) / PAGE_KEYS_MAX, page.pause_ms
         )
-        if page.keys and not cursor.is_sampled and self._view.level >= ReadRange.level:
+        if page.keys and not cursor.is_sampled:
             cursor.to_stream = await self._objects.steps.run(self._to_stream, partition, page)
         cursor.is_sampled = True
         if cursor.to_stream is not None:

@@ -29,7 +29,6 @@ from dynamo.node.streaming.primaries import is_primary_per_key
 from dynamo.node.streaming.state_puller import StatePuller, state_cost_units
 from dynamo.rpc.messages.anti_entropy import RangePage, ReadRange
 from dynamo.rpc.messages.replicas import MISSING
-from dynamo.rpc.messages.transfers import EnclosedCall
 from dynamo.storage.engine import KEY_BYTES_MAX
 from dynamo.storage.objects import ObjectStore
 from dynamo.storage.ranges import StorageKeyRange
@@ -137,11 +136,6 @@ class RangeStreamer(Part):
         return RangePage(keys, states, rest, pause_ms)
 
     # -- the receiver ----------------------------------------------------------------------------
-
-    def can_stream_from(self, source: NodeId) -> bool:
-        """Whether the smallest page fits the link to a source, or can be fetched in pieces."""
-        fits = self._slow_links.message_bytes(source, PAGE_BYTES_MIN) == PAGE_BYTES_MIN
-        return fits or self._view.level >= EnclosedCall.level
 
     async def fetch_page(
         self, source: NodeId, key_range: StorageKeyRange

@@ -2,8 +2,8 @@
 
 The time that a call takes says little about the link, because it includes the peer's disk. While
 data is in flight, the link is therefore pinged on the same connection. A ping waits behind the data
-in both directions, but not for the disk, and every release answers it. Its delay is what a
-heartbeat or a client's request would suffer, and the window keeps that delay near its target.
+in both directions, but not for the disk. Its delay is what a heartbeat or a client's request would
+suffer, and the window keeps that delay near its target.
 """
 
 import asyncio
@@ -16,7 +16,6 @@ from typing import Any, Final
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, PeerError, PeerLost
 from dynamo.node.calls import Send, raise_if_error
-from dynamo.node.transfers.blocking_repairs import BlockingRepairs
 from dynamo.node.transfers.message_sizes import payload_bytes
 from dynamo.node.transfers.pieces import PieceTransfer
 from dynamo.node.transfers.window import BYTES_MAX, CongestionWindow, MessageInFlight, TrafficLane
@@ -71,8 +70,6 @@ class MeasuredLink:
         is_slow: transfers have filled the link, so a large message would block it.
         transfers: the transfers that are under way in pieces.
         piece_arrived_s: when a repair in pieces was last seen to advance.
-        blocked_s: when a message last failed while pings were delayed too, which no disk causes.
-        blocking_repairs: the failures of repairs that cannot be split into pieces.
         transfer_slots: limit those transfers, by class of traffic.
         call_counts: the calls that have begun and not ended, by class of traffic.
         reply_bytes: the size of the latest reply, by type of request.
@@ -96,8 +93,6 @@ class MeasuredLink:
         self.is_slow = False
         self.transfers: list[PieceTransfer[Any]] = []
         self.piece_arrived_s = -math.inf
-        self.blocked_s = -math.inf
-        self.blocking_repairs = BlockingRepairs()
         self.transfer_slots = {lane: asyncio.Semaphore(TRANSFERS_AT_ONCE) for lane in TrafficLane}
         self.call_counts = defaultdict[TrafficLane, int](int)
         self.reply_bytes: dict[type[Request[Any]], int] = {}
@@ -208,8 +203,6 @@ class MeasuredLink:
         round_trip_s = self._longest_ping_since(sent_s)
         delay_s = self.window.delay_s(round_trip_s)
         if isinstance(reply, PeerError):
-            if delay_s > self._target_s:
-                self.blocked_s = self._loop.time()
             # The delay was cut short, so it does not tell how much slower the link has become.
             if delay_s > _BLOCKED_DELAYS * self._target_s:
                 self.window.shrink_to(min(FIRST_WINDOW_BYTES, flight.window_bytes / 2))

@@ -3,8 +3,6 @@
 Only the requests that begin with `Region` are accepted from another region. They go to any node of
 the other region, its *contact*, which alone needs to know the placement there. `origin` is the id
 of a shared bucket.
-
-Release 0.3.0 skips the fields that have a default here, and does not send them.
 """
 
 from msgspec import field

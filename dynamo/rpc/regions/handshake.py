@@ -21,7 +21,7 @@ from dynamo.rpc.frames import Body, encode_frame
 from dynamo.rpc.handshake import HelloVerdict, PeerProcess, split_handshake_frame
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
 
-# A dialler recognises a permanent refusal by these exact texts, which release 0.3.0 sends too.
+# A dialler recognises a permanent refusal by these exact texts, so they must not change.
 _REMOVED = "{} has removed {}"
 _RESTORED = (
     "{} runs on disks from the past, and may hold deleted values: remove it in the other regions,"

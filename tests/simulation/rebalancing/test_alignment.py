@@ -1,19 +1,16 @@
-"""New clusters are aligned, and upgraded ones only on request."""
+"""New clusters are aligned, and unaligned ones only on request."""
 
 import asyncio
 
 import pytest
 
 from chaos.simulation.world import WorldOptions, until
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.rebalancing.lanes import mean_peer_count
-from dynamo.errors import BadRequest, LevelTooLow
 from tests.simulation.support.asking import get, key_of, put, seen_in
 from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.upgrades import install, upgrade
 
 pytestmark = pytest.mark.simulation
 
@@ -38,25 +35,17 @@ def test_new_cluster_is_aligned(early):
     in_world(1, OPTIONS, scenario)
 
 
-def test_upgraded_cluster_moves_data_only_when_aligned_by_plan():
+def test_unaligned_cluster_moves_data_only_when_aligned_by_plan(monkeypatch):
     async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max = 9
-        await world.start_all()
+        with monkeypatch.context() as patch:
+            patch.setattr("dynamo.core.rebalancing.assignment.can_align", lambda *_: False)
+            await world.start_all()
         before = placement_of(world).replicas
         assert mean_peer_count(before) > 3
         for key in KEYS:
             await put(world, "n1", key, "v", WriteQuorum(n=3, w=2))
-        for name in world.names:
-            await install(world, name, LEVEL_MAX)
-        with pytest.raises(LevelTooLow):
-            await change_membership(world, ALIGN)
-        stale = await world.call("n1", lambda node: node.plans.plan(MembershipChanges()))
 
-        await upgrade(world)
         await asyncio.sleep(12)
-        with pytest.raises(BadRequest, match="has changed"):
-            await world.call("n1", lambda node: node.plans.commit(stale.plan))
         await change_membership(world, MembershipChanges())
         assert placement_of(world).target_replicas == before
 

@@ -8,13 +8,12 @@ import pytest
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
-from dynamo.errors import BadRequest, LevelTooLow, Overloaded, QuorumError
+from dynamo.errors import Overloaded, QuorumError
 from dynamo.node.placement.plans import PLANNING_MAX
 from tests.simulation.support.asking import delete, get, key_of, put, seen_in
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
-from tests.simulation.support.upgrades import at_level_1, upgrade
 
 pytestmark = pytest.mark.simulation
 
@@ -108,28 +107,6 @@ def test_first_machine_founds_cluster_once_second_seed_starts():
         assert machines_of(world, world.node("n1").view.placement.voters) == {"m1", "m2"}
 
     in_world(1, WorldOptions(nodes=4, seeds=2, shared=2, partitions=8), scenario)
-
-
-@pytest.mark.parametrize(
-    "settings", [{"machine": "n1"}, pytest.param({"weight": 0}, marks=pytest.mark.thorough)]
-)
-def test_node_needing_feature_level_2_waits_until_upgrade(settings):
-    async def scenario(world):
-        await at_level_1(world)
-        await world.start(world.add_machine(**settings))
-        await asyncio.sleep(5)
-        status = await world.call("n1", lambda node: node.plans.status())
-        assert status.waiting == ["n4"]
-        assert "dynamo cluster upgrade" in status.waits[0].reason
-        with pytest.raises(BadRequest, match="level 2"):
-            await change_membership(world, MembershipChanges(join=["n4"]))
-        with pytest.raises(LevelTooLow):
-            await change_membership(world, MembershipChanges(weight={"n1": 0}))
-        await upgrade(world)
-        await world.wait_until_healthy()
-        assert settings.items() <= world.node("n1").view.placement.members["n4"]._asdict().items()
-
-    in_world(1, THREE, scenario)
 
 
 @pytest.mark.parametrize("gateway", ["n1", pytest.param("n4", marks=pytest.mark.thorough)])

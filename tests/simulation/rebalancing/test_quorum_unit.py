@@ -10,7 +10,7 @@ from dynamo.core.cluster.placement import QuorumUnit
 from dynamo.core.ids import Bucket
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
-from dynamo.errors import BadRequest, LevelTooLow, NotReady
+from dynamo.errors import BadRequest, NotReady
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.support.asking import delete, key_of, put
 from tests.simulation.support.copies import holders, primaries
@@ -18,7 +18,6 @@ from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.restoring import states_in, take_dump
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
-from tests.simulation.support.upgrades import at_level_1
 
 pytestmark = pytest.mark.simulation
 
@@ -87,15 +86,6 @@ def test_setting_in_existing_cluster_is_reported_and_allows_restart(caplog):
         assert "--quorum-unit machine" in caplog.text
 
     in_world(1, replace(BY_NODE, nodes=3), scenario)
-
-
-def test_switch_requires_feature_level():
-    async def scenario(world):
-        await at_level_1(world)
-        with pytest.raises(LevelTooLow, match="level 10"):
-            await switch(world, "machine")
-
-    in_world(1, WorldOptions(partitions=8), scenario)
 
 
 @pytest.mark.slow

@@ -125,24 +125,13 @@ def test_rebalance_transfers_large_values_despite_corrupt_source():
     in_world(1, TWO_PARTITIONS, scenario)
 
 
-def test_rebalance_at_feature_level_1_uses_only_supported_messages(asked):
-    def as_release_0_1_0(request):
-        return ReadDigests(request.keys[:32]) if type(request) is ReadDigests else request
-
-    async def scenario(world):
-        world.machines["n3"].level_max = 1
-        await filled(world, KEYS[:200])
-        await grown(world)
-        await all_in_place(world, KEYS[:200])
-        assert not asked[ReadRange]
-
-    asked.change = as_release_0_1_0
-    in_world(1, TWO_PARTITIONS, scenario)
-
-
 def test_orphan_written_during_page_confirmation_is_not_lost(monkeypatch):
     confirmed_by, late = orphans.OrphanCleaner._confirmed_by, state(B, b"late")
+    has_root = orphans.OrphanCleaner._has_root
     written = set()
+
+    async def differs_at_n3(it, node, *arguments):
+        return node != "n3" and await has_root(it, node, *arguments)
 
     async def with_a_late_hint(it, node, digests):
         confirmed = await confirmed_by(it, node, digests)
@@ -155,13 +144,13 @@ def test_orphan_written_during_page_confirmation_is_not_lost(monkeypatch):
         return confirmed
 
     async def scenario(world):
-        world.machines["n3"].level_max = 3  # too old to confirm a partition by its root hash
         await filled(world, KEYS[:40])
         await grown(world)
         await all_in_place(world, KEYS[:40])
         assert written
         assert all(b"late" in world.node("n4").stores.objects.get(key) for key in written)
 
+    monkeypatch.setattr(orphans.OrphanCleaner, "_has_root", differs_at_n3)
     monkeypatch.setattr(orphans.OrphanCleaner, "_confirmed_by", with_a_late_hint)
     in_world(1, TWO_PARTITIONS, scenario)
 

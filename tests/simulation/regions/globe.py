@@ -113,9 +113,6 @@ class Globe:
         self.worlds[name] = world
         self.spread()
         await world.start_all()
-        await until(
-            lambda: all(node.view.level >= 3 for node in world.running_nodes()), within_s=30
-        )
         self.cards[name] = await self.operate(
             name, lambda it: it.make_region_card(CardRequest(name=name))
         )

@@ -45,17 +45,3 @@ def test_session_token_needs_link_if_value_was_fetched_but_not_stored():
             await globe.shown("us1", KEY, SessionState.from_token(session.to_token()))
 
     on_globe(story, options_of(10.0))
-
-
-def test_session_token_at_feature_level_3_is_readable_by_previous_release(monkeypatch):
-    monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", 3)
-
-    async def story(globe):
-        await globe.link("eu", "us")
-        await globe.share("eu", "us")
-        session = SessionState()
-        await globe.put("eu1", KEY, "tea", session=session)
-        await globe.shown("eu1", KEY, session)
-        assert session.to_token().startswith("AQ")  # version 1
-
-    on_globe(story, options_of(10.0))

@@ -1,14 +1,11 @@
-"""Regions are upgraded one at a time, and none gets what its level does not allow.
-
-No release knows a level above that of regions yet, so a later program is this one with one more.
-"""
+"""Regions are upgraded one at a time, and none gets what its level does not allow."""
 
 import asyncio
 
 import pytest
 
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.ids import Key
 from dynamo.node.requests.scope import RequestScope
 from tests.simulation.regions.globe import cart, on_globe, options_of
@@ -16,12 +13,10 @@ from tests.simulation.support.upgrades import install, upgrade
 
 pytestmark = pytest.mark.simulation
 
-NEXT = LEVEL_MAX + 1
-
 
 async def install_next(globe, name):
     for machine in globe.worlds[name].names:
-        await install(globe.worlds[name], machine, NEXT)
+        await install(globe.worlds[name], machine, LEVEL_MAX)
 
 
 async def both_cross(globe, name):
@@ -33,7 +28,11 @@ async def both_cross(globe, name):
 
 @pytest.mark.slow
 @pytest.mark.parametrize("has_us_the_version", [True, False])
-def test_replication_tolerates_mixed_versions_but_not_mixed_feature_levels(has_us_the_version):
+def test_replication_tolerates_mixed_versions_but_not_mixed_feature_levels(
+    monkeypatch, has_us_the_version
+):
+    monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", LEVEL_MIN)
+
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
@@ -49,7 +48,8 @@ def test_replication_tolerates_mixed_versions_but_not_mixed_feature_levels(has_u
         assert not globe.holders(cart("eu"), ["us"]) + globe.holders(cart("us"), ["eu"])
         for name in globe.worlds:
             [other] = (await globe.status(name)).regions
-            assert f"us is at feature level {LEVEL_MAX}, but eu is at level {NEXT}" in other.problem
+            levels = f"us is at feature level {LEVEL_MIN}, but eu is at level {LEVEL_MAX}"
+            assert levels in other.problem
 
         if not has_us_the_version:
             await install_next(globe, "us")
@@ -65,9 +65,7 @@ def test_replication_tolerates_mixed_versions_but_not_mixed_feature_levels(has_u
 
 
 @pytest.mark.slow
-def test_context_is_bound_to_key_once_all_its_regions_reach_feature_level_5(monkeypatch):
-    monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", 4)
-
+def test_context_is_bound_to_key_in_shared_and_local_buckets():
     async def versions(api):
         await asyncio.sleep(5)
         keys = cart("shared"), Key(b"default", b"local", b"k")
@@ -78,10 +76,6 @@ def test_context_is_bound_to_key_once_all_its_regions_reach_feature_level_5(monk
     async def story(globe):
         await globe.link("eu", "us")
         await globe.share("eu", "us")
-        for name, before, after in (("eu", [1, 1], [1, 3]), ("us", [1, 3], [3, 3])):
-            await install_next(globe, name)
-            assert await globe.worlds["eu"].ask("eu2", versions) == before
-            await upgrade(globe.worlds[name], f"{name}1")
-            assert await globe.worlds["eu"].ask("eu2", versions) == after
+        assert await globe.worlds["eu"].ask("eu2", versions) == [3, 3]
 
     on_globe(story, options_of(10.0))

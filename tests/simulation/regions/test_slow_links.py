@@ -73,6 +73,8 @@ def test_large_key_is_sent_once_and_does_not_block_small_writes():
             globe.heal("eu", "us")
         assert (slow.bucket, slow.key, slow.problem) == ("carts/b", "large", "")
         assert 0 < slow.arrived_bytes < slow.size_bytes
+        health = await globe.worlds["eu"].call("eu1", lambda node: node.reports.health())
+        assert "'large'" not in repr(health)
         assert (await globe.status("eu")).regions[0].lag_ms > 16_000
         await globe.wait("eu", "us")
         assert len(globe.holders(LARGE, ["us"])) >= 2
@@ -115,26 +117,6 @@ def test_changing_large_key_is_replicated_despite_frequent_link_failures():
             await asyncio.sleep(1)
             globe.heal("eu", "us")
         pytest.fail("the link has carried four times its size")
-
-    on_globe(story, BRIEF)
-
-
-@pytest.mark.slow
-def test_slow_link_at_feature_level_3_delivers_other_keys_and_reports_stuck_key(monkeypatch):
-    monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", 3)
-
-    async def story(globe):
-        await narrowed(globe)
-        assert globe.worlds["eu"].node("eu1").view.level < pieces.LEVEL
-        await globe.put("eu1", LARGE, "x" * 400_000)
-        for key in await written_in_a_cut(globe, 6, 120_000):
-            await crossed(globe, key, within_s=90)
-        await asyncio.sleep(10)
-        slow = (await globe.status("eu")).regions[0].slow_key
-        assert slow.key == "large"
-        assert "stragglers_s_max" in slow.problem
-        health = await globe.worlds["eu"].call("eu1", lambda node: node.reports.health())
-        assert "'large'" not in repr(health)
 
     on_globe(story, BRIEF)
 

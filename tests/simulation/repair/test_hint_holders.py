@@ -5,9 +5,7 @@ from itertools import permutations
 
 import pytest
 
-from dynamo.core.hints.implied_grace import GRACE_LEVEL
 from dynamo.node.repair.handoff import Handoff
-from dynamo.node.requests.reads import slow_read
 from tests.simulation.support.key_under_test import GRACE_S, OPTIONS, KeyUnderTest
 from tests.simulation.support.scenario import in_world
 
@@ -23,13 +21,11 @@ def endless_backlog(monkeypatch):
     monkeypatch.setattr(Handoff, "_begin", lambda _handoff, _target: None)
 
 
-def after_partition(scenario, bucket_type=b"default", *, level=None, far_s=None):
+def after_partition(scenario, bucket_type=b"default", *, far_s=None):
     """Run a scenario two seconds after a partition in which only stand-ins stored a write."""
 
     async def run(world):
         world.switch_repairs({"anti_entropy": False})
-        for machine in world.machines.values():
-            machine.level_max = min(level or machine.level_max, machine.level_max)
         if far_s is not None:
             for source, target in permutations(world.names, 2):
                 world.network.link(source, target).base_s = far_s
@@ -69,9 +65,8 @@ def test_read_with_a_quorum_does_not_wait_for_the_hints_of_its_own_node(bucket_t
     after_partition(scenario, bucket_type)
 
 
-@pytest.mark.parametrize("level", [GRACE_LEVEL - 1, GRACE_LEVEL])
 @pytest.mark.parametrize("entry", ["primaries", "others"])
-def test_read_gives_up_on_holders_whose_own_connections_are_slow(entry, level):
+def test_read_gives_up_on_holders_whose_own_connections_are_slow(entry):
     async def scenario(key):
         slow_down(key, key.others[1:], key.primaries)
         slow_down(key, key.others[:1], key.primaries if entry == "primaries" else [])
@@ -79,7 +74,7 @@ def test_read_gives_up_on_holders_whose_own_connections_are_slow(entry, level):
         assert key.took_s < SLA_S
         assert key.world.sum_counters()["hint_waits_failed"] > 0
 
-    after_partition(scenario, b"siblings", level=level)
+    after_partition(scenario, b"siblings")
 
 
 def test_later_reads_do_not_wait_again_for_a_holder_that_is_overdue():
@@ -132,14 +127,13 @@ def test_node_with_only_slow_peers_serves_its_own_copy_in_time():
         (b"siblings", "DELETE", "", 204),
     ],
 )
-@pytest.mark.parametrize("level", [GRACE_LEVEL - 1, GRACE_LEVEL])
-def test_request_that_could_lose_data_waits_out_a_stall(bucket_type, method, query, status, level):
+def test_request_that_could_lose_data_waits_out_a_stall(bucket_type, method, query, status):
     async def scenario(key):
         stall_holders(key, STALL_S)
         assert (await key.ask(key.primaries[0], method, query=query)).status == status
         assert STALL_S <= key.took_s < STALL_S + 0.1
 
-    after_partition(scenario, bucket_type, level=level)
+    after_partition(scenario, bucket_type)
 
 
 def test_read_with_a_short_timeout_waits_out_a_stall():
@@ -150,26 +144,16 @@ def test_read_with_a_short_timeout_waits_out_a_stall():
     after_partition(scenario)
 
 
-def test_read_from_the_previous_release_still_waits_for_a_slow_holder(monkeypatch):
-    async def scenario(key):
-        slow_down(key, key.others, key.primaries)
-        assert (await key.ask(key.primaries[0], "GET")).body == b"new"
-
-    monkeypatch.setattr(slow_read, "limit_implying_grace", lambda _limit_ms, _grace_ms: 1000)
-    after_partition(scenario, level=GRACE_LEVEL - 1)
-
-
 @pytest.mark.parametrize(
     ("bucket_type", "query"), [(b"siblings", ""), (b"default", "?sloppy_quorum=false")]
 )
-@pytest.mark.parametrize("level", [GRACE_LEVEL - 1, GRACE_LEVEL])
-def test_other_reads_give_a_holder_no_grace_period(bucket_type, query, level):
+def test_other_reads_give_a_holder_no_grace_period(bucket_type, query):
     async def scenario(key):
         stall_holders(key, STALL_S)
         assert (await key.ask(key.primaries[0], "GET", query=query)).status == 404
         assert key.took_s < SLA_S
 
-    after_partition(scenario, bucket_type, level=level)
+    after_partition(scenario, bucket_type)
 
 
 def test_grace_period_belongs_to_the_holder():

@@ -63,22 +63,13 @@ async def write_all(world, value):
     )
 
 
-def test_trees_are_stored_after_upgrade_and_loaded_at_startup():
+def test_trees_are_stored_and_loaded_at_startup():
     async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max, level_max = 5, machine.level_max
         await world.start_all()
         await write_all(world, "old")
-        for name, machine in world.machines.items():
-            world.crash(name)
-            machine.level_max = level_max
-            await world.start_all()
-        await write_all(world, "may go back")
-        assert rows_of_trees(world) == [0, 0, 0]
-
-        await world.call("n1", lambda node: node.upgrade.raise_cluster_level())
         await write_all(world, "new")
         await asyncio.sleep(1)
+        assert all(rows_of_trees(world))
         world.crash("n2", silent=True)
         await world.start("n2")
         assert world.node("n2").stores.trees.key_count() == len(KEYS)

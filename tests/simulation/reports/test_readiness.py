@@ -100,14 +100,3 @@ def test_gateways_do_not_count_toward_group_size_in_network_partition():
         assert await named(world) == ["", "23", "23", "", ""]
 
     in_world(1, WorldOptions(partitions=8, settings=SETTINGS), scenario)
-
-
-def test_sentinel_advertises_only_its_own_node_below_feature_level_3():
-    async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max = 2
-        await world.start_all()
-        await asyncio.sleep(3)
-        assert await named(world) == ["1", "2", "3"]
-
-    in_world(1, WorldOptions(nodes=3, settings=SETTINGS), scenario)

@@ -9,7 +9,7 @@ from chaos.simulation.links import Cut
 from chaos.simulation.world import WorldOptions, until
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
@@ -19,6 +19,7 @@ from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.requests.scope import RequestScope
 from tests.simulation.support.asking import get, key_of, put
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.upgrades import install
 
 pytestmark = pytest.mark.simulation
 
@@ -128,16 +129,18 @@ def test_health_offers_upgrade_only_when_all_members_support_it():
         return found.level, found.can_upgrade, found.nodes[2].version is not None
 
     async def scenario(world):
-        world.machines["n3"].level_max = 1
+        for machine in world.machines.values():
+            machine.level_max = LEVEL_MIN
         await world.start_all()
-        assert await health(world) == (1, False, True)
+        for name in ("n1", "n2"):
+            await install(world, name, LEVEL_MAX)
+        assert await health(world) == (LEVEL_MIN, False, True)
         await world.stop("n3")
         await asyncio.sleep(3)
-        assert await health(world) == (1, False, False)
-        await world.stop("n1")  # a founder that is still running would switch by itself
+        assert await health(world) == (LEVEL_MIN, False, False)
         world.machines["n3"].level_max = LEVEL_MAX
         await world.start_all()
-        assert await health(world) == (1, True, True)
+        assert await health(world) == (LEVEL_MIN, True, True)
         await world.call("n1", lambda node: node.upgrade.raise_cluster_level())
         assert await health(world) == (LEVEL_MAX, False, True)
 

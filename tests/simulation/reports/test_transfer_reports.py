@@ -18,13 +18,10 @@ BYTES_PER_S = 50_000
 LARGE_VALUE = Random(0).randbytes(40 * BYTES_PER_S)
 
 
-def with_large_hint(scenario, *, level_max=None, bytes_per_s=BYTES_PER_S):
+def with_large_hint(scenario, *, bytes_per_s=BYTES_PER_S):
     """Run a scenario from the moment at which n3 returns. n1 holds a hint for it."""
 
     async def run(world):
-        if level_max:
-            for machine in world.machines.values():
-                machine.level_max = level_max
         await world.start_all()
         await asyncio.sleep(3)
         world.switch_repairs({"anti_entropy": False})
@@ -78,46 +75,6 @@ def test_large_hint_in_pieces_is_slow_but_never_stalled_and_its_estimate_holds()
         assert "is slow" not in await status_text(world)
 
     with_large_hint(scenario)
-
-
-def test_large_hint_below_level_12_is_stalled_and_the_remedy_is_an_upgrade():
-    async def scenario(world):
-        await asyncio.sleep(25)
-        texts = []
-        gauges = []
-        for _ in range(20):
-            texts.append(await status_text(world))
-            gauges.append(metrics(world)["hint_targets_stalled"])
-            await asyncio.sleep(0.7)
-        assert not any("being delivered" in text for text in texts)
-        assert any("too large" in text and "dynamo cluster upgrade" in text for text in texts)
-        assert max(gauges) == 1
-
-    with_large_hint(scenario, level_max=11)
-
-
-def test_large_hint_below_level_12_stays_stalled_while_small_hints_are_delivered():
-    async def scenario(world):
-        for second in range(90):
-            await put(world, f"small{second}", b"v")
-            await asyncio.sleep(1)
-            if second >= 30 and "n3" in world.node("n1").view.reachable:
-                assert [kept.stall_cause for kept in hints(world)] == ["value_too_large"]
-
-    with_large_hint(scenario, level_max=11)
-
-
-def test_large_hint_below_level_12_leaves_the_link_free_for_the_upgrade():
-    async def scenario(world):
-        await asyncio.sleep(20)
-        blockers = []
-        for _ in range(40):
-            upgrader = world.node("n1").upgrade
-            blockers.append(await world.call("n1", lambda _, it=upgrader: it.upgrade_blockers()))
-            await asyncio.sleep(1.3)
-        assert blockers.count({}) >= 32
-
-    with_large_hint(scenario, level_max=11)
 
 
 def test_partition_is_neither_a_slow_link_nor_a_stall():

@@ -8,7 +8,6 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import WorldOptions
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.ids import Bucket
 from dynamo.errors import QuorumError
 from dynamo.settings.schema import ClusterConfig
@@ -24,13 +23,10 @@ pytestmark = pytest.mark.simulation
 KEY, JSON = key_of("k"), {"Content-Type": "application/json"}
 TYPES = {"counters": {"datatype": "counter"}, "durable": {"dw": "quorum"}}
 OPTIONS = WorldOptions(nodes=5, partitions=8, cluster=ClusterConfig(bucket_types=TYPES))
-at_both_levels = pytest.mark.parametrize("level", [8, LEVEL_MAX])
 
 
-def run(scenario, level=LEVEL_MAX, options=OPTIONS):
+def run(scenario, options=OPTIONS):
     async def started(world):
-        for machine in world.machines.values():
-            machine.level_max = level
         await world.start_all()
         await asyncio.sleep(1)
         replicas = primaries(world.node("n1"), KEY)
@@ -49,16 +45,15 @@ def isolate(world, names, mode=Cut.REFUSE):
     split(world, names, sorted({*world.names} - {*names}), mode)
 
 
-@at_both_levels
 @pytest.mark.parametrize("position", [0, 3])
-def test_write_waits_for_a_slow_second_disk(position, level):
+def test_write_waits_for_a_slow_second_disk(position):
     async def scenario(world, nodes):
         for name in nodes[1:]:
             world.machines[name].stall_s = lambda: 0.5
         assert await ask(world, nodes[position], f"{path_of(KEY)}?w=1") == (204, False)
         assert len(holders(world, KEY)) >= 2
 
-    run(scenario, level)
+    run(scenario)
 
 
 @pytest.mark.parametrize("mode", Cut)
@@ -118,8 +113,7 @@ def test_forwarded_write_succeeds_if_the_other_primaries_fail_in_flight():
     run(scenario)
 
 
-@at_both_levels
-def test_forwarded_write_prefers_a_primary_that_reaches_a_second_disk(level):
+def test_forwarded_write_prefers_a_primary_that_reaches_a_second_disk():
     async def scenario(world, nodes):
         path = f"{path_of(KEY)}?w=1&sloppy_quorum=false"
         for cut_off, is_warned in (nodes[0], False), (nodes[1], True):
@@ -127,7 +121,7 @@ def test_forwarded_write_prefers_a_primary_that_reaches_a_second_disk(level):
             await asyncio.sleep(5)
             assert await ask(world, nodes[3], path) == (204, is_warned)
 
-    run(scenario, level)
+    run(scenario)
 
 
 @pytest.mark.parametrize("defaults", [{}, {"dw": "quorum"}])

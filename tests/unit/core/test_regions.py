@@ -100,7 +100,7 @@ def test_deciding_region_changes_only_after_other_regions_agree():
     assert changes.with_share(REGION_CONFIG.with_share(theirs), mine, {US: mine}, is_empty=False)
 
 
-def test_replicated_bucket_without_newer_options_uses_feature_level_3_format():
+def test_replicated_bucket_with_default_options_keeps_its_stored_encoding():
     (stored,) = msgspec.msgpack.decode(REGION_CONFIG.to_fact().body)["entries"].values()
     assert sorted(stored) == [
         *("among", "claims", "conflicts", "datatype", "origin", "prefix"),

@@ -17,7 +17,7 @@ async def test_end_of_an_old_probe_is_not_reported_to_a_later_caller(old_reply):
     replicas, now_s, early, late = Replicas(), 0.0, [], []
     ctx = replicas.context(N1, stopwatch_s=lambda: now_s, hedge_delay_s=0.1)
     peers = SimpleNamespace(activity_of=lambda _: LinkActivity())
-    prober = Prober(ctx, replicas.send, peers, lambda _: Heartbeat(), timeout_s=2)
+    prober = Prober(ctx, replicas.send, peers, Heartbeat, timeout_s=2)
 
     prober.subscribe(N2, now_s, lambda _, is_answered: early.append(is_answered))
     now_s = 1.0

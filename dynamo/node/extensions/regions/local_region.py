@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.cluster.facts import Fact
-from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.region_config import RegionConfig, RegionId, Share
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
@@ -194,9 +193,8 @@ class LocalRegion:
 
         Raises:
             BadRequest: the region config is too large.
-            RequestError: the feature level is too low, or as for `FactPublisher.publish`.
+            RequestError: as for `FactPublisher.publish`.
         """
-        self._view.require_feature(Feature.REGIONS)
         if region_config != self.config:
             if len((fact := region_config.to_fact()).body) > REGION_CONFIG_BYTES_MAX:
                 raise BadRequest(

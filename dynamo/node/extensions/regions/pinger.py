@@ -6,7 +6,7 @@ shares, its removed nodes and its certificate authority. The offer is fetched wh
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
@@ -65,7 +65,6 @@ class RegionPinger:
         local: LocalRegion,
         link: RegionLink,
         rollback_guard: RollbackGuard,
-        on_answer: Callable[[RegionId], None],
     ) -> None:
         self.remote_statuses: dict[RegionId, RemoteRegionStatus] = {}
         self._ctx = ctx
@@ -75,7 +74,6 @@ class RegionPinger:
         self._link = link
         self._wire = link.wire
         self._rollback_guard = rollback_guard
-        self._on_answer = on_answer
 
     async def ping_and_sleep(self, region: RegionId) -> None:
         """Ping a region if it is linked, record its answer, and sleep until the next ping."""
@@ -109,12 +107,11 @@ class RegionPinger:
     async def _apply_pong(self, region: RegionId, pong: RegionPingReply, took_ms: int) -> None:
         facts = self._view.regions
         heard = self.remote_statuses[region]
-        self._on_answer(region)
         heard.terms = dict(zip(pong.origins, pong.terms, strict=False))
         # The remote clock was read at some time during the ping. Take the smallest skew that fits,
         # so that a slow link does not look like a wrong clock.
         least_ms = pong.now_ms - self._time.now_ms()
-        heard.clock_ahead_ms = min(max(least_ms, 0), least_ms + took_ms) if pong.now_ms else None
+        heard.clock_ahead_ms = min(max(least_ms, 0), least_ms + took_ms)
         facts.received_ms[region] = max(facts.received_ms.get(region, 0), pong.delivered_ms)
         shares = (share for share in self._local.config.shares.values() if region in share.among)
         is_agreed = all(
@@ -124,7 +121,7 @@ class RegionPinger:
         try:
             self._rollback_guard.remember_counter(region, pong.mark)
             current = pong.offer, self._local.config.regions[region].version
-            if current != heard.fetched_for or not is_agreed:  # release 0.3.0 sends no hash
+            if current != heard.fetched_for or not is_agreed:
                 await self._fetch_offer(region)
                 heard.fetched_for = current
         except DynamoError:  # the next ping tries again

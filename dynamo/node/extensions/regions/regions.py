@@ -80,9 +80,7 @@ class RegionReplication:
         self._tasks = tasks = Tasks(tasks_max=TASKS_MAX)
         self._relay = TombstoneRelay(ctx, services.view, services.send, services.local)
         self._share_joiner = ShareJoiner(ctx, services.local, services.link)
-        self._actor_renewer = ActorRenewer(
-            ctx, services.view, services.stores.objects, services.local
-        )
+        self._actor_renewer = ActorRenewer(services.view, services.stores.objects, services.local)
         self._rollback_guard = RollbackGuard(
             ctx, services.view, facts, services.local, self._relay, tasks
         )
@@ -94,7 +92,6 @@ class RegionReplication:
             services.local,
             services.link,
             self._rollback_guard,
-            self._actor_renewer.on_region_answer,
         )
         self._is_region = False
         self.channels = ReplicationStreams(ctx, services, time, flusher)
@@ -234,7 +231,7 @@ class RegionReplication:
 
     async def _maintain_shares(self) -> None:
         await asyncio.sleep(PING_S / 2)
-        self._actor_renewer.renew_actor_if_needed()
+        self._actor_renewer.enter_region()
         self._piece_assembler.forget_stored_states()
         await self._actor_renewer.renew_actor_for_pause(self._rounds.values())
         await self._share_joiner.request_sync_barriers()

@@ -54,11 +54,10 @@ class SlowLinkCall:
         link: MeasuredLink,
         request: Request[Any],
         timeout_s: float,
-        transfer_id: int | None,
+        transfer_id: int,
         *,
         is_repair: bool,
     ) -> None:
-        """`transfer_id` is None if the cluster's feature level does not allow pieces."""
         self.request = request
         self.is_repair = is_repair
         self.lane = TrafficLane.REPAIR if is_repair else TrafficLane.WRITES
@@ -87,8 +86,6 @@ class SlowLinkCall:
     async def _call(self) -> Reply:
         request = self.request
         transfer_id = self._transfer_id
-        if transfer_id is None:
-            return await self._call_without_pieces()
         enclosed = await self._upload(transfer_id) if self._is_large() else None
         if enclosed is None and not may_have_large_reply(request):
             reply: Reply = await self._send_whole(request)
@@ -98,24 +95,6 @@ class SlowLinkCall:
         if enclosed.data:
             return parse_enclosed_reply(enclosed.data, request)
         return await self._download(transfer_id, enclosed.size_bytes)
-
-    async def _call_without_pieces(self) -> Reply:
-        """Send a repair whole, unless repairs of its size keep blocking the link."""
-        link = self._link
-        size_bytes = payload_bytes(self.request)
-        began_s = self._ctx.clock_s()
-        if link.blocking_repairs.is_paused(size_bytes, began_s):
-            raise Overloaded(
-                f"{size_bytes} bytes cannot cross {link.describe()} below feature level 12"
-            )
-        try:
-            reply: Reply = await self._send_whole(self.request)
-        except PeerLost:
-            if link.blocked_s >= began_s:
-                link.blocking_repairs.record_blockage(size_bytes, began_s, self._ctx.clock_s())
-            raise
-        link.blocking_repairs.record_arrival(size_bytes)
-        return reply
 
     def _is_large(self) -> bool:
         return payload_bytes(self.request) > self._whole_bytes_max()

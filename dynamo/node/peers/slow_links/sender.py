@@ -3,8 +3,7 @@
     a repair            waits for room in the window, and may take as long as it makes progress
     a client's request  is sent as usual unless the link is known to be slow, and keeps its deadline
 
-From feature level 12, a request or reply that exceeds the window travels in pieces (`calls.py`).
-Below that level it is sent whole, and only the senders' batches and pages become smaller.
+A request or reply that exceeds the window travels in pieces (`calls.py`).
 
 A request that waits here may contain a value that is deleted meanwhile. Its keys are therefore held
 until the call has ended, which postpones the collection of their tombstones (step 8 in
@@ -27,7 +26,6 @@ from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply, Request
 from dynamo.rpc.messages.replicas import ReplicaPut, ReplicaPuts
-from dynamo.rpc.messages.transfers import EnclosedCall
 from dynamo.rpc.peers import Peers
 
 UNQUEUED_BYTES_MAX: Final = 512
@@ -56,7 +54,6 @@ class SlowLinkSender:
         usual_round_trip_s: Callable[[NodeId], float],
     ) -> None:
         self._ctx = ctx
-        self._view = view
         self._links = ctx.slow_links
         self._send_whole = peers.send_whole
         self._holder = holder
@@ -79,11 +76,7 @@ class SlowLinkSender:
 
     def can_split_repairs(self, node: NodeId) -> bool:
         """Whether a repair of any size that is sent to this peer now travels in pieces."""
-        return self._has_pieces and self._links.link_to(node) is not None
-
-    @property
-    def _has_pieces(self) -> bool:
-        return self._view.level >= EnclosedCall.level
+        return self._links.link_to(node) is not None
 
     def send(
         self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
@@ -94,7 +87,7 @@ class SlowLinkSender:
         if link is None or timeout_s <= 0 or self._is_sent_as_usual(link, request, for_repair):
             self._send_whole(node, request, timeout_s, on_reply)
             return
-        transfer_id = next(self._transfer_ids) if self._has_pieces else None
+        transfer_id = next(self._transfer_ids)
         call = SlowLinkCall(self._ctx, link, request, timeout_s, transfer_id, is_repair=for_repair)
         try:
             self._begin(link, call, on_reply)
@@ -104,7 +97,7 @@ class SlowLinkSender:
     def _is_sent_as_usual(
         self, link: MeasuredLink, request: Request[Any], for_repair: bool
     ) -> bool:
-        if not for_repair and not (link.splits_client_calls and self._has_pieces):
+        if not for_repair and not link.splits_client_calls:
             return True
         bytes_max = UNQUEUED_BYTES_MAX if for_repair else link.whole_bytes_max(is_repair=False)
         return not may_have_large_reply(request) and payload_bytes(request) <= bytes_max

@@ -5,12 +5,8 @@ import random
 from dataclasses import dataclass, field, replace
 from functools import partial
 
-from dynamo.core.cluster import features
 from tests.simulation.support.bottleneck import SLOWEST_BYTES_PER_S
 from tests.simulation.support.crossing import Combination, Feature
-
-PIECES_LEVEL = 12
-"""The feature level from which a message can travel in pieces."""
 
 MOVES = ("rebalance", "peer_leaves", "slow_node_leaves")
 MECHANISMS = ("handoff", "anti_entropy", "read_repair", "rebuild", "live", *MOVES)
@@ -54,8 +50,8 @@ class BottleneckPlan:
         reset_every_s: how often the slow node's connections are reset; 0 for never.
         delay_s: the additional latency of the slow link, in each direction.
         commit_s: the additional latency of the slow node's disk.
-        releases: `mixed` keeps one node on an earlier release, and `not_upgraded` none. In both,
-            the cluster is at the feature level `old_level`.
+        releases: `mixed` keeps one node on the previous release, and `not_upgraded` none. In both,
+            the cluster is at that release's feature level.
         combination: the settings, and the properties of the transferred keys' bucket.
         sibling_count: how many concurrent values share the bytes of each key.
     """
@@ -70,7 +66,6 @@ class BottleneckPlan:
     delay_s: float = 0.0
     commit_s: float = 0.0
     releases: str = "current"
-    old_level: int = PIECES_LEVEL - 1
     stragglers_s_max: float = 2.0
     combination: Combination = field(default_factory=Combination)
     sibling_count: int = 1
@@ -96,7 +91,7 @@ def draw(seed):
     if rng.random() < 0.25:
         return plan
     fixed = {"stragglers_s_max": plan.stragglers_s_max}
-    if plan.releases == "current" and plan.value_bytes <= UPDATE_BYTES_MAX:
+    if plan.value_bytes <= UPDATE_BYTES_MAX:
         fixed |= rng.choice(({}, {}, {}, {"consistent": True}, {"datatype": "set"}))
     if rng.random() < 0.3:  # the bucket's default TTL matters most where values expire
         fixed["ttl_s"] = TTL_S if "expires" in plan.fates else rng.choice(FEATURE.drawn["ttl_s"])
@@ -136,11 +131,6 @@ def _can_run(plan, combination):
         return False
     if values.get("replica_timeout_s", math.inf) < 3 * (plan.commit_s + 2 * plan.delay_s):
         return False  # small writes would time out even on an idle link
-    is_too_old = (
-        plan.releases != "current" and plan.old_level < features.Feature.MACHINE_QUORUMS.level
-    )
-    if "quorum_unit" in values and is_too_old:
-        return False  # the releases of that feature level do not have the setting
     needed_repairs = {
         "handoff": {"hinted_handoff"},
         "read_repair": {"read_repair"},
@@ -169,12 +159,7 @@ def _draw_transfers(seed):
     if "slows_down" in events:
         bytes_per_s = rng.choice((120_000, 400_000))
     stragglers_s_max = rng.choice((2.0, 2.0, 3.0))
-    if releases != "current":
-        lowest_bytes_per_s = SLOWEST_BYTES_PER_S if "slows_down" in events else bytes_per_s
-        # Three senders share the link, and each value must cross it within a second.
-        value_s = rng.uniform(0.05, 0.3) * lowest_bytes_per_s / bytes_per_s
-        fates = _draw_fates(rng, value_s)
-    elif rng.random() < 0.4:  # a transfer outlasts the tombstone of its key
+    if rng.random() < 0.4:  # a transfer outlasts the tombstone of its key
         bytes_per_s = min(bytes_per_s, 120_000)  # larger values only cost CPU time
         value_s = rng.uniform(1.4, 2) * collection_s(stragglers_s_max)
         fates = (rng.choice(REMOVALS), *rng.sample(("kept", *REMOVALS), rng.choice((0, 0, 1))))
@@ -194,7 +179,6 @@ def _draw_transfers(seed):
         delay_s=rng.choice((0, 0, 0, 0.03, 0.2)),
         commit_s=rng.choice((0, 0, 0, 0, 0.4)),
         releases=releases,
-        old_level=rng.choice((PIECES_LEVEL - 1, PIECES_LEVEL - 1, 7)),
         stragglers_s_max=stragglers_s_max,
     )
 

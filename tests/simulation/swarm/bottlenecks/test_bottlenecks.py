@@ -47,7 +47,7 @@ PLANS = {
     "mixed releases": BottleneckPlan(
         mechanism="rebuild", value_bytes=10_000, fates=("kept",) * 40, releases="mixed"
     ),
-    "read repair below the level of pieces": BottleneckPlan(
+    "read repair before the level is raised": BottleneckPlan(
         mechanism="read_repair", value_bytes=8000, fates=("kept",) * 32, releases="not_upgraded"
     ),
     "resets": BottleneckPlan(mechanism="handoff", value_bytes=450_000, reset_every_s=7),

@@ -6,7 +6,7 @@ from contextlib import ExitStack, suppress
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
-from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.node.transfers.window import TrafficLane
 from dynamo.rpc.caller import OutgoingConnection
@@ -100,7 +100,7 @@ class _Trial:
 
     def _checking_levels(self, send):
         def checked_send(connection, request, *arguments):
-            if request.level > self._plan.old_level:
+            if request.level > LEVEL_MIN:
                 self._report("message above the feature level", type(request).__name__)
             return send(connection, request, *arguments)
 
@@ -155,7 +155,7 @@ class _Trial:
         plan.combination.configure(world)
         if plan.releases != "current":
             for machine in world.machines.values():
-                machine.level_max = plan.old_level
+                machine.level_max = LEVEL_MIN
             await world.start_all()
             old_node = world.rng("releases").choice(world.names)
             for name in world.names:

@@ -49,17 +49,6 @@ class HealingClient:
         if verb != "get":
             await self._send_and_check("get")
 
-    async def read_without_guarantee(self):
-        """The read may be stale, but it must succeed and return only values that were written."""
-        if not self.is_certain:
-            return
-        requests = await self._send("get", self._serving_nodes, has_context=False)
-        for history, request in zip(self.workload.histories, requests, strict=True):
-            rules = [*history.check_values(request)] if request.succeeded else ["failed request"]
-            for rule in rules:
-                self._report(rule, history)
-        self._is_context_current = False
-
     async def check_after_handoff(self):
         await self._send_and_check("get", stale_rule="wrong value after handoff")
 

@@ -46,7 +46,6 @@ class HealingPlan:
             level while the first round's hints are pending.
         value_bytes: the size of the values in the `LargeValues` workload.
         has_tiny_filter: whether the announced keys saturate their filter.
-        implies_grace: whether `current` nodes stay at the feature level before `GRACE_LEVEL`.
     """
 
     nodes: int = 5
@@ -57,7 +56,6 @@ class HealingPlan:
     value_bytes: int = 20_000
     has_cold_caches: bool = False
     has_tiny_filter: bool = False
-    implies_grace: bool = False
     hints_before_reads: bool = True
 
 
@@ -79,7 +77,6 @@ def draw(seed):
         value_bytes=rng.choice((20_000, 20_000, 300_000, USUAL_TIMEOUT_BYTES_MAX + 1)),
         has_cold_caches=rng.random() < 0.2,
         has_tiny_filter=rng.random() < 0.2,
-        implies_grace=rng.random() < 0.25,
     )
 
 

@@ -10,9 +10,8 @@ from unittest.mock import patch
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
 from dynamo.api.databases import DATABASES
-from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.hints import key_filter
-from dynamo.core.hints.implied_grace import GRACE_LEVEL
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.rpc.caller import OutgoingConnection
 from dynamo.settings.schema import ClusterConfig
@@ -39,7 +38,6 @@ BUCKET_TYPES = {
     "sets": {"datatype": "set"},
     "counters": {"datatype": "counter"},
 }
-GUARANTEE_LEVEL = 11
 GUARANTEE_AFTER_S = 2.0
 BRIEF_STALL_S = (0.15, 0.8)
 CLIENTS_PER_CHECK = 2
@@ -84,7 +82,7 @@ class _Trial:
 
     def _checking_levels(self, send):
         def checked_send(connection, request, *arguments):
-            if request.level >= GUARANTEE_LEVEL and not self._may_use_new_messages:
+            if request.level > LEVEL_MIN and not self._may_use_new_messages:
                 self._report("message above the feature level", type(request).__name__)
             send(connection, request, *arguments)
 
@@ -133,10 +131,7 @@ class _Trial:
             world.switch_repairs({"hints_before_reads": False})
         if plan.releases != "current":
             for machine in world.machines.values():
-                machine.level_max = GUARANTEE_LEVEL - 1
-        elif plan.implies_grace:
-            for machine in world.machines.values():
-                machine.level_max = GRACE_LEVEL - 1
+                machine.level_max = LEVEL_MIN
         await world.start_all()
         if plan.releases != "current":
             upgraded = world.names[1:] if plan.releases == "mixed" else world.names
@@ -280,13 +275,12 @@ class _Trial:
         await asyncio.sleep(self._rng.uniform(0, self._rng.choice((0.05, 2))))
 
     async def _check(self, clients):
-        has_guarantee = self._plan.releases != "mixed"
         self._seen["healing: clients checked"] += sum(client.is_certain for client in clients)
         self._world.trace.note_readable_event(f"the check begins; hints: {self._count_hints()}")
 
         async def check(client, delay_s):
             await asyncio.sleep(delay_s)
-            await (client.check() if has_guarantee else client.read_without_guarantee())
+            await client.check()
 
         await asyncio.gather(*(check(client, self._rng.uniform(0, 0.3)) for client in clients))
         assert self._count_hints().total(), "the backlog did not outlast the check"

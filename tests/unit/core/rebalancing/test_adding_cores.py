@@ -5,7 +5,6 @@ from random import Random
 
 import pytest
 
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.rebalancing.changes import MembershipChanges, planned_placement
 from dynamo.core.rebalancing.next_placement import next_automatic_placement
@@ -39,7 +38,6 @@ def placements_while_adding_cores(role, partitions, wave_bytes_max, rng):
                 may_admit=True,
                 may_switch_some=True,
                 wave_bytes_max=wave_bytes_max,
-                level=LEVEL_MAX,
             )
             if following is None:
                 return
@@ -50,7 +48,7 @@ def placements_while_adding_cores(role, partitions, wave_bytes_max, rng):
             restarted[node] = {"seat": SEAT._replace(machine=machine, state=role)}
         settle()
     survey = surveyed(history[-1], **restarted)
-    plan = planned_placement(MembershipChanges(join=list(survey.non_members)), survey, LEVEL_MAX)
+    plan = planned_placement(MembershipChanges(join=list(survey.non_members)), survey)
     history.append(split_into_waves(plan, survey, wave_bytes_max))
     settle()
     assert not history[-1].targets

@@ -203,7 +203,7 @@ def test_load_is_even_across_equal_machines_in_two_racks():
 
 
 @pytest.mark.parametrize(("seed", "checksum"), [(1, 1146926560), (3, 3602241688)])
-def test_assignment_without_machines_matches_release_0_1_0(seed, checksum):
+def test_assignment_without_machines_matches_the_previous_release(seed, checksum):
     """A plan that is previewed on one release may be committed on another."""
     # With seed 1 a tie depends on how a sum is rounded; the checksum is that on Python 3.11.
     rng, now, members, dealt = random.Random(seed), [()] * 32, {}, []

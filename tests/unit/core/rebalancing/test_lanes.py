@@ -94,7 +94,7 @@ def test_aligning_repairs_drift_after_retiring_different_lanes():
     assert mean_peer_count(assign_partitions(drifted, members, 3, Alignment.ALL)) < 2.2
 
 
-def test_unaligned_assignment_matches_release_0_9_0():
+def test_unaligned_assignment_matches_the_previous_release():
     replicas = after_history([(4,), (4, 4, 4), (4, 4, 3, 2)], Alignment.NONE)
     assert zlib.crc32(repr(replicas).encode()) == 3216522967
 
@@ -143,15 +143,11 @@ def test_alignment_keeps_balance_and_spread_and_is_stable(seed):
             assert spread(now, members, n) == spread(unaligned, members, n)
 
 
-@pytest.mark.parametrize(
-    ("level", "room_bytes", "is_aligned"), [(10, 10**12, True), (9, 10**12, False), (10, 0, False)]
-)
-def test_third_machine_aligns_cluster_given_level_and_space(level, room_bytes, is_aligned):
+@pytest.mark.parametrize(("room_bytes", "is_aligned"), [(10**12, True), (0, False)])
+def test_third_machine_aligns_cluster_given_space(room_bytes, is_aligned):
     joining = {node: {"seat": SEAT._replace(machine="m2")} for node in machines(0, 0, 4)}
     survey = surveyed(unaligned_placement(4, 4), m0={"room_bytes": room_bytes}, **joining)
-    after = next_automatic_placement(
-        survey, N_IS_3, may_admit=True, may_switch_some=True, level=level
-    )
+    after = next_automatic_placement(survey, N_IS_3, may_admit=True, may_switch_some=True)
     assert (mean_peer_count(after.target_replicas) == 2) == is_aligned
     assert (set(incoming(after)) != set(joining)) == is_aligned
 
@@ -162,7 +158,7 @@ def test_third_machine_aligns_cluster_given_level_and_space(level, room_bytes, i
 def test_align_is_rejected_if_cluster_cannot_have_lanes(node_counts, reason):
     with pytest.raises(BadRequest, match=reason):
         planned_placement(
-            MembershipChanges(align=True), surveyed(unaligned_placement(*node_counts)), 10
+            MembershipChanges(align=True), surveyed(unaligned_placement(*node_counts))
         )
 
 
@@ -170,5 +166,5 @@ def test_third_machine_moves_nothing_between_nodes_that_hold_much_data():
     joining = {node: {"seat": SEAT._replace(machine="m2")} for node in machines(0, 0, 4)}
     sizes = {"held_bytes": 10**9, "room_bytes": 10**12}
     survey = surveyed(unaligned_placement(4, 4), m0=sizes, **joining)
-    after = next_automatic_placement(survey, N_IS_3, may_admit=True, may_switch_some=True, level=10)
+    after = next_automatic_placement(survey, N_IS_3, may_admit=True, may_switch_some=True)
     assert set(incoming(after)) == set(joining)

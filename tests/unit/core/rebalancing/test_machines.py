@@ -43,7 +43,7 @@ def machines_of(placement):
     }
 
 
-def test_member_without_machine_is_encoded_as_in_release_0_1_0():
+def test_member_without_machine_keeps_its_stored_encoding():
     members, *_ = msgpack.unpackb(initial_placement(3).to_fact().body, strict_map_key=False)
     progress = msgpack.unpackb(encode_progress(MoveProgress(epoch=1, seat=SEAT)))
     assert {len(seat) for _, seat in members} == {len(progress["seat"])} == {4}

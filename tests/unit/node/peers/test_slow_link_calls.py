@@ -47,7 +47,7 @@ def context():
 class Pair:
     """N1 calls N2. A reset fails the open calls, of which only some have been handled."""
 
-    def __init__(self, level=12):
+    def __init__(self):
         self._loop = asyncio.get_running_loop()
         self.caller, self.callee = context(), context()
         self.caller_keys, self.callee_keys = Holder(), Holder()
@@ -64,7 +64,7 @@ class Pair:
         handler = SlowLinkRequestHandler(self.callee, self.served, self.callee_keys, lambda _: None)
         self.served |= handler.handlers()
         peers = SimpleNamespace(send_whole=self.send_whole, divert=lambda *_: None)
-        view = SimpleNamespace(level=level)
+        view = SimpleNamespace()
         self.sender = SlowLinkSender(self.caller, view, peers, self.caller_keys, lambda _: 0.0)
         self.sender.suspect_link(N2)
         self.link = self.caller.slow_links.link_to(N2)
@@ -199,13 +199,6 @@ async def test_small_requests_do_not_lower_the_speed_that_repair_has_measured():
         await pair.call(ReplicaPut(KEY, bytes(600), ""), 2)
         await asyncio.sleep(1)
     assert pair.link.bytes_per_s == pytest.approx(BYTES_PER_S, rel=0.2)
-
-
-async def test_no_pieces_are_sent_below_feature_level_12():
-    pair = Pair(level=11)
-    for request in (REPAIR, READ):
-        await pair.call(request, RepairTimeout(10))
-    assert {type(sent) for sent in pair.sent} == {ReplicaPut, ReplicaGet, Heartbeat}
 
 
 async def test_only_one_transfer_of_a_key_is_accepted_at_once():

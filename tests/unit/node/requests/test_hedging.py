@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.cluster.ring import Ring, Slot
 from dynamo.core.cluster.route_rules import QuorumRules
 from dynamo.core.encoding.codec import clock_of, encode_siblings
@@ -39,7 +38,6 @@ def begun(replicas, way, quorum):
     once.
     """
     view = SimpleNamespace(ring=Ring(1), route=lambda *_, **__: way, reachable=set(), lagging=set())
-    view.level = LEVEL_MAX
     nothing = SimpleNamespace(own_copies=lambda *_: [])
     ctx = replicas.context(N5, read_repair=False, stopwatch_s=lambda: 0.0)
     done, tasks = ctx.loop.create_future(), []

@@ -2,7 +2,6 @@
 
 from contextlib import suppress
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.regions.channels import ChannelSharing
 from dynamo.core.regions.region_config import RegionId
 from dynamo.core.reports.regions import ChannelShareStatus
@@ -19,7 +18,6 @@ async def change_channel_share(
     view: ClusterView, publisher: FactPublisher, local: LocalRegion, request: ChannelSharing
 ) -> None:
     """Begin, change or end the sharing of pub/sub channels. Raises `BadRequest` if invalid."""
-    view.require_feature(Feature.PUBSUB, "sharing channels")
     fact = view.regions.channels.change_fact(local.config, request)
     await publisher.publish(fact, peers_max=FACTS_MAX)
 

@@ -6,7 +6,6 @@ from functools import partial
 import msgspec
 from msgspec.structs import replace
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import Address
 from dynamo.core.regions import changes
 from dynamo.core.regions.changes import CardRequest, RegionStateChange, ShareRequest, WaitRequest
@@ -105,7 +104,6 @@ class RegionCommands(Part):
 
         The first call names the region.
         """
-        self._view.require_feature(Feature.REGIONS)
         identity = RegionId(self._rng.randbytes(8).hex())
         changes.with_region_name(self._local.config, request.name, identity)
         readiness_reports = await self._local.ask_all(ReadChangeReadiness(b""))
@@ -131,7 +129,6 @@ class RegionCommands(Part):
 
     async def add_region(self, card: Card) -> Regions:
         """Link with the region that `card` describes, or update its addresses and CA."""
-        self._view.require_feature(Feature.REGIONS)
         _checked_addresses(list(card.addresses))
         region_config = self._local.config
         partitions = self._cluster.partitions

@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.cluster.features import Feature
 from dynamo.core.regions import changes
 from dynamo.core.regions.changes import ShareRequest
 from dynamo.core.regions.region_config import (
@@ -93,8 +92,6 @@ class ShareChanger:
         return warning
 
     async def _apply_share(self, request: ShareRequest) -> None:
-        if request.deletes == "win":
-            self._view.require_feature(Feature.WINNING_DELETES)
         for _ in range(TRIES_MAX):
             if await self._try_share(request):
                 return
@@ -131,7 +128,7 @@ class ShareChanger:
         if self._local.config.entries != region_config.entries:
             return False
         is_empty = not any(report.holds for report in readiness_reports.values())
-        era = self._view.generations.next_era() if self._view.level >= Feature.FLUSH.level else 0
+        era = self._view.generations.next_era()
         changed = changes.with_share(
             self._local.config, share, theirs, is_empty=is_empty, is_undone=is_undone, era=era
         )

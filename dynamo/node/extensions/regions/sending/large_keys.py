@@ -1,9 +1,9 @@
 """Sends the keys whose states exceed the link's congestion window, so small ones need not wait.
 
 A key stays here until it has arrived. Keys of similar size are sent in sequence, and different size
-classes in parallel. From feature level 4 on a state goes in pieces (`pieces.py`). Before that it
-goes whole, and must arrive within `stragglers_s_max`. After a failure both the key and its sender
-back off for a random time, the key for longer each time, so the nodes that share a link take turns.
+classes in parallel. A state goes in pieces (`pieces.py`). After a failure both the key and its
+sender back off for a random time, the key for longer each time, so the nodes that share a link take
+turns.
 """
 
 import asyncio
@@ -17,7 +17,7 @@ from dynamo.core.chunks.heads import bytes_with_chunks, root_chunk_ids_in_encode
 from dynamo.core.ids import decode_key
 from dynamo.core.regions.region_config import RegionId
 from dynamo.core.reports.regions import SlowKey
-from dynamo.errors import DynamoError, PeerLost
+from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.regions.chunks import CollectionTransfer
 from dynamo.node.extensions.regions.sending import pieces
@@ -84,7 +84,6 @@ class LargeKeySender:
         self._on_loss = on_loss
         self._ctx = ctx
         self._services = services
-        self._view = services.view
         self._local = services.local
         self._link = services.link
         self._origin = origin
@@ -175,12 +174,11 @@ class LargeKeySender:
     async def _try_send(self, key: bytes, keys: dict[bytes, _UnsentKey]) -> float:
         """Try once to send a key, and requeue it last if needed. Returns how long to pause."""
         waiting = keys[key]
-        began_s = self._ctx.clock_s()
         try:
             await self._send(key, waiting)
             pause_s = 0.0
         except DynamoError as error:
-            pause_s = self._record_failure(waiting, error, self._ctx.clock_s() - began_s)
+            pause_s = self._record_failure(waiting, error)
         waiting.transfer = None
         del keys[key]
         if waiting.since_s == math.inf:
@@ -189,7 +187,7 @@ class LargeKeySender:
             keys[key] = waiting
         return pause_s
 
-    def _record_failure(self, waiting: _UnsentKey, error: DynamoError, took_s: float) -> float:
+    def _record_failure(self, waiting: _UnsentKey, error: DynamoError) -> float:
         ctx = self._ctx
         transfer = waiting.transfer
         if transfer and (transfer.arrived_bytes > waiting.arrived_bytes or not transfer.is_wanted):
@@ -197,18 +195,11 @@ class LargeKeySender:
             waiting.failures = 0
             waiting.problem = ""
             return RETRY_S
-        pause_s = RETRY_S
         waiting.problem = str(error)
-        if isinstance(error, PeerLost) and self._view.level < pieces.LEVEL:
-            pause_s = max(took_s, RETRY_S)
-            waiting.problem = (
-                "the transfer does not finish within stragglers_s_max; large keys are sent in"
-                f" pieces from feature level {pieces.LEVEL} (run `dynamo cluster upgrade`)"
-            )
         backoff = 2 ** min(waiting.failures, DOUBLINGS_MAX) * self._rng.uniform(1, 2)
         waiting.failures = waiting.failures + 1
-        waiting.due_s = ctx.clock_s() + backoff * pause_s
-        return self._rng.uniform(0, 3 * pause_s)
+        waiting.due_s = ctx.clock_s() + backoff * RETRY_S
+        return self._rng.uniform(0, 3 * RETRY_S)
 
     async def _send(self, key: bytes, waiting: _UnsentKey) -> None:
         ctx = self._ctx
@@ -227,7 +218,7 @@ class LargeKeySender:
                 )
                 waiting.transfer = sent
                 await sent.run(is_paced=waiting.is_paced)
-            elif len(state) <= window.size_bytes or self._view.level < pieces.LEVEL:
+            elif len(state) <= window.size_bytes:
                 await self._local.send_states(
                     self._region, page, TrafficLane.LARGE, is_paced=waiting.is_paced
                 )
@@ -273,7 +264,6 @@ class LargeKeySender:
             return False
         try:
             held = await self._link.call(self._region, RegionReadDigests(self._origin, "", [key]))
-        # Besides a failed link, this may be release 0.3.0, which refuses the request.
         except DynamoError:
             return False
         return held.digests == [digest]

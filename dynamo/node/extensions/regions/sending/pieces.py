@@ -1,4 +1,4 @@
-"""Sends one large state to another region in pieces, however long that takes (feature level 4).
+"""Sends one large state to another region in pieces, however long that takes.
 
 The node that receives a piece passes it to the key's first reachable primary, which keeps it in
 memory. So a transfer resumes where it was cut off, and two nodes do not send one key at once.
@@ -38,8 +38,6 @@ from dynamo.node.transfers.pieces import PieceTransfer
 from dynamo.node.transfers.window import CongestionWindow, TrafficLane
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.regions import LargeStateProgress, RegionPut, RegionPutPiece
-
-LEVEL: Final = RegionPutPiece.level
 
 PIECES_MAX: Final = 32
 """The most pieces of one state in flight."""
