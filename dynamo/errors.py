@@ -45,7 +45,7 @@ is always safe (Maelstrom has the same rule).
 FREEZE_MARKER = "was frozen"
 """Part of the `NotReady` message for a write that is rejected after a freeze.
 
-It must not change: released clients retry such a write only if the message contains this text.
+It must not change: the Python client retries such a write only if the message contains this text.
 """
 
 
@@ -432,10 +432,3 @@ class DeadlineExceeded(RequestError):
 
 class OutcomeUnknown(RequestError):
     """The write may or may not have been applied: its coordinator failed or could not finish."""
-
-
-# The names that these errors had up to release 0.5.0.
-NoRoom = NoDiskSpace
-Outranked = BallotTooLow
-PlacementPassed = StaleEpoch
-PlacementAhead = UnknownEpoch

@@ -1,9 +1,8 @@
 """The demo's bucket type for linearizable keys, used by the page's load and its guided tours."""
 
-from typing import Final, cast
+from typing import Final
 
 from dynamo.client.reports import parse_report
-from dynamo.core.cluster.features import Feature
 from dynamo.core.reports.bucket_types import TypeList
 from dynamo.errors import DynamoError
 from dynamo.local.node_process import NodeProcess
@@ -17,12 +16,6 @@ async def activate_consistent_type(node: NodeProcess) -> str:
     """Create and activate the type, unless it is active. Returns why that failed, or else ""."""
     try:
         async with node.client(_ANSWER_S_MAX) as client:
-            level = cast("int", (await client.check_upgrade())["level"])
-            if level < Feature.CONSISTENT_BUCKETS.level:
-                return (
-                    "This demo's data is from an earlier release. To enable consistent buckets, run"
-                    f" `dynamo cluster upgrade --node {node.name}` and restart the demo."
-                )
             types = parse_report(await client.bucket_types(), TypeList).types
             if all(listed.name != CONSISTENT_TYPE for listed in types):
                 await client.create_bucket_type(CONSISTENT_TYPE, {"consistent": True})

@@ -78,7 +78,7 @@ async def _store_n(client: Client, n_by_type: Mapping[str, int]) -> None:
         if (await _read_type_properties(client, bucket_type))["n_val"] != n:
             await client.update_bucket_type(bucket_type, {"n_val": n})
             is_changed = True
-        # In the data of earlier releases, the load's bucket overrides its type.
+        # A stored property of the load's bucket would override its type.
         bucket = client.bucket(LOAD_BUCKET, bucket_type=bucket_type)
         if (await bucket.properties())["n_val"] != n:
             await bucket.set_properties({"n_val": n})

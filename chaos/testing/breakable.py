@@ -77,10 +77,6 @@ class ActiveFault(Change):
         self._is_entered = True
 
 
-Fault = ActiveFault
-"""The name of `ActiveFault` in release 0.5.0, kept as an alias."""
-
-
 class BreakableCluster(FaultMethods[ActiveFault]):
     """A cluster of real nodes (n1, n2, ...) behind proxies. Start it with `with` or `async with`.
 

@@ -23,7 +23,6 @@ from dynamo.client.errors import (
     Unsupported,
 )
 from dynamo.client.headers import (
-    DELETED,
     PRIMARIES,
     WARNING,
     parse_context,
@@ -56,17 +55,6 @@ EXPLANATION = EXPLANATION_HEADER.lower()
 _UNSATISFIED = re.compile(r"(R|PR|W|PW|DW|node_confirms)-value unsatisfied: (\d+)/(\d+)")
 _COUNT = re.compile(r"\d{1,9}")
 _TEXT_MAX = 300  # characters of the server's text in an error
-
-_UNCODED_ERRORS = (
-    (ErrorCode.NOT_FOUND, (404,), re.compile(rb'(not found|\{.*"error": ?"notfound".*\})$')),
-    (ErrorCode.UNKNOWN_BUCKET_TYPE, (404,), re.compile(rb"Unknown bucket type")),
-    (ErrorCode.NO_DATATYPE, (403, 404), re.compile(rb"Bucket datatype")),
-    (ErrorCode.SIBLINGS_REQUIRED, (409,), re.compile(rb".*allow_mult")),
-    (ErrorCode.TIMEOUT, (503,), re.compile(rb"request timed out(\n|$)")),
-    (ErrorCode.OUT_OF_SPACE, (507,), re.compile(rb"\w+-value unsatisfied")),
-    (ErrorCode.QUORUM_NOT_MET, range(500, 600), re.compile(rb"\w+-value unsatisfied")),
-)
-"""Nodes up to release 0.8.0 send no codes. These statuses and bodies identify their errors."""
 
 _UNKNOWN_TYPE_REMEDY = (  # Riak's error does not say whether the type is missing or only inactive
     "the type does not exist or is not active yet: check `dynamo bucket-type list`, and run `dynamo"
@@ -102,17 +90,8 @@ class HttpAnswer:
 
 
 def error_code(answer: HttpAnswer) -> str | None:
-    """The response's error code, which is inferred for an older node; None if it has none."""
-    if answer.status < 400:
-        return None
-    if CODE in answer.headers:
-        return answer.headers[CODE]
-    if answer.status == 404 and DELETED in answer.headers:
-        return ErrorCode.NOT_FOUND
-    for code, statuses, pattern in _UNCODED_ERRORS:
-        if answer.status in statuses and pattern.match(answer.body.strip()):
-            return code
-    return None
+    """The response's error code; None if it has none, as when a proxy reports the error."""
+    return answer.headers.get(CODE) if answer.status >= 400 else None
 
 
 def with_explanation(error: RequestError, answer: HttpAnswer) -> RequestError:
@@ -206,7 +185,6 @@ def reports_no_value(warnings: str) -> bool:
     if not warnings:
         return False
     codes = parse_warning_codes(warnings)
-    # Nodes of release 0.8.0 send `NO_VALUE_FOUND` with status 204 instead of 404.
     return WarningCode.FOREIGN_CONTEXT in codes or WarningCode.NO_VALUE_FOUND in codes
 
 

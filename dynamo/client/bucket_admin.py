@@ -6,12 +6,11 @@ from typing import Unpack
 from dynamo.client.answers import (
     Json,
     JsonObject,
-    error_code,
     expect_status,
     parse_json_object,
 )
 from dynamo.client.bucket_requests import LISTING_S, BucketRequestSender
-from dynamo.client.errors import BadAnswer, Denied, Unsupported
+from dynamo.client.errors import BadAnswer, Denied
 from dynamo.client.indexes import IndexQuery, Page, Term
 from dynamo.client.options import ReadOptions
 from dynamo.client.paths import Name, Quorum, bucket_path, key_report_path, name_bytes
@@ -23,7 +22,6 @@ from dynamo.client.usage_warnings import (
     warn_of_unused_resolver,
     why_no_siblings,
 )
-from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import DynamoError
 
 _CHECK_S = 1.0
@@ -53,9 +51,7 @@ class BucketAdmin:
         start = None if prefix is None else name_bytes(prefix)
         options = ("sloppy_quorum", sloppy_quorum), ("prefix", start)
         async for key in self._client_parts.stream_listing(self._path, "keys", timeout_s, *options):
-            # nodes before 0.3.0 ignore the prefix
-            if not start or name_bytes(key).startswith(start):
-                yield key
+            yield key
 
     async def count_keys(self, *, timeout_s: float = LISTING_S) -> int:
         """Return the number of keys. This scans the whole bucket."""
@@ -161,8 +157,6 @@ class BucketAdmin:
         full_key = self._requests.key(key)
         request = ClientRequest(method="GET", path=key_report_path("clocks", full_key))
         answer = await self._requests.send_request(full_key, request, options, ReadOptions)
-        if answer.status == 404 and error_code(answer) != ErrorCode.UNKNOWN_BUCKET_TYPE:
-            raise Unsupported("clocks cannot be shown", definite=True)
         return parse_json_object(answer)
 
     async def _get_report(self, report: str, key: Name) -> JsonObject:

@@ -96,7 +96,7 @@ class BucketRequestSender:
         """Send a request for `key`. `kind` is the TypedDict that lists the allowed `options`.
 
         Raises:
-            Unsupported: the node ignored the expiry or the session.
+            Unsupported: the response does not confirm the expiry or the session.
         """
         parameters = query_parameters_of(options, kind) if options else ()
         request = request.for_key(encode_key(key), parameters)
@@ -115,10 +115,10 @@ class BucketRequestSender:
                 self.client_parts.updates.record_write(key)
         if session is not None and was_carried_out(answer):
             if SESSION not in answer.headers:
-                raise Unsupported("the session was ignored", definite=request.is_read)
+                raise Unsupported("the response has no session token", definite=request.is_read)
             session.advance(sent, answer.headers[SESSION])
         if answer.status < 400 and _sets_expiry(options) and TTL not in answer.headers:
-            raise Unsupported("the value was stored, but will not expire")
+            raise Unsupported("the value was stored, but its expiry was not confirmed")
         return answer
 
     async def _exchange_traced(self, request: ClientRequest, timeout_s: float | None) -> HttpAnswer:

@@ -148,7 +148,7 @@ class BucketClient(SingleKeyRequests[T]):
                 network partition.
 
         Raises:
-            Refused: A node rejected the watch, for example below feature level 12.
+            Refused: A node rejected the watch, for example because the bucket type is not active.
             DynamoError: The first connection failed, or the client was closed.
         """
         get = SingleKeyRequests[Value](self._requests, NO_CODEC, None).get

@@ -63,11 +63,6 @@ class ModelCodec(Codec[T]):
 
     format: ModelFormat
 
-    def __setstate__(self, state: list[Any]) -> None:
-        if len(state) == 2:  # pickled by 0.7.0 or 0.8.0, which stored only the bound methods
-            state = [*state, state[0].__self__]
-        ModelCodec.__init__(self, *state)
-
 
 def codec_for(given: Codec[T] | type[T]) -> Codec[T]:
     """Convert the `codec` argument of `Client.bucket` to a `Codec`.

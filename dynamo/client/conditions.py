@@ -29,8 +29,8 @@ def condition_headers(
         if_match = (if_match.etag or UnknownETag()) if if_match.exists else ""
     if isinstance(if_match, UnknownETag):
         raise BadRequest(
-            "if_match is an empty ETag, as in results of get_many and get_each from nodes older"
-            " than 0.8.0; use get instead"
+            "if_match comes from a read that returned a value without an ETag; check that no proxy"
+            " removes the ETag header, and read the key again with get"
         )
     if if_match == "":
         if_match = None

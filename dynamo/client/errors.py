@@ -6,7 +6,7 @@
     |   |-- BulkError         some of many keys failed: see `.results` and `.errors`
     |   |-- Undecodable       the bucket's codec cannot read a value: see `.value` (definite)
     |   |-- BucketTypeConflict  an existing bucket type has other properties (definite)
-    |   |-- Unsupported       a node of an older release lacks expiry, sessions or data types
+    |   |-- Unsupported       a response does not confirm the requested expiry or session
     |   |-- Unreachable       no connection, so nothing was sent (definite)
     |   |-- Lost              the connection ended before the answer came
     |   |-- Unavailable       the server could not do it: `status`, `acks`
@@ -142,10 +142,13 @@ class BucketTypeConflict(ClientError):
 
 
 class Unsupported(ClientError):
-    """A node runs an older release, and rejected the request or ignored part of it."""
+    """The endpoint ignored part of the request: it did not confirm the expiry or the session."""
 
     def __init__(self, text: str, *, definite: bool = False) -> None:
-        super().__init__(f"{text}: the node runs an older release; finish upgrading the cluster")
+        super().__init__(
+            f"{text}; check that the endpoint is a node, or a proxy that forwards all query"
+            " parameters and X-Dynamo headers"
+        )
         self.definite = definite
 
 

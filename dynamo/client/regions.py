@@ -5,7 +5,7 @@ from typing import TypeVar
 
 import msgspec
 
-from dynamo.client.answers import expect_status, require_route
+from dynamo.client.answers import expect_status
 from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.errors import BadAnswer
 from dynamo.client.requests import ClientRequest
@@ -114,7 +114,7 @@ class RegionAdmin:
     async def _ask(
         self, request: ClientRequest, kind: type[_T], timeout_s: float | None = None
     ) -> _T:
-        answer = require_route(await self._client_parts.exchange(request, timeout_s), "regions")
+        answer = await self._client_parts.exchange(request, timeout_s)
         expect_status(answer, 200, read=request.is_read)
         try:
             return msgspec.json.decode(answer.body, type=kind)

@@ -2,8 +2,8 @@
 
 A write whose condition has failed had no effect, so the update may read and change the key again.
 A write whose outcome is unknown may take effect at any later time, so the update must not start
-over. An idempotency key normally settles the outcome (`retryable/writes.py`), but not below feature
-level 8, or in an outage that outlasts `timeout_s`.
+over. An idempotency key normally settles the outcome (`retryable/writes.py`), but not in an
+outage that outlasts `timeout_s`.
 
 Even then, in a consistent bucket the *same* write may be sent again: both copies name the version
 that was read, and only one write can replace a version. If the second succeeds, the first never

@@ -5,7 +5,6 @@ The second copy could create a sibling, or fail its condition although the first
 """
 
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Generic, Unpack
 
 from dynamo.client.answers import (
@@ -13,9 +12,7 @@ from dynamo.client.answers import (
     did_key_exist,
     expect_status,
     has_reached_primary,
-    is_unknown_path,
     parse_get_result,
-    require_route,
 )
 from dynamo.client.bucket_admin import BucketAdmin
 from dynamo.client.bucket_requests import BucketRequestSender
@@ -157,9 +154,6 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
             retry_bucket=self._requests.bucket,
         )
         answer = await self._requests.send_request(full_key, request, options, DeleteOptions)
-        if is_unknown_path(answer):  # the node runs release 0.6 or earlier
-            request = replace(request, method="DELETE", path=key_path(full_key))
-            answer = await self._requests.send_request(full_key, request, options, DeleteOptions)
         was_there = did_key_exist(answer)
         if not has_reached_primary(answer):
             warn_of_stand_ins(UNDELETED)
@@ -184,7 +178,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
             retry_bucket=self._requests.bucket,
         )
         answer = await self._requests.send_request(full_key, request, options, UpdateOptions)
-        return did_key_exist(require_route(answer, "touch"))
+        return did_key_exist(answer)
 
     async def _write(
         self,

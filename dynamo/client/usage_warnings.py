@@ -16,14 +16,10 @@ UNDELETED: Final = "an older value may survive the delete"
 UNREPLACED: Final = "the write was stored, but might not replace an older value"
 """The warning for a put that has reached no primary."""
 
-IGNORED_DEADLINE: Final = f"{WarningCode.IGNORED_HEADER}: x-dynamo-deadline "
-"""The start of an older node's warning about the deadline that the client adds to writes."""
-
 _IGNORED_PROPERTY: Final = re.compile(rf"{WarningCode.IGNORED_PROPERTY}: (\S*)")
 _SUPPRESSED_PREFIXES: Final = (
     f"{WarningCode.IGNORED_PARAMETER}: timeout ",
     f"{WarningCode.UNKNOWN_PARAMETER}: timeout ",
-    IGNORED_DEADLINE,
     f"{WarningCode.NO_VALUE_FOUND}:",
 )
 
@@ -66,10 +62,9 @@ def warn_of_unknown_properties(names: Iterable[str]) -> None:
 def warn_of_server_warnings(headers: Mapping[str, str]) -> None:
     """Issue each warning in a response's `X-Dynamo-Warning` header.
 
-    Unknown properties are left to `warn_of_unknown_properties`, which also works with older nodes
-    and which the caller can disable. A warning about `timeout` is dropped, because the client adds
-    that parameter to every request, and enforces the deadline itself. A delete that has found no
-    value reports that in its result.
+    Unknown properties are left to `warn_of_unknown_properties`, which the caller can disable. A
+    warning about `timeout` is dropped, because the client adds that parameter to every request,
+    and enforces the deadline itself. A delete that has found no value reports that in its result.
     """
     if text := headers.get("x-dynamo-warning"):
         for warning in split_warnings(text):

@@ -6,7 +6,7 @@ from urllib.parse import quote
 
 import msgspec
 
-from dynamo.client.answers import expect_status, require_route
+from dynamo.client.answers import expect_status
 from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.errors import BadAnswer
 from dynamo.client.requests import ClientRequest
@@ -100,7 +100,7 @@ class Users:
         return await self._ask(request, UserChanged)
 
     async def _ask(self, request: ClientRequest, kind: type[_T]) -> _T:
-        answer = require_route(await self._client_parts.exchange(request), "users")
+        answer = await self._client_parts.exchange(request)
         expect_status(answer, 200, read=request.is_read)
         try:
             return msgspec.json.decode(answer.body, type=kind)

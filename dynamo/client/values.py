@@ -25,12 +25,11 @@ use `Found.siblings` instead of a resolver.
 """
 
 
-AbsentETag = str
-"""The type of a missing key's ETag. Results that release 0.7.0 pickled refer to this name."""
-
-
 class UnknownETag(str):
-    """Replaces the ETag that nodes before 0.8.0 omit from bulk reads. `if_match` rejects it."""
+    """Stands for the ETag of a value whose response had none. `if_match` rejects it.
+
+    An ordinary empty ETag would mean that the key must not exist.
+    """
 
     __slots__ = ()
 

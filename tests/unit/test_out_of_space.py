@@ -29,6 +29,7 @@ def refusal(definite):
 def test_error_reaches_http_client_with_all_fields(definite):
     reply = http.reply_for_error(to_error(to_failed(refusal(definite))), "PUT")
     headers = dict(line.lower().split(": ") for line in reply.head.splitlines())
+    headers["x-dynamo-error"] = reply.error_code
     error = error_of_5xx_answer(
         HttpAnswer(status=reply.status, headers=headers, body=reply.body), read=False
     )

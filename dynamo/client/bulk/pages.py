@@ -23,7 +23,6 @@ from dynamo.client.answers import (
     HttpAnswer,
     error_of_5xx_answer,
     expect_status,
-    require_route,
     with_explanation,
 )
 from dynamo.client.bucket_requests import BucketRequestSender
@@ -253,9 +252,7 @@ class BulkCall(Generic[_Given, _Done]):
             body=b'{"keys":[%b]}' % b",".join([entry.item for entry in page]),
             is_query=self._is_read,
         )
-        answer = require_route(
-            await self._client_parts.exchange(request, timeout_s), "bulk requests"
-        )
+        answer = await self._client_parts.exchange(request, timeout_s)
         expect_status(answer, 200, read=self._is_read)
         try:
             results = from_json(answer.body, _RESULTS).results

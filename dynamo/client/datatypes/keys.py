@@ -22,7 +22,6 @@ from dynamo.client.answers import (
     expect_status,
     has_reached_primary,
     is_not_found,
-    require_route,
 )
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.datatypes.operations import (
@@ -169,7 +168,7 @@ class DataTypeKey(Generic[_V]):
                     " operation"
                 )
                 raise Refused(400, str(self._wrong_type_error(reason)))
-        return require_route(answer, "data types")
+        return answer
 
     def _parse_fetched(self, answer: HttpAnswer, *, read: bool) -> Fetched[_V]:
         exists = not is_not_found(answer)

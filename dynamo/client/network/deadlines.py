@@ -14,12 +14,10 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
-from dynamo.client.headers import WARNING
-from dynamo.client.usage_warnings import IGNORED_DEADLINE
 from dynamo.core.support.deadline_headers import CLOCK_HEADER, TIME_DIGITS_MAX
 
-UNSUPPORTED_S: Final = 10.0
-"""How long an endpoint gets no deadlines after ignoring one. They defeat its header cache."""
+QUERY_PAUSE_S: Final = 10.0
+"""How long an endpoint is not asked for the cluster time after it has failed to report it."""
 
 UNVERIFIED_BYTES_MAX: Final = 8 * 1024
 """How much data concurrent writes may upload without knowing the cluster time."""
@@ -37,7 +35,6 @@ class WriteDeadlines:
         self._now_s = now_s
         self._wall_s = wall_s
         self._offset_ms: float | None = None
-        self._unsupported_until_s: dict[str, float] = {}
         self._verified_wall_offset_ms = math.inf
         self._unverified_bytes = 0
         self._query_locks: defaultdict[str, asyncio.Lock] = defaultdict(asyncio.Lock)
@@ -58,34 +55,28 @@ class WriteDeadlines:
             if not self._lacks_time(url):
                 return
             sent_s = self._now_s()
-            self.record_response(url, await query(url), sent_s)
-            if self._lacks_time(url):  # an older node or a proxy has responded
-                self._no_query_until_s[url] = self._now_s() + UNSUPPORTED_S
+            self.record_response(await query(url), sent_s)
+            if self._lacks_time(url):  # a proxy has responded
+                self._no_query_until_s[url] = self._now_s() + QUERY_PAUSE_S
 
     def _lacks_time(self, url: str) -> bool:
         """Whether the estimate may be wrong, and `url` may be able to correct it."""
         # The monotonic clock stops while a machine is suspended, so the wall clock seems to jump.
         if abs(self._wall_offset_ms() - self._verified_wall_offset_ms) < _CLOCK_JUMP_MS_MIN:
             return False
-        may_query = self._now_s() >= self._no_query_until_s.get(url, -math.inf)
-        return may_query and not self._ignores_deadlines(url)
-
-    def _ignores_deadlines(self, url: str) -> bool:
-        return self._now_s() < self._unsupported_until_s.get(url, -math.inf)
+        return self._now_s() >= self._no_query_until_s.get(url, -math.inf)
 
     def _wall_offset_ms(self) -> float:
         return 1000 * (self._wall_s() - self._now_s())
 
-    def deadline_ms(self, url: str, ends_s: float) -> int | None:
-        """The deadline of a write that times out at `ends_s`; None if `url` would ignore it."""
-        if self._ignores_deadlines(url):
-            return None
+    def deadline_ms(self, ends_s: float) -> int:
+        """The deadline of a write that times out at `ends_s`."""
         offset_ms = self._offset_ms
         if offset_ms is None:
             offset_ms = self._wall_offset_ms()
         return int(min(max(1000 * ends_s + offset_ms, 0), _TIME_MS_MAX))
 
-    def record_response(self, url: str, headers: Mapping[str, str], sent_s: float) -> None:
+    def record_response(self, headers: Mapping[str, str], sent_s: float) -> None:
         """Learn from the response to a request that was sent with a deadline at `sent_s`."""
         now_s = self._now_s()
         self._unverified_bytes = 0
@@ -97,5 +88,3 @@ class WriteDeadlines:
             # A delayed response must not replace a better estimate that it agrees with.
             if self._offset_ms is None or not low_ms <= self._offset_ms <= high_ms:
                 self._offset_ms = low_ms
-        elif IGNORED_DEADLINE in headers.get(WARNING, ""):
-            self._unsupported_until_s[url] = now_s + UNSUPPORTED_S

@@ -167,12 +167,11 @@ class Transport:
         if not self._deadlines.admit_upload(attempt.url, len(request.body or b"")):
             await self._learn_time(attempt)
             attempt.answer_s = ends_s - self._now_s()
-        deadline_ms = self._deadlines.deadline_ms(attempt.url, ends_s)
-        attempt.deadline_ms = deadline_ms
+        attempt.deadline_ms = self._deadlines.deadline_ms(ends_s)
         try:
             return await self._send_copy(request, attempt, epoch)
         except Unavailable as error:
-            if deadline_ms is None or not attempt.is_rejected_as_late or self._now_s() >= ends_s:
+            if not attempt.is_rejected_as_late or self._now_s() >= ends_s:
                 raise
             may_be_applied = not error.definite
         attempt.deadline_ms = None
@@ -213,7 +212,7 @@ class Transport:
             sent_s = self._now_s()
             response = await self._open(request, attempt, epoch)
             if attempt.deadline_ms is not None:
-                self._deadlines.record_response(attempt.url, response.headers, sent_s)
+                self._deadlines.record_response(response.headers, sent_s)
                 code = response.headers.get(CODE)
                 attempt.is_rejected_as_late = code == ErrorCode.DEADLINE_PASSED
             if attempt.on_headers is not None:

@@ -1,7 +1,7 @@
 """Finds out, before a write's first attempt, whether its bucket honours idempotency keys.
 
-Older nodes ignore the keys, and would apply a retry as a second write. A write is therefore sent
-without a key, and at most once, unless a node has confirmed support.
+Where the keys are not honoured, a retry would be a second write. A write is therefore sent without
+a key, and at most once, unless a node has confirmed support.
 """
 
 import asyncio
@@ -24,7 +24,7 @@ Send = Callable[[ClientRequest, float], Awaitable[HttpAnswer]]
 """Sends a request with failover, before a deadline on the event loop's clock."""
 
 UNSUPPORTED_S = 10.0
-"""How long missing support is cached, and thus how soon a client notices an upgrade."""
+"""How long missing support is cached, and thus how soon a client notices a change of properties."""
 
 _SUPPORTED_S = 600.0  # each refresh also corrects clock drift
 _LOOKUP_S = 10.0
@@ -103,7 +103,7 @@ class RetryModes:
     def _interpret(self, answer: HttpAnswer) -> tuple[RetryMode, float]:
         try:
             report = msgspec.json.decode(answer.body, type=_Report)
-        except (ValueError, msgspec.DecodeError, RecursionError):  # such as an older node's 404
+        except (ValueError, msgspec.DecodeError, RecursionError):  # such as a proxy's error page
             return RetryMode.NONE, UNSUPPORTED_S
         if not (report.consistent or self._retry_writes):
             return RetryMode.NONE, _SUPPORTED_S

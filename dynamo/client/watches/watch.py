@@ -8,7 +8,7 @@ from itertools import islice
 from typing import Final
 
 from dynamo.client.bucket_requests import BucketRequestSender
-from dynamo.client.errors import Denied, Lost, NoAnswer, RateLimited, Refused, Unreachable
+from dynamo.client.errors import Denied, Lost, NoAnswer, RateLimited, Unreachable
 from dynamo.client.paths import Name, Option, bucket_path, name_bytes
 from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Found
@@ -30,12 +30,6 @@ READ_PAUSE_S: Final = 5.0
 
 A value may be too large for a slow link, so such reads do not show that the connection is broken.
 """
-
-_NOT_FOUND: Final = (
-    "either the bucket type is not active (check `dynamo bucket-type list`), or the node is too old"
-    " for watches, which require feature level 12: upgrade all nodes, and then run `dynamo cluster"
-    " upgrade`"
-)
 
 _Change = tuple[Name, Found[Value]]
 
@@ -130,8 +124,6 @@ class ReconnectingWatch:
 
     async def _pause_after(self, error: DynamoError) -> None:
         """Wait before the next connection, or raise the error if another one would not help."""
-        if isinstance(error, Refused) and error.status == 404:
-            raise Refused(404, _NOT_FOUND) from error
         is_rejected = isinstance(error, BadRequest) and not isinstance(error, RateLimited)
         if is_rejected or not self._has_connected:
             raise error

@@ -19,6 +19,8 @@ from chaos.checkers.recordings.values import verified_value_name
 
 Answer = Callable[[web.Request], Awaitable[web.StreamResponse | None]]
 
+_NOT_FOUND = {"X-Dynamo-Error": "not-found"}
+
 
 @dataclass
 class Object:
@@ -130,10 +132,12 @@ class LittleStore:
 def _shown(held: Object, own: dict[bytes, dict[str, str]]) -> web.Response:
     context = {"X-Riak-Vclock": base64.b64encode(json.dumps(list(held.siblings)).encode()).decode()}
     if not held.siblings:
-        return web.Response(status=404, text="not found\n")
+        return web.Response(status=404, text="not found\n", headers=_NOT_FOUND)
     if set(held.siblings.values()) == {None}:
         return web.Response(
-            status=404, text="not found\n", headers={"X-Riak-Deleted": "true"} | context
+            status=404,
+            text="not found\n",
+            headers=_NOT_FOUND | {"X-Riak-Deleted": "true"} | context,
         )
     if len(held.siblings) == 1:
         [value] = held.siblings.values()

@@ -82,7 +82,7 @@ async def is_silent(request: web.Request) -> web.StreamResponse:
     raise AssertionError
 
 
-MISSING = says(404, b"not found\n", Content_Type="text/plain")
+MISSING = says(404, b"not found\n", X_Dynamo_Error="not-found", Content_Type="text/plain")
 STORED = says(204)
 
 

@@ -57,19 +57,27 @@ def test_status_300_parses_as_siblings_including_tombstone() -> None:
 
 
 def test_missing_key_parses_as_empty_result() -> None:
-    shown = parse_get_result(answer(404, b"not found\n"), read=True, resolve=None)
+    shown = parse_get_result(
+        answer(404, b"not found\n", x_dynamo_error="not-found"), read=True, resolve=None
+    )
     assert (shown.siblings, shown.context) == ((), None)
 
 
 def test_a_deleted_key_has_a_context_but_no_value() -> None:
-    gone = answer(404, b"not found\n", x_riak_deleted="true", x_riak_vclock="AQI=")
+    gone = answer(
+        404, b"not found\n", x_dynamo_error="not-found", x_riak_deleted="true", x_riak_vclock="AQI="
+    )
     shown = parse_get_result(gone, read=True, resolve=None)
     assert (shown.siblings, shown.context) == ((), CONTEXT)
 
 
 def test_unknown_bucket_type_404_raises_refused() -> None:
     with pytest.raises(Refused) as caught:
-        parse_get_result(answer(404, b"Unknown bucket type: nosuch"), read=True, resolve=None)
+        parse_get_result(
+            answer(404, b"Unknown bucket type: nosuch", x_dynamo_error="unknown-bucket-type"),
+            read=True,
+            resolve=None,
+        )
     assert caught.value.status == 404
     assert caught.value.definite
 
@@ -95,7 +103,7 @@ def test_malformed_response_is_definite_only_for_reads(nonsense: HttpAnswer, rea
 
 def test_did_key_exist_is_derived_from_status_code() -> None:
     assert did_key_exist(answer(204))
-    assert not did_key_exist(answer(404, b"not found\n"))
+    assert not did_key_exist(answer(404, b"not found\n", x_dynamo_error="not-found"))
     with pytest.raises(Refused):
         did_key_exist(answer(403, b"no"))
 
@@ -109,7 +117,9 @@ def test_status_below_500_is_not_server_error() -> None:
 @pytest.mark.parametrize("what", ["R", "PR", "W", "PW", "DW", "node_confirms"])
 def test_quorum_error_parses_counts(what: str) -> None:
     body = f"{what}-value unsatisfied: 1/2\nstored by 3 nodes; it may still take effect\n"
-    error = error_of_5xx_answer(answer(503, body.encode(), x_dynamo_acks="3"), read=False)
+    error = error_of_5xx_answer(
+        answer(503, body.encode(), x_dynamo_error="quorum-not-met", x_dynamo_acks="3"), read=False
+    )
     assert isinstance(error, QuorumError)
     assert (error.what, error.got, error.needed, error.definite) == (what, 1, 2, False)
     assert error.acks == 3
@@ -117,7 +127,9 @@ def test_quorum_error_parses_counts(what: str) -> None:
 
 def test_timeout_error_parses_ack_count() -> None:
     body = b"request timed out\nstored by 1 node; it may still take effect\n"
-    error = error_of_5xx_answer(answer(503, body, x_dynamo_acks="1"), read=False)
+    error = error_of_5xx_answer(
+        answer(503, body, x_dynamo_error="timeout", x_dynamo_acks="1"), read=False
+    )
     assert isinstance(error, DeadlineExceeded)
     assert (error.acks, error.definite) == (1, False)
 
@@ -133,11 +145,20 @@ def test_other_server_error_keeps_status_and_text() -> None:
     ("header", "read", "definite"),
     [("true", False, True), ("false", False, False), ("", False, False), ("false", True, True)],
 )
-@pytest.mark.parametrize("text", [b"PW-value unsatisfied: 0/2", b"request timed out", b"starting"])
+@pytest.mark.parametrize(
+    ("code", "text"),
+    [
+        ("quorum-not-met", b"PW-value unsatisfied: 0/2"),
+        ("timeout", b"request timed out"),
+        ("not-ready", b"starting"),
+    ],
+)
 def test_failed_write_is_definite_only_with_definite_header(
-    text: bytes, header: str, read: bool, definite: bool
+    code: str, text: bytes, header: str, read: bool, definite: bool
 ) -> None:
-    error = error_of_5xx_answer(answer(503, text, x_dynamo_definite=header), read=read)
+    error = error_of_5xx_answer(
+        answer(503, text, x_dynamo_error=code, x_dynamo_definite=header), read=read
+    )
     assert error is not None
     assert error.definite is definite
 
@@ -174,5 +195,5 @@ def test_deeply_nested_json_raises_bad_answer():
 
 def test_quorum_error_keeps_reason():
     body = b"W-value unsatisfied: 1/2\nadd nodes\nstored by 1 node; it may still take effect\n"
-    error = error_of_5xx_answer(answer(503, body), read=False)
+    error = error_of_5xx_answer(answer(503, body, x_dynamo_error="quorum-not-met"), read=False)
     assert (error.reason, error.__notes__) == ("add nodes", ["add nodes"])

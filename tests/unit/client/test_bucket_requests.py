@@ -34,18 +34,12 @@ async def test_put_and_touch_send_ttl():
 
 
 async def test_unconfirmed_ttl_raises_unsupported_without_retry():
-    async with node(STORED) as old, Client([old.url]) as client:
+    async with node(STORED) as one, Client([one.url]) as client:
         await client.bucket("b").put("k", b"", ttl_s=0)
         with pytest.raises(Unsupported) as failed:
             await client.bucket("b").put("k", b"", ttl_s=60)
     assert not failed.value.definite
-    assert len(old.requests) == 2
-
-
-async def test_touch_raises_unsupported_on_older_node():
-    async with node(says(404, Content_Type="text/html")) as old, Client([old.url]) as client:
-        with pytest.raises(Unsupported):
-            await client.bucket("b").touch("k", ttl_s=60)
+    assert len(one.requests) == 2
 
 
 @pytest.mark.parametrize(("second", "longest_s"), [(b"X-Dynamo-TTL: 9.5\r\n", 9.5), (b"", None)])

@@ -18,7 +18,7 @@ from dynamo import (
     Value,
 )
 from dynamo.client.bulk import pages
-from dynamo.client.errors import Refused, Unsupported
+from dynamo.client.errors import Refused
 from dynamo.core.bulk.bulk import BYTES_MAX
 from dynamo.errors import BadRequest
 from tests.support.http_client import serving
@@ -26,7 +26,12 @@ from tests.unit.client.scripted import hangs_up, node, says
 from tests.unit.http.nodes import running
 
 STORED = {"status": 204}
-UNMET = {"status": 503, "error": "W-value unsatisfied: 1/2", "definite": True}
+UNMET = {
+    "code": "quorum-not-met",
+    "status": 503,
+    "error": "W-value unsatisfied: 1/2",
+    "definite": True,
+}
 IN_DOUBT = {**UNMET, "definite": False, "acks": 1}
 
 
@@ -179,11 +184,11 @@ async def test_lost_read_fails_over():
     assert (found.value, found.reached_primary) == (None, False)
 
 
-async def test_older_node_raises_unsupported():
-    async with node(says(404, Content_Type="text/html")) as old, Client([old.url]) as client:
-        with pytest.raises(BulkError) as failed:
+async def test_unknown_path_fails_a_bulk_write_definitely():
+    async with node(says(404, Content_Type="text/html")) as one, Client([one.url]) as client:
+        with pytest.raises(Refused) as failed:
             await client.bucket("b").put_many({"a": b""})
-    assert (type(failed.value.errors[0]), failed.value.definite) == (Unsupported, True)
+    assert (failed.value.status, failed.value.definite) == (404, True)
 
 
 @pytest.mark.parametrize("siblings", [1, 2])
@@ -201,9 +206,9 @@ async def test_serialized_bulk_etag_is_a_valid_condition(siblings):
             await bucket.put("k", b"again", if_match=etag)
 
 
-async def test_bulk_result_of_older_node_is_rejected_as_a_condition():
+async def test_bulk_result_without_an_etag_is_rejected_as_a_condition():
     without_etag = answers({"key": "k", "status": 200, "values": [{"value": "v"}]})
     async with node(without_etag) as one, Client([one.url]) as client:
         [found] = await client.bucket("b").get_many(["k"])
-        with pytest.raises(BadRequest, match="use get instead"):
+        with pytest.raises(BadRequest, match="without an ETag"):
             await client.bucket("b").put("k", b"new", if_match=found.etag)

@@ -55,7 +55,13 @@ async def test_get_missing_key_returns_empty_result() -> None:
 
 
 async def test_result_reports_whether_a_primary_was_reached() -> None:
-    missed = says(404, b"not found\n", Content_Type="text/plain", X_Dynamo_Primaries="0")
+    missed = says(
+        404,
+        b"not found\n",
+        X_Dynamo_Error="not-found",
+        Content_Type="text/plain",
+        X_Dynamo_Primaries="0",
+    )
     old = says(200, b"old", Content_Type="text/plain", X_Dynamo_Primaries="0", **VCLOCK)
     async with node(missed, old, MISSING, missed) as one, Client([one.url]) as client:
         bucket = client.bucket("b")
@@ -224,7 +230,7 @@ async def test_unreachable_is_definite_if_all_connections_are_refused() -> None:
 
 
 async def test_read_fails_over_after_disconnect_and_server_error() -> None:
-    failed = says(503, b"R-value unsatisfied: 1/2\n")
+    failed = says(503, b"R-value unsatisfied: 1/2\n", X_Dynamo_Error="quorum-not-met")
     async with (
         node(hangs_up) as one,
         node(failed) as two,
@@ -287,8 +293,19 @@ async def test_the_deadline_covers_all_endpoints() -> None:
     [
         (hangs_up, Lost),
         (is_silent, DeadlineExceeded),
-        (says(503, b"request timed out\n", X_Dynamo_Acks="1"), DeadlineExceeded),
-        (says(503, b"W-value unsatisfied: 1/2\n", X_Dynamo_Definite="false"), QuorumError),
+        (
+            says(503, b"request timed out\n", X_Dynamo_Error="timeout", X_Dynamo_Acks="1"),
+            DeadlineExceeded,
+        ),
+        (
+            says(
+                503,
+                b"W-value unsatisfied: 1/2\n",
+                X_Dynamo_Error="quorum-not-met",
+                X_Dynamo_Definite="false",
+            ),
+            QuorumError,
+        ),
         (says(500, b"oops"), Unavailable),
     ],
 )
@@ -311,7 +328,12 @@ async def test_write_with_unknown_outcome_is_not_retried(
 
 
 async def test_definitely_failed_write_fails_over() -> None:
-    no = says(503, b"PW-value unsatisfied: 1/2\n", X_Dynamo_Definite="true")
+    no = says(
+        503,
+        b"PW-value unsatisfied: 1/2\n",
+        X_Dynamo_Error="quorum-not-met",
+        X_Dynamo_Definite="true",
+    )
     async with node(no) as one, node(STORED) as two, Client([one.url, two.url]) as client:
         await client.bucket("b").put("k", b"")
     assert (len(one.requests), len(two.requests)) == (1, 1)
@@ -398,7 +420,7 @@ async def test_listing_fails_over() -> None:
 
 
 async def test_rejected_listing_does_not_fail_over() -> None:
-    no = says(404, b"Unknown bucket type: t")
+    no = says(404, b"Unknown bucket type: t", X_Dynamo_Error="unknown-bucket-type")
     async with node(no) as one, node(no) as two, Client([one.url, two.url]) as client:
         with pytest.raises(Refused):
             _ = [key async for key in client.bucket("b", bucket_type="t").list_keys()]

@@ -13,8 +13,10 @@ from tests.unit.client.scripted import CONTEXT, HELLO, MISSING, STORED, hangs_up
 STALE = says(412, b"Precondition Failed")
 CONSISTENT = says(200, b'{"props": {"consistent": true}}')
 ORDINARY = says(200, b'{"props": {"allow_mult": true}}')
-NO_QUORUM = says(503, b"W-value unsatisfied: 1/2", X_Dynamo_Definite="true")
-DELETED = says(404, b"not found\n", X_Riak_Vclock="AQI=")
+NO_QUORUM = says(
+    503, b"W-value unsatisfied: 1/2", X_Dynamo_Error="quorum-not-met", X_Dynamo_Definite="true"
+)
+DELETED = says(404, b"not found\n", X_Dynamo_Error="not-found", X_Riak_Vclock="AQI=")
 
 
 def holds(number):

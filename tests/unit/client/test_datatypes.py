@@ -6,7 +6,7 @@ import pytest
 
 from dynamo import Client, Increment, Members
 from dynamo.client.datatypes.operations import decode_map_value, map_operation
-from dynamo.client.errors import BadAnswer, Refused, Unsupported
+from dynamo.client.errors import BadAnswer, Refused
 from dynamo.errors import BadRequest, DynamoError, QuorumError
 from tests.unit.client.scripted import CONTEXT, STORED, hangs_up, node, says
 
@@ -16,14 +16,21 @@ def holds(kind, value, **more):
 
 
 def lacks(kind, **headers):
-    return says(404, b'{"type":"%b","error":"notfound"}' % kind.encode(), **headers)
+    return says(
+        404,
+        b'{"type":"%b","error":"notfound"}' % kind.encode(),
+        X_Dynamo_Error="not-found",
+        **headers,
+    )
 
 
 def typed(client):
     return client.bucket("b", bucket_type="t")
 
 
-@pytest.mark.parametrize("unknown", [hangs_up, says(503, b"request timed out")])
+@pytest.mark.parametrize(
+    "unknown", [hangs_up, says(503, b"request timed out", X_Dynamo_Error="timeout")]
+)
 async def test_increment_with_unknown_outcome_is_not_retried(unknown):
     async with node(unknown) as one, node(holds("counter", 1)) as two:
         async with Client([one.url, two.url], direct=False) as client:
@@ -61,10 +68,24 @@ async def test_remove_on_missing_key_is_noop_only_if_a_primary_was_reached():
 @pytest.mark.parametrize(
     ("answer", "error"),
     [
-        (says(404, b"Unknown bucket type: t"), Refused),
-        (says(404, Content_Type="text/html"), Unsupported),
-        (says(403, b"Bucket datatype 'undefined' is not a supported type."), BadRequest),
-        (says(404, b"Bucket datatype 'undefined' is not a supported type."), BadRequest),
+        (says(404, b"Unknown bucket type: t", X_Dynamo_Error="unknown-bucket-type"), Refused),
+        (says(404, Content_Type="text/html"), Refused),
+        (
+            says(
+                403,
+                b"Bucket datatype 'undefined' is not a supported type.",
+                X_Dynamo_Error="no-datatype",
+            ),
+            BadRequest,
+        ),
+        (
+            says(
+                404,
+                b"Bucket datatype 'undefined' is not a supported type.",
+                X_Dynamo_Error="no-datatype",
+            ),
+            BadRequest,
+        ),
         (holds("set", []), BadRequest),
         (lacks("set"), BadRequest),
         (holds("counter", "1"), BadAnswer),
@@ -121,7 +142,11 @@ def invalid(kind, quoted):
     [
         (STORED, lambda b: b.set("k").add(["a"]), r"add\(\*members"),
         (STORED, lambda b: b.set("k").remove({"a"}), r"remove\(\*members"),
-        (says(404, b"Unknown bucket type: t"), lambda b: b.set("k").add("a"), "activate"),
+        (
+            says(404, b"Unknown bucket type: t", X_Dynamo_Error="unknown-bucket-type"),
+            lambda b: b.set("k").add("a"),
+            "activate",
+        ),
         (invalid("set", "1"), lambda b: b.counter("k").increment(), "datatype counter"),
         (
             invalid("gset", '{"remove_all":["a"]}'),

@@ -54,12 +54,6 @@ async def test_query_warns_about_invalid_quorum(bucket, r):
         await bucket.query_page("n_int", 1, r=r, allow_partial=True)
 
 
-async def test_prefix_is_filtered_locally_for_older_node():
-    listing = scripted.says(200, b'{"keys":["ab","b"]}{"keys":[]}')
-    async with scripted.node(listing) as old, Client([old.url]) as client:
-        assert [key async for key in client.bucket("b").list_keys(prefix="a")] == ["ab"]
-
-
 async def test_latin_1_term_is_still_found_after_update(bucket):
     await bucket.put_many([Put("k", 1, indexes={"word_bin": "caf\udce9"})])
     await bucket.update("k", lambda old: old + 1)

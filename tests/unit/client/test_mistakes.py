@@ -112,7 +112,7 @@ async def test_wrong_context_manager_suggests_other_client():
 
 
 @pytest.mark.filterwarnings("error")
-async def test_timeout_parameter_added_by_client_causes_no_warning_on_older_node():
+async def test_timeout_parameter_added_by_client_causes_no_warning():
     warning = "unknown-parameter: timeout has no effect (did you mean timeout_s?)"
     async with node(says(200, b"{}", X_Dynamo_Warning=warning)) as one, Client(one.url) as client:
         assert await client.wait_for_hints(1)

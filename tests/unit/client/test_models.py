@@ -551,17 +551,6 @@ def test_time_that_loses_its_zone_causes_a_warning(base):
         updated(Shop, lambda shop: shop.opens.append(zoned), {"opens": [], "x": 1})
 
 
-def test_codec_pickled_by_an_earlier_release_is_usable():
-    codec = pickle.loads(
-        b"ccopy_reg\n_reconstructor\np0\n(cdynamo.client.codecs\nModelCodec\nc__b"
-        b"uiltin__\nobject\np1\nNtR(lc__builtin__\ngetattr\np2\n(g0\n(cdynamo.clien"
-        b"t.models\nModelFormat\ng1\nNtRp3\n(lctypes\nGenericAlias\n(c__builtin__\n"
-        b"list\n(c__builtin__\nlong\nttRabVencode\ntRag2\n(g3\nVdecode\ntRab."
-    )
-    assert codec.format == codec_for(list[int]).format
-    assert decode_with(Value(body=b"[1]"), codec) == [1]
-
-
 def test_subclass_in_a_set_is_stored_with_its_fields():
     @dataclass(frozen=True)
     class TaxedLine(Line):

@@ -20,12 +20,12 @@ from dynamo.commands import key_commands
 from tests.unit.client.scripted import MISSING, STORED, hangs_up, node, says, shows
 
 TIME_MS = 1_000_000_000_000
-UNKNOWN = says(503, b"request timed out")
+UNKNOWN = says(503, b"request timed out", X_Dynamo_Error="timeout")
 DEFINITE = says(503, b"not ready", X_Dynamo_Definite="true")
-OLD_NODE = says(404, b"<html>", Content_Type="text/html")
+NO_REPORT = says(404, b"<html>", Content_Type="text/html")
 REJECTED = says(409, b"attempt rejected", X_Dynamo_Time=str(TIME_MS // 2))
 NO_SPACE = b"W-value unsatisfied: 0/2\nno disk space"
-FULL = says(507, NO_SPACE, X_Dynamo_Definite="true")
+FULL = says(507, NO_SPACE, X_Dynamo_Error="out-of-space", X_Dynamo_Definite="true")
 
 
 def reports(**changes):
@@ -59,7 +59,7 @@ async def test_only_unknown_outcomes_increase_the_attempt_number(consistent):
 @pytest.mark.parametrize(
     "lookup",
     [
-        OLD_NODE,
+        NO_REPORT,
         DEFINITE,
         says(200, b"\xff"),
         reports(supported=False),
@@ -77,7 +77,7 @@ async def test_write_is_sent_once_without_confirmed_support(lookup):
 
 async def test_client_notices_an_upgrade(monkeypatch):
     monkeypatch.setattr(support, "UNSUPPORTED_S", 0)
-    async with scripted(OLD_NODE, STORED, reports(), STORED) as (server, bucket):
+    async with scripted(NO_REPORT, STORED, reports(), STORED) as (server, bucket):
         await bucket.put("k", b"v")
         await bucket.put("k", b"v")
     assert [*map(bool, sent(server))] == [False, True]
@@ -88,8 +88,8 @@ async def test_client_notices_an_upgrade(monkeypatch):
     [
         *map(says, (400, 401, 403, 422, 429)),
         REJECTED,
-        OLD_NODE,
-        says(404, b"not found", X_Dynamo_Primaries="0"),
+        NO_REPORT,
+        says(404, b"not found", X_Dynamo_Error="not-found", X_Dynamo_Primaries="0"),
     ],
 )
 async def test_rejected_retry_leaves_the_outcome_unknown(last):
@@ -133,7 +133,10 @@ async def test_write_is_sent_without_a_key_that_cannot_be_recorded(failures):
 
 
 async def test_key_is_never_dropped_after_an_unknown_outcome():
-    async with scripted(reports(), says(507, NO_SPACE), FULL) as (server, bucket):
+    async with scripted(reports(), says(507, NO_SPACE, X_Dynamo_Error="out-of-space"), FULL) as (
+        server,
+        bucket,
+    ):
         with pytest.raises(DynamoError) as caught:
             await bucket.put("k", b"v")
     assert not caught.value.definite
@@ -259,7 +262,13 @@ async def test_failure_after_a_rejection_is_not_definite_in_an_ordinary_bucket()
 
 
 async def test_precautionary_delete_on_stand_ins_settles_the_outcome():
-    stored = says(404, b"not found", X_Dynamo_Primaries="0", X_Dynamo_Warning="no-value-found: x")
+    stored = says(
+        404,
+        b"not found",
+        X_Dynamo_Error="not-found",
+        X_Dynamo_Primaries="0",
+        X_Dynamo_Warning="no-value-found: x",
+    )
     script = reports(consistent=False), hangs_up, stored
     async with scripted(*script, retry_writes=True) as (_, bucket):
         with pytest.warns(StandInWarning):

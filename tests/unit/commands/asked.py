@@ -14,7 +14,11 @@ from dynamo.commands.key_requests import KeyTarget
 
 Response = tuple[int, bytes, Mapping[str, str]]
 
-NOT_FOUND: Response = (404, b"not found\n", {"Content-Type": "text/plain"})
+NOT_FOUND: Response = (
+    404,
+    b"not found\n",
+    {"Content-Type": "text/plain", "X-Dynamo-Error": "not-found"},
+)
 
 
 @dataclass
@@ -34,8 +38,16 @@ class FakeNode:
         return web.Response(status=status, body=body, headers=headers)
 
     def says(
-        self, what: str, *, status: int = 200, body: bytes = b"", headers: Mapping[str, str] = {}
+        self,
+        what: str,
+        *,
+        status: int = 200,
+        body: bytes = b"",
+        headers: Mapping[str, str] = {},
+        code: str = "",
     ) -> None:
+        if code:
+            headers = {**headers, "X-Dynamo-Error": code}
         self.answers[what] = (status, body, headers)
 
     def reports(self, path: str, report: object) -> None:

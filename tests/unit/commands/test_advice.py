@@ -48,7 +48,7 @@ async def test_suggested_command_includes_node_option_only_for_same_cluster(
 )
 async def test_failed_strict_request_lists_primaries(node, line, query):
     for request in (VALUE, "POST /buckets/b/keys/k", "POST /buckets/b/keys/k/delete"):
-        node.says(request, status=503, body=b"R-value unsatisfied: 1/2\n")
+        node.says(request, status=503, body=b"R-value unsatisfied: 1/2\n", code="quorum-not-met")
     assert "unsatisfied" in (await run(line, node.url)).stderr  # also if it cannot be located
     assert "sloppy_quorum" not in node.asked[0][2]
     opinions = {"n1": "up", "n4": "down", "n3": "suspect"}

@@ -170,7 +170,13 @@ async def test_trace_prints_one_row_per_replica(node: FakeNode, console: Console
 async def test_failed_request_prints_trace(node: FakeNode, console: Console) -> None:
     receipt = '{"read":{"coordinator":"n1","replicas":[{"node":"n1","answer":"missing","ms":1}]}}'
     headers = {"X-Dynamo-Replicas": receipt}
-    node.says(VALUE, status=503, body=b"R-value unsatisfied: 1/2\n", headers=headers)
+    node.says(
+        VALUE,
+        status=503,
+        body=b"R-value unsatisfied: 1/2\n",
+        code="quorum-not-met",
+        headers=headers,
+    )
     with pytest.raises(QuorumError):
         await get(node.target(), r=None, as_json=False, trace=console)
     assert " ".join(printed(console)[0]) == "read coordinated by n1, quorum not met"
@@ -221,7 +227,7 @@ async def test_locate_raises_on_malformed_report(node: FakeNode, console: Consol
 
 
 async def test_failed_get_reports_cause_and_unreachable_nodes(node: FakeNode) -> None:
-    node.says(VALUE, status=503, body=b"R-value unsatisfied: 1/2\n")
+    node.says(VALUE, status=503, body=b"R-value unsatisfied: 1/2\n", code="quorum-not-met")
     dead = [f"http://127.0.0.1:{unused_port()}" for _ in range(2)]
     words = ["get", "--node", ",".join([node.url, *dead]), "b", "k"]
     done = await asyncio.to_thread(CliRunner().invoke, main, words)

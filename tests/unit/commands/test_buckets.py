@@ -52,9 +52,10 @@ async def test_invalid_property_name_or_value_is_explained(node):
 
 
 async def test_keys_filters_by_prefix_or_index(node):
-    node.says("GET /buckets/b/keys", body=b'{"keys":["ab","b"]}{"keys":[]}')
+    node.says("GET /buckets/b/keys", body=b'{"keys":["ab"]}{"keys":[]}')
     node.reports("/buckets/b/index/n_int/-1/5", {"results": [{"2": "k"}]})
     assert (await run(node, "keys", "b", "--prefix", "a")).stdout == "ab\n"
+    assert "prefix=a" in node.asked[-1][2]
     assert (await run(node, "keys", "b", "--index", "n_int=-1", "--to", "5")).stdout == "k\n"
     for wrong in ("-r 1", "--allow-partial", "--index n=1", "--to 5", "--index n_int=1 --prefix a"):
         assert (await run(node, "keys", "b", *wrong.split())).exit_code == 2

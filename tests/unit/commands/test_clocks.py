@@ -35,8 +35,3 @@ async def test_clocks_shows_dot_of_each_sibling(node, keeps_siblings, writes, st
     assert " \n" not in done.stdout
     assert (f"[n1:{len(writes)}]" in done.stdout) is bool(writes)
     assert {*node.asked[0][2].split("&")} >= {"r=1", "sloppy_quorum=false"}
-
-
-async def test_clocks_reports_older_release_instead_of_missing_key(node):
-    done = await run("get b k --clocks", node.url)
-    assert (done.exit_code, "older release" in done.stderr) == (1, True)

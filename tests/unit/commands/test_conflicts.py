@@ -15,7 +15,12 @@ from tests.unit.commands.running import run
 from tests.unit.http.nodes import running
 
 TWO_VALUES = {"status": 300, "values": [{"value": "a"}, {"value": "b"}]}
-UNMET = {"status": 503, "error": "R-value unsatisfied: 1/2", "definite": True}
+UNMET = {
+    "code": "quorum-not-met",
+    "status": 503,
+    "error": "R-value unsatisfied: 1/2",
+    "definite": True,
+}
 
 
 def stores(node, results):

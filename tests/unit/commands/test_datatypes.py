@@ -21,13 +21,15 @@ async def test_get_prints_plain_value(node, kind, value, printed):
 
 
 async def test_get_exits_with_not_found_for_missing_key(node):
-    node.says(f"GET {PATH}", status=404, body=b'{"type":"counter","error":"notfound"}')
+    node.says(
+        f"GET {PATH}", status=404, body=b'{"type":"counter","error":"notfound"}', code="not-found"
+    )
     done = await run(node, "counter", "get", *KEY)
     assert (done.exit_code, done.stdout) == (ExitStatus.NOT_FOUND, "")
 
 
 async def test_counter_update_warns_about_unknown_outcome(node):
-    node.says(f"POST {PATH}", status=503, body=b"request timed out")
+    node.says(f"POST {PATH}", status=503, body=b"request timed out", code="timeout")
     done = await run(node, "counter", "decrement", *KEY, "2")
     assert (done.exit_code, [asked[3] for asked in node.asked]) == (1, [b"-2"])
     assert "twice" in done.stderr

@@ -152,9 +152,10 @@ async def test_invalid_selection_is_a_usage_error(node, arguments):
     assert (result.exit_code, "--prefix" in result.stderr, node.asked) == (2, True, [])
 
 
-async def test_node_without_watches_gets_advice_to_upgrade(node):
-    result = await run(node, "watch", "b")
-    assert (result.exit_code, "dynamo cluster upgrade" in result.stderr) == (1, True)
+async def test_unknown_bucket_type_gets_advice_to_activate_it(node):
+    node.says("GET /types/t/buckets/b/watch", status=404, code="unknown-bucket-type")
+    result = await run(node, "watch", "b", "--type", "t")
+    assert (result.exit_code, "bucket-type activate" in result.stderr) == (1, True)
 
 
 async def test_reconnect_is_reported_and_repeats_no_state():

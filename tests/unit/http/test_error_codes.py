@@ -77,8 +77,8 @@ def test_timeout_with_specific_cause_is_unavailable():
     assert reply_for_error(error, "GET").error_code == "unavailable"
 
 
-def test_client_matches_text_only_if_code_is_missing():
-    for headers, code in [({}, "not-found"), ({"x-dynamo-error": "new-code"}, "new-code")]:
+def test_client_takes_the_code_only_from_the_header():
+    for headers, code in [({}, None), ({"x-dynamo-error": "new-code"}, "new-code")]:
         assert error_code(HttpAnswer(status=404, headers=headers, body=b"not found\n")) == code
 
 

@@ -1,7 +1,6 @@
 """The client sends deadlines, and resends the writes that a node rejects as too old."""
 
 import asyncio
-import warnings
 
 import pytest
 import time_machine
@@ -9,13 +8,12 @@ import time_machine
 from dynamo import Client
 from dynamo.api.freezes import FreezeGuard
 from dynamo.client.errors import Unavailable
-from dynamo.client.network.deadlines import UNSUPPORTED_S, UNVERIFIED_BYTES_MAX, WriteDeadlines
+from dynamo.client.network.deadlines import UNVERIFIED_BYTES_MAX, WriteDeadlines
 from tests.support.http_client import serving
 from tests.unit.client.scripted import STORED, node, says, shows
 from tests.unit.http.nodes import STARTED_AT_MS, running
 
 URL = "http://n1"
-IGNORED = "ignored-header: x-dynamo-deadline has no effect on this endpoint"
 FROZEN = str(FreezeGuard(lambda: 0, lambda: 0, limit_s=10).reject_write()).encode()
 
 
@@ -29,7 +27,7 @@ def deadlines_sent(server):
 
 def test_estimate_follows_the_wall_clock_and_then_the_best_response():
     deadlines = WriteDeadlines(now_s=lambda: 10, wall_s=lambda: 100)
-    assert deadlines.deadline_ms(URL, 12) == 102_000
+    assert deadlines.deadline_ms(12) == 102_000
     for clock, sent_s, expected_ms in [
         ("invalid", 9, 102_000),
         ("50000", 9, 52_000),
@@ -37,18 +35,8 @@ def test_estimate_follows_the_wall_clock_and_then_the_best_response():
         ("47000", 9, 49_000),  # the cluster time was set back
         ("60000", 9, 62_000),
     ]:
-        deadlines.record_response(URL, {"x-dynamo-clock": clock}, sent_s)
-        assert deadlines.deadline_ms(URL, 12) == expected_ms
-
-
-def test_endpoint_that_ignored_a_deadline_gets_one_again_later():
-    now_s = 0
-    deadlines = WriteDeadlines(now_s=lambda: now_s, wall_s=lambda: now_s)
-    deadlines.record_response(URL, {"x-dynamo-warning": IGNORED}, 0)
-    assert deadlines.deadline_ms(URL, 60) is None
-    assert deadlines.deadline_ms("http://n2", 60) == 60_000
-    now_s = UNSUPPORTED_S
-    assert deadlines.deadline_ms(URL, 60) == 60_000
+        deadlines.record_response({"x-dynamo-clock": clock}, sent_s)
+        assert deadlines.deadline_ms(12) == expected_ms
 
 
 def test_large_upload_needs_the_time_at_first_and_after_a_suspension():
@@ -57,12 +45,12 @@ def test_large_upload_needs_the_time_at_first_and_after_a_suspension():
     for _ in range(2):
         assert deadlines.admit_upload(URL, UNVERIFIED_BYTES_MAX)
         assert not deadlines.admit_upload(URL, 1)
-        deadlines.record_response(URL, {"x-dynamo-clock": "50000"}, 9)
+        deadlines.record_response({"x-dynamo-clock": "50000"}, 9)
         assert deadlines.admit_upload(URL, 10**7)
         wall_s += 6
 
 
-@pytest.mark.parametrize("headers", [{"x-dynamo-clock": "1"}, {"x-dynamo-warning": IGNORED}, {}])
+@pytest.mark.parametrize("headers", [{"x-dynamo-clock": "1"}, {}])
 async def test_concurrent_writes_share_one_query_for_the_time(headers):
     queried = []
 
@@ -109,12 +97,6 @@ async def test_write_that_a_proxy_may_repeat_is_resent_and_never_fails_definitel
             await client.users.add("ann")
     assert deadlines_sent(server) == [True, False]
     assert not raised.value.definite
-
-
-async def test_older_node_causes_no_warning():
-    async with node(says(204, X_Dynamo_Warning=IGNORED)) as server, Client(server.url) as client:
-        with warnings.catch_warnings(action="error"):
-            await client.bucket("b").put("k", b"v")
 
 
 async def test_write_is_repeated_with_a_deadline_after_a_freeze():

@@ -22,7 +22,9 @@ READ = ClientRequest(method="GET", path="/k", encoded_key=b"k")
 WRITE = replace(READ, method="PUT")
 FOUND = HttpAnswer(status=200, headers={}, body=b"v")
 LARGE = replace(FOUND, body=bytes(100_000))
-FROM_STAND_INS = HttpAnswer(status=404, headers={PRIMARIES: "0"}, body=b"not found")
+FROM_STAND_INS = HttpAnswer(
+    status=404, headers={PRIMARIES: "0", "x-dynamo-error": "not-found"}, body=b"not found"
+)
 
 
 @dataclass(frozen=True)

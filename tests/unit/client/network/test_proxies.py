@@ -6,9 +6,8 @@ import pytest
 
 from dynamo import Client, DynamoError
 from dynamo.client.errors import ConditionFailed, Refused, Unavailable
-from tests.unit.client.scripted import CONTEXT, STORED, hangs_up, node, says, shows
+from tests.unit.client.scripted import STORED, hangs_up, node, says, shows
 
-UNKNOWN_PATH = says(404, b"<html>", Content_Type="text/html")
 KEY = "/buckets/b/keys/k"
 
 
@@ -24,36 +23,21 @@ async def test_puts_and_deletes_use_a_method_that_proxies_do_not_resend():
     assert sent_to(one) == [("POST", KEY), ("POST", KEY), ("POST", f"{KEY}/delete")]
 
 
-async def test_fallback_to_http_delete_on_older_node_keeps_conditions():
-    async with node(UNKNOWN_PATH, STORED) as one, Client([one.url]) as client:
-        assert await client.bucket("b").delete("k", context=CONTEXT, if_match="a1", pw=2)
-    assert sent_to(one) == [("POST", f"{KEY}/delete"), ("DELETE", KEY)]
-    delete = one.requests[1]
-    assert (delete.headers["If-Match"], delete.headers["X-Riak-Vclock"]) == ('"a1"', "AQI=")
-    assert delete.query.getall("pw") == ["2"]
-
-
 @pytest.mark.parametrize(("status", "kind"), [(412, ConditionFailed), (503, Unavailable)])
-@pytest.mark.parametrize(
-    ("before", "server", "is_definite"),
-    [([], "nginx", True), ([UNKNOWN_PATH], "dynamo", True), ([UNKNOWN_PATH], "nginx", False)],
-    ids=["post", "delete-direct", "delete-proxied"],
-)
-async def test_failed_delete_is_definite_unless_a_proxy_may_have_resent_it(
-    before, server, is_definite, status, kind
-):
-    failure = says(status, Server=server, X_Dynamo_Definite="true")
-    async with node(*before, failure) as one, Client([one.url]) as client:
+async def test_failed_delete_is_definite_behind_a_proxy(status, kind):
+    failure = says(status, Server="nginx", X_Dynamo_Definite="true")
+    async with node(failure) as one, Client([one.url]) as client:
         with pytest.raises(kind) as failed:
             await client.bucket("b").delete("k", if_match="a1")
-    assert failed.value.definite is is_definite
+    assert failed.value.definite
 
 
-async def test_rejected_user_creation_is_not_definite_behind_a_proxy():
-    async with node(says(400, b"exists", Server="nginx")) as one, Client([one.url]) as client:
+@pytest.mark.parametrize(("server", "is_definite"), [("dynamo", True), ("nginx", False)])
+async def test_rejected_user_creation_is_not_definite_behind_a_proxy(server, is_definite):
+    async with node(says(400, Server=server)) as one, Client([one.url]) as client:
         with pytest.raises(Refused) as failed:
             await client.users.add("ann")
-    assert not failed.value.definite
+    assert failed.value.definite is is_definite
 
 
 @pytest.mark.parametrize("status", [502, 504])

@@ -95,7 +95,9 @@ async def test_all_members_uses_unlisted_nodes_with_failover(cluster):
     async with Client(cluster.urls("a"), all_members=True) as client:
         await cluster.until_direct(client)
         cluster.instead["b"] = hangs_up
-        cluster.instead["a"] = cluster.instead["c"] = says(404, b"not found\n")
+        cluster.instead["a"] = cluster.instead["c"] = says(
+            404, b"not found\n", X_Dynamo_Error="not-found"
+        )
         for key in KEYS:
             assert (await client.bucket("b").get(key)).value is None
 

@@ -230,11 +230,22 @@ async def breaks_off(request: web.Request) -> web.StreamResponse:
 
 CASES = {
     "certainly not stored": (
-        says(503, b"W-value unsatisfied: 1/2\n", X_Dynamo_Definite="true"),
+        says(
+            503,
+            b"W-value unsatisfied: 1/2\n",
+            X_Dynamo_Error="quorum-not-met",
+            X_Dynamo_Definite="true",
+        ),
         (Outcome.FAIL, 503, 0),
     ),
     "stored by one": (
-        says(503, b"request timed out\n", X_Dynamo_Definite="false", X_Dynamo_Acks="1"),
+        says(
+            503,
+            b"request timed out\n",
+            X_Dynamo_Error="timeout",
+            X_Dynamo_Definite="false",
+            X_Dynamo_Acks="1",
+        ),
         (Outcome.INFO, 503, 1),
     ),
     "does not say how many": (says(500, b"oh\n"), (Outcome.INFO, 500, None)),
