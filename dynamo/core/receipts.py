@@ -10,13 +10,15 @@ one forwards a request to another, so the decoder accepts any text.
 
 import enum
 import json
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import TypeVar, cast
+from typing import Annotated, TypeVar
 
 import mmh3
+import msgspec
+from msgspec import Meta
 
-from dynamo.core.ids import NodeId, is_node_id
+from dynamo.core.ids import NodeId
 from dynamo.errors import CodecError
 
 RECEIPT_CHARS_MAX = 64 * 1024
@@ -27,11 +29,22 @@ UNABRIDGED_CHARS_MAX = 8000
 
 REASON_CHARS_MAX = 120
 
-_ANSWERS_MAX = 256  # per list in a receipt; no request asks this many nodes
-_VERSION_CHARS_MAX = 16
-_MS_MAX = 10**9
-
 _T = TypeVar("_T")
+
+# The constraints that the decoder checks.
+_Node = Annotated[NodeId, Meta(pattern=r"\A[a-z0-9][a-z0-9._-]{0,63}\Z")]  # as in `is_node_id`
+_Version = Annotated[str, Meta(max_length=16)]
+_Reason = Annotated[str, Meta(max_length=REASON_CHARS_MAX)]
+_Ms = Annotated[float, Meta(ge=0, le=10**9)]
+_BOUNDED = Meta(max_length=256)  # per list; no request asks this many nodes
+
+_FIELD_BY_JSON_NAME = {
+    "answer": "outcome",
+    "ms": "took_ms",
+    "hedge": "is_hedge",
+    "undelivered": "is_undelivered",
+    "abridged": "is_abridged",
+}
 
 
 class Outcome(enum.StrEnum):
@@ -68,9 +81,9 @@ class AwaitedHint:
         waited_ms: How long the replica waited for this holder.
     """
 
-    holder: NodeId
+    holder: _Node
     outcome: HintWaitOutcome
-    waited_ms: float = 0.0
+    waited_ms: _Ms = 0.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -92,17 +105,17 @@ class ReplicaAnswer:
         awaited_hints: For a read, the hints that the node waited for before it replied.
     """
 
-    node: NodeId
+    node: _Node
     outcome: Outcome
-    stands_in_for: NodeId | None = None
-    version: str = ""
-    reason: str = ""
-    took_ms: float | None = None
-    asked_ms: float | None = None
-    via: NodeId | None = None
+    stands_in_for: _Node | None = None
+    version: _Version = ""
+    reason: _Reason = ""
+    took_ms: _Ms | None = None
+    asked_ms: _Ms | None = None
+    via: _Node | None = None
     is_hedge: bool = False
     is_undelivered: bool = False
-    awaited_hints: tuple[AwaitedHint, ...] = ()
+    awaited_hints: Annotated[tuple[AwaitedHint, ...], _BOUNDED] = ()
 
 
 class ForwardOutcome(enum.StrEnum):
@@ -129,12 +142,12 @@ class Forward:
         took_ms: The time from the start of the request until the attempt ended, if it has ended.
     """
 
-    sender: NodeId
-    node: NodeId
+    sender: _Node
+    node: _Node
     outcome: ForwardOutcome
-    reason: str = ""
-    asked_ms: float = 0.0
-    took_ms: float | None = None
+    reason: _Reason = ""
+    asked_ms: _Ms = 0.0
+    took_ms: _Ms | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -164,23 +177,23 @@ class QuorumTrace:
         relays: The attempts to reach a slow primary through another node.
     """
 
-    coordinator: NodeId
-    version: str = ""
-    met_ms: float | None = None
-    took_ms: float | None = None
-    replicas: tuple[ReplicaAnswer, ...] = ()
-    repairs: tuple[ReplicaAnswer, ...] = ()
-    hints: tuple[ReplicaAnswer, ...] = ()
-    forwarded_by: NodeId | None = None
-    hop_ms: float | None = None
+    coordinator: _Node
+    version: _Version = ""
+    met_ms: _Ms | None = None
+    took_ms: _Ms | None = None
+    replicas: Annotated[tuple[ReplicaAnswer, ...], _BOUNDED] = ()
+    repairs: Annotated[tuple[ReplicaAnswer, ...], _BOUNDED] = ()
+    hints: Annotated[tuple[ReplicaAnswer, ...], _BOUNDED] = ()
+    forwarded_by: _Node | None = None
+    hop_ms: _Ms | None = None
     term: int | None = None
-    began_ms: float | None = None
+    began_ms: _Ms | None = None
     needed: int | None = None
-    lost_ms: float | None = None
-    primaries: tuple[NodeId, ...] = ()
-    skipped: tuple[NodeId, ...] = ()
-    fetches: tuple[ReplicaAnswer, ...] = ()
-    relays: tuple[ReplicaAnswer, ...] = ()
+    lost_ms: _Ms | None = None
+    primaries: Annotated[tuple[_Node, ...], _BOUNDED] = ()
+    skipped: Annotated[tuple[_Node, ...], _BOUNDED] = ()
+    fetches: Annotated[tuple[ReplicaAnswer, ...], _BOUNDED] = ()
+    relays: Annotated[tuple[ReplicaAnswer, ...], _BOUNDED] = ()
 
     @property
     def acks(self) -> int:
@@ -210,10 +223,10 @@ class Receipt:
 
     read: QuorumTrace | None = None
     write: QuorumTrace | None = None
-    stragglers: tuple[NodeId, ...] = ()
-    forwards: tuple[Forward, ...] = ()
-    earlier_reads: tuple[QuorumTrace, ...] = ()
-    earlier_writes: tuple[QuorumTrace, ...] = ()
+    stragglers: Annotated[tuple[_Node, ...], _BOUNDED] = ()
+    forwards: Annotated[tuple[Forward, ...], _BOUNDED] = ()
+    earlier_reads: Annotated[tuple[QuorumTrace, ...], _BOUNDED] = ()
+    earlier_writes: Annotated[tuple[QuorumTrace, ...], _BOUNDED] = ()
     is_abridged: bool = False
 
     @property
@@ -311,6 +324,11 @@ def _awaited_hint_json(hint: AwaitedHint) -> dict[str, object]:
     return {"holder": hint.holder, "answer": hint.outcome.value, "waited_ms": hint.waited_ms}
 
 
+@dataclass(frozen=True, slots=True)
+class _ReplicaPart:
+    awaited_hints: Annotated[tuple[AwaitedHint, ...], _BOUNDED] = ()
+
+
 def encode_awaited_hints(hints: Iterable[AwaitedHint]) -> str:
     """A replica's part of a receipt, which it sends to the coordinator."""
     shown = {"awaited_hints": list(map(_awaited_hint_json, hints))}
@@ -319,7 +337,7 @@ def encode_awaited_hints(hints: Iterable[AwaitedHint]) -> str:
 
 def decode_awaited_hints(text: str) -> tuple[AwaitedHint, ...]:
     """The inverse of `encode_awaited_hints`. Raises `CodecError` for any other text."""
-    return _parse_list(_parse_document(text), "awaited_hints", _parse_awaited_hint)
+    return _decode(text, _ReplicaPart).awaited_hints
 
 
 def _forward_json(forward: Forward) -> dict[str, object]:
@@ -340,143 +358,20 @@ def decode_receipt(text: str) -> Receipt:
     Raises:
         CodecError: not a receipt.
     """
-    document = _parse_document(text)
-    read = document.get("read")
-    write = document.get("write")
-    return Receipt(
-        read=None if read is None else _parse_trace(read),
-        write=None if write is None else _parse_trace(write),
-        stragglers=_parse_list(document, "stragglers", _parse_node),
-        forwards=_parse_list(document, "forwards", _parse_forward),
-        earlier_reads=_parse_list(document, "earlier_reads", _parse_trace),
-        earlier_writes=_parse_list(document, "earlier_writes", _parse_trace),
-        is_abridged=document.get("abridged") is True,
-    )
+    return _decode(text, Receipt)
 
 
-def _parse_document(text: str) -> dict[str, object]:
+def _decode(text: str, shape: type[_T]) -> _T:
     if len(text) > RECEIPT_CHARS_MAX:
         raise CodecError(
             f"receipt must be at most {RECEIPT_CHARS_MAX} characters long, got {len(text)}"
         )
     try:
-        return _parse_fields(json.loads(text))
-    except (ValueError, RecursionError) as error:
-        raise CodecError(f"receipt is not valid JSON: {error!s:.80}") from error
+        return msgspec.convert(json.loads(text, object_hook=_with_field_names), shape)
+    except (ValueError, msgspec.ValidationError, RecursionError) as error:
+        raise CodecError(f"invalid receipt: {error!s:.160}") from error
 
 
-def _parse_trace(json_value: object) -> QuorumTrace:
-    fields = _parse_fields(json_value)
-    return QuorumTrace(
-        coordinator=_parse_node(fields.get("coordinator")),
-        version=_parse_text(fields.get("version"), _VERSION_CHARS_MAX),
-        met_ms=_parse_ms(fields.get("met_ms")),
-        took_ms=_parse_ms(fields.get("took_ms")),
-        replicas=_parse_list(fields, "replicas", _parse_answer),
-        repairs=_parse_list(fields, "repairs", _parse_answer),
-        hints=_parse_list(fields, "hints", _parse_answer),
-        forwarded_by=_node_or_none(fields.get("forwarded_by")),
-        hop_ms=_parse_ms(fields.get("hop_ms")),
-        term=term if type(term := fields.get("term")) is int else None,
-        began_ms=_parse_ms(fields.get("began_ms")),
-        needed=needed if type(needed := fields.get("needed")) is int else None,
-        lost_ms=_parse_ms(fields.get("lost_ms")),
-        primaries=_parse_list(fields, "primaries", _parse_node),
-        skipped=_parse_list(fields, "skipped", _parse_node),
-        fetches=_parse_list(fields, "fetches", _parse_answer),
-        relays=_parse_list(fields, "relays", _parse_answer),
-    )
-
-
-def _parse_list(
-    fields: dict[str, object], name: str, parse: Callable[[object], _T]
-) -> tuple[_T, ...]:
-    if (entries := fields.get(name)) is None:
-        return ()
-    if not isinstance(entries, list) or len(entries) > _ANSWERS_MAX:
-        raise CodecError(f"{name} in a receipt must be a list of at most {_ANSWERS_MAX} entries")
-    return tuple(map(parse, cast("list[object]", entries)))
-
-
-def _parse_answer(json_value: object) -> ReplicaAnswer:
-    fields = _parse_fields(json_value)
-    return ReplicaAnswer(
-        node=_parse_node(fields.get("node")),
-        outcome=_parse_outcome(fields.get("answer"), Outcome),
-        stands_in_for=_node_or_none(fields.get("stands_in_for")),
-        version=_parse_text(fields.get("version"), _VERSION_CHARS_MAX),
-        reason=_parse_text(fields.get("reason"), REASON_CHARS_MAX),
-        took_ms=_parse_ms(fields.get("ms")),
-        asked_ms=_parse_ms(fields.get("asked_ms")),
-        via=_node_or_none(fields.get("via")),
-        is_hedge=fields.get("hedge") is True,
-        is_undelivered=fields.get("undelivered") is True,
-        awaited_hints=_parse_list(fields, "awaited_hints", _parse_awaited_hint),
-    )
-
-
-def _parse_awaited_hint(json_value: object) -> AwaitedHint:
-    fields = _parse_fields(json_value)
-    return AwaitedHint(
-        holder=_parse_node(fields.get("holder")),
-        outcome=_parse_outcome(fields.get("answer"), HintWaitOutcome),
-        waited_ms=_parse_ms(fields.get("waited_ms")) or 0.0,
-    )
-
-
-def _parse_forward(json_value: object) -> Forward:
-    fields = _parse_fields(json_value)
-    return Forward(
-        sender=_parse_node(fields.get("sender")),
-        node=_parse_node(fields.get("node")),
-        outcome=_parse_outcome(fields.get("answer"), ForwardOutcome),
-        reason=_parse_text(fields.get("reason"), REASON_CHARS_MAX),
-        asked_ms=_parse_ms(fields.get("asked_ms")) or 0.0,
-        took_ms=_parse_ms(fields.get("ms")),
-    )
-
-
-def _parse_outcome(json_value: object, kind: Callable[[str], _T]) -> _T:
-    try:
-        return kind(_parse_text(json_value, REASON_CHARS_MAX))
-    except ValueError as error:
-        raise CodecError(f"invalid answer in receipt: {error}") from error
-
-
-def _parse_fields(json_value: object) -> dict[str, object]:
-    if not isinstance(json_value, dict):
-        raise CodecError(f"expected an object in receipt, got {type(json_value).__name__}")
-    return json_value
-
-
-def _parse_node(json_value: object) -> NodeId:
-    if not isinstance(json_value, str) or not is_node_id(json_value):
-        raise CodecError(f"invalid node ID in receipt: {json_value!r:.80}")
-    return NodeId(json_value)
-
-
-def _node_or_none(json_value: object) -> NodeId | None:
-    return None if json_value is None else _parse_node(json_value)
-
-
-def _parse_text(json_value: object, chars_max: int) -> str:
-    if json_value is None:
-        return ""
-    if not isinstance(json_value, str) or len(json_value) > chars_max:
-        raise CodecError(
-            f"expected a string of at most {chars_max} characters in receipt, got"
-            f" {json_value!r:.80}"
-        )
-    return json_value
-
-
-def _parse_ms(json_value: object) -> float | None:
-    if json_value is None:
-        return None
-    if (
-        isinstance(json_value, bool)
-        or not isinstance(json_value, int | float)
-        or not 0 <= json_value <= _MS_MAX
-    ):
-        raise CodecError(f"expected a time in milliseconds in receipt, got {json_value!r:.80}")
-    return float(json_value)
+def _with_field_names(fields: dict[str, object]) -> dict[str, object]:
+    """Rename the fields of a JSON object, which msgspec cannot do for a dataclass."""
+    return {_FIELD_BY_JSON_NAME.get(name, name): value for name, value in fields.items()}

@@ -125,6 +125,12 @@ def test_request_trace_lists_outcome_of_each_replica() -> None:
     }
 
 
+def test_reason_may_contain_undecodable_bytes() -> None:
+    forward = Forward(sender=N1, node=N2, outcome=ForwardOutcome.FAILED, reason="key \udcff")
+    receipt = Receipt(forwards=(forward,))
+    assert decode_receipt(encode_receipt(receipt)) == receipt
+
+
 def test_equal_versions_have_equal_tags() -> None:
     assert version_tag(b"clock") == version_tag(bytes(bytearray(b"clock")))
     assert version_tag(b"clock") != version_tag(b"klock")
@@ -141,6 +147,8 @@ def test_equal_versions_have_equal_tags() -> None:
         '{"read": 7}',
         '{"read": {}}',
         '{"read": {"coordinator": "N 1"}}',
+        '{"read": {"coordinator": "n1\\n"}}',
+        '{"stragglers": [' + ", ".join(['"n1"'] * 257) + "]}",
         '{"read": {"coordinator": "n1", "met_ms": true}}',
         '{"read": {"coordinator": "n1", "met_ms": NaN}}',
         '{"read": {"coordinator": "n1", "met_ms": 1e999}}',
