@@ -1,9 +1,9 @@
 """Content negotiation, ranges, and the parsing of conditions (`If-...` headers). Pure."""
 
 import re
-from calendar import monthrange
+from calendar import timegm
 from collections.abc import Mapping
-from email.utils import mktime_tz, parsedate_tz
+from email.utils import parsedate_to_datetime
 from functools import lru_cache
 
 from msgspec.structs import replace
@@ -255,14 +255,7 @@ def parse_http_date_s(date: str | None) -> int | None:
     if date is None:
         return None
     try:
-        if (parsed := parsedate_tz(date)) is None:
-            return None
-        # Check the ranges, since `mktime_tz` accepts any day and hour. Second 60 is a leap second.
-        year, month, day, hour, minute, second = parsed[:6]
-        is_time = 0 <= hour < 24 and 0 <= minute < 60 and 0 <= second <= 60
-        return (
-            int(mktime_tz(parsed)) if is_time and 1 <= day <= monthrange(year, month)[1] else None
-        )
+        return timegm(parsedate_to_datetime(date).utctimetuple())
     except (ValueError, OverflowError, TypeError, IndexError):
         return None
 

@@ -205,7 +205,8 @@ def test_preconditions_on_missing_object(headers, failed):
         ("Thu Jan  1 00:00:10 1970", 10),
         ("Thu, 99 Jan 1970 99:00:10 GMT", None),
         ("Mon, 30 Feb 1970 00:00:10 GMT", None),
-        ("Thu, 01 Jan 1970 23:59:60 GMT", 86_400),
+        ("Thu, 01 Jan 1970 23:59:60 GMT", None),
+        ("Thu, 01 Jan 1970 01:00:10 +0100", 10),
         ("Mon, 01 Jan 99999999999 00:00:00 GMT", None),
     ],
 )
