@@ -3,11 +3,12 @@
 import asyncio
 import textwrap
 from collections.abc import Iterator, Sequence
-from itertools import zip_longest
 from typing import Final
 
 import click
-from rich.cells import cell_len, chop_cells
+from rich.console import Console
+from rich.table import Column, Table
+from rich.text import Text
 
 from dynamo.client.answers import JsonObject
 from dynamo.client.reports import parse_report
@@ -56,9 +57,6 @@ def top(urls: list[str], as_json: bool) -> None:
     else:
         click.echo("\n".join(format_traffic(traffic)))
     warn_of_silent_nodes(traffic.silent)
-    if traffic.outdated:
-        nodes = ", ".join(traffic.outdated)
-        click.echo(f"older release on {nodes}; the results are incomplete", err=True)
 
 
 async def _fetch(urls: Sequence[str]) -> JsonObject:
@@ -70,15 +68,9 @@ def format_traffic(traffic: Traffic) -> Iterator[str]:
     """The report as lines of at most 80 columns."""
     yield f"About {traffic.requests_s:,.0f} key reads and writes per second now."
     yield f"Open watches: {traffic.watches:,}"
-    if traffic.period_s is None:
-        yield "This node's release reports only hot keys. Use --node to ask an upgraded node."
-    else:
-        yield from _load_sections(traffic, traffic.period_s)
-        yield from _unsampled_sections(traffic)
-        yield from _workload_section(traffic)
-    if traffic.period_s is None or traffic.outdated:
-        rows = [(_key(key), f"~{key.gets_s + key.puts_s:,.0f}") for key in traffic.hot]
-        yield from _table(("Hot keys on all nodes", "now/s"), rows[:_ROWS_MAX], "none")
+    yield from _load_sections(traffic)
+    yield from _unsampled_sections(traffic)
+    yield from _workload_section(traffic)
     yield ""
     yield f"~ marks an estimate from a sample of 1 in {SAMPLE_EVERY} requests."
     clients = [*traffic.clients, *(failure.client for failure in traffic.failures)]
@@ -88,13 +80,13 @@ def format_traffic(traffic: Traffic) -> Iterator[str]:
         yield from textwrap.wrap(_PROXY_NOTE, _COLUMNS)
 
 
-def _load_sections(traffic: Traffic, period_s: float) -> Iterator[str]:
+def _load_sections(traffic: Traffic) -> Iterator[str]:
     rankings = {
         "keys": [(_key(key), key.estimate) for key in traffic.keys],
         "buckets": [(_bucket(bucket), bucket.estimate) for bucket in traffic.buckets],
         "clients": [(_client(client), client.estimate) for client in traffic.clients],
     }
-    period = f"In the last {format_duration(period_s)}"
+    period = f"In the last {format_duration(traffic.period_s)}"
     if any(load.stands_out for ranking in rankings.values() for _, load in ranking):
         yield f"{period}, the entries marked * were far busier than the others."
     else:
@@ -141,9 +133,6 @@ def _unsampled_sections(traffic: Traffic) -> Iterator[str]:
 
 def _workload_section(traffic: Traffic) -> Iterator[str]:
     heading = ("Throttled workloads", "waiting", "delayed", "mean ms", "rejected")
-    if traffic.workloads is None:
-        yield from _table(heading, [], "not reported by this node's release")
-        return
     rows = [
         (
             _workload(row),
@@ -155,9 +144,6 @@ def _workload_section(traffic: Traffic) -> Iterator[str]:
         for row in traffic.workloads[:_ROWS_MAX]
     ]
     yield from _table(heading, rows, "none")
-    if traffic.workloads_unknown:
-        nodes = escape_unprintable(", ".join(traffic.workloads_unknown))
-        yield from textwrap.wrap(f"This excludes {nodes} (older release).", _COLUMNS)
 
 
 def _workload(row: ThrottledWorkload) -> str:
@@ -172,17 +158,13 @@ def _table(heading: Sequence[str], rows: Sequence[Sequence[str]], if_empty: str)
     if not rows:
         yield f"{heading[0]}: {if_empty}"
         return
-    table = [heading, *(list(map(escape_unprintable, row)) for row in rows)]
-    widths = [max(1, *map(cell_len, column)) for column in zip(*table, strict=True)]
-    widths = [min(width, _COLUMNS // 3) for width in widths]
-    widths[0] = _COLUMNS - sum(width + 2 for width in widths[1:])
-    for row in table:
-        cells = [chop_cells(cell, width) for cell, width in zip(row, widths, strict=True)]
-        for parts in zip_longest(*cells, fillvalue=""):
-            line = parts[0] + " " * (widths[0] - cell_len(parts[0]))
-            for part, width in zip(parts[1:], widths[1:], strict=True):
-                line += " " * (width + 2 - cell_len(part)) + part
-            yield line.rstrip()
+    table = Table.grid(Column(ratio=1, overflow="fold"), padding=(0, 2), expand=True)
+    for _ in heading[1:]:
+        table.add_column(justify="right", overflow="fold", min_width=1, max_width=_COLUMNS // 3)
+    for row in (heading, *rows):
+        table.add_row(*(Text(escape_unprintable(cell)) for cell in row))
+    for line in Console(width=_COLUMNS).render_lines(table):
+        yield "".join(segment.text for segment in line).rstrip()
 
 
 def _bucket(name: KeyName | BusyBucket | ListingCount | ThrottledWorkload) -> str:

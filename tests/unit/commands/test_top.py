@@ -3,12 +3,11 @@
 import json
 from types import SimpleNamespace
 
-import msgspec
 from rich.cells import cell_len
 
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.reports.fields import encode_report
-from dynamo.core.reports.traffic import NodeTraffic, traffic_of
+from dynamo.core.reports.traffic import traffic_of
 from dynamo.node.reports.traffic_log import TrafficLog
 from dynamo.node.requests.sources import TASK_SOURCE
 from tests.unit.commands.reporting import knows, run
@@ -26,8 +25,9 @@ async def test_top_escapes_names_fits_80_columns_and_names_missing_nodes(node):
     token = TASK_SOURCE.set(SimpleNamespace(identify=lambda: client))
     log.record_listing(Bucket(b"default", b"listed\x1b"))
     TASK_SOURCE.reset(token)
-    old = NodeTraffic(requests_s=0, hot=[], notable=[])
-    body = encode_report(traffic_of({"n1": log.report(), "n2": old, "n3": None}, 0))
+    body = encode_report(
+        traffic_of({"n1": log.report(), "n2": TrafficLog(lambda: 0.0).report(), "n3": None}, 0)
+    )
     knows(node, 3)
     node.says("GET /admin/traffic", body=body)
     done = await run("top", node.url)
@@ -36,48 +36,28 @@ async def test_top_escapes_names_fits_80_columns_and_names_missing_nodes(node):
     assert r"listed\x1b" in done.stdout
     assert "proxy" in done.stdout
     assert "no response from n3" in done.stderr
-    assert "older release on n2" in done.stderr
     assert json.loads((await run("top --json", node.url)).stdout) == json.loads(body)
 
 
-async def test_top_does_not_claim_absence_of_failures_for_older_release(node):
-    hot = {"bucket_type": "default", "bucket": "b", "key": "k", "gets_s": 5, "puts_s": 1}
-    report = {"requests_s": 9, "hot": [hot], "notable": [], "silent": []}
-    knows(node, 1)
-    node.says("GET /admin/traffic", body=encode_report(report))
-    done = await run("top", node.url)
-    assert "b/k" in done.stdout
-    assert "Failures" not in done.stdout
-
-
-async def test_top_shows_throttled_workloads_and_nodes_that_do_not_report_them(node):
+async def test_top_shows_throttled_workloads(node):
     job = ("large", b"default", b"job\x1b", "etl\n")
     log = TrafficLog(lambda: 0.0)
     log.read_queue_lengths = lambda: {job: 7}
     log.record_delay(job, 0.1)
     log.record_delay(job, 0.3)
     log.record_rejection(job)
-    old = NodeTraffic(requests_s=0, hot=[], notable=[], period_s=1)
-    traffic = traffic_of({"n1": log.report(), "n2": old}, 0)
+    traffic = traffic_of({"n1": log.report(), "n2": TrafficLog(lambda: 0.0).report()}, 0)
     knows(node, 2)
     node.says("GET /admin/traffic", body=encode_report(traffic))
     text = " ".join((await run("top", node.url)).stdout.split())
-    assert r"job\x1b (large, user etl\n) 7 2 200 1 This excludes n2" in text
-    assert not traffic.outdated
-
-
-async def test_top_does_not_claim_absence_of_throttling_for_older_release(node):
-    report = {"requests_s": 9, "hot": [], "notable": [], "silent": [], "period_s": 60}
-    knows(node, 1)
-    node.says("GET /admin/traffic", body=encode_report(report))
-    assert "workloads: not reported" in (await run("top", node.url)).stdout
+    assert r"job\x1b (large, user etl\n) 7 2 200 1" in text
 
 
 async def test_top_adds_up_the_watches_of_all_nodes(node):
     log = TrafficLog(lambda: 0.0)
     log.read_watch_count = lambda: 600
-    old = msgspec.convert({"requests_s": 0, "hot": [], "notable": [], "period_s": 1}, NodeTraffic)
-    traffic = traffic_of({"n1": log.report(), "n2": log.report(), "n3": old}, 0)
+    idle = TrafficLog(lambda: 0.0).report()
+    traffic = traffic_of({"n1": log.report(), "n2": log.report(), "n3": idle}, 0)
     knows(node, 3)
     node.says("GET /admin/traffic", body=encode_report(traffic))
     assert "Open watches: 1,200" in (await run("top", node.url)).stdout
