@@ -59,15 +59,12 @@ async def test_unsupported_keys_are_reported_before_any_write(tmp_path):
             ("SET", "", 1),
             ("SET", "huge", "v" * 2**16),
             ("HSET", "wide", "f", "v" * 2**18),
-            ("SADD", "crowd", *range(10_001)),
-            ("ZADD", "ranks", 1, "a"),
             ("SELECT", 17),
             ("SET", "beyond", 1),
         )
-        at.node.view.level = 2
         refused = await at.imports()
         assert (refused.exit_code, await at.new.ask("DBSIZE")) == (1, 0)
-        for name in ("jobs", '""', "huge", "wide", "crowd", "ranks", "beyond"):
+        for name in ("jobs", '""', "huge", "wide", "beyond"):
             assert name in refused.stdout
         assert (await at.imports("--skip-unsupported")).exit_code == 0
         assert (await at.imports("0", path="/17")).exit_code == 0

@@ -416,8 +416,7 @@ def _database(urls: list[str], bucket: Bucket) -> TransferClient | None:
     if bucket.bucket_type != REDIS_TYPE:
         return None
     requests = TransferClient(urls, bucket)
-    limits = requests.read_limits()
-    return requests if limits is None or limits.is_redis_database else None
+    return requests if requests.read_limits().is_redis_database else None
 
 
 def _client(urls: list[str]) -> SyncClient:

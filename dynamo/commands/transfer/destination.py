@@ -6,7 +6,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.client.errors import Denied, Unsupported
+from dynamo.client.errors import Denied
 from dynamo.client.sync_client import SyncBucketClient
 from dynamo.commands.transfer import redis_values
 from dynamo.commands.transfer.collection_spool import SpooledCollection
@@ -14,9 +14,6 @@ from dynamo.commands.transfer.instants import format_timestamp
 from dynamo.commands.transfer.lines import BadLine
 from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.requests import TransferClient
-from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.bulk.transfers import ListElements, is_sorted_set
-from dynamo.core.cluster.features import Feature
 from dynamo.core.expiry.ttl import TTL_S_MAX, lifetime_of
 from dynamo.core.values import value_bytes
 from dynamo.errors import BadRequest
@@ -41,7 +38,6 @@ class ImportDestination:
 
         Raises:
             BadRequest: nothing can be imported into the bucket.
-            Unsupported: it is of the type redis, and the nodes are too old for that.
         """
         try:
             properties = bucket.properties()
@@ -58,10 +54,8 @@ class ImportDestination:
             )
         keeps_siblings = properties.get("allow_mult") and not properties.get("last_write_wins")
         self._why_no_siblings = None if keeps_siblings else why
-        self._limits = limits = requests.read_limits()
-        if limits is None and requests.bucket.bucket_type == REDIS_TYPE and not as_objects:
-            raise Unsupported("without --objects, Redis keys cannot be imported", definite=True)
-        self.is_redis = bool(limits and limits.is_redis_database and not as_objects)
+        self._limits = requests.read_limits()
+        self.is_redis = self._limits.is_redis_database and not as_objects
         self.ttl_s = 0 if self.is_redis else lifetime_of(properties).ttl_s
 
     def validate_entries(self, entries: Iterable[ImportEntry]) -> Iterator[ImportEntry]:
@@ -86,8 +80,6 @@ class ImportDestination:
     def _check_siblings(self, siblings: list[ImportedValue]) -> None:
         if self._why_no_siblings:
             raise BadRequest(f"the key has siblings, but {self._why_no_siblings}")
-        if self._limits is None:
-            return
         if (count := len(siblings)) > (most := self._limits.siblings_max):
             raise BadRequest(f"the key has {count} siblings, which exceeds siblings_max ({most})")
         size_bytes = sum(value_bytes(sibling.value) for sibling in siblings)
@@ -122,14 +114,10 @@ class ImportDestination:
                     f"expires_at is {format_timestamp(at_s)}, but must be within ten years; use"
                     " never to disable expiry"
                 )
-        if limits and size_bytes > limits.object_bytes_max:
+        if size_bytes > limits.object_bytes_max:
             raise BadRequest(
                 f"the value is {size_bytes} bytes, which exceeds object_bytes_max"
                 f" ({limits.object_bytes_max})"
-            )
-        if limits and limits.level < Feature.EXPIRY.level and (at_s is not None or sibling.ttl_s):
-            raise BadRequest(
-                "expiry is not supported at feature level 1; run `dynamo cluster upgrade` first"
             )
         return sibling
 
@@ -139,19 +127,13 @@ class ImportDestination:
         """Convert a value to a Redis key. Also returns the size that `object_bytes_max` limits."""
         limits = self._limits
         held = redis_values.as_redis_value(sibling.value)
-        if limits and limits.level < Feature.SORTED_SETS.level and is_sorted_set(held):
-            raise BadRequest(
-                "sorted sets require feature level 3; run `dynamo cluster upgrade` first"
-            )
-        if limits and limits.level < Feature.ORDERING.level and isinstance(held, ListElements):
-            raise BadRequest("lists require feature level 4; run `dynamo cluster upgrade` first")
         sibling = replace(sibling, redis=held)
         size_bytes = redis_values.stored_bytes_max(held)
-        is_too_large = limits and size_bytes > limits.object_bytes_max
-        has_chunks = limits and limits.allows_large_collections
+        is_too_large = size_bytes > limits.object_bytes_max
+        has_chunks = limits.allows_large_collections
         if is_collection and is_too_large and has_chunks and sibling.large is None:
             sibling = replace(sibling, large=SpooledCollection(held))
-        if limits and sibling.large is not None:
+        if sibling.large is not None:
             size_bytes = sibling.large.member_bytes_max
             if not has_chunks or sibling.large.count > limits.members_max:
                 raise BadRequest(

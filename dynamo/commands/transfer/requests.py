@@ -12,10 +12,10 @@ from msgspec import Raw
 
 from dynamo.client.answers import expect_status, is_not_found
 from dynamo.client.bulk.pages import error_of_bulk_result
-from dynamo.client.errors import BadAnswer, Lost, Unreachable, Unsupported
+from dynamo.client.errors import BadAnswer, Lost, Unreachable
 from dynamo.client.paths import Quorum, bucket_path, key_path
 from dynamo.client.requests import ClientRequest
-from dynamo.commands.dump_requests import DumpClient, urls_supporting_route
+from dynamo.commands.dump_requests import DumpClient
 from dynamo.core.bulk.bulk import BulkResponseBody
 from dynamo.core.bulk.transfers import (
     PAGE_BYTES_MAX,
@@ -39,15 +39,13 @@ _FRAMING_BYTES: Final = 16  # encoding overhead of a page, and of each key in it
 
 
 class TransferClient:
-    """Sends one bucket's import and export requests to the nodes whose release supports them."""
+    """Sends one bucket's import and export requests to the nodes at `urls`."""
 
     def __init__(self, urls: list[str], bucket: Bucket) -> None:
         self.bucket = bucket
-        self._limits_path = f"{bucket_path(bucket)}/limits"
-        self._login = (
-            given_credential_options()
-        )  # read now, since worker threads cannot see click's context
-        self._urls = asyncio.run(urls_supporting_route(urls, self._limits_path))
+        self._urls = urls
+        # Read the options now, since worker threads cannot see click's context.
+        self._login = given_credential_options()
 
     def new_client(self) -> DumpClient:
         """A new client, for use in the calling thread's event loop."""
@@ -55,27 +53,20 @@ class TransferClient:
 
     def fetch_cluster_time_ms(self) -> int:
         """The cluster's current time in milliseconds, as a node reports it."""
-        if (limits := self.read_limits()) is None or not limits.time_ms:
-            raise Unsupported(
-                "the cluster does not support importing large collections", definite=True
-            )
-        return limits.time_ms
+        return self.read_limits().time_ms
 
-    def read_limits(self) -> BucketLimits | None:
-        """The bucket's limits; None if the nodes are too old to report them."""
+    def read_limits(self) -> BucketLimits:
+        """The bucket's limits, as a node reports them."""
+        request = ClientRequest(method="GET", path=f"{bucket_path(self.bucket)}/limits")
 
         async def ask() -> BucketLimits:
             async with self.new_client() as client:
-                answer = await client.send_request(
-                    ClientRequest(method="GET", path=self._limits_path), ""
-                )
+                answer = await client.send_request(request, _FEATURE)
             expect_status(answer, 200, read=True)
             return msgspec.json.decode(answer.body, type=BucketLimits)
 
         try:
             return asyncio.run(ask())
-        except Unsupported:
-            return None
         except msgspec.DecodeError as error:
             raise BadAnswer(
                 f"invalid bucket limits in the response: {error}", definite=True

@@ -20,14 +20,13 @@ from dynamo.core.bulk.transfers import (
     RedisWriteBatch,
     redis_value_of,
 )
-from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.members.forms import CHUNKED_MEMBERS_MAX
 from dynamo.core.datatypes.operations import Remove, RemoveElements, Result, SetText, Update
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.dumps.contents import decode, encode
 from dynamo.core.ids import Bucket, Key, check_key
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
-from dynamo.errors import BadRequest, DynamoError, LevelTooLow, NotPresent
+from dynamo.errors import BadRequest, DynamoError, NotPresent
 from dynamo.http.credentials import credentials_in
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import ObjectParameters, parse_parameters
@@ -67,9 +66,7 @@ class ImportExportHandlers:
             config.siblings_bytes_max,
             api.level,
             is_database,
-            MEMBERS_MAX
-            if is_sloppy or api.level < Feature.LARGE_COLLECTIONS.level
-            else CHUNKED_MEMBERS_MAX,
+            MEMBERS_MAX if is_sloppy else CHUNKED_MEMBERS_MAX,
             api.cluster_ms(),
         )
         return HttpReply(200, JSON + VARY, msgspec.json.encode(limits))
@@ -182,6 +179,6 @@ class ImportExportHandlers:
     def _is_database(self, target: PathNames) -> bool:
         try:
             self._api.databases.require_usable()
-        except (BadRequest, LevelTooLow):
+        except BadRequest:
             return False
         return Bucket(target.bucket_type, target.bucket) in DATABASES

@@ -6,6 +6,7 @@ import os
 from dataclasses import replace
 from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from dynamo import TEXT, Client, RateLimited, Value
@@ -127,9 +128,13 @@ async def test_invalid_line_aborts_file_import_but_keeps_earlier_lines_from_pipe
 
 
 async def test_failed_key_is_reported_with_line_number(at, file, monkeypatch):
+    # The node that receives the write has a lower limit than the node that was asked.
+    read_limits = TransferClient.read_limits
     monkeypatch.setattr(
-        TransferClient, "read_limits", lambda _: None
-    )  # as at nodes of an older release
+        TransferClient,
+        "read_limits",
+        lambda requests: msgspec.structs.replace(read_limits(requests), object_bytes_max=10_000),
+    )
     done = await run(at, "import", "b", file(f"key,value\na,1\nlarge,{'x' * 2000}\n"))
     assert (done.exit_code, done.stdout) == (1, "imported 1 key\n")
     assert "line 3, key large" in done.stderr

@@ -37,8 +37,7 @@ from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.requests import TransferClient
 from dynamo.commands.transfer.summary import ImportSummary, key_text
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.bulk.transfers import BucketLimits, ListElements, is_sorted_set
-from dynamo.core.cluster.features import Feature
+from dynamo.core.bulk.transfers import BucketLimits
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import KEY_BYTES_MAX
@@ -241,10 +240,6 @@ class RedisMigration:
             return f"more than {MEMBERS_MAX} members"
         if redis_values.stored_bytes_max(held.value) > self._limits.object_bytes_max:
             return TOO_LARGE
-        if self._limits.level < Feature.SORTED_SETS.level and is_sorted_set(held.value):
-            return "a sorted set, which requires feature level 3 (`dynamo cluster upgrade`)"
-        if self._limits.level < Feature.ORDERING.level and isinstance(held.value, ListElements):
-            return "a list, which requires feature level 4 (`dynamo cluster upgrade`)"
         return None
 
 
@@ -336,11 +331,10 @@ def import_from_redis(
             " the source database"
         )
     limits = TransferClient(urls, DATABASES[0]).read_limits()
-    if limits is None or not limits.is_redis_database:
+    if not limits.is_redis_database:
         raise click.ClickException(
-            "this cluster cannot store Redis keys: upgrade all nodes, run `dynamo cluster"
-            " upgrade`, and if you defined your own bucket type named redis, set its sloppy_quorum"
-            " to false"
+            "this cluster cannot store Redis keys, because it has a user-defined bucket type named"
+            " redis; activate that type and set its sloppy_quorum to false"
         )
     with closing(TopologyDiscovery(url)) as discovery:
         before = discovery.discover_topology()
