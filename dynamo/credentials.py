@@ -219,14 +219,12 @@ def write_login_file(path: File, user: str, password: str, *, may_replace: bool 
 
 def _tls_context_for(ca_file: File) -> ssl.SSLContext:
     try:
-        # Try `cafile` first: it accepts files that `cadata` refuses. It cannot read UTF-16, so if
-        # it fails, decode the file here and pass the text as `cadata`.
-        with suppress(ssl.SSLError):
-            return ssl.create_default_context(cafile=ca_file)
         with open(ca_file, "rb") as file:
-            # The newline keeps `cadata` non-empty; an empty one would trust the system's CAs.
-            return ssl.create_default_context(cadata=f"{read_text(file)}\n")
-    except (OSError, NotTextError, TypeError) as error:  # TypeError: the text is not ASCII
+            # `cadata` must be ASCII, but the comments in a CA bundle often are not.
+            pem = read_text(file).encode("ascii", "ignore").decode()
+        # The newline keeps `cadata` non-empty; an empty one would trust the system's CAs.
+        return ssl.create_default_context(cadata=f"{pem}\n")
+    except (OSError, NotTextError) as error:
         why = "no certificate found"
         if isinstance(error, OSError) and not isinstance(error, ssl.SSLError):
             why = str(error.strerror)

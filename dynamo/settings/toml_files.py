@@ -166,7 +166,7 @@ def _overlay(base: _Raw, given: _Raw) -> _Raw:
 def write(settings: Settings, path: Path, *, without: Container[str] = ()) -> None:
     """Write settings to a file for `load`.
 
-    Default values are omitted, so that older releases, which refuse unknown settings, can read it.
+    Default values are omitted, so that the previous release can read it after a rollback.
 
     Raises:
         OSError: it cannot be written.
@@ -286,12 +286,12 @@ def _read(path: Path) -> dict[str, _Raw]:
 
 
 def _odd_character(text: str, error: tomllib.TOMLDecodeError) -> str:
-    """Name the character at the error if it is not ASCII, because users may not recognize it."""
+    """Name the character at the error unless it is plain ASCII, as users may not recognize it."""
     if found := re.search(r"at line (\d+), column (\d+)", str(error)):
         line, column = map(int, found.groups())
         at = text.replace("\r\n", "\n").split("\n")[line - 1][column - 1 : column]
-        if at and not at.isascii():
-            return f": unexpected character {unicodedata.name(at, repr(at))}"
+        if not (at.isascii() and at.isprintable()):
+            return f": unexpected character {unicodedata.name(at, repr(at))}; remove or replace it"
     return ""
 
 

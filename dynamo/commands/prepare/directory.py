@@ -6,6 +6,7 @@ complete.
 """
 
 import hashlib
+import json
 import os
 import secrets
 import shutil
@@ -33,14 +34,13 @@ from dynamo.commands.prepare.texts import (
     USERS,
     render_node_files,
     render_shared_files,
-    unit_with_oom_policy,
     unit_with_processes,
 )
 from dynamo.commands.samples import read_sample
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import ConfigError
 from dynamo.files.private_files import DIRECTORY_MODE, FILE_MODE, write_atomically
-from dynamo.files.text_files import NotTextError, encoding_of, read_text
+from dynamo.files.text_files import NotTextError, read_text
 from dynamo.settings.schema import ClusterConfig, Seed
 from dynamo.settings.toml_files import Settings, load
 from dynamo.shell import shell_command
@@ -56,8 +56,6 @@ from dynamo.tls.names import CA_FILE, NODE_FILE
 SITE_FILE: Final = "prepared.json"
 
 _SCRIPT_MODE: Final = 0o700
-_OPTIONAL_FIELDS: Final = ("processes", "retired", "route_by_key")
-"""Omitted from `SITE_FILE` while unused, so that earlier releases can still read the file."""
 
 
 @dataclass
@@ -242,7 +240,7 @@ def _draft_seeds(
             continue
         path = f"{machine}/{SETTINGS_FILE}"
         content = (directory / path).read_bytes()
-        encoding = encoding_of(content[:4])
+        encoding = json.detect_encoding(content)
         text = settings_with_seeds(content.decode(encoding), seeds)
         if text is None:
             written.outdated_seeds[machine] = seeds
@@ -289,7 +287,7 @@ def _draft_processes(
     """
     processes = site.process_count(node)
     unit_path = f"{node}/{UNIT_FILE}"
-    unit = unit_with_oom_policy(os.fsdecode((directory / unit_path).read_bytes()))
+    unit = os.fsdecode((directory / unit_path).read_bytes())
     try:
         unit = unit_with_processes(unit, processes, previous)
     except ConfigError as error:
@@ -371,10 +369,7 @@ def _fill_draft(
         is_edited = there not in (None, site.digests.get(path))
         (written.edited if is_edited else written.files).append(path)
         _write(draft / f"{path}{'.new' if is_edited else ''}", text)
-    stored = msgspec.structs.asdict(site) | {"digests": digests}
-    record = msgspec.json.encode(
-        {name: value for name, value in stored.items() if value or name not in _OPTIONAL_FIELDS}
-    )
+    record = msgspec.json.encode(msgspec.structs.replace(site, digests=digests))
     write_atomically(draft / SITE_FILE, msgspec.json.format(record) + b"\n")
     return written
 

@@ -17,7 +17,6 @@ from typing import Final
 
 from dynamo.commands.prepare.site import PreparedCluster
 from dynamo.core.ids import Address, NodeId
-from dynamo.files.text_files import END_OF_FILE, MARK
 from dynamo.settings.schema import NodeConfig, Seed
 from dynamo.settings.toml_files import toml_value
 
@@ -86,18 +85,14 @@ def settings_with_seeds(text: str, seeds: Sequence[Seed]) -> str | None:
 
     Returns None if the list is written in a form that cannot be replaced.
     """
-    expected = _parse(text)
+    expected = tomllib.loads(text)
     expected["node"]["seeds"] = tomllib.loads(f"seeds = {toml_value(seeds)}")["seeds"]
     for array in _ARRAY.finditer(text):  # some matches may be in comments
         edited = text[: array.start(1)] + _array_like(array[1], seeds) + text[array.end(1) :]
         with suppress(tomllib.TOMLDecodeError):
-            if _parse(edited) == expected:
+            if tomllib.loads(edited) == expected:
                 return edited
     return None
-
-
-def _parse(text: str) -> dict[str, dict[str, object]]:
-    return tomllib.loads(text.lstrip(MARK).rstrip(END_OF_FILE))
 
 
 def _array_like(original: str, seeds: Sequence[Seed]) -> str:

@@ -78,13 +78,6 @@ def render_node_files(
     }
 
 
-def unit_with_oom_policy(unit: str) -> str:
-    """Add the sample's `OOMPolicy` to a unit that has none, such as an earlier release's."""
-    if re.search(r"(?m)^[ \t]*OOMPolicy\b", unit):
-        return unit
-    return re.sub(r"(?m)^[ \t]*\[Service][ \t]*(\r?\n)", r"\g<0>OOMPolicy=continue\1", unit)
-
-
 def unit_with_processes(unit: str, processes: int, previous: int = 1) -> str:
     """Set the process count in a systemd unit, preserving a user's other edits.
 

@@ -12,10 +12,9 @@ import msgspec
 from msgspec import Raw
 from msgspec.json import Decoder
 
-from dynamo.commands.transfer.lines import BadLine, Line
+from dynamo.commands.transfer.lines import MARK, BadLine, Line
 from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, KeyValueFields, Record
 from dynamo.core.bulk.bulk import from_json, to_json
-from dynamo.files.text_files import MARK
 from dynamo.shell import shell_command
 
 SHORT_CHARS_MAX: Final = 2**20

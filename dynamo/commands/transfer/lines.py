@@ -3,15 +3,21 @@
 import codecs
 import gzip
 import io
+import json
 import zlib
 from collections.abc import Iterator
 from typing import Final
 
 from dynamo.errors import BadRequest
-from dynamo.files.text_files import END_OF_FILE, MARK, encoding_of
 
 LINE_CHARS_MAX: Final = 128 * 2**20
 """The limit for a line's length. The largest object that a node takes by default fits as base64."""
+
+MARK: Final = "\ufeff"
+"""A byte order mark, which precedes a record in the middle of concatenated files."""
+
+_END_OF_FILE: Final = "\x1a"
+"""Ctrl-Z, which Windows's `copy a+b` appends. It must not become part of the last value."""
 
 Line = tuple[int, str]
 """The number of a line, from 1, and its text with the line end that the file has."""
@@ -46,7 +52,9 @@ class BadLine(BadRequest):
 
 
 def read_numbered_lines(file: io.BufferedReader, encoding: str | None) -> Iterator[Line]:
-    """The numbered lines of a file, which is left open. A byte order mark overrides `encoding`.
+    """The numbered lines of a file, which is left open.
+
+    `encoding` replaces the default of UTF-8. A byte order mark, UTF-16 and UTF-32 override it.
 
     Raises:
         BadLine: a line is too long, or cannot be decoded.
@@ -65,7 +73,8 @@ def _decoded(file: io.BufferedReader | gzip.GzipFile, encoding: str | None) -> I
     for starts, cause in _NO_TEXT.items():
         if start.startswith(starts):
             raise BadLine(1, cause)
-    encoding = encoding_of(start, encoding)
+    detected = json.detect_encoding(start)
+    encoding = encoding if encoding and detected == "utf-8" else detected
     text = io.TextIOWrapper(file, encoding, errors="dynamo.mark", newline="")
     try:
         for number, line in enumerate(iter(lambda: text.readline(LINE_CHARS_MAX), ""), start=1):
@@ -82,9 +91,7 @@ def _decoded(file: io.BufferedReader | gzip.GzipFile, encoding: str | None) -> I
                     " encoding, such as --encoding cp1252 for Excel in Western Europe and the"
                     " Americas",
                 )
-            if number == 1:
-                line = line.lstrip(MARK)
-            yield number, line.rstrip(END_OF_FILE)
+            yield number, line.rstrip(_END_OF_FILE)
     except UnicodeError as error:  # from a codec such as idna, which takes no error handler
         raise BadLine(1, f"cannot decode the file as {encoding} ({error})") from None
     finally:

@@ -8,8 +8,7 @@ import re
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from dynamo.commands.transfer.lines import LINE_CHARS_MAX, Line
-from dynamo.files.text_files import MARK
+from dynamo.commands.transfer.lines import LINE_CHARS_MAX, MARK, Line
 
 CELLS_MAX: Final = 16_384
 """As many columns as a sheet of Excel has."""

@@ -1,6 +1,5 @@
 """`dynamo prepare --processes`: new deployments, and adding cores and machines to existing ones."""
 
-import json
 import os
 import re
 import time
@@ -77,11 +76,9 @@ def test_count_applies_to_listed_machines_and_new_machine_inherits_it(shop):
     assert load(shop / "n4/node.toml").cluster.quorum_unit == "machine"
 
 
-def test_deployment_without_option_remains_readable_by_earlier_releases(shop):
+def test_deployment_without_option_runs_one_process_per_machine(shop):
     prepare(shop, *HOSTS, "--partitions", 256)
     files = files_in(shop)
-    fields = ["name", "fixed", "nodes", "named", "balancers", "digests"]
-    assert list(json.loads(files["prepared.json"])) == fields
     assert b"quorum_unit" not in files["n1/node.toml"]
     assert b"--processes" not in files["n1/dynamo.service"]
 

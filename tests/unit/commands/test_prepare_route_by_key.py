@@ -45,7 +45,6 @@ def test_option_requires_a_balancer(tmp_path):
 def test_option_can_be_enabled_and_disabled(shop):
     paths = [shop / name for name in ("haproxy/haproxy.cfg", "haproxy/install", "prepared.json")]
     before = [path.read_text() for path in paths]
-    assert "route_by_key" not in before[-1], "earlier releases reject unknown fields"
     assert "dynamo user add haproxy" in dynamo("prepare", shop, "--route-by-key")
     assert "Nothing has changed" in dynamo("prepare", shop)
     dynamo("prepare", shop, "--no-route-by-key")

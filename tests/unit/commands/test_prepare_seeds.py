@@ -64,7 +64,7 @@ def test_oldest_machine_is_the_only_founder_and_seeds_are_members(shop, seed):
     assert "Nothing has changed" in prepare(shop).stdout
 
 
-def test_rerun_corrects_seeds_that_an_earlier_release_left_behind(shop):
+def test_rerun_corrects_outdated_seeds(shop):
     path = shop / "n2/node.toml"
     original = path.read_text()
     prepare(shop, REPLACE_N1)

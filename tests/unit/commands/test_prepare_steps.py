@@ -164,11 +164,3 @@ def test_zones_that_differ_only_in_case_cause_a_warning():
 def test_quorum_unit_may_differ_between_machines(shop, machine):
     edit(shop / machine / "node.toml", 'quorum_unit = "machine"', "")
     assert "--quorum-unit machine" in prepare("10.0.0.4").stdout
-
-
-def test_adding_cores_sets_the_oom_policy_unless_the_unit_has_one(shop):
-    edit(shop / "n1/dynamo.service", "OOMPolicy=continue\n", "")
-    edit(shop / "n2/dynamo.service", "OOMPolicy=continue", "OOMPolicy=kill")
-    prepare("--processes 3")
-    units = "".join((shop / machine / "dynamo.service").read_text() for machine in MACHINES)
-    assert re.findall("OOMPolicy=(.*)", units) == ["continue", "kill", "continue"]

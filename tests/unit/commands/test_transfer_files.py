@@ -222,6 +222,17 @@ def test_explicit_encoding_needs_no_bom(encoding, order):
     assert pairs(CSV.encode(f"utf-{encoding[-2:]}-{order}"), encoding=encoding) == pairs(CSV)
 
 
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_bom_overrides_explicit_encoding(encoding):
+    assert pairs(CSV.encode(encoding), encoding="cp1252") == pairs(CSV)
+
+
+@pytest.mark.parametrize("text", [CSV, JSONL])
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_concatenated_files_may_each_have_a_bom(text, encoding):
+    assert pairs(text.encode(encoding) * 2) == pairs(text) * 2
+
+
 @pytest.mark.parametrize("encoding", ["idna", "punycode", "undefined"])
 def test_non_text_codec_is_rejected(encoding):
     with pytest.raises(BadLine, match=encoding):
