@@ -472,6 +472,10 @@ def test_evicted_redis_key_does_not_expose_older_value():
         )
         await only(world, "n1", "n2")
         await say(world, "n1", f"SET k {TEXT}")
+        hints = world.node("n1").stores.hints
+        await until(lambda: hints.hint_count, within_s=5)
+        fill(world, "n1")  # n1 first frees space by dropping its hint for n3
+        await until(lambda: not hints.hint_count, within_s=5)
         fill(world, "n1")
         await until(lambda: world.sum_counters()["evicted_keys"] == 1, within_s=5)
         await only(world, "n2", "n3")
