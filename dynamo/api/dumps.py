@@ -8,8 +8,7 @@ from typing import Final, cast
 from msgspec.structs import replace
 
 from dynamo.core.buckets.property_rules import with_type_defaults
-from dynamo.core.cluster.features import Feature
-from dynamo.core.dumps.bucket_entries import bucket_entries_of
+from dynamo.core.dumps.bucket_entries import bucket_entries_of, without_dormant_properties
 from dynamo.core.dumps.buckets import plan_restore
 from dynamo.core.dumps.contents import (
     DumpHeader,
@@ -73,7 +72,7 @@ class DumpService:
             # If this region does not serve the bucket now, its dump would be incomplete.
             if prefixes_overlap(prefix, selected_prefix):
                 self._view.regions.check_bucket_is_served(prefix)
-        if not (entries := bucket_entries_of(self._view.properties, selection, self._view.level)):
+        if not (entries := bucket_entries_of(self._view.properties, selection)):
             raise UnknownBucketType(selection.bucket_type)
         header = DumpHeader(
             origin=self._origin,
@@ -102,9 +101,9 @@ class DumpService:
             BadRequest: a type cannot be created or activated, or a property cannot be set.
         """
         node = self._node
-        header = preparation.header
+        header, dormant_notes = without_dormant_properties(preparation.header)
         self._view.require_level(header.level, "this dump")
-        for bucket in preparation.buckets or ():
+        for bucket in preparation.buckets:
             encode_bucket(bucket)  # validates the names
         plan = partial(
             plan_restore,
@@ -120,9 +119,7 @@ class DumpService:
         missing, notes, conflicts, per_bucket = plan()
         existing = set(filter(node.properties.properties_even_if_inactive, missing))
         if existing and not (conflicts or preparation.apply_properties):
-            names = existing.union(
-                preparation.buckets or (), (entry.name for entry in header.buckets)
-            )
+            names = existing.union(preparation.buckets, (entry.name for entry in header.buckets))
             inheritors = {name for name in names if Bucket(name.bucket_type, b"") in existing}
             with self._limit_concurrency():
                 empty = await node.dump_reader.find_empty(existing | inheritors)
@@ -138,7 +135,7 @@ class DumpService:
                 await node.bucket_types.activate(entry.bucket_type)
         for bucket, given in missing.items():
             await node.bucket_properties.change(bucket, given)
-        return RestoreNotes(notes, [], sorted(per_bucket))
+        return RestoreNotes(dormant_notes + notes, [], sorted(per_bucket))
 
     async def restore_page(self, given: RestorePageRequest) -> list[Outcome]:
         """Restore the keys of a dump's page, and return the outcome for each.
@@ -152,7 +149,7 @@ class DumpService:
         with self._limit_concurrency():
             states = []
             work_counter = self._node.ctx.work_budget.new_share()
-            checked = iter_validated_states(given.keys, given.states, self._view.level)
+            checked = iter_validated_states(given.keys, given.states)
             for state, encoded in zip(checked, given.states, strict=True):
                 states.append(state)
                 work_counter.steps += len(encoded) // DECODED_BYTES_PER_STEP
@@ -168,7 +165,6 @@ class DumpService:
                     self._view.regions.check_bucket_is_served(key)
                     self._node.regions.channels.request_comparison_for_key(key)
             if given.pieces:
-                self._view.require_feature(Feature.LARGE_COLLECTIONS)
                 await self._node.dump_reader.chunks.restore_chunks(
                     [
                         replace(piece, key=generations.add_generation_tag(piece.key))

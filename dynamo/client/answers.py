@@ -20,7 +20,6 @@ from dynamo.client.errors import (
     RateLimited,
     Refused,
     Unavailable,
-    Unsupported,
 )
 from dynamo.client.headers import (
     PRIMARIES,
@@ -186,17 +185,6 @@ def reports_no_value(warnings: str) -> bool:
         return False
     codes = parse_warning_codes(warnings)
     return WarningCode.FOREIGN_CONTEXT in codes or WarningCode.NO_VALUE_FOUND in codes
-
-
-def require_route(answer: HttpAnswer, feature: str) -> HttpAnswer:
-    """Return the answer, after checking that the node knows the request's path.
-
-    Raises:
-        Unsupported: the node sent its 404 page for unknown paths.
-    """
-    if is_unknown_path(answer):
-        raise Unsupported(f"{feature} cannot be used", definite=True)
-    return answer
 
 
 def is_not_found(answer: HttpAnswer) -> bool:

@@ -14,7 +14,6 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 import click
-from msgspec.structs import replace
 
 from dynamo.commands.dump_checks import ConsistentKeyChecker, print_gaps, print_omitted_keys
 from dynamo.commands.dump_requests import (
@@ -22,7 +21,6 @@ from dynamo.commands.dump_requests import (
     ProgressLine,
     key_selection_of,
     retry_request,
-    urls_supporting_dumps,
     with_dump_options,
 )
 from dynamo.commands.key_options import help_examples
@@ -268,12 +266,9 @@ async def _dump(
             format=header.format,
             strict=strict,
         )
-        page = await client.post("/admin/dump/pages", wanted, DumpPage)
-        if behind:  # nodes up to release 0.9.0 do not report gaps
-            return replace(page, gaps=DumpGaps(tuple(behind)).union(page.gaps))
-        return page
+        return await client.post("/admin/dump/pages", wanted, DumpPage)
 
-    async with DumpClient(await urls_supporting_dumps(urls)) as client:
+    async with DumpClient(urls) as client:
         begun = await client.post("/admin/dump", selection, DumpStart)
         header = written.header or begun.header
         behind = begun.behind

@@ -3,15 +3,14 @@
 import asyncio
 import sys
 import time
-from collections import Counter
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 import click
 
-from dynamo.client.answers import HttpAnswer, expect_status, parse_json_object, require_route
+from dynamo.client.answers import HttpAnswer, expect_status
 from dynamo.client.client import Client
-from dynamo.client.errors import BadAnswer, RateLimited, Unsupported
+from dynamo.client.errors import BadAnswer, RateLimited
 from dynamo.client.paths import name_bytes
 from dynamo.client.requests import ClientRequest
 from dynamo.core.dumps.contents import KeySelection, RestorePageRequest, decode, encode
@@ -38,7 +37,6 @@ The first two retries are silent, as rebalancing often causes them.
 """
 
 _QUIET_PAUSES: Final = 2
-_PROBE_S: Final = 2.0
 
 retry_option = click.option(
     "--retry",
@@ -97,16 +95,14 @@ class DumpClient(Client):
             urls, timeout_s=ANSWER_S_MAX, direct=False, **(login or given_credential_options())
         )
 
-    async def send_request(
-        self, request: ClientRequest, feature: str, timeout_s: float | None = None
-    ) -> HttpAnswer:
-        """Send a request, with failover. Raises `Unsupported` if the node's release is too old."""
-        return require_route(await self._client_parts.exchange(request, timeout_s), feature)
+    async def send_request(self, request: ClientRequest) -> HttpAnswer:
+        """Send a request, with failover."""
+        return await self._client_parts.exchange(request)
 
     async def post(self, path: str, asked: object, shape: type[_T]) -> _T:
         """POST a MessagePack request, with failover, and decode the answer as `shape`."""
         request = ClientRequest(method="POST", path=path, body=encode(asked), is_idempotent=True)
-        answer = await self.send_request(request, "dump and restore")
+        answer = await self.send_request(request)
         expect_status(answer, 200, read=False)
         try:
             return decode(answer.body, shape)
@@ -117,12 +113,8 @@ class DumpClient(Client):
         """Restore a page of keys, and return the outcome of each.
 
         If the node stopped early, the list covers only the first keys.
-
-        Nodes before release 0.5.0 detect no conflicts, and return only a count of each outcome.
         """
-        shape: Any = list[Outcome] | dict[Outcome, int]
-        done = await self.post("/admin/restore/pages", given, shape)
-        return done if isinstance(done, list) else list(Counter[Outcome](done).elements())
+        return await self.post("/admin/restore/pages", given, list[Outcome])
 
 
 class KeysInConflict(click.ClickException):
@@ -136,49 +128,6 @@ class KeysInConflict(click.ClickException):
             " overwrite the cluster's values with those in the file, run:\n"
             f"  {current_command_with_option('--replace')}"
         )
-
-
-async def urls_supporting_dumps(urls: list[str]) -> list[str]:
-    """The URLs of the nodes that can dump and restore. If every node is too old, all URLs."""
-
-    async def probe(client: DumpClient) -> None:
-        # A node counts a GET of a dump route as a failed request, so try a harmless one first.
-        rights = parse_json_object(await _get(client, "/admin/me"))
-        if rights.get("may_list_all_keys") is None:  # a release before 0.10.0
-            await _get(client, "/admin/dump")
-
-    return await _urls_of_recent_nodes(urls, probe)
-
-
-async def urls_supporting_route(urls: list[str], path: str) -> list[str]:
-    """The URLs of the nodes that have a GET route at `path`. If every node is too old, all URLs."""
-    return await _urls_of_recent_nodes(urls, lambda client: _get(client, path))
-
-
-async def _get(client: DumpClient, path: str) -> HttpAnswer:
-    return await client.send_request(ClientRequest(method="GET", path=path), path, _PROBE_S)
-
-
-async def _urls_of_recent_nodes(
-    urls: list[str], probe: Callable[[DumpClient], Awaitable[object]]
-) -> list[str]:
-    """The URLs for which `probe` does not raise `Unsupported`, or else all of them.
-
-    During a rolling upgrade, only some nodes may have a route. Unreachable nodes stay listed.
-    """
-
-    async def is_older(url: str) -> bool:
-        try:
-            async with DumpClient([url]) as client:
-                await probe(client)
-        except DynamoError as error:
-            return isinstance(error, Unsupported)
-        return False
-
-    if len(urls) == 1:
-        return urls
-    older = await asyncio.gather(*map(is_older, urls))
-    return [url for url, is_old in zip(urls, older, strict=True) if not is_old] or urls
 
 
 async def retry_request(attempt: Callable[[bool], Awaitable[_T]], retry_s: float) -> _T:

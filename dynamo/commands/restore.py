@@ -18,7 +18,6 @@ from dynamo.commands.dump_requests import (
     ProgressLine,
     key_selection_of,
     retry_request,
-    urls_supporting_dumps,
     with_dump_options,
 )
 from dynamo.commands.key_options import help_examples
@@ -267,7 +266,7 @@ async def _restore(
     if prefix:
         entries = [entry for entry in header.buckets if selection.includes(entry.name)]
         header = replace(header, selection=selection, buckets=entries)
-    async with DumpClient(await urls_supporting_dumps(urls)) as client:
+    async with DumpClient(urls) as client:
         preparation = RestorePreparation(header, keep_properties, apply_properties)
         properties = PropertyRestorer(client, preparation)
         await properties.begin(buckets)

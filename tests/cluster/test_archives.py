@@ -75,4 +75,5 @@ async def test_dump_is_restored_intact(version, tmp_path):
         ) as restore:
             assert await restore.ends() == 0, await restore.errors()
         await archive.check_reads(connection)
+        await check_dormant_properties_have_no_effect(connection)
     assert not BAD_LOG.findall(node.log.read_text())

@@ -187,7 +187,7 @@ class LargeKeyTransfer:
         async def ask(continuation: str, _has_failed: bool) -> _P:
             options = [("sloppy_quorum", False), ("continuation", continuation)]
             request = ClientRequest(method="GET", path=path, options=options)
-            if is_not_found(answer := await client.send_request(request, "large collections")):
+            if is_not_found(answer := await client.send_request(request)):
                 raise NotPresent("the key no longer exists")
             expect_status(answer, 200, read=True)
             try:

@@ -33,7 +33,6 @@ KEYS_AT_ONCE: Final = 8
 
 _Done = TypeVar("_Done")
 
-_FEATURE: Final = "import and export of Redis keys"
 _NOT_SENT: Final = "not sent, because an earlier request failed"
 _FRAMING_BYTES: Final = 16  # encoding overhead of a page, and of each key in it
 
@@ -61,7 +60,7 @@ class TransferClient:
 
         async def ask() -> BucketLimits:
             async with self.new_client() as client:
-                answer = await client.send_request(request, _FEATURE)
+                answer = await client.send_request(request)
             expect_status(answer, 200, read=True)
             return msgspec.json.decode(answer.body, type=BucketLimits)
 
@@ -80,7 +79,7 @@ class TransferClient:
         async def read(client: DumpClient, key: bytes) -> RedisKey | None:
             options = [("sloppy_quorum", False)]
             request = ClientRequest(method="GET", path=self._path_of(key), options=options)
-            answer = await client.send_request(request, _FEATURE)
+            answer = await client.send_request(request)
             if is_not_found(answer):
                 return None
             expect_status(answer, 200, read=True)
@@ -122,7 +121,7 @@ class TransferClient:
         request = ClientRequest(
             method="POST", path=path, options=options, body=encode(RedisWriteBatch(page))
         )
-        answer = await client.send_request(request, _FEATURE)
+        answer = await client.send_request(request)
         expect_status(answer, 200, read=False)
         try:
             results = msgspec.json.decode(answer.body, type=BulkResponseBody).results

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Final
 
 from msgspec import UNSET
+from msgspec.structs import replace
 
 from dynamo.core.buckets.bucket_changes import JOINED_BYTES_MAX
 from dynamo.core.buckets.properties import Properties
@@ -16,7 +17,6 @@ from dynamo.core.buckets.property_rules import (
 )
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.cluster.fact_json import decode_fact_body, to_json_text
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.dumps.contents import BucketEntry, DumpHeader, KeySelection
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.errors import BadRequest, CodecError
@@ -24,8 +24,9 @@ from dynamo.errors import BadRequest, CodecError
 Given = Mapping[str, object]
 
 CLUSTER_SPECIFIC: Final = ("active", "claimant")
-_RUN_TIME_NAMES_LEVEL: Final = 8
-_OMITTED_QUORUMS_LEVEL: Final = 9
+
+_EFFECTIVE_FROM_LEVEL: Final = {"ttl_s": 2, "ttl_jitter": 2, "eviction": 4}
+"""The properties that delete data. Below these feature levels, they were stored but ignored."""
 
 
 def selected_bucket_properties(
@@ -43,17 +44,15 @@ def selected_bucket_properties(
     return {name: found[name] for name in sorted(found) if selection.includes(name)}
 
 
-def bucket_entries_of(
-    registry: PropertyRegistry, selection: KeySelection, level: int = LEVEL_MAX
-) -> list[BucketEntry]:
+def bucket_entries_of(registry: PropertyRegistry, selection: KeySelection) -> list[BucketEntry]:
     """The properties of the selected bucket types and buckets, for a dump's header."""
     found = selected_bucket_properties(registry, selection)
     entries = []
     for name, properties in found.items():
         changes = registry.stored_changes(name)
-        own = changes if name.bucket else effective_properties(properties, level)
+        own = changes if name.bucket else effective_properties(properties)
         encoded = to_json_text({key: own[key] for key in own if key not in CLUSTER_SPECIFIC})
-        if name.bucket or level < _RUN_TIME_NAMES_LEVEL:
+        if name.bucket:
             entries.append(BucketEntry(*name, encoded))
         else:
             created = registry.created_type(name.bucket_type)
@@ -62,10 +61,8 @@ def bucket_entries_of(
     return entries
 
 
-def effective_properties(properties: Properties, level: int = LEVEL_MAX) -> Given:
+def effective_properties(properties: Properties) -> Given:
     """Omit the built-in `dw` and `rw`, because setting them to the same values has an effect."""
-    if level < _OMITTED_QUORUMS_LEVEL:
-        return properties.everything
     is_set = {"dw": properties.dw_is_set, "rw": properties.rw is not None}
     return {name: value for name, value in properties.everything.items() if is_set.get(name, True)}
 
@@ -83,6 +80,30 @@ def consistent_types_of(header: DumpHeader) -> list[bytes]:
     return [
         entry.bucket_type for entry in types if decode_entry_properties(entry).get("consistent")
     ]
+
+
+def without_dormant_properties(header: DumpHeader) -> tuple[DumpHeader, list[str]]:
+    """Remove the properties that the dumped cluster ignored, but that would now delete data.
+
+    Returns the header without them, and a note for each type or bucket that had any.
+    """
+    dormant = {name for name, level in _EFFECTIVE_FROM_LEVEL.items() if header.level < level}
+    if not dormant:
+        return header, []
+    entries = []
+    notes = []
+    for entry in header.buckets:
+        given = decode_entry_properties(entry)
+        kept = {name: value for name, value in given.items() if name not in dormant}
+        if removed := {name: value for name, value in given.items() if name in dormant}:
+            notes.append(
+                f"warning: the properties {to_json_text(removed).decode():.400} of"
+                f" {describe_bucket(entry.name)} were not restored, because the dump's feature"
+                f" level {header.level} predates them; set them again if they should take effect"
+            )
+        if kept or not (removed and entry.bucket):
+            entries.append(replace(entry, properties=to_json_text(kept)))
+    return replace(header, buckets=entries), notes
 
 
 def properties_set_at_run_time(entry: BucketEntry, header: DumpHeader, is_own: bool) -> Given:

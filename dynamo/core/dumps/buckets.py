@@ -86,7 +86,7 @@ def plan_restore(
     is_own: bool = False,
     occupied: Container[Bucket] = (),
     keep_resets: bool = True,
-    with_keys: Collection[Bucket] | None = None,
+    with_keys: Collection[Bucket] = (),
 ) -> RestorePlan:
     """Plan a restore by comparing the dump's bucket types and properties with the cluster's.
 
@@ -99,7 +99,7 @@ def plan_restore(
         is_own: the dump was taken from this cluster.
         occupied: the types and buckets that may contain keys.
         keep_resets: do not undo the reset of a bucket's properties.
-        with_keys: the buckets with dumped keys; None if the client does not name them.
+        with_keys: the buckets with dumped keys.
 
     Raises:
         BadRequest: an entry is malformed.
@@ -156,9 +156,9 @@ class _Planner:
         if _type_of(name) in self.dumped:
             self._plan_bucket(name, self._type_defaults(_type_of(name)))
 
-    def plan_everything(self, n_val: int, with_keys: Collection[Bucket] | None) -> None:
+    def plan_everything(self, n_val: int, with_keys: Collection[Bucket]) -> None:
         """Plan all dumped types and their buckets."""
-        restored = {*self.dumped, *(with_keys or ())}
+        restored = {*self.dumped, *with_keys}
         passed: dict[Bucket, Given] = {}
         for name in sorted(name for name in self.dumped if not name.bucket):
             if self.registry.properties_even_if_inactive(name):
@@ -167,8 +167,7 @@ class _Planner:
                 self._create_type(name, n_val)
         # The types that would otherwise fail the restore are the first to customize buckets.
         for name in sorted(passed, key=lambda name: _MUST_MATCH.isdisjoint(passed[name])):
-            if with_keys is not None:
-                self._pass_to_buckets(name, passed[name], restored)
+            self._pass_to_buckets(name, passed[name], restored)
             self._compare(name, self.plan.per_bucket.get(name.bucket_type, {}))
         for name in sorted({*restored, *self.here}):
             if name.bucket and _type_of(name) in self.dumped:

@@ -114,7 +114,7 @@ class DumpHeader(Struct, frozen=True, kw_only=True):
     def format(self) -> int:
         """The dump's format number: 2 from feature level 4 on, and otherwise 1.
 
-        Format 1 has no chunks of large collections, and older releases can read it.
+        Format 1 has no chunks of large collections.
         """
         return 2 if self.level >= 4 else 1
 
@@ -204,8 +204,8 @@ class DumpPage(Struct, frozen=True):
         may_lack: too few nodes answered to be sure that the page has every acknowledged write.
         pieces: the chunks of its large collections, including one that continues on the next page.
         omitted: the keys that `dynamo dump` left out because they failed verification. Nodes never
-            send this field. `may_lack` is set with it, so that older releases also warn.
-        gaps: set if the page was read without some nodes. Releases up to 0.9.0 ignore it.
+            send this field. `may_lack` is set with it.
+        gaps: set if the page was read without some nodes.
     """
 
     keys: _Column
@@ -268,13 +268,13 @@ class RestorePreparation(Struct, frozen=True):
         keep_properties: only create missing types, and tolerate all other differences.
         apply_properties: also set properties that endanger existing keys, or that were reset.
         buckets: buckets that have dumped keys. The sender names any others of `per_bucket_types` in
-            later requests, before it restores their keys. Releases up to 0.9.0 do neither.
+            later requests, before it restores their keys.
     """
 
     header: DumpHeader
     keep_properties: bool = False
     apply_properties: bool = False
-    buckets: Annotated[list[Bucket], Meta(max_length=BUCKETS_MAX)] | None = None
+    buckets: Annotated[list[Bucket], Meta(max_length=BUCKETS_MAX)] = field(default_factory=list)
 
 
 class RestoreNotes(Struct, frozen=True):
@@ -297,8 +297,8 @@ class RestorePageRequest(Struct, frozen=True):
     Attributes:
         undelete: also restore keys that the cluster knows as deleted.
         pieces: the chunks of the keys' large collections, as in `DumpPage`.
-        replace: whether the dump wins a conflict with a live key. None from a `dynamo restore`
-            before release 0.5.0, which knows no conflicts.
+        replace: whether the dump wins a conflict with a live key. None, which `dynamo import` of
+            0.13.0 sends with chunks, means False.
     """
 
     origin: DumpOrigin
@@ -306,7 +306,7 @@ class RestorePageRequest(Struct, frozen=True):
     states: _Column
     undelete: bool = False
     pieces: _Pieces = field(default_factory=list)
-    replace: bool | None = None
+    replace: bool | None = False
 
 
 encode = msgspec.msgpack.Encoder().encode

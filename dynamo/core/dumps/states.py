@@ -3,12 +3,10 @@
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from dynamo.core.chunks.heads import is_chunked_value
-from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import decoded_siblings_of
 from dynamo.core.datatypes.members.chunked import is_chunked
-from dynamo.core.datatypes.versions import decode_version, required_level_of
+from dynamo.core.datatypes.versions import decode_version
 from dynamo.core.dumps.counts import (
     KEY_ITEMS_MAX,
     check_join_cost,
@@ -17,24 +15,19 @@ from dynamo.core.dumps.counts import (
 )
 from dynamo.core.dumps.restoring import Outcome, give_plain_value_new_dot, restore_key
 from dynamo.core.encoding.codec import (
-    alias_of,
-    consistent_version_of,
     decode_siblings,
     decode_value,
     encode_siblings,
-    has_expiry_or_datatype,
     ledger_of,
     single_value_header,
     split_single_value,
     stamps_in,
-    uncompressed_bytes,
 )
 from dynamo.core.expiry import expiry_times
 from dynamo.core.ids import TAG_START, check_encoded_key
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.retries.ledger import check_ledger
 from dynamo.core.values import Value
-from dynamo.core.versioning.siblings import Encoded
 from dynamo.core.versioning.stamps import is_plausible_stamp
 from dynamo.errors import BadRequest, CodecError
 
@@ -102,17 +95,13 @@ class DumpedState(NamedTuple):
         return outcome, b"" if state is None else encode_siblings(state)
 
 
-def validate_states(
-    keys: Sequence[bytes], states: Sequence[bytes], level: int
-) -> list[DumpedState]:
+def validate_states(keys: Sequence[bytes], states: Sequence[bytes]) -> list[DumpedState]:
     """The results of `iter_validated_states` as a list."""
-    return list(iter_validated_states(keys, states, level))
+    return list(iter_validated_states(keys, states))
 
 
-def iter_validated_states(
-    keys: Sequence[bytes], states: Sequence[bytes], level: int
-) -> Iterator[DumpedState]:
-    """Validate the untrusted states of a dump page for this feature level, and yield each.
+def iter_validated_states(keys: Sequence[bytes], states: Sequence[bytes]) -> Iterator[DumpedState]:
+    """Validate the untrusted states of a dump page, and yield each.
 
     Raises:
         BadRequest: reads or writes of one of the keys would fail if its state were stored.
@@ -125,29 +114,26 @@ def iter_validated_states(
             if key.startswith(TAG_START, check_encoded_key(key)[1]):
                 raise CodecError("key name starts with reserved bytes")
             entries = check_sibling_count(encoded, entries)
-            if (until_ms := _check_simple_state(encoded, level)) is None:
-                _check_state(encoded, level)
+            if (until_ms := _check_simple_state(encoded)) is None:
+                _check_state(encoded)
             yield DumpedState(encoded, until_ms or 0)
         except CodecError as error:
             raise BadRequest(f"cannot restore key {key!r:.100}: {error}") from error
 
 
-def _check_simple_state(encoded: bytes, level: int) -> int | None:
+def _check_simple_state(encoded: bytes) -> int | None:
     """Validate a single plain object or flat data type, and return its `plain_until_ms`.
 
     Returns None for any other state, which needs `_check_state`.
     """
-    if level < 2 or (single := single_value_header(encoded)) is None:
+    if (single := single_value_header(encoded)) is None:
         return None
     counter, (content_type, encoding, meta, _, indexes, _, at_ms, state_bytes, deleted) = single
     if counter > _COUNTER_MAX or deleted:
         return None
-    if level < Feature.RETRYABLE_WRITES.level:
-        _check_retry_fields(split_single_value(encoded)[1], level)
     if deleted is None:  # compressed
-        _check_compression([value := split_single_value(encoded)[1]], level)
-        decode_value(value)
-    kind = _flat_kind_of(encoded, level) if state_bytes and not content_type else None
+        decode_value(split_single_value(encoded)[1])
+    kind = _flat_kind_of(encoded) if state_bytes and not content_type else None
     if state_bytes and kind is None:
         return None
     _check_headers(content_type + encoding, (*meta, *indexes))
@@ -156,22 +142,20 @@ def _check_simple_state(encoded: bytes, level: int) -> int | None:
     return expiry_times.NEVER_MS if at_ms is None else at_ms
 
 
-def _flat_kind_of(encoded: bytes, level: int) -> Kind | None:
+def _flat_kind_of(encoded: bytes) -> Kind | None:
     """The kind of a state's only value, if it is a valid flat data type with one lifetime."""
     if len(encoded) > KEY_ITEMS_MAX:
         return None
     if not (value := decode_value(split_single_value(encoded)[1])).datatype_state:
         return None
     version = decode_version(value)
-    if version.level > level or (
-        version.stamp and not (level >= 4 and is_plausible_stamp(version.stamp))
-    ):
+    if version.stamp and not is_plausible_stamp(version.stamp):
         return None
     incarnation, *others = version.incarnations
     return incarnation.kind if incarnation.kind in _FLAT_KINDS and not others else None
 
 
-def _check_state(encoded: bytes, level: int) -> None:
+def _check_state(encoded: bytes) -> None:
     state = decode_siblings(encoded)
     check_msgpack_item_count(state)
     if not all(map(is_plausible_stamp, filter(None, stamps_in(encoded)))):
@@ -179,42 +163,13 @@ def _check_state(encoded: bytes, level: int) -> None:
     for counter, live in state.entries.values():
         if counter > _COUNTER_MAX:
             raise CodecError(f"vector clock contains the invalid counter {counter}")
-        if level < 2 and any(map(has_expiry_or_datatype, live)):
-            raise CodecError(
-                "expiry and data types require feature level 2 (`dynamo cluster upgrade`)"
-            )
-        if level < Feature.CONSISTENT_BUCKETS.level and any(map(consistent_version_of, live)):
-            raise CodecError(
-                "consistent buckets require feature level 6 (`dynamo cluster upgrade`)"
-            )
-        _check_compression(live, level)
         for stored in live:
-            _check_retry_fields(stored, level)
+            check_ledger(ledger_of(stored))
     if not (values := decoded_siblings_of(state)):
         raise CodecError("key has no value")
     check_join_cost(values)
     for value in values:
-        if (needed := 4 if is_chunked_value(value) else required_level_of(value)) > max(level, 2):
-            raise CodecError(
-                f"this data type requires feature level {needed} (`dynamo cluster upgrade`)"
-            )
         _check_value(value)
-
-
-def _check_compression(values: Sequence[Encoded], level: int) -> None:
-    """Refuse compressed values below the feature level that introduces them.
-
-    The level in a dump's header does not rule them out: its cluster may have been upgraded during
-    the dump.
-    """
-    if level < Feature.COMPRESSION.level and any(uncompressed_bytes(v) > len(v) for v in values):
-        raise CodecError("compressed values require feature level 5 (`dynamo cluster upgrade`)")
-
-
-def _check_retry_fields(value: Encoded, level: int) -> None:
-    check_ledger(ledger := ledger_of(value))
-    if level < Feature.RETRYABLE_WRITES.level and (ledger or alias_of(value)):
-        raise CodecError("retryable writes require feature level 8 (`dynamo cluster upgrade`)")
 
 
 def _check_headers(headers: str, entries: Sequence[tuple[str, str]]) -> None:

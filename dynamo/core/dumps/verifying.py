@@ -4,7 +4,6 @@ import copy
 
 from msgspec.structs import replace
 
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.dumps.contents import DumpPage
 from dynamo.core.dumps.states import validate_states
 from dynamo.core.dumps.tries import ChunkOrderChecker
@@ -22,7 +21,7 @@ class DumpVerifier:
         chunk_order = copy.copy(self._chunk_order)
         chunk_order.add(page)
         try:
-            validate_states(page.keys, page.states, LEVEL_MAX)
+            validate_states(page.keys, page.states)
         except BadRequest as error:
             raise CodecError(str(error)) from error
         self._chunk_order = chunk_order

@@ -482,7 +482,7 @@ class NodeAssembly(LowerLayers, ABC):
             self.flusher,
             LimitGauges(view),
             FlushedKeySweeper(ctx, view, stores),
-            index_builder := IndexBuilder(ctx, view, stores, self._level_lock),
+            index_builder := IndexBuilder(ctx, stores),
             LocalRangeQueryHandler(ctx, view, time, stores),
             self.bucket_types,
             self.redis_addresses,

@@ -5,19 +5,28 @@ import itertools
 from contextlib import suppress
 from dataclasses import replace
 
+import msgspec
 import pytest
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
+from dynamo.core.buckets.property_rules import DEFAULTS
+from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, AddInteger, Update
-from dynamo.core.dumps.contents import DumpGaps, KeySelection, RestorePageRequest
+from dynamo.core.dumps.contents import (
+    BucketEntry,
+    DumpGaps,
+    DumpOrigin,
+    KeySelection,
+    RestorePreparation,
+)
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest, LevelTooLow, NotReady, QuorumError, RequestError
+from dynamo.errors import LevelTooLow, NotReady, QuorumError, RequestError
 from dynamo.node.extensions.coverage import dump_reader, scans
 from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
@@ -479,21 +488,53 @@ def test_restore_adapts_bucket_properties_to_smaller_cluster():
     in_world(0, OTHER, target)
 
 
-def test_restore_at_feature_level_1_rejects_unsupported_values():
+DELETING = {"ttl_s": 60, "ttl_jitter": 0.5, "eviction": "allkeys-random"}
+
+
+@pytest.mark.parametrize("apply_properties", [False, True])
+@pytest.mark.parametrize(
+    ("level", "effective"),
+    [(1, []), (2, ["ttl_s", "ttl_jitter"]), (3, ["ttl_s", "ttl_jitter"]), (4, list(DELETING))],
+)
+def test_restore_omits_properties_that_were_dormant_in_the_dump(level, effective, apply_properties):
+    def entry(bucket_type, bucket, **properties):
+        return BucketEntry(bucket_type, bucket, msgspec.json.encode(DELETING | properties))
+
+    async def target(world):
+        await world.start_all()
+        header, _ = await take_dump(world)
+        entries = [
+            entry(b"default", b"", **DEFAULTS | {"allow_mult": True}),
+            entry(b"default", b"only"),
+            entry(b"new", b"", **DEFAULTS),
+            entry(b"new", b"own", r=1),
+        ]
+        origin = DumpOrigin("elsewhere", 1)
+        header = msgspec.structs.replace(header, origin=origin, level=level, buckets=entries)
+        request = RestorePreparation(header, apply_properties=apply_properties)
+        answer = await world.ask("n1", lambda api: api.dumps.prepare_restore(request))
+        assert answer.conflicts == []
+        warnings = [note for note in answer.notes if "were not restored" in note]
+        assert len(warnings) == (len(entries) if level < 4 else 0)
+        registry = world.machines["n1"].node.view.properties
+        for name in (dumped.name for dumped in entries):
+            restored = registry.properties_of(name).everything
+            assert [setting for setting in DELETING if restored.get(setting)] == effective
+        assert registry.properties_of(Bucket(b"new", b"own")).everything["r"] == 1
+
+    in_world(0, OTHER, target)
+
+
+def test_cluster_at_the_previous_level_restores_only_dumps_up_to_that_level():
     async def fill(world):
-        asked = KEY, Value(body=b"v"), None, RequestOptions(ttl_s=100), RequestScope(5)
-        await world.ask("n1", lambda api: api.objects.put(*asked))
+        await put(world, "n1", KEY, "v", W3)
 
     async def target(world):
         for machine in world.machines.values():
-            machine.level_max = 1
+            machine.level_max = LEVEL_MIN
         await world.start_all()
         with pytest.raises(LevelTooLow):
             await prepared(world, dump)
-        given = RestorePageRequest(dump[0].origin, dump[1][0].keys, dump[1][0].states)
-        with pytest.raises(BadRequest, match="level 2"):
-            await world.ask("n1", lambda api: api.dumps.restore_page(given))
-        assert not holders(world, KEY)
         await put(world, "n1", KEY, "v", W3)
         own = await take_dump(world)
         await delete(world, "n1", KEY, R2, W2)

@@ -22,7 +22,6 @@ from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.errors import NotReady
 from dynamo.node.extensions.coverage import dump_restorer, scans
 from tests.support.http_client import serving
-from tests.unit.commands.asked import fake_node
 from tests.unit.http.nodes import STARTED_AT_MS, running
 
 NAMES = {f"k{number}" for number in range(12)}
@@ -129,26 +128,6 @@ async def test_empty_and_compressed_dumps_are_reported():
         assert "warning" in (await source.run("restore", "--check", str(DUMP))).stderr
         packed = gzip.compress(DUMP.read_bytes())
         assert "compressed" in (await source.run("restore", "-", input=packed)).stderr
-
-
-async def test_node_without_dump_support_is_skipped():
-    async def older(reader, writer):
-        await reader.readuntil(b"\r\n\r\n")
-        writer.write(b"HTTP/1.1 404 No\r\nContent-Type: text/html\r\nContent-Length: 0\r\n\r\n")
-        writer.close()
-
-    async with served(NAMES) as new, await asyncio.start_server(older, "127.0.0.1", 0) as old:
-        nodes = "--node", f"127.0.0.1:{old.sockets[0].getsockname()[1]}", "--node", new.url
-        assert (await new.run("dump", *nodes, str(DUMP))).exit_code == 0
-        assert (await new.run("restore", *nodes, str(DUMP))).exit_code == 0
-
-
-async def test_release_that_reports_rights_but_cannot_dump_is_skipped():
-    async with served(NAMES) as new, fake_node() as old:
-        old.reports("/admin/me", {"authentication": "none"})
-        old.says("GET /admin/dump", status=404, headers={"Content-Type": "text/html"})
-        assert (await new.run("dump", "--node", f"{old.url},{new.url}", str(DUMP))).exit_code == 0
-        assert [path for _, path, *_ in old.asked] == ["/admin/me", "/admin/dump"]
 
 
 async def test_successful_dump_and_restore_are_not_counted_as_failures():

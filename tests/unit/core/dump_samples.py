@@ -1,5 +1,6 @@
 """A sample key, actors and header for tests of dumps."""
 
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.dumps.contents import DumpHeader, DumpOrigin, KeySelection
 from dynamo.core.ids import Key, encode_key
 
@@ -11,7 +12,7 @@ def header_of(buckets=(), n_val=3):
     return DumpHeader(
         origin=DumpOrigin("test", 1),
         began_at_ms=1,
-        level=2,
+        level=LEVEL_MAX,
         partitions=2,
         n_val=n_val,
         selection=KeySelection(),

@@ -54,7 +54,7 @@ def set_of(*members):
 def test_sibling_limit_is_checked_before_decoding():
     in_a_dump, from_a_peer = claiming(counts.KEY_ENTRIES_MAX), claiming(codec.STATE_ENTRIES_MAX)
     with refused_within(10**5, BadRequest, "siblings and writers"):
-        validate_states([KEY], [in_a_dump], 2)
+        validate_states([KEY], [in_a_dump])
     with refused_within(10**5, CodecError, "actors and values"):
         decode_siblings(from_a_peer)
 
@@ -62,9 +62,9 @@ def test_sibling_limit_is_checked_before_decoding():
 def test_sibling_limit_applies_to_whole_page(monkeypatch):
     monkeypatch.setattr(counts, "PAGE_ENTRIES_MAX", 10)
     keys, states = [KEY + b"1", KEY + b"2"], [state_of(*[PLAIN] * 5)] * 2
-    assert validate_states(keys[:1], states[:1], 2)
+    assert validate_states(keys[:1], states[:1])
     with pytest.raises(BadRequest, match="siblings and writers"):
-        validate_states(keys, states, 2)
+        validate_states(keys, states)
 
 
 def test_nested_array_limit_is_checked_before_decoding():
@@ -77,7 +77,7 @@ def test_maximum_metadata_can_be_restored():
     pairs = (("a_bin", "b"),) * VALUE_ENTRIES_MAX
     links = ((b"a", b"b", b"c"),) * VALUE_ENTRIES_MAX
     value = Value(body=b"\xc1" * 2**22, content_type="a/b", meta=pairs, indexes=pairs, links=links)
-    assert validate_states([KEY], [state_of(value)], 2)
+    assert validate_states([KEY], [state_of(value)])
 
 
 @pytest.mark.parametrize(
@@ -90,9 +90,9 @@ def test_maximum_metadata_can_be_restored():
 )
 def test_item_limit_applies_across_siblings(monkeypatch, value):
     monkeypatch.setattr(counts, "KEY_ITEMS_MAX", 1000)
-    assert validate_states([KEY], [state_of(value)], 2)
+    assert validate_states([KEY], [state_of(value)])
     with pytest.raises(BadRequest, match="1000 items"):
-        validate_states([KEY], [state_of(value, value)], 2)
+        validate_states([KEY], [state_of(value, value)])
 
 
 def concurrent_hashes(writers, fields):
@@ -112,7 +112,7 @@ def concurrent_hashes(writers, fields):
 def test_hundred_maximum_size_hash_siblings_are_restored(monkeypatch, scale):
     monkeypatch.setattr(counts, "KEY_ITEMS_MAX", counts.KEY_ITEMS_MAX // scale)
     encoded = concurrent_hashes(100, MEMBERS_MAX // scale)
-    [state] = validate_states([KEY], [encoded], 3)
+    [state] = validate_states([KEY], [encoded])
     result = state.restore_encoded(b"", Conflicts.SIBLINGS, 3, is_own=False, undelete=False)
     assert result == ("restored", encoded)
 
@@ -120,15 +120,15 @@ def test_hundred_maximum_size_hash_siblings_are_restored(monkeypatch, scale):
 def test_item_limit_stops_growing_with_the_number_of_siblings(monkeypatch):
     monkeypatch.setattr(counts, "KEY_ITEMS_MAX", 8000)
     with pytest.raises(BadRequest, match="32000 items"):
-        validate_states([KEY], [concurrent_hashes(200, 20)], 3)
+        validate_states([KEY], [concurrent_hashes(200, 20)])
 
 
 def test_siblings_too_costly_to_merge_are_rejected():
     with pytest.raises(BadRequest, match="to merge"):
-        validate_states([KEY], [state_of(*(set_of(b"%d" % n) for n in range(1100)))], 2)
+        validate_states([KEY], [state_of(*(set_of(b"%d" % n) for n in range(1100)))])
     sketch = Content(Kind.HLL, ContentNode((Sketch(A, 1, bytes(2**17)),)))
     with pytest.raises(BadRequest, match="precision"):
-        validate_states([KEY], [state_of(encode_version(DatatypeVersion({A: 1}, [sketch]), 1))], 2)
+        validate_states([KEY], [state_of(encode_version(DatatypeVersion({A: 1}, [sketch]), 1))])
 
 
 def test_bucket_limit_is_checked_before_decoding():

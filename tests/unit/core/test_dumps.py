@@ -9,6 +9,7 @@ from itertools import product
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from msgspec import UNSET
 from msgspec.structs import replace
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
@@ -113,14 +114,14 @@ def holding(counter=1, **value):
 )
 def test_invalid_state_is_rejected(key, state):
     with pytest.raises(BadRequest):
-        validate_states([key], [state], 2)
+        validate_states([key], [state])
 
 
 @given(st.integers(0, len(holding()) - 1), st.binary(max_size=4))
 def test_mutated_state_is_rejected_or_restorable(at, patch):
     state = holding()[:at] + patch + holding()[at + len(patch) :]
     with suppress(BadRequest):
-        [dumped] = validate_states([KEY], [state], 2)
+        [dumped] = validate_states([KEY], [state])
         dumped.restore_encoded(b"", Conflicts.LATEST, 0, is_own=True, undelete=True)
 
 
@@ -129,7 +130,7 @@ def test_plain_fast_path_accepts_only_valid_states():
     for at, byte in product(range(len(valid)), (0, 1, 10, 0x7F, 0xC3)):
         state = valid[:at] + bytes([byte]) + valid[at + 1 :]
         with suppress(BadRequest):
-            if until_ms := validate_states([KEY], [state], 2)[0].plain_until_ms:
+            if until_ms := validate_states([KEY], [state])[0].plain_until_ms:
                 [(_, value)] = values_with_expiry(decode_siblings(state))
                 assert (value.expires_at_ms, value.deleted) == (until_ms, False)
 
@@ -137,16 +138,18 @@ def test_plain_fast_path_accepts_only_valid_states():
 STAMP = bytes.fromhex("238b7d8e00060a241824375842d4210d3017")
 
 
-@pytest.mark.parametrize(("level", "stamp"), [(2, b""), (3, b""), (4, b""), (4, STAMP)])
-def test_redis_string_fast_path_matches_decoded_restore(level, stamp):
+@pytest.mark.parametrize(("encoding", "stamp"), [(2, b""), (3, b""), (4, b""), (4, STAMP)])
+def test_redis_string_fast_path_matches_decoded_restore(encoding, stamp):
     incarnation = Content(Kind.STRING, ContentNode((Text(A, 1, 0, b"v"),)), 0, 5)
     state = EMPTY.write(
         A,
-        encode_value(encode_version(DatatypeVersion({A: 1}, [incarnation], level, stamp=stamp), 0)),
+        encode_value(
+            encode_version(DatatypeVersion({A: 1}, [incarnation], encoding, stamp=stamp), 0)
+        ),
         {},
         0,
     )
-    [dumped] = validate_states([KEY], [encode_siblings(state)], level)
+    [dumped] = validate_states([KEY], [encode_siblings(state)])
     assert dumped.plain_until_ms == 5
     _, reissued = restore_key(state, EMPTY, Conflicts.LATEST, 0, is_own=True, undelete=False)
     for held, now_ms, is_own in product([EMPTY, state, reissued], (4, 5), (False, True)):
@@ -154,8 +157,6 @@ def test_redis_string_fast_path_matches_decoded_restore(level, stamp):
         outcome, after = restore_key(state, held, **how)
         expected = outcome, b"" if after is None else encode_siblings(after)
         assert dumped.restore_encoded(encode_siblings(held), **how) == expected
-    with pytest.raises(BadRequest):
-        validate_states([KEY], [dumped.encoded], level - 1)
 
 
 def test_encoded_restore_matches_decoded_restore():
@@ -168,7 +169,7 @@ def test_encoded_restore_matches_decoded_restore():
     ]
     cases = product(states, [EMPTY, *lone], Conflicts, (4, 5), (False, True))
     for state, held, conflicts, now_ms, is_own in cases:
-        [dumped] = validate_states([KEY], [encode_siblings(state)], 2)
+        [dumped] = validate_states([KEY], [encode_siblings(state)])
         how = {"conflicts": conflicts, "now_ms": now_ms, "is_own": is_own, "undelete": True}
         outcome, after = restore_key(state, held, **how)
         expected = outcome, b"" if after is None else encode_siblings(after)
@@ -295,7 +296,7 @@ def with_defaults(changes, **buckets):
     return registry_of(**{"": changes}, **buckets)
 
 
-@pytest.mark.parametrize("level", [7, 8])
+@pytest.mark.parametrize("names_changes", [False, True])
 @pytest.mark.parametrize(
     ("target", "restored"),
     [
@@ -305,9 +306,12 @@ def with_defaults(changes, **buckets):
         (registry_of(narrow={"n_val": 1}), {"ttl_s": 9}),
     ],
 )
-def test_plan_restores_defaults_that_are_unset_and_safe(level, target, restored):
+def test_plan_restores_defaults_that_are_unset_and_safe(names_changes, target, restored):
     source = with_defaults({"ttl_s": 9, "pw": 2, "n_val": 2})
-    header = header_of(bucket_entries_of(source, KeySelection(), level))
+    entries = bucket_entries_of(source, KeySelection())
+    if not names_changes:  # as in dumps below feature level 8
+        entries = [replace(entry, set_at_run_time=UNSET) for entry in entries]
+    header = header_of(entries)
     for keep, is_own in product((False, True), repeat=2):
         plan = plan_restore(header, target, nodes=3, n_val=3, keep_properties=keep, is_own=is_own)
         assert plan.missing == ({} if keep or is_own else {DEFAULT_TYPE: restored})
@@ -336,7 +340,8 @@ def test_plan_sets_unsafe_properties_only_where_there_are_no_keys(target, bucket
     source, name = registry_of(**{bucket: changes}), Bucket(b"default", bucket.encode())
     plan = planned(source, target)
     assert (plan.missing, plan.conflicts) == ({name: changes}, [])
-    plan = planned(source, target, occupied={name, DEFAULT_TYPE})
+    with_keys = Bucket(b"default", b"b")
+    plan = planned(source, target, occupied={with_keys, DEFAULT_TYPE}, with_keys=[with_keys])
     assert (plan.missing, bool(plan.conflicts)) == ({}, "last_write_wins" in changes)
     assert any("--apply-properties" in note for note in plan.notes)
 
@@ -376,9 +381,8 @@ def test_empty_bucket_gets_the_defaults_that_its_type_is_spared(unsafe):
     assert (plan.missing, plan.conflicts) == ({DEFAULT_TYPE: {"r": 3}, BUCKET: unsafe}, [])
 
 
-@pytest.mark.parametrize("count", [None, 3000])
-def test_defaults_conflict_if_they_cannot_be_set_on_each_bucket(count):
-    buckets = count and [Bucket(b"default", b"%d" % number) for number in range(count)]
+def test_defaults_conflict_if_they_cannot_be_set_on_each_bucket():
+    buckets = [Bucket(b"default", b"%d" % number) for number in range(3000)]
     source = with_defaults({"allow_mult": True})
     plan = planned(source, registry_of(), occupied={DEFAULT_TYPE}, with_keys=buckets)
     assert (plan.missing, len(plan.conflicts)) == ({}, 1)

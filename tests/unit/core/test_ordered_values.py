@@ -19,7 +19,6 @@ from dynamo.core.objects.dead_keys import is_dead, tombstone_for
 from dynamo.core.values import Conflicts, Value
 from dynamo.core.versioning.siblings import Siblings
 from dynamo.core.versioning.stamps import ballot_of_ordered_update, next_paxos_term, stamp_after
-from dynamo.errors import BadRequest
 
 A, B = Actor(b"a" * 8), Actor(b"b" * 8)
 VERSION = Dot(A, 7)
@@ -67,11 +66,9 @@ def test_tombstone_of_expired_object_still_hides_lower_stamp():
 
 
 @pytest.mark.parametrize("content_type", ["", "text/plain"])
-def test_dumped_object_with_stamp_requires_feature_level_6(content_type):
+def test_dumped_object_with_stamp_is_valid(content_type):
     value = with_stamp_and_version(
         encode_value(Value(body=b"x", content_type=content_type)), HIGH, VERSION
     )
     page = [encode_key(Key(b"t", b"b", b"k"))], [encode_siblings(Siblings({A: (7, (value,))}))]
-    assert validate_states(*page, 6)
-    with pytest.raises(BadRequest, match="level 6"):
-        validate_states(*page, 5)
+    assert validate_states(*page)

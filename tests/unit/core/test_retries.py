@@ -163,22 +163,20 @@ def test_undeleted_value_is_not_cancelled_by_its_old_retry():
     assert b"mine" in shown(state.write(B, value(body=b"other"), {}, 0))
 
 
-def validate(encoded, level):
+def validate(encoded):
     state = codec.encode_siblings(EMPTY.write(A, encoded, {}, 0))
-    validate_states([encode_key(Key(b"t", b"b", b"k"))], [state], level)
+    validate_states([encode_key(Key(b"t", b"b", b"k"))], [state])
 
 
 @pytest.mark.parametrize("encoded", [value(1), value(1, deleted=True), with_ledger(bytes(8))])
-def test_restore_of_retry_fields_requires_level_8(encoded):
-    validate(encoded, 8)
-    with pytest.raises(BadRequest, match="level 8"):
-        validate(encoded, 7)
+def test_restore_accepts_retry_fields(encoded):
+    validate(encoded)
 
 
 @pytest.mark.parametrize("encoded", [value(1).replace(b"\xc4\x09", b"xx"), with_ledger(bytes(9))])
 def test_restore_rejects_malformed_retry_fields(encoded):
     with pytest.raises(BadRequest, match=r"alias|ledger"):
-        validate(encoded, 8)
+        validate(encoded)
 
 
 def test_copies_of_an_attempt_are_one_value_with_the_latest_expiry():

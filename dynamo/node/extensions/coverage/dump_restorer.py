@@ -17,7 +17,6 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
-from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.datatypes.operations import MergeDumped, RestoreObject, Update
 from dynamo.core.dumps.restoring import Outcome
@@ -169,7 +168,6 @@ class DumpRestorer:
                     and any(map(root_chunk_ids_in_encoded, (dumped.encoded, held.state)))
                 )
             )
-            and self._view.level >= Feature.LINEARIZABLE_RESTORES.level
             and len(dumped.encoded) <= self._update_bytes_max
             and dumped.is_datatype
         )
@@ -211,8 +209,6 @@ class DumpRestorer:
         properties = self._view.properties.properties_of((bucket_type, bucket))
         if properties is None:
             raise UnknownBucketType(bucket_type)
-        if properties.consistent:
-            self._view.require_feature(Feature.CONSISTENT_BUCKETS)
         # A restore keeps no hints and cannot warn about a key, so it requires the built-in `dw`.
         write = properties.write_quorum()
         dw = max(write.dw, write.preferred_acks)

@@ -1,8 +1,8 @@
-"""Adds values stored before feature level 3 to the secondary index, and repairs index entries.
+"""Adds older data to the secondary index, and repairs index entries.
 
-From that level on, each write stores its own index entries (`storage/secondary_index.py`). One pass
-over the disk adds the others, and then marks the index complete. Until then this node answers no
-query for index terms. A restart begins the pass again.
+Each write stores its own index entries (`storage/secondary_index.py`), but data from before
+release 0.3.0 has none. One pass over the disk adds them, and then marks the index complete. Until
+then this node answers no query for index terms. A restart begins the pass again.
 """
 
 import asyncio
@@ -14,15 +14,12 @@ from typing import Final
 
 from dynamo.core.encoding.codec import index_entries
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
-from dynamo.errors import Corrupted, DynamoError, NotReady
+from dynamo.errors import Corrupted, DynamoError
 from dynamo.node.calls import await_commit, await_commit_after_reads
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
-from dynamo.rpc.messages.coverage import FindRows
 from dynamo.storage.engine import OnCommit
-from dynamo.storage.level_lock import FeatureLevelLock
 
 log = logging.getLogger(__name__)
 
@@ -39,18 +36,14 @@ _WARNING_INTERVAL_S: Final = 60
 class IndexBuilder(Part):
     """Builds the secondary index for this node's older values, and repairs wrong entries."""
 
-    def __init__(
-        self, ctx: NodeContext, view: ClusterView, stores: Stores, level_lock: FeatureLevelLock
-    ) -> None:
-        self._view = view
-        self._lock = level_lock
+    def __init__(self, ctx: NodeContext, stores: Stores) -> None:
         self._objects = stores.objects
         self._terms = stores.terms
         self._pacer = ctx.pacer
         self._repaired_count = 0
         self._due = asyncio.Event()
-        view.on_change.append(lambda _fact: self._wake_if_due())
-        self._wake_if_due()
+        if not self._terms.is_complete:
+            self._due.set()
 
     def jobs(self) -> Mapping[str, Job]:
         return {"indexing": self._complete_index}
@@ -69,15 +62,9 @@ class IndexBuilder(Part):
             ),
         ]
 
-    def _wake_if_due(self) -> None:
-        if self._view.level >= FindRows.level and not self._terms.is_complete:
-            self._due.set()
-
     async def _complete_index(self) -> None:
         await self._due.wait()
         try:
-            if self._lock.level < FindRows.level:
-                raise NotReady("data directory is not yet locked against older releases")
             self._terms.is_kept = True
             # An empty commit, to wait until all earlier changes are on disk.
             await await_commit(partial(self._terms.repair, ()))

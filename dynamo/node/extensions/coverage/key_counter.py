@@ -119,7 +119,7 @@ class KeyCounter(Part):
         )
         needs = replicas.requirements_for(node_requirements(quorum), quorum.n)
         request = CountKeys(partition, prefix, b"", properties.conflicts, view.ring.epoch)
-        while view.level >= CountKeys.level and not replicas.sets:
+        while not replicas.sets:
             askable = view.reachable - failed
             nodes = choose_primaries(
                 needs,

@@ -47,7 +47,6 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
 from dynamo.node.work_budget import BYTES_PER_STEP
-from dynamo.rpc.messages.coverage import FindRows
 
 log = logging.getLogger(__name__)
 
@@ -123,11 +122,10 @@ class KeyLister(Part):
         """Yield the names of all live keys of a bucket, in pages, each name once, in any order.
 
         `partitions` and `prefix` restrict the listing. Keys with a prefix are found by a range
-        query, and come in order. Where that is not possible (below feature level 3, with too few
-        primaries, among very long keys), the remaining keys are filtered from a full scan. With
-        `step_timeout_s`, the deadline of a full scan is reset to that timeout after each page and
-        each read. If `unsure` is given, the partitions that were scanned without any primary are
-        added to it.
+        query, and come in order. Where that is not possible (with too few primaries, or among very
+        long keys), the remaining keys are filtered from a full scan. With `step_timeout_s`, the
+        deadline of a full scan is reset to that timeout after each page and each read. If `unsure`
+        is given, the partitions that were scanned without any primary are added to it.
 
         Raises:
             BadRequest: the bucket name is invalid.
@@ -138,7 +136,7 @@ class KeyLister(Part):
         whole = prefix_query(bucket, prefix or b"")
 
         async def find(query: RangeQuery, coverage: ListingContext) -> _Pages:
-            if prefix is not None and self._view.level >= FindRows.level:
+            if prefix is not None:
                 with suppress(QuorumError, BadRequest):
                     async with aclosing(
                         self._search(query, replace(coverage), partitions)
@@ -170,7 +168,7 @@ class KeyLister(Part):
         completeness: Completeness | None = None,
         is_exact: bool = False,
     ) -> AsyncGenerator[list[bytes], None]:
-        """A query's first `max_rows` rows, or all, in order and in pages. Needs feature level 3.
+        """A query's first `max_rows` rows, or all, in order and in pages.
 
         A query that `is_exact` asks for one term, and matches it in both UTF-8 and Latin-1.
 

@@ -125,11 +125,9 @@ def test_value_stays_compressed_when_timestamp_is_raised():
 @pytest.mark.parametrize("count", [1, 2])
 def test_dumped_value_is_validated_and_restored_unchanged(count):
     encoded = encode_siblings(state_of(*[SMALL] * count))
-    with pytest.raises(BadRequest, match="level 5"):
-        validate_states([KEY], [encoded], 4)
     with pytest.raises(BadRequest, match="compressed"):
-        validate_states([KEY], [encode_siblings(state_of(*[with_body(b"?" * 99, 500)] * count))], 5)
-    [dumped] = validate_states([KEY], [encoded], 5)
+        validate_states([KEY], [encode_siblings(state_of(*[with_body(b"?" * 99, 500)] * count))])
+    [dumped] = validate_states([KEY], [encoded])
     _, state = dumped.restore_encoded(b"", Conflicts.SIBLINGS, 0, is_own=True, undelete=False)
     assert [one for _, one in codec.decode_siblings(state).dots()] == [SMALL] * count
 
@@ -137,7 +135,7 @@ def test_dumped_value_is_validated_and_restored_unchanged(count):
 def test_dumped_key_cannot_expand_beyond_page_limit():
     large = encode_value(Value(body=bytes(BODY_BYTES_MAX)), compress=True)
     with pytest.raises(BadRequest, match="bytes"):
-        validate_states([KEY], [encode_siblings(state_of(*[large] * 1025))], 5)
+        validate_states([KEY], [encode_siblings(state_of(*[large] * 1025))])
 
 
 def test_corrupt_body_does_not_affect_next_decompression():
