@@ -40,6 +40,7 @@ from dynamo.node.node import Node
 from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.reports.machine import process_metrics
 from dynamo.node.reports.pauses import pause_metrics
+from dynamo.old_data import convert_old_data, require_current_seeds
 from dynamo.process import limits
 from dynamo.process.idle_memory import RequestActivity, releasing_idle_memory
 from dynamo.process.logs import log_to_stderr
@@ -61,7 +62,7 @@ from dynamo.settings.toml_files import Settings, load
 from dynamo.shell import shell_command
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.backup_file import read_backup
-from dynamo.storage.disk.directory import DataDirectory
+from dynamo.storage.disk.directory import FORMAT_FILE, DataDirectory
 from dynamo.storage.disk.emptying import explain_how_to_empty
 from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_intact
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
@@ -131,6 +132,11 @@ def serve(
     require_free_ports(settings.node)
     wall_ms = _wall_clock(settings.node.clock_offset_s)
     certificates = certificates_of(settings.node, settings.cluster.name, wall_ms)
+    wire = TcpWire(
+        certificates if settings.node.certs_dir else None, dials_tls=settings.node.dials_with_tls
+    )
+    if not os.path.exists(settings.node.data_dir / FORMAT_FILE):  # `Path.exists` can raise
+        asyncio.run(require_current_seeds(settings.cluster, settings.node, wire))
     with explain_how_to_empty(settings.node.data_dir):
         directory = DataDirectory(
             settings.node.data_dir,
@@ -152,10 +158,10 @@ def serve(
             exit_on_unreadable_page(lambda: _report_unreadable(directory.engine_path, drain_log)),
             asyncio.Runner(loop_factory=_loop_factory()) as runner,
         ):
-            directory.migrate(map_bytes_max=settings.node.map_bytes_max)
+            runner.run(convert_old_data(settings.cluster, settings.node, directory, wire))
             repairs = (make_switches or RepairSwitches.from_config)(settings.node)
             return runner.run(
-                _run(settings, directory, certificates, repairs, stop_on_eof=stop_on_eof)
+                _run(settings, directory, wire, certificates, repairs, stop_on_eof=stop_on_eof)
             )
 
 
@@ -238,6 +244,7 @@ def _loop_factory() -> Callable[[], asyncio.AbstractEventLoop] | None:
 async def _run(
     settings: Settings,
     directory: DataDirectory,
+    wire: TcpWire,
     certificates: NodeCertificates | None,
     repairs: RepairSwitches,
     *,
@@ -260,7 +267,7 @@ async def _run(
     if stop_on_eof:
         call_at_end_of_input(orphaned)
     try:
-        async with _serving(settings, directory, certificates, repairs) as node:
+        async with _serving(settings, directory, wire, certificates, repairs) as node:
             config = settings.node
             scheme = "https" if certificates else "http"
             print_line(
@@ -291,13 +298,13 @@ def _client_budget() -> ClientFileBudget:
 async def _serving(
     settings: Settings,
     directory: DataDirectory,
+    wire: TcpWire,
     certificates: NodeCertificates | None,
     repairs: RepairSwitches,
 ) -> AsyncIterator[Node]:
     """Start a node, yield it once it has joined its cluster, and shut it down on exit."""
     config = settings.node
     clients = _client_budget()
-    wire = TcpWire(certificates if config.certs_dir else None, dials_tls=config.dials_with_tls)
     async with AsyncExitStack() as put_away:
         planning = ThreadPoolExecutor(1, "planning")
         put_away.callback(planning.shutdown, wait=False, cancel_futures=True)

@@ -10,16 +10,18 @@
 
 Each is the first frame of its direction. The version and the first three parts of an answer never
 change place, so that any two versions can tell each other why they cannot talk. Whatever is new
-goes into the map `extras`, which release 0.1.0 neither sends nor reads. It has the fields of
-`ReleaseInfo`, and the encoded `MembershipStatement` by which the `HandshakeGate` judges the other
-end. A refusal has it only if the gate refused. A reason names both nodes, because both log it.
-A refusal for a taken node id has `is_same_cluster`, because releases up to 0.11.0 also sent that
-refusal to nodes of other clusters.
+goes into the map `extras`. It has the fields of `ReleaseInfo`, and the encoded
+`MembershipStatement` by which the `HandshakeGate` judges the other end. A refusal has it only if
+the gate refused. A reason names both nodes, because both log it. A refusal for a taken node id has
+`is_same_cluster`, without which it may come from an unrelated node of an older release.
 
 A *start* is the id of a data directory plus a random number for one process start. Starts
 distinguish two processes with one node id (`instances.py`), and a detached clone from its original
-(`core/cluster/lineage.py`). Release 0.1.0 is checked by its starts alone; every later release must
-send a `MembershipStatement`. That release has no TLS, and is refused above feature level 1.
+(`core/cluster/lineage.py`).
+
+A peer below `LEVEL_MIN` is refused, unless it is an empty node of the previous release. Such a peer
+raises its own format to the level that an accepted hello announces, before the dialler can refuse
+it. A hello therefore announces only levels above `LEVEL_MIN`, which make the peer refuse.
 
 Requests carry their age relative to the hello (`transit.py`).
 """
@@ -32,10 +34,10 @@ from typing import NamedTuple, Protocol
 import msgpack
 import msgspec
 
-from dynamo.core.cluster.levels import ReleaseInfo
+from dynamo.core.cluster.levels import LEVEL_MIN, ReleaseInfo, describe_old_node
 from dynamo.core.cluster.lineage import ID_BYTES, Lineage, LineagePoint, is_start_of_original
 from dynamo.core.cluster.membership import MemberRecord, MemberState
-from dynamo.core.cluster.peer_admission import MembershipStatement
+from dynamo.core.cluster.peer_admission import MembershipStatement, is_outdated_member
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.errors import HandshakeRefused, ProtocolError
 from dynamo.rpc.frames import Body, encode_frame
@@ -65,23 +67,28 @@ _OTHER_LISTENER = re.compile(
 _SET_TLS = 'set [node] certs_dir, and set peer_tls to "offer" or "require"'
 
 
+class PeerTooOld(HandshakeRefused):
+    """A peer runs at a feature level below `LEVEL_MIN`."""
+
+    def __init__(self, node: NodeId, level: int) -> None:
+        super().__init__(describe_old_node(node, level), incompatible=True)
+
+
 class HandshakeGate(Protocol):
     """Decides which nodes belong to the cluster (`node/membership/gate.py`)."""
 
-    def membership_statement(self, peer: NodeId) -> MembershipStatement | None:
+    def membership_statement(self, peer: NodeId) -> MembershipStatement:
         """The membership statement that this node sends to a peer."""
 
     def why_unverified(
-        self, peer: NodeId, theirs: MembershipStatement | None, address: str, *, is_answer: bool
+        self, peer: NodeId, theirs: MembershipStatement, address: str, *, is_answer: bool
     ) -> str:
         """Why a peer that announces `address` may be in another cluster; "" if there is no doubt.
 
         If there is, neither end may act on the other's statement, so `why_refused` is not called.
         """
 
-    def why_refused(
-        self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool
-    ) -> str:
+    def why_refused(self, peer: NodeId, theirs: MembershipStatement, *, is_answer: bool) -> str:
         """Why this node refuses a peer, given the peer's statement; "" if it accepts the peer.
 
         `is_answer` says that the statement came in the answer to this node's hello, not in a hello.
@@ -111,7 +118,7 @@ class ClusterHandshakeParty:
     address: str
     record_of: Callable[[NodeId], MemberRecord | None]
     gate: HandshakeGate
-    program: Callable[[], ReleaseInfo] = ReleaseInfo
+    program: Callable[[], ReleaseInfo]
     requires_tls: bool = False
 
     def last_start_of(self, node: NodeId) -> bytes:
@@ -126,7 +133,7 @@ class ClusterHandshakeParty:
         return encode_hello(self, wanted)
 
     def check_answer(self, body: Body, wanted: NodeId, proven: str | None) -> "PeerProcess":
-        return check_answer(self, body, wanted, proven)
+        return check_answer(self, body, wanted)
 
     def judge_hello(self, body: Body, proven: str | None) -> "HelloVerdict":
         return judge_hello(self, body, proven)
@@ -196,7 +203,10 @@ def encode_hello(me: ClusterHandshakeParty, wanted: NodeId) -> bytes:
     """Encode the hello, the first frame that the dialling node sends."""
     who = (me.cluster, me.cluster_fingerprint, me.node_id, wanted)
     data = (me.lineage.last_start, me.address, me.lineage.originals, me.last_start_of(wanted))
-    extras = me.program()._asdict() | _statement_field(me.gate.membership_statement(wanted))
+    program = me.program()
+    if program.at <= LEVEL_MIN:
+        program = program._replace(at=1)  # see the module's docstring
+    extras = program._asdict() | _statement_field(me.gate.membership_statement(wanted))
     return encode_frame(msgpack.packb((PROTOCOL_VERSION, *who, *data, extras)))
 
 
@@ -241,6 +251,8 @@ def judge_hello(me: ClusterHandshakeParty, body: Body, proven: str | None = None
         return HelloVerdict(None, refusal, incompatible=True)
     node = NodeId(dialler)
     theirs = _statement_in(more)
+    if theirs is None:
+        return HelloVerdict(node, describe_old_node(node, 1), incompatible=cluster == me.cluster)
     if cluster != me.cluster:
         refusal = (
             f"{me.node_id} belongs to cluster {_quote(me.cluster)}, but {node} belongs to"
@@ -248,16 +260,15 @@ def judge_hello(me: ClusterHandshakeParty, body: Body, proven: str | None = None
         )
         # A dialler that already belongs to a cluster keeps trying, since this node may have taken
         # over its peer's address.
-        is_new = theirs is not None and not theirs.epoch
+        is_new = not theirs.epoch
         return HelloVerdict(
             node, f"{refusal}: [cluster] name must be the same on all nodes", is_new
         )
     if fingerprint != me.cluster_fingerprint:
         # The settings of an unrelated node are no reason for the dialler to give up.
-        my_cluster = _cluster_identity(me.gate.membership_statement(node))
-        their_cluster = _cluster_identity(theirs)
+        my_cluster = me.gate.membership_statement(node).born_ms
         refusal = _settings_refusal(me, fingerprint, dialler)
-        if their_cluster in (None, my_cluster):
+        if theirs.born_ms in (None, my_cluster):
             return HelloVerdict(node, refusal, incompatible=True)
         if my_cluster is None:
             return HelloVerdict(node, refusal)
@@ -282,9 +293,8 @@ def judge_hello(me: ClusterHandshakeParty, body: Body, proven: str | None = None
         return HelloVerdict(
             node, f"{node} is already running at {me.address}", name_taken_at=me.address
         )
-    return _admit(
-        me, node, PeerProcess(start, _printable(address), _program_in(more), theirs), proven
-    )
+    process = PeerProcess(start, _printable(address), _program_in(more), theirs)
+    return _admit(me, node, process, theirs)
 
 
 def certificate_refusal(me: ClusterHandshakeParty, node: str, proven: str | None) -> str:
@@ -297,24 +307,18 @@ def certificate_refusal(me: ClusterHandshakeParty, node: str, proven: str | None
 def listener_named_in(refusal: str) -> NodeId | None:
     """The node that responded, if a handshake failed because a different node was wanted.
 
-    Earlier releases identify themselves only in this text. The result is just a hint, which the
+    A listener identifies itself only in this text. The result is just a hint, which the
     next handshake verifies.
     """
     found = _OTHER_LISTENER.search(refusal)
     return NodeId(name) if found and is_node_id(name := found[1] or found[2]) else None
 
 
-def _cluster_identity(statement: MembershipStatement | None) -> int | None:
-    return None if statement is None else statement.born_ms
-
-
 def _is_unrelated_namesake(
-    me: ClusterHandshakeParty, start: bytes, theirs: MembershipStatement | None
+    me: ClusterHandshakeParty, start: bytes, theirs: MembershipStatement
 ) -> bool:
     """Whether a dialler with this node's id shares neither its cluster nor its data directory."""
-    if theirs is None:  # release 0.1.0 does not identify its cluster
-        return False
-    my_cluster = _cluster_identity(me.gate.membership_statement(me.node_id))
+    my_cluster = me.gate.membership_statement(me.node_id).born_ms
     if my_cluster is None or theirs.born_ms is None:
         return start[:ID_BYTES] != me.lineage.directory
     return my_cluster != theirs.born_ms
@@ -329,14 +333,17 @@ def _is_duplicate_proven(me: ClusterHandshakeParty, its_start: bytes, extras: li
 
 
 def _admit(
-    me: ClusterHandshakeParty, node: NodeId, process: PeerProcess, proven: str | None
+    me: ClusterHandshakeParty, node: NodeId, process: PeerProcess, theirs: MembershipStatement
 ) -> HelloVerdict:
-    if doubt := me.gate.why_unverified(node, process.statement, process.address, is_answer=False):
+    if doubt := me.gate.why_unverified(node, theirs, process.address, is_answer=False):
         return HelloVerdict(node, doubt)
     mine = me.gate.membership_statement(node)
-    if refusal := me.gate.why_refused(node, process.statement, is_answer=False):
+    refusal = me.gate.why_refused(node, theirs, is_answer=False)
+    if is_outdated_member(mine, theirs):
+        return HelloVerdict(node, describe_old_node(node, theirs.level), incompatible=True)
+    if refusal:
         return HelloVerdict(node, refusal, statement=mine)
-    if refusal := _program_refusal(me, node, process, proven):
+    if refusal := _program_refusal(me, node, process.program):
         return HelloVerdict(node, refusal, incompatible=True)
     return HelloVerdict(node, "", process=process, statement=mine)
 
@@ -368,18 +375,12 @@ def _program_in(more: list[object]) -> ReleaseInfo:
     return ReleaseInfo()
 
 
-def _program_refusal(
-    me: ClusterHandshakeParty, node: NodeId, process: PeerProcess, proven: str | None
-) -> str:
-    """The reason to refuse a peer because of its release or this node's; "" if there is none.
-
-    One release may be too old for the other node's feature level. Or the peer omits the membership
-    statement, which only release 0.1.0 may do.
-    """
-    if process.statement is None and (proven is not None or process.program != ReleaseInfo()):
-        return f"{node} is newer than version 0.1.0 but did not send its node state to {me.node_id}"
+def _program_refusal(me: ClusterHandshakeParty, node: NodeId, program: ReleaseInfo) -> str:
+    """The reason to refuse a peer if one release is too old for the other node's level; else ""."""
+    if program.can < LEVEL_MIN:
+        return describe_old_node(node, program.can)
     (old, old_node), (new, new_node) = sorted(
-        [(process.program, node), (me.program(), me.node_id)], key=lambda side: side[0].can
+        [(program, node), (me.program(), me.node_id)], key=lambda side: side[0].can
     )
     if new.at <= old.can:
         return ""
@@ -454,12 +455,8 @@ def encode_refusal(
     return encode_frame(msgpack.packb((PROTOCOL_VERSION, False, *why)))
 
 
-def check_answer(
-    me: ClusterHandshakeParty, body: Body, wanted: NodeId, proven: str | None = None
-) -> PeerProcess:
+def check_answer(me: ClusterHandshakeParty, body: Body, wanted: NodeId) -> PeerProcess:
     """Check the answer to a hello, and return the listening process.
-
-    `proven` is as for `judge_hello`.
 
     Raises:
         HandshakeRefused: the listener refused, or is not the wanted node.
@@ -475,12 +472,15 @@ def check_answer(
     my_start = more[2] if len(more) > 2 and isinstance(more[2], bytes) else b""
     outdated = me.lineage.is_behind(LineagePoint(my_start))
     theirs = None if of_another_version else _statement_in(more[3:])
-    if welcomed and text == wanted and len(more) > 1 and isinstance(more[1], str):
-        address = _printable(more[1])
-        if doubt := me.gate.why_unverified(wanted, theirs, address, is_answer=True):
-            raise HandshakeRefused(doubt)
-    is_judged = text == wanted if welcomed else theirs is not None
-    refusal = me.gate.why_refused(wanted, theirs, is_answer=True) if is_judged else ""
+    refusal = ""
+    if theirs is not None and (text == wanted or not welcomed):
+        if welcomed and isinstance(more[1], str):
+            address = _printable(more[1])
+            if doubt := me.gate.why_unverified(wanted, theirs, address, is_answer=True):
+                raise HandshakeRefused(doubt)
+        refusal = me.gate.why_refused(wanted, theirs, is_answer=True)
+        if is_outdated_member(me.gate.membership_statement(wanted), theirs):
+            raise PeerTooOld(wanted, theirs.level)
     if not welcomed:
         taken_at = more[1] if len(more) > 1 else ""
         if wanted == me.node_id and not _is_duplicate_proven(me, my_start, more[3:]):
@@ -495,15 +495,17 @@ def check_answer(
         raise HandshakeRefused(f"{wanted} uses protocol version {version}", incompatible=True)
     if text != wanted:
         raise HandshakeRefused(f"expected {wanted} at this address, but found {_quote(text)}")
-    if refusal or me.lineage.lacks_process_start(my_start):
-        refusal = refusal or _other_data_refusal(me.node_id, known_by=wanted)
-        raise HandshakeRefused(refusal, outdated=outdated)
     match more:
         case [bytes(start), str(address), bytes(), *extras]:
-            process = PeerProcess(start, _printable(address), _program_in(extras), theirs)
-            if refusal := _program_refusal(me, wanted, process, proven):
+            if theirs is None:
+                raise PeerTooOld(wanted, 1)
+            if refusal or me.lineage.lacks_process_start(my_start):
+                refusal = refusal or _other_data_refusal(me.node_id, known_by=wanted)
+                raise HandshakeRefused(refusal, outdated=outdated)
+            program = _program_in(extras)
+            if refusal := _program_refusal(me, wanted, program):
                 raise HandshakeRefused(refusal, incompatible=True)
-            return process
+            return PeerProcess(start, _printable(address), program, theirs)
     raise ProtocolError("invalid welcome: expected six fields")
 
 

@@ -22,6 +22,9 @@ LEVEL_MIN: Final = 12
 LEVEL_MAX: Final = 13
 """The highest cluster feature level that this release supports."""
 
+STOP_ALL_NODES: Final = "stop all nodes, then start the new release on each of them"
+"""The way forward for a cluster below `LEVEL_MIN`."""
+
 _NAMED_MAX: Final = 10
 _Name = TypeVar("_Name", bound=str)
 
@@ -29,7 +32,7 @@ _Name = TypeVar("_Name", bound=str)
 class ReleaseInfo(NamedTuple):
     """A node's release and feature levels, as announced in the handshake.
 
-    The defaults describe release 0.1.0, which does not announce this information.
+    The defaults describe a peer that announces nothing, which only release 0.1.0 does.
 
     Attributes:
         version: the release's version.
@@ -73,6 +76,14 @@ def decode_level(fact: Fact) -> int:
     if fact.name != NAME or len(fact.version) != 1 or not fact.version[0]:
         raise CodecError("feature level must be between 1 and 255")
     return fact.version[0]
+
+
+def describe_old_node(node: str, level: int) -> str:
+    """Why a node below `LEVEL_MIN` cannot run beside this release, and the remedy."""
+    return (
+        f"{node} runs at feature level {level}, but a rolling upgrade to the new release requires"
+        f" version 0.13.0 at level {LEVEL_MIN}; {STOP_ALL_NODES}"
+    )
 
 
 def describe_node_problems(reasons: Mapping[_Name, str]) -> str:

@@ -50,6 +50,7 @@ from typing import Annotated, Final
 
 import msgspec
 
+from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.core.cluster.lineage import LineagePoint
 from dynamo.core.ids import NodeId
 
@@ -71,12 +72,12 @@ class MembershipStatement(msgspec.Struct, frozen=True, kw_only=True, omit_defaul
 
     Attributes:
         born_ms: when the sender's cluster was founded; None while it may still join any cluster.
-        level: the feature level that its data directory is prepared for.
+        level: the feature level that its data directory is prepared for. An empty node of
+            the previous release is at level 1, and omits it.
         epoch: the epoch of its newest placement.
         disk: the id of its disk, once a placement has listed it.
         removed: the nodes that it knows to be removed, in the order of their ids.
-        removal_summary: a summary of all removed nodes if `removed` is full. Releases up to 0.7.0
-            neither send nor read it.
+        removal_summary: a summary of all removed nodes if `removed` is full.
         reached: the reachable nodes that hold partitions, starting with the sender if it holds any.
             Empty if the sender does not know of any removed node.
         side_size: the size of the sender's side of a network partition: the number of reachable
@@ -141,6 +142,12 @@ def _are_strangers(mine: MembershipStatement, theirs: MembershipStatement) -> bo
     return mine.born_ms != theirs.born_ms or (
         _disks_differ(mine.disk, theirs.your_disk) and _disks_differ(theirs.disk, mine.your_disk)
     )
+
+
+def is_outdated_member(mine: MembershipStatement, theirs: MembershipStatement) -> bool:
+    """Whether the peer is below `LEVEL_MIN`, in this node's cluster or in one that it may join."""
+    is_member = theirs.born_ms is not None and mine.born_ms in (None, theirs.born_ms)
+    return is_member and theirs.level < LEVEL_MIN
 
 
 def is_own_disk_replaced(mine: MembershipStatement, theirs: MembershipStatement) -> bool:

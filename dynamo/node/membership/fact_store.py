@@ -14,11 +14,16 @@ from dynamo.storage.tables import Table
 
 log = logging.getLogger(__name__)
 
-_PREFIX = b"fact:"
+FACT_PREFIX = b"fact:"
 
 RETRY_S = 1.0
 
-assert len(_PREFIX) + NAME_BYTES_MAX <= KEY_BYTES_MAX, "a fact name does not fit into a key"
+assert len(FACT_PREFIX) + NAME_BYTES_MAX <= KEY_BYTES_MAX, "a fact name does not fit into a key"
+
+
+def fact_row(fact: Fact) -> PutRow:
+    """The row in which a fact is stored."""
+    return PutRow(Table.META, FACT_PREFIX + fact.name, encode_fact(fact))
 
 
 class FactStore(Part):
@@ -47,7 +52,9 @@ class FactStore(Part):
             StorageError: the disk cannot be read.
         """
         facts = []
-        for _, encoded in self._engine.scan(Table.META, _PREFIX, _PREFIX + b"\xff", sys.maxsize):
+        for _, encoded in self._engine.scan(
+            Table.META, FACT_PREFIX, FACT_PREFIX + b"\xff", sys.maxsize
+        ):
             try:
                 facts.append(decode_fact(encoded))
             except CodecError as error:
@@ -115,4 +122,4 @@ class FactStore(Part):
                     stored(fact)
             on_commit(error)
 
-        self._engine.commit([PutRow(Table.META, _PREFIX + fact.name, encode_fact(fact))], ended)
+        self._engine.commit([fact_row(fact)], ended)

@@ -24,6 +24,7 @@ from dataclasses import replace
 from typing import Final
 
 from dynamo.core.cluster.facts import LEVEL, MEMBER, PLACEMENT, Fact
+from dynamo.core.cluster.levels import describe_old_node
 from dynamo.core.cluster.lineage import LineagePoint
 from dynamo.core.cluster.membership import member_fact_name
 from dynamo.core.cluster.peer_admission import (
@@ -32,6 +33,7 @@ from dynamo.core.cluster.peer_admission import (
     PeerRelation,
     covers_all_removals,
     encode_node_id_set,
+    is_outdated_member,
     is_own_disk_replaced,
     knows_peer_epoch_and_removals,
     must_stop_after_split,
@@ -84,6 +86,7 @@ class MembershipGate(Part):
     Attributes:
         answers: what each peer stated in the last handshake in which it accepted this node.
         is_split_disproved: the mutual removal that stopped this node has proved to be false.
+        why_cannot_join: set if this node, while empty, has found its cluster to be too old.
         on_change: called after a new placement, a removal, or when `why_must_stop` is set.
             `must_disconnect` says which connections must end then.
     """
@@ -104,6 +107,7 @@ class MembershipGate(Part):
         self.answers: dict[NodeId, MembershipStatement] = {}
         self.on_change: list[Callable[[], None]] = []
         self.is_split_disproved = False
+        self.why_cannot_join = ""
         self._view = view
         self._engine = engine
         self._level_lock = level_lock
@@ -264,14 +268,8 @@ class MembershipGate(Part):
     # -- others ----------------------------------------------------------------------------------
 
     def must_disconnect(self, peer: NodeId, theirs: MembershipStatement | None) -> bool:
-        """Whether to close an open connection, given what the peer stated in its handshake.
-
-        A node of release 0.1.0 sends no statement. It stays connected, because only gossip can tell
-        it of its removal.
-        """
-        if self.why_must_stop or theirs is None:
-            return bool(self.why_must_stop)
-        if self._view.is_removed(peer):
+        """Whether to close an open connection, given what the peer stated in its handshake."""
+        if self.why_must_stop or theirs is None or self._view.is_removed(peer):
             return True
         return theirs.born_ms is not None and self._born_ms() not in (None, theirs.born_ms)
 
@@ -295,11 +293,9 @@ class MembershipGate(Part):
         return self._seed_check.seed_to_add()
 
     def why_unverified(
-        self, peer: NodeId, theirs: MembershipStatement | None, address: str, *, is_answer: bool
+        self, peer: NodeId, theirs: MembershipStatement, address: str, *, is_answer: bool
     ) -> str:
         """Why a peer that announces `address` may be in another cluster, if one node is empty."""
-        if theirs is None:
-            return ""
         me = self._view.me
         record = self._view.membership.get(peer)
         is_at_known_address = record is not None and str(record.rpc) == address
@@ -325,21 +321,23 @@ class MembershipGate(Part):
             or any(answer.born_ms == born_ms for answer in self.answers.values())
         )
 
-    def why_refused(
-        self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool
-    ) -> str:
+    def why_refused(self, peer: NodeId, theirs: MembershipStatement, *, is_answer: bool) -> str:
         """Why this node rejects a peer; "" if it accepts the peer. May also make this node stop."""
-        if is_answer and theirs is not None and peer == self.rival_to_ask_again:
-            mine = self.membership_statement(peer)
+        mine = self.membership_statement(peer)
+        if is_outdated_member(mine, theirs):
+            refusal = describe_old_node(peer, theirs.level)
+            if mine.born_ms is None:
+                self.why_cannot_join = refusal
+            return refusal
+        if is_answer and peer == self.rival_to_ask_again:
             self.is_split_disproved = (
                 covers_all_removals(theirs)
                 and knows_peer_epoch_and_removals(theirs, mine)
                 and relation_of(mine, theirs) is PeerRelation.PEERS
             )
-        if self.why_must_stop or theirs is None:
+        if self.why_must_stop:
             return self.why_must_stop
         me = self._view.me
-        mine = self.membership_statement(peer)
         relation = relation_of(mine, theirs)
         if relation is PeerRelation.STRANGERS:
             # An incoming handshake could come from anywhere. It is trusted only by a node that does

@@ -117,7 +117,9 @@ class OwnMemberRecord(Part):
     def why_node_refused(self) -> str:
         """Why this process must stop, such as a duplicate node id or a rejected disk; else ""."""
         shut_out = self._gate.why_must_stop
-        return explain_clone_refusal(shut_out, self._data_dir) if shut_out else self._stop_reason
+        if shut_out:
+            return explain_clone_refusal(shut_out, self._data_dir)
+        return self._gate.why_cannot_join or self._stop_reason
 
     @property
     def current_record(self) -> MemberRecord:

@@ -69,11 +69,10 @@ class RollbackCheck:
         mine = self._gate.membership_statement(view.me)
         answers = self._gate.answers
         if mine.epoch == placement.epoch:  # the newest placement is on disk
-            # Release 0.1.0 sends no membership statement. Such a peer still confirms this disk by
-            # connecting, because it rejects a node whose last process start it does not know.
-            met = (view.reachable | answers.keys()) - self._verifiers
             self._verifiers |= {
-                n for n in met if knows_peer_epoch_and_removals(mine, answers.get(n, mine))
+                node
+                for node in answers.keys() - self._verifiers
+                if knows_peer_epoch_and_removals(mine, answers[node])
             }
         awaited = self.unconfirmed_voters
         own_machine = placement.machines.get(view.me)

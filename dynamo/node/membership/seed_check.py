@@ -6,7 +6,7 @@ Only its seeds tell these cases apart, and they may all be down.
 
 The empty node therefore rejects an unknown caller, dials it back, and reads its member records
 without adopting them. If the caller's cluster has a member at the address of one of the seeds, its
-next attempt is accepted. Every release answers these requests.
+next attempt is accepted.
 
 If that cluster has never had a member with the ID of another seed, it is unrelated. In every other
 case, it may be this node's own cluster, whose seeds have moved. The node must not found a cluster
@@ -77,14 +77,12 @@ class _OneClusterGate:
         return MembershipStatement()
 
     def why_unverified(
-        self, peer: NodeId, theirs: MembershipStatement | None, address: str, *, is_answer: bool
+        self, peer: NodeId, theirs: MembershipStatement, address: str, *, is_answer: bool
     ) -> str:
         return ""
 
-    def why_refused(
-        self, peer: NodeId, theirs: MembershipStatement | None, *, is_answer: bool
-    ) -> str:
-        if theirs is None or theirs.born_ms != self.born_ms:
+    def why_refused(self, peer: NodeId, theirs: MembershipStatement, *, is_answer: bool) -> str:
+        if theirs.born_ms != self.born_ms:
             return f"the {peer} that responded is not the one that called"
         return ""
 

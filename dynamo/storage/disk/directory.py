@@ -1,4 +1,4 @@
-"""Opens a data directory: checks its owner, locks it, and migrates old data formats.
+"""Opens a data directory: checks its format and its owner, and locks it.
 
     data/
       format.json   the format's version, and the cluster, node and partitions that the data is of
@@ -15,37 +15,28 @@ to another program, and is left alone.
 import errno
 import fcntl
 import json
-import logging
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-import lmdb
-
 from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
-from dynamo.core.cluster.lineage import OF_FORMAT_2
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError, StorageError
 from dynamo.files.private_files import DIRECTORY_MODE
-from dynamo.storage.disk import reserve
 from dynamo.storage.disk.files import NO_SPACE_CODES, write_durably
 from dynamo.storage.disk.lineage import LineageFile
-from dynamo.storage.disk.lmdb_check import DAMAGE_ERRORS, REMEDY, describe_damage
-from dynamo.storage.disk.migration import move_hints
+from dynamo.storage.disk.lmdb_check import REMEDY
 from dynamo.system.files import sync_directory
-
-log = logging.getLogger(__name__)
 
 FORMAT_OF_LEVEL: Final = {level: level + 5 for level in range(1, LEVEL_MAX + 1)}
 """The disk format of each feature level (`docs/reference/formats.md`)."""
 
 FORMAT_VERSION: Final = FORMAT_OF_LEVEL[LEVEL_MIN]
-"""The format of new directories, and what `migrate` makes of older ones."""
+"""The format of new directories, and what `old_data.py` makes of older ones."""
 
-_FORMAT_WITHOUT_LINEAGE: Final = 2
-_READABLE: Final = (_FORMAT_WITHOUT_LINEAGE, 3, 4, 5, *FORMAT_OF_LEVEL.values())
+_READABLE: Final = (2, 3, 4, 5, *FORMAT_OF_LEVEL.values())
 
 _WHAT: Final = "data of a dynamo node"
 FORMAT_FILE: Final = "format.json"
@@ -70,6 +61,7 @@ class DataDirectory:
 
     Attributes:
         path: the directory.
+        format: the version of its format.
         engine_path: the storage engine's directory in it; it exists.
         lineage: the file with its history of starts, which reveals clones and rollbacks.
     """
@@ -85,7 +77,6 @@ class DataDirectory:
         self.lineage = LineageFile(path)
         owner: dict[str, object] = {"cluster": cluster, "node": node_id, "partitions": partitions}
         self._owner = owner
-        self._partitions = partitions
         try:
             _make_directory(path)
             _check_not_foreign(path)
@@ -94,7 +85,7 @@ class DataDirectory:
             raise StartupError(_describe_error(path, error)) from error
         try:
             found = _found_format(path, owner)
-            self._format = found or FORMAT_VERSION
+            self.format = found or FORMAT_VERSION
             if found is None:
                 _write_format(path, owner, FORMAT_VERSION)
             _make_directory(self.engine_path)
@@ -105,52 +96,10 @@ class DataDirectory:
             self.close()
             raise
 
-    def migrate(self, *, map_bytes_max: int) -> None:
-        """Convert data of an older format. To be called before the store is opened.
-
-        The format file is written first, so that no older program opens a directory of which a part
-        is converted. Each start then moves the hints that are left: if an earlier start was
-        interrupted, or if a backup was made meanwhile.
-
-        Args:
-            map_bytes_max: the most that the store may hold.
-
-        Raises:
-            StartupError: the store is damaged, or the disk is full or has failed.
-        """
-        try:
-            if self._format == _FORMAT_WITHOUT_LINEAGE and self.lineage.read() is None:
-                self.lineage.write(OF_FORMAT_2)
-            if self._format < FORMAT_VERSION:
-                log.info(
-                    "converting data to a new format",
-                    extra={"format": self._format, "to": FORMAT_VERSION},
-                )
-                reserve.delete_reserve_file(self.engine_path)
-                _write_format(self.path, self._owner, FORMAT_VERSION)
-            moved = sum(move_hints(self.engine_path, self._partitions, map_bytes_max=map_bytes_max))
-        except lmdb.MapFullError as error:
-            raise StartupError(
-                f"cannot convert {self.path}: the store needs more than map_bytes_max"
-                f" ({map_bytes_max} bytes); increase that setting"
-            ) from error
-        except DAMAGE_ERRORS as error:
-            raise StartupError(describe_damage(self.engine_path, error)) from error
-        except (lmdb.Error, OSError, StorageError) as error:
-            action = f"open the store in {self.engine_path}"
-            if self._format < FORMAT_VERSION:
-                action = f"convert {self.path} from format {self._format} to {FORMAT_VERSION}"
-            raise StartupError(
-                f"cannot {action}: {error}; check the disk, its free space and the file permissions"
-            ) from error
-        if moved:
-            log.info("hints migrated to the new storage layout", extra={"hints": moved})
-        self._format = max(self._format, FORMAT_VERSION)
-
     @property
     def level(self) -> int:
         """The lowest feature level that a release must support to open this directory."""
-        return min(level for level, newest in FORMAT_OF_LEVEL.items() if self._format <= newest)
+        return min(level for level, newest in FORMAT_OF_LEVEL.items() if self.format <= newest)
 
     def raise_level(self, level: int) -> None:
         """Write the format version of this feature level, which locks out older releases."""
@@ -159,7 +108,7 @@ class DataDirectory:
         except OSError as error:
             file = self.path / FORMAT_FILE
             raise StorageError(f"cannot write {file}: {error.strerror}") from error
-        self._format = FORMAT_OF_LEVEL[level]
+        self.format = FORMAT_OF_LEVEL[level]
 
     def close(self) -> None:
         """Unlock the directory."""

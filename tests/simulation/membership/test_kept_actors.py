@@ -25,12 +25,11 @@ def dots(world):
     return world.node("n1").stores.objects.dot_generator
 
 
-def keeps_actor(restart, *, level=None, shared=0, **settings):
+def keeps_actor(restart, *, shared=0, **settings):
     """Whether n1 has the same actor after `restart`, which may leave nodes stopped."""
 
     async def scenario(world):
         for machine in world.machines.values():
-            machine.level_max = level or machine.level_max
             machine.settings = settings
         await world.start_all()
         await asyncio.sleep(1)
@@ -68,10 +67,6 @@ def test_actor_survives_reboots_of_a_shared_machine():
             await world.start_all()
 
     assert keeps_actor(reboot, shared=2)
-
-
-def test_actor_is_not_kept_while_a_downgrade_is_possible():
-    assert not keeps_actor(lambda world: world.stop("n1"), level=7)
 
 
 def test_actor_is_not_kept_without_fsync():

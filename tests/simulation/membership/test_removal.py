@@ -3,7 +3,6 @@
 import pytest
 
 from chaos.simulation.world import World, WorldOptions, until
-from dynamo.core.cluster.levels import ReleaseInfo
 from dynamo.core.cluster.membership import MemberState
 from dynamo.core.encoding.codec import encode_siblings, encode_value
 from dynamo.core.ids import Actor, NodeId, encode_key
@@ -109,20 +108,9 @@ def test_removed_node_rejects_writes_from_unaware_peers() -> None:
     in_world(1, FOUR, scenario)
 
 
-@pytest.mark.parametrize(
-    ("is_old", "is_write", "error"),
-    [(False, True, PeerError), (True, True, NotReady), (True, False, NotReady)],
-)
-def test_peers_reject_requests_from_unaware_removed_node(
-    is_old, is_write, error, monkeypatch
-) -> None:
-    if is_old:  # release 0.1.0 sends neither a membership statement nor its version
-        monkeypatch.setattr("dynamo.rpc.handshake._statement_field", lambda _statement: {})
-        monkeypatch.setattr("dynamo.rpc.handshake._program_in", lambda _extras: ReleaseInfo())
-
+@pytest.mark.parametrize("is_write", [True, False])
+def test_peers_reject_requests_from_unaware_removed_node(is_write) -> None:
     async def scenario(world: World) -> None:
-        for machine in world.machines.values() if is_old else ():
-            machine.level_max = 1
         await world.start_all()
         there = world.node(N1)
         record = there.view.membership.get(N3)
@@ -137,7 +125,7 @@ def test_peers_reject_requests_from_unaware_removed_node(
             request = ReplicaPut(key, state, "") if is_write else ReadStates([key])
             return await call(node.dispatch.send, N1, request, 2.0)
 
-        with pytest.raises(error):
+        with pytest.raises(PeerError):
             await world.call(N3, ask)
         await until(lambda: not world.node(N3).is_serving, within_s=5)
         assert there.stores.copy_and_hints_of(key) == (None, {})

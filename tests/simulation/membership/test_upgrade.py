@@ -8,11 +8,12 @@ import pytest
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import WorldOptions, until
-from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN, STOP_ALL_NODES, level_fact
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.reports.health_summary import Severity
 from dynamo.errors import LevelTooLow, OutcomeUnknown, PeerUnreachable
 from dynamo.node.calls import call
+from dynamo.node.membership.fact_store import fact_row
 from dynamo.rpc.messages.membership import PrepareLevel
 from tests.simulation.support.asking import get, put, seen_in
 from tests.simulation.support.scenario import in_world
@@ -224,3 +225,58 @@ def test_isolated_wiped_founder_does_not_upgrade_its_former_cluster(seeds):
         assert (levels(world), locks(world)) == ({LEVEL_MIN}, [LEVEL_MIN] * 3)
 
     in_world(1, replace(THREE, seeds=seeds), scenario)
+
+
+def test_late_member_below_lowest_level_is_refused_and_keeps_its_format():
+    async def scenario(world):
+        await at_previous_level(world, old=["n3"])
+        await world.stop("n3")
+        late = world.machines["n3"]
+        late.level_lock.level = LEVEL_MIN - 1
+        await world.start("n3")
+        await until(lambda: late.gave_up is not None, within_s=10)
+        assert STOP_ALL_NODES in late.gave_up
+        assert locks(world) == [LEVEL_MIN, LEVEL_MIN, LEVEL_MIN - 1]
+        assert all(world.machines[name].is_serving for name in ("n1", "n2"))
+
+    in_world(1, THREE, scenario)
+
+
+@pytest.mark.parametrize("seeds", [1, 3])
+def test_empty_node_stops_when_its_cluster_is_below_lowest_level(seeds):
+    async def scenario(world):
+        await at_previous_level(world, old=["n2", "n3"])
+        world.crash("n1")
+        world.wipe("n1")
+        for name in "n2", "n3":
+            world.machines[name].level_lock.level = LEVEL_MIN - 1
+        await world.start("n1")
+        await until(lambda: world.machines["n1"].gave_up is not None, within_s=10)
+        assert STOP_ALL_NODES in world.machines["n1"].gave_up
+        assert locks(world) == [LEVEL_MIN, LEVEL_MIN - 1, LEVEL_MIN - 1]
+
+    in_world(1, replace(THREE, seeds=seeds), scenario)
+
+
+def test_empty_node_of_previous_release_joins_at_lowest_level():
+    async def scenario(world):
+        await at_previous_level(world)
+        empty = world.machines[world.add_machine()]
+        empty.level_max = LEVEL_MIN
+        empty.level_lock.level = 1
+        await world.start_all()
+        assert (levels(world), locks(world)) == ({LEVEL_MIN}, [LEVEL_MIN] * 4)
+
+    in_world(1, THREE, scenario)
+
+
+def test_cluster_at_lowest_level_stores_its_level():
+    """Data without a stored level would count as old at the next start."""
+
+    async def scenario(world):
+        await at_previous_level(world)
+        for machine in world.machines.values():
+            row = fact_row(level_fact(LEVEL_MIN))
+            assert machine.engine.get(row.table, row.key) == row.value
+
+    in_world(1, THREE, scenario)

@@ -7,12 +7,14 @@ from contextlib import asynccontextmanager
 
 import msgpack
 
+from dynamo.core.cluster.levels import LEVEL_MAX, ReleaseInfo
 from dynamo.core.cluster.lineage import Lineage
 from dynamo.core.cluster.membership import MemberRecord
+from dynamo.core.cluster.peer_admission import MembershipStatement
 from dynamo.core.ids import Address, NodeId
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.frames import encode_frame
-from dynamo.rpc.handshake import ClusterHandshakeParty
+from dynamo.rpc.handshake import ClusterHandshakeParty, encode_welcome
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.base import Done, Reply, Request
 from dynamo.rpc.messages.membership import GossipOffer
@@ -23,6 +25,9 @@ from dynamo.rpc.wire import ListeningPort, ProtocolFactory, TcpWire, Wire
 N1 = NodeId("n1")
 N2 = NodeId("n2")
 N3 = NodeId("n3")
+
+RELEASE = ReleaseInfo("1.0.0", LEVEL_MAX, LEVEL_MAX)
+EMPTY_NODE = MembershipStatement()
 
 UNHANDLED = GossipOffer(b"")
 
@@ -50,13 +55,14 @@ def identity(
         address=f"{node}:9098",
         record_of=lambda node: known.get(node),
         gate=OpenGate(),
+        program=lambda: RELEASE,
     )
 
 
 class OpenGate:
-    """Refuses nobody. By default it says nothing, as release 0.1.0."""
+    """Refuses nobody. By default it describes an empty node."""
 
-    def __init__(self, says=None):
+    def __init__(self, says=EMPTY_NODE):
         self._says = says
 
     def membership_statement(self, peer):
@@ -67,6 +73,10 @@ class OpenGate:
 
     def why_refused(self, peer, theirs, *, is_answer):
         return ""
+
+
+def welcome_of(listener: ClusterHandshakeParty, last_start: bytes = b"") -> bytes:
+    return encode_welcome(listener, last_start, listener.gate.membership_statement(N1))
 
 
 def hello_of_version(version: int) -> bytes:

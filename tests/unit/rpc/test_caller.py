@@ -10,7 +10,7 @@ from dynamo.core.ids import NodeId
 from dynamo.errors import BadRequest, HandshakeRefused, Overloaded, PeerLost, PeerUnreachable
 from dynamo.rpc.caller import OutgoingConnection, OutgoingConnections, PeersLimits
 from dynamo.rpc.frames import FrameDecoder, FrameEncoder, encode_frame, parse_request
-from dynamo.rpc.handshake import HANDSHAKE_S_MAX, encode_hello, encode_refusal, encode_welcome
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX, encode_hello, encode_refusal
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.membership import Heartbeat
@@ -25,6 +25,7 @@ from tests.unit.rpc.harness import (
     identity,
     tick,
     until,
+    welcome_of,
 )
 
 MIB = 2**20
@@ -51,7 +52,7 @@ def dialled(limits: PeersLimits | None = None) -> Line:
 
 def connected(limits: PeersLimits | None = None) -> Line:
     caller, transport, owner = dialled(limits)
-    caller.data_received(encode_welcome(identity(N2)))
+    caller.data_received(welcome_of(identity(N2)))
     transport.writes.clear()
     return caller, transport, owner
 
@@ -69,7 +70,7 @@ async def test_caller_sends_hello_and_waits_for_welcome() -> None:
     caller, transport, _ = dialled()
     assert transport.writes == [encode_hello(identity(N1), N2)]
     assert not caller.handshake_done.done()
-    caller.data_received(encode_welcome(identity(N2)))
+    caller.data_received(welcome_of(identity(N2)))
     assert caller.handshake_done.result() is None
     caller.abort()
 
@@ -125,7 +126,7 @@ async def test_late_welcome_is_rejected(monkeypatch: pytest.MonkeyPatch) -> None
     later_s = loop.time() + HANDSHAKE_S_MAX + 0.1
     with monkeypatch.context() as patch:
         patch.setattr(loop, "time", lambda: later_s)
-        caller.data_received(encode_welcome(identity(N2)))
+        caller.data_received(welcome_of(identity(N2)))
     error = caller.handshake_done.result()
     assert isinstance(error, PeerUnreachable)
     assert transport.is_closing()

@@ -7,7 +7,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dynamo.core.cluster.levels import ReleaseInfo
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN, STOP_ALL_NODES, ReleaseInfo
 from dynamo.core.cluster.lineage import ID_BYTES, ORIGINALS_MAX, LineagePoint, without_start_number
 from dynamo.core.cluster.membership import MemberRecord, MemberState
 from dynamo.core.cluster.peer_admission import (
@@ -25,42 +25,72 @@ from dynamo.rpc.handshake import (
     check_answer,
     encode_hello,
     encode_refusal,
-    encode_welcome,
     judge_hello,
     listener_named_in,
 )
 from dynamo.rpc.messages.base import PROTOCOL_VERSION
 from dynamo.tls.names import node_uri
-from tests.unit.rpc.harness import N1, N2, N3, OpenGate, identity
+from tests.unit.rpc.harness import EMPTY_NODE, N1, N2, N3, RELEASE, OpenGate, identity, welcome_of
 
 ME = identity(N2)
-FIRST_N1 = PeerProcess(b"the diskfirst___", "n1:9098")
+FIRST_N1 = PeerProcess(b"the diskfirst___", "n1:9098", RELEASE, EMPTY_NODE)
 
 
 def test_a_node_of_the_cluster_is_accepted() -> None:
     assert judge_hello(ME, encode_hello(identity(N1), N2)[4:]) == HelloVerdict(
-        N1, "", process=FIRST_N1
+        N1, "", process=FIRST_N1, statement=EMPTY_NODE
     )
-    assert check_answer(identity(N1), encode_welcome(ME)[4:], N2) == PeerProcess(
-        b"the diskfirst___", "n2:9098"
+    assert check_answer(identity(N1), welcome_of(ME)[4:], N2) == PeerProcess(
+        b"the diskfirst___", "n2:9098", RELEASE, EMPTY_NODE
     )
 
 
+def running(node, *, can, at, born_ms):
+    statement = MembershipStatement(born_ms=born_ms, level=at)
+    return replace(
+        identity(node), gate=OpenGate(statement), program=lambda: ReleaseInfo("any", can, at)
+    )
+
+
+@pytest.mark.parametrize("born_ms", [7, None], ids=["member", "empty node"])
 @pytest.mark.parametrize(
-    ("with_tls", "program"), [(True, ReleaseInfo()), (False, ReleaseInfo("0.2.0", 2, 1))]
+    "old",
+    [
+        replace(identity(N1), gate=OpenGate(None), program=ReleaseInfo),
+        running(N1, can=LEVEL_MIN - 1, at=LEVEL_MIN - 1, born_ms=7),
+        running(N1, can=LEVEL_MIN - 1, at=1, born_ms=None),
+        running(N1, can=LEVEL_MIN, at=LEVEL_MIN - 1, born_ms=7),
+    ],
+    ids=["first release", "older release", "empty older release", "previous release, low level"],
 )
-def test_only_first_release_may_omit_node_state(with_tls, program):
-    silent = replace(identity(N1), program=lambda: program)
-    proven = node_uri("books", N1) if with_tls else None
-    assert "node state" in judge_hello(ME, encode_hello(silent, N2)[4:], proven).refusal
-    with pytest.raises(HandshakeRefused, match="node state"):
-        check_answer(ME, encode_welcome(silent)[4:], N1, proven)
+def test_peer_below_lowest_level_is_refused_with_the_remedy(old, born_ms):
+    new = running(N2, can=LEVEL_MAX, at=LEVEL_MIN, born_ms=born_ms)
+    verdict = judge_hello(new, encode_hello(old, N2)[4:])
+    assert verdict.incompatible
+    assert STOP_ALL_NODES in verdict.refusal
+    with pytest.raises(HandshakeRefused, match=STOP_ALL_NODES) as refused:
+        check_answer(new, welcome_of(old)[4:], N1)
+    assert refused.value.incompatible
+
+
+def test_empty_node_of_previous_release_is_accepted():
+    new = running(N2, can=LEVEL_MAX, at=LEVEL_MIN, born_ms=7)
+    empty = running(N1, can=LEVEL_MIN, at=1, born_ms=None)
+    assert not judge_hello(new, encode_hello(empty, N2)[4:]).refusal
+    check_answer(new, welcome_of(empty)[4:], N1)
+    assert check_answer(empty, welcome_of(new)[4:], N2).program.at == LEVEL_MIN
+
+
+@pytest.mark.parametrize(("at", "announced"), [(LEVEL_MIN, 1), (LEVEL_MAX, LEVEL_MAX)])
+def test_hello_announces_no_level_that_an_older_member_would_adopt(at, announced):
+    hello = encode_hello(running(N1, can=LEVEL_MAX, at=at, born_ms=7), N2)
+    assert msgpack.unpackb(hello[4:])[-1]["at"] == announced
 
 
 @pytest.mark.parametrize(
     ("body", "incompatible"),
     [
-        (encode_hello(identity(N1, cluster="films"), N2)[4:], False),
+        (encode_hello(identity(N1, cluster="films"), N2)[4:], True),
         (encode_hello(identity(N1, fingerprint="partitions=64"), N2)[4:], True),
         (encode_hello(identity(N1), N3)[4:], False),
     ],
@@ -106,10 +136,12 @@ def test_bucket_type_mismatch_names_settings_without_hashes() -> None:
 
 def test_extra_trailing_fields_are_accepted() -> None:
     longer = [*msgpack.unpackb(encode_hello(identity(N1), N2)[4:]), {"zone": "a"}]
-    assert judge_hello(ME, msgpack.packb(longer)) == HelloVerdict(N1, "", process=FIRST_N1)
-    answer = [*msgpack.unpackb(encode_welcome(ME)[4:]), {"more": 1}]
+    assert judge_hello(ME, msgpack.packb(longer)) == HelloVerdict(
+        N1, "", process=FIRST_N1, statement=EMPTY_NODE
+    )
+    answer = [*msgpack.unpackb(welcome_of(ME)[4:]), {"more": 1}]
     assert check_answer(identity(N1), msgpack.packb(answer), N2) == PeerProcess(
-        b"the diskfirst___", "n2:9098"
+        b"the diskfirst___", "n2:9098", RELEASE, EMPTY_NODE
     )
 
 
@@ -123,7 +155,7 @@ def test_a_welcome_from_another_version_or_node_is_refused() -> None:
     with pytest.raises(HandshakeRefused):
         check_answer(identity(N1), msgpack.packb([9, True, "n2"]), N2)
     with pytest.raises(HandshakeRefused):
-        check_answer(identity(N1), encode_welcome(identity(N3))[4:], N2)
+        check_answer(identity(N1), welcome_of(identity(N3))[4:], N2)
 
 
 def test_peer_text_is_truncated_to_one_line() -> None:
@@ -177,15 +209,15 @@ def record(node: NodeId, start: bytes, host: str = "") -> dict[NodeId, MemberRec
 def test_node_started_from_outdated_copy_detects_it_in_handshake() -> None:
     copy = identity(N1, start=b"1st copy")
     later = b"the disklater___"
-    for answer in (encode_welcome(ME, later), encode_refusal("n1 runs already", last_start=later)):
+    for answer in (welcome_of(ME, later), encode_refusal("n1 runs already", last_start=later)):
         with pytest.raises(HandshakeRefused) as refused:
             check_answer(copy, answer[4:], N2)
         assert refused.value.outdated
     with pytest.raises(HandshakeRefused) as refused:
-        check_answer(copy, encode_welcome(ME, without_start_number(later))[4:], N2)
+        check_answer(copy, welcome_of(ME, without_start_number(later))[4:], N2)
     assert not refused.value.outdated, "the other is a copy"
     for harmless in (copy.lineage.last_start, b"old disklater___", b""):
-        check_answer(copy, encode_welcome(ME, harmless)[4:], N2)
+        check_answer(copy, welcome_of(ME, harmless)[4:], N2)
 
 
 def test_outdated_listener_refuses_dialler_that_knows_a_later_start() -> None:
@@ -281,7 +313,7 @@ def test_certificate_refusal_identifies_the_listener() -> None:
 
 
 def member_of(born_ms, node=N1, **options):
-    gate = OpenGate(MembershipStatement(born_ms=born_ms))
+    gate = OpenGate(MembershipStatement(born_ms=born_ms, level=LEVEL_MIN))
     return replace(identity(node, **options), gate=gate)
 
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from dynamo.core.ids import Address
 from dynamo.errors import PeerError
 from dynamo.rpc.frames import FrameEncoder, encode_frame
-from dynamo.rpc.handshake import encode_hello, encode_welcome
+from dynamo.rpc.handshake import encode_hello
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.messages.replicas import CopyReply, ReplicaPut
@@ -26,6 +26,7 @@ from tests.unit.rpc.harness import (
     peering,
     serving,
     until,
+    welcome_of,
 )
 
 ENCODER = FrameEncoder(2**20)
@@ -106,7 +107,7 @@ async def answering(data: bytes) -> AsyncIterator[Address]:
 )
 def test_garbage_reply_does_not_affect_other_peers(greets: bool, data: bytes) -> None:
     async def scenario() -> None:
-        payload = encode_welcome(identity(N3)) + data if greets else data
+        payload = welcome_of(identity(N3)) + data if greets else data
         async with (
             serving() as (_, wire),
             answering(payload) as strange,

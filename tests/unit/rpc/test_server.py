@@ -15,7 +15,6 @@ from dynamo.rpc.handshake import (
     check_answer,
     encode_hello,
     encode_refusal,
-    encode_welcome,
 )
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.base import PROTOCOL_VERSION, Done, Failed, Reply, Request
@@ -35,6 +34,7 @@ from tests.unit.rpc.harness import (
     serving,
     tick,
     until,
+    welcome_of,
 )
 
 MIB = 2**20
@@ -107,7 +107,7 @@ async def test_server_sends_welcome_and_handles_requests() -> None:
     async with World(held) as world:
         line = world.connect()
         await tick()
-        assert line.writes == [encode_welcome(identity(N2))]
+        assert line.writes == [welcome_of(identity(N2))]
         now_s = asyncio.get_running_loop().time()
         line.feed(request(1, ReplicaGet(b"k", "", False), timeout_ms=2000))
         [(node, message, deadline_s)] = held.requests
@@ -127,7 +127,7 @@ async def test_refusal_is_sent_and_logged_once_per_minute(caplog: pytest.LogCapt
         )
         for _ in range(3):
             line = world.connect(identity(N1, cluster="films"))
-            assert line.writes == [encode_refusal(sentence)]
+            assert line.writes == [encode_refusal(sentence, incompatible=True)]
             assert line.is_closing()
         world.connect(identity(N3, cluster="films"))
         await tick()
@@ -328,7 +328,7 @@ async def test_reply_after_disconnect_is_ignored() -> None:
         await tick()
         held.answer_all()
         await tick()
-        assert line.writes == [encode_welcome(identity(N2))]
+        assert line.writes == [welcome_of(identity(N2))]
 
 
 async def test_expired_request_is_not_handled() -> None:
@@ -563,7 +563,7 @@ async def test_close_flushes_replies_and_closes_connections() -> None:
     async with serving(held) as (server, wire):
         reader, writer = await asyncio.open_connection(*wire.address)
         writer.write(encode_hello(identity(N1), N2))
-        await reader.readexactly(len(encode_welcome(identity(N2))))
+        await reader.readexactly(len(welcome_of(identity(N2))))
         writer.write(request(1))
         await until(lambda: held.responds)
         held.answer_all()

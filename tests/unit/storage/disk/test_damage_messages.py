@@ -16,6 +16,7 @@ from dynamo.storage.disk.lmdb_compact import compact_store
 from dynamo.storage.disk.lmdb_copy import LmdbSnapshot
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_files import create_store
+from tests.unit.old_data.directories import convert
 
 HEADER_BYTES = 2 * mmap.PAGESIZE
 DAMAGES = {
@@ -24,7 +25,7 @@ DAMAGES = {
     "truncated": lambda data: data[:100],
 }
 OPENERS = {
-    "migrate": lambda directory: directory.migrate(map_bytes_max=2**26),
+    "conversion": convert,
     "engine": lambda directory: LmdbEngine(
         directory.engine_path, durability="os", map_bytes_max=2**26
     ),
@@ -46,7 +47,7 @@ async def test_damage_is_reported_with_a_remedy(directory, opener, damage):
     file = directory.engine_path / DATA_FILE
     file.write_bytes(DAMAGES[damage](file.read_bytes()))
     with pytest.raises((StartupError, StorageError)) as raised:
-        OPENERS[opener](directory)
+        await OPENERS[opener](directory)  # only the conversion gets as far as the await
     assert str(raised.value).startswith(f"{file} is damaged: ")
     assert str(raised.value).endswith((REMEDY, REMEDY_IN_MANUAL))
 
@@ -64,17 +65,19 @@ def test_backup_of_a_store_with_missing_pages_gives_a_remedy(directory, tmp_path
     assert message.endswith(REMEDY_IN_MANUAL)
 
 
-def test_other_error_is_reported_as_neither_damage_nor_a_conversion(directory):
-    (directory.engine_path / "lock.mdb").mkdir()
+async def test_other_error_is_reported_as_neither_damage_nor_a_conversion(directory):
+    (directory.engine_path / DATA_FILE).unlink()
+    (directory.engine_path / DATA_FILE).mkdir()
+    (directory.engine_path / DATA_FILE / "entry").touch()
     with pytest.raises(StartupError, match=r"^cannot open the store") as raised:
-        directory.migrate(map_bytes_max=2**26)
+        await convert(directory)
     assert REMEDY not in str(raised.value)
 
 
-def test_store_of_an_unknown_lmdb_version_gets_no_advice_to_delete_it(directory):
+async def test_store_of_an_unknown_lmdb_version_gets_no_advice_to_delete_it(directory):
     with (directory.engine_path / DATA_FILE).open("r+b") as file:
         file.seek(20)  # the version field of the first header
         file.write(b"\x55")
     with pytest.raises(StartupError, match=r"^cannot open the store") as raised:
-        directory.migrate(map_bytes_max=2**26)
+        await convert(directory)
     assert REMEDY not in str(raised.value)

@@ -1,4 +1,4 @@
-"""Ownership, locking and format migration of the data directory."""
+"""Ownership, locking and format of the data directory."""
 
 import errno
 import json
@@ -7,17 +7,11 @@ import subprocess
 import sys
 from pathlib import Path
 
-import lmdb
 import pytest
 
-from dynamo.core.cluster.lineage import OF_FORMAT_2
 from dynamo.core.ids import NodeId
 from dynamo.errors import StartupError
-from dynamo.storage.disk.directory import FORMAT_VERSION, DataDirectory
-from dynamo.storage.disk.lineage import LineageFile, detached_lineage
-from dynamo.storage.disk.migration import OLD_TABLE
-from dynamo.storage.records import seal
-from dynamo.storage.tables import Table
+from dynamo.storage.disk.directory import DataDirectory
 
 A = NodeId("a")
 
@@ -113,103 +107,16 @@ def test_newer_format_is_rejected(tmp_path):
 
 
 def test_format_is_kept_until_feature_level_is_raised(tmp_path):
-    def started():
+    def stored():
         directory = opened(tmp_path)
-        directory.migrate(map_bytes_max=2**24)
         directory.close()
         return directory, json.loads((tmp_path / "format.json").read_text())["format"]
 
-    directory, version = started()
-    assert (directory.level, version) == (1, 6)
-    directory.raise_level(2)
-    directory, version = started()
-    assert (directory.level, version) == (2, 7)
-
-
-def test_format_10_is_upgraded_only_at_feature_level_6(tmp_path):
-    file = of_format(tmp_path, 10)
-    directory = opened(tmp_path)
-    directory.migrate(map_bytes_max=2**24)
-    assert (directory.level, json.loads(file.read_text())["format"]) == (5, 10)
-    directory.raise_level(6)
-    directory.close()
-    directory = opened(tmp_path)
-    directory.close()
-    assert (directory.level, json.loads(file.read_text())["format"]) == (6, 11)
-
-
-def of_format(path, version):
-    """Make the data directory one of an older format; returns its format file."""
-    opened(path).close()
-    file = path / "format.json"
-    file.write_text(json.dumps({**json.loads(file.read_text()), "format": version}))
-    return file
-
-
-def migrate(path):
-    directory = opened(path)
-    try:
-        directory.migrate(map_bytes_max=2**20)
-    finally:
-        directory.close()
-
-
-@pytest.mark.parametrize("version", [2, 3])
-def test_older_format_is_migrated_only_by_owner(tmp_path, version):
-    file = of_format(tmp_path, version)
-    refusal(tmp_path, cluster="bank")
-    assert json.loads(file.read_text())["format"] == version
-    migrate(tmp_path)
-    assert json.loads(file.read_text())["format"] == FORMAT_VERSION
-
-
-def test_format_is_raised_even_if_migration_fails(tmp_path):
-    file = of_format(tmp_path, 3)
-    (tmp_path / "engine" / "data.mdb").write_bytes(b"no store" * 1000)
-    with pytest.raises(StartupError):
-        migrate(tmp_path)
-    assert json.loads(file.read_text())["format"] == FORMAT_VERSION
-
-
-def test_leftover_old_hints_are_migrated_on_next_start(tmp_path):
-    opened(tmp_path).close()
-    store = tmp_path / "engine"
-    with lmdb.open(str(store), map_size=2**20, max_dbs=len(Table)) as env:
-        old = env.open_db(OLD_TABLE)
-        with env.begin(old, write=True) as writing:
-            writing.put(b"\x02n1key", b"an unreadable hint")
-    migrate(tmp_path)
-    with (
-        lmdb.open(str(store), map_size=2**20, max_dbs=len(Table)) as env,
-        pytest.raises(lmdb.NotFoundError),
-    ):
-        env.open_db(OLD_TABLE, create=False)
-
-
-def test_migration_error_names_map_bytes_max(tmp_path):
-    opened(tmp_path).close()
-    with lmdb.open(str(tmp_path / "engine"), map_size=2**24, max_dbs=len(Table)) as env:
-        old = env.open_db(OLD_TABLE)
-        with env.begin(old, write=True) as writing:
-            for number in range(900):
-                storage_key = b"\x02n1%04d" % number
-                writing.put(storage_key, seal(storage_key, b"", bytes(1000)))
-    with pytest.raises(StartupError, match="map_bytes_max"):
-        migrate(tmp_path)
-
-
-def test_format_2_data_gets_fixed_lineage(tmp_path):
-    of_format(tmp_path, 2)
-    migrate(tmp_path)
-    assert LineageFile(tmp_path).read() == OF_FORMAT_2
-
-
-def test_migration_keeps_detached_lineage_of_format_2_copy(tmp_path):
-    of_format(tmp_path, 2)
-    lineage = detached_lineage(None, b"detached")
-    LineageFile(tmp_path).write(lineage)
-    migrate(tmp_path)
-    assert LineageFile(tmp_path).read() == lineage
+    directory, version = stored()
+    assert (directory.level, version) == (12, 17)
+    directory.raise_level(13)
+    directory, version = stored()
+    assert (directory.level, version) == (13, 18)
 
 
 @pytest.mark.parametrize("content", ["{", "[]", '{"what": "data of something else"}', ""])

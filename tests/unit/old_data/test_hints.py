@@ -8,8 +8,8 @@ import pytest
 
 from dynamo.core.cluster.ring import Ring
 from dynamo.core.ids import NodeId
+from dynamo.old_data import HINT_BATCH_BYTES, OLD_HINTS_TABLE, move_hints
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
-from dynamo.storage.disk.migration import BATCH_BYTES, OLD_TABLE, move_hints
 from dynamo.storage.hints.hint_format import (
     LEDGER_STORAGE_KEY,
     HintCounts,
@@ -33,9 +33,9 @@ partition_of = Ring(PARTITIONS).partition_of
 HELD = {
     (N1, key(b"1")): state(A, b"x"),
     (N1, key(b"2")): state(B, b"x", b"y"),
-    (N1, key(b"large")): state(A, b"x" * 2 * BATCH_BYTES),
-    (N1, key(b"k" * 600)): state(A, b"x" * BATCH_BYTES),
-    (N12, key(b"1")): state(B, b"z" * BATCH_BYTES),
+    (N1, key(b"large")): state(A, b"x" * 2 * HINT_BATCH_BYTES),
+    (N1, key(b"k" * 600)): state(A, b"x" * HINT_BATCH_BYTES),
+    (N12, key(b"1")): state(B, b"z" * HINT_BATCH_BYTES),
     (N12, key(b"k" * 600)): state(A, b"z"),
 }
 
@@ -43,7 +43,7 @@ HELD = {
 def store_as_format_3(path):
     """A store that holds `HELD`."""
     with lmdb.open(str(path), map_size=MAP_BYTES_MAX, max_dbs=len(Table)) as env:
-        hints, order, meta = map(env.open_db, (OLD_TABLE, b"hint_order", b"meta"))
+        hints, order, meta = map(env.open_db, (OLD_HINTS_TABLE, b"hint_order", b"meta"))
         with env.begin(write=True) as writing:
             for sequence, ((target, name), held) in enumerate(HELD.items(), start=1):
                 row = HintRow(target, sequence, sequence, 1_000, len(name) + len(held), name)
@@ -99,7 +99,7 @@ async def test_interrupted_migration_resumes(tmp_path, steps):
 @pytest.mark.parametrize("with_row", [False, True])
 async def test_unreadable_hints_are_counted_as_expired_after_migration(tmp_path, name, with_row):
     store_as_format_3(tmp_path)
-    flip_a_bit(tmp_path, OLD_TABLE, old_storage_key(N1, name))
+    flip_a_bit(tmp_path, OLD_HINTS_TABLE, old_storage_key(N1, name))
     if with_row:
         sequence = list(HELD).index((N1, name)) + 1
         flip_a_bit(tmp_path, b"hint_order", order_row_storage_key(N1, sequence))
@@ -117,7 +117,7 @@ async def test_unreadable_hints_are_counted_as_expired_after_migration(tmp_path,
 async def test_corrupt_storage_key_does_not_block_other_hints(tmp_path):
     store_as_format_3(tmp_path)
     with lmdb.open(str(tmp_path), map_size=MAP_BYTES_MAX, max_dbs=len(Table)) as env:
-        old = env.open_db(OLD_TABLE)
+        old = env.open_db(OLD_HINTS_TABLE)
         with env.begin(old, write=True) as writing:
             writing.put(b"\x02n\xff1", b"no hint")
     move(tmp_path)
