@@ -14,7 +14,7 @@ from typing import Any, Final, cast
 from msgspec.structs import replace
 
 from dynamo.api.buckets import BucketService
-from dynamo.api.contexts import ContextBinder
+from dynamo.api.contexts import bind_to_key
 from dynamo.core.cluster.preference_list import Slot
 from dynamo.core.cluster.routing_table import RoutingTable
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key, NodeId, encode_key
@@ -75,7 +75,6 @@ class AdminReports:
         self._node = node
         self._view = node.view
         self._buckets = buckets
-        self._bind_context = ContextBinder(node).bind_to_key
         reports = node.reports
         ask = node.reports.report_requests.collect_reports
         self.statistics = node.statistics
@@ -252,10 +251,8 @@ class AdminReports:
             self._node.cluster_ms(),
             self._node.reports.actor_owners(),
         )
-        hints = [
-            replace(hint, context=self._bind_context(key, hint.context)) for hint in held.hints
-        ]
-        return replace(held, context=self._bind_context(key, held.context), hints=hints)
+        hints = [replace(hint, context=bind_to_key(key, hint.context)) for hint in held.hints]
+        return replace(held, context=bind_to_key(key, held.context), hints=hints)
 
     async def key_copies_report(self, key: Key) -> KeyCopies:
         """What each node holds for a key. Unlike a read, this repairs nothing."""
@@ -263,7 +260,7 @@ class AdminReports:
         copies = await self._node.reports.key_copies_report(
             self._view.generations.encode_key(key), properties
         )
-        return replace(copies, context=self._bind_context(key, copies.context))
+        return replace(copies, context=bind_to_key(key, copies.context))
 
     def named_clock(self, view: ObjectView) -> dict[str, int]:
         """An object's vector clock, with readable names instead of actor ids."""

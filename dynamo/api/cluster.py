@@ -1,6 +1,5 @@
 """Changes of a cluster: of its members, and of its feature level."""
 
-from dynamo.api.expiry import dormant_ttl_warnings
 from dynamo.api.quorum_advice import Access, weaker_quorums
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import UpgradeStatus
@@ -86,7 +85,7 @@ class ClusterService:
             level=level,
             level_max=level_max,
             obstacles=named,
-            warnings=dormant_ttl_warnings(self._node),
+            warnings=[],
         )
 
     async def upgrade(self) -> UpgradeStatus:

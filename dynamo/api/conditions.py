@@ -1,7 +1,5 @@
 """Builds the operation that a conditional put or delete sends to its key's coordinator."""
 
-from typing import Final
-
 from msgspec.structs import replace
 
 from dynamo.api.contexts import context_for_key
@@ -11,17 +9,10 @@ from dynamo.core.encoding.codec import is_tombstone
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum
 from dynamo.core.retries.attempts import Attempt
-from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ALWAYS, Condition, condition_in_consistent_bucket
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import ConditionFailed
-
-UNSERIALIZED_CONDITION: Final = (
-    f"{WarningCode.UNSERIALIZED_CONDITION}: concurrent conditional writes can all succeed and"
-    " overwrite each other until `dynamo cluster upgrade` raises the feature level"
-)
-"""The warning for a conditional write whose condition is checked by a separate read."""
 
 
 def condition_for_key(key: Key, condition: Condition) -> Condition:
@@ -35,7 +26,6 @@ def condition_for_key(key: Key, condition: Condition) -> Condition:
 
 
 def make_replace_operation(
-    key: Key,
     value: bytes,
     context: Context | None,
     condition: Condition | None,
@@ -49,8 +39,8 @@ def make_replace_operation(
     Raises:
         ConditionFailed: a delete in a consistent bucket has a context that names no version.
     """
-    seen = None if context is None else dict(context_for_key(key, context))
-    condition = condition_for_key(key, condition or ALWAYS)
+    seen = None if context is None else dict(context)
+    condition = condition or ALWAYS
     deletes = is_tombstone(value)
     if properties.consistent:
         if deletes and seen == {}:

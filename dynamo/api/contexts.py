@@ -15,12 +15,10 @@ from typing import Final
 import mmh3
 import msgspec
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.encoding.codec import KEY_HASH_BYTES, BoundContext, bind_context_to_key
-from dynamo.core.ids import Key, encode_key
+from dynamo.core.ids import Key
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.versioning.siblings import Context
-from dynamo.node.node import Node
 
 FOREIGN_CONTEXT: Final = (
     f"{WarningCode.FOREIGN_CONTEXT}: the context belongs to a different key, so no values are"
@@ -28,41 +26,17 @@ FOREIGN_CONTEXT: Final = (
 )
 """The warning for a write with another key's context. Clients match on its code."""
 
-_BINDING_FEATURE_LEVEL: Final = Feature.BOUND_CONTEXTS.level
 _pack = msgspec.msgpack.encode
 
 
-class ContextBinder:
-    """Adds a hash of its key to a causal context, so that it replaces nothing in other keys.
+def key_hash_for(key: Key) -> bytes:
+    """The hash of `key` to add to its causal contexts, which ties them to that key."""
+    return mmh3.hash_bytes(_pack(key))[:KEY_HASH_BYTES]
 
-    It does so only if the feature level of all nodes involved allows it.
-    """
 
-    def __init__(self, node: Node) -> None:
-        self._view = node.view
-
-    def key_hash_to_bind(self, key: Key) -> bytes:
-        """The hash of `key` to add to its causal contexts, which ties them to that key.
-
-        Returns b"" while some node, here or in a region that shares the key, may not accept such
-        contexts.
-        """
-        regions = self._view.regions
-        config = regions.region_config
-        if self._view.level < _BINDING_FEATURE_LEVEL or (
-            config.prefixes
-            and (share := config.share_of(encode_key(key)))
-            and any(
-                regions.levels.get(other, 0) < _BINDING_FEATURE_LEVEL
-                for other in config.other_regions_of(share)
-            )
-        ):
-            return b""
-        return mmh3.hash_bytes(_pack(key))[:KEY_HASH_BYTES]
-
-    def bind_to_key(self, key: Key, encoded: bytes | None) -> bytes | None:
-        """Return a report's encoded context with the hash of `key` added, as a read adds it."""
-        return encoded and bind_context_to_key(encoded, self.key_hash_to_bind(key))
+def bind_to_key(key: Key, encoded: bytes | None) -> bytes | None:
+    """Return a report's encoded context with the hash of `key` added, as a read adds it."""
+    return encoded and bind_context_to_key(encoded, key_hash_for(key))
 
 
 def is_context_of_other_key(context: Context | None, key: Key) -> bool:

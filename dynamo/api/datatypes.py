@@ -6,7 +6,7 @@ from operator import attrgetter
 from typing import NamedTuple
 
 from dynamo.api.buckets import BucketService
-from dynamo.api.contexts import ContextBinder, context_for_key
+from dynamo.api.contexts import context_for_key, key_hash_for
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects import ObjectService
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
@@ -79,11 +79,10 @@ class DatatypeService:
         self._node = node
         self._properties = buckets.properties
         self._objects = objects
-        self._key_hash_for = ContextBinder(node).key_hash_to_bind
 
     def encoded_context(self, key: Key, found: DatatypeView) -> bytes:
         """The encoded context of `found`, bound to `key`, as it is sent to the client."""
-        return bind_context_to_key(encode_context(found.context), self._key_hash_for(key))
+        return bind_context_to_key(encode_context(found.context), key_hash_for(key))
 
     async def read(
         self,

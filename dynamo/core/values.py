@@ -20,7 +20,7 @@ A client's tombstone has none.
 EXPIRED_TYPE = "expired"
 """The content type of a tombstone that has replaced expired values to free disk space.
 
-Reads hide it, as they hid those values. Releases up to 0.8.0 treat it as an ordinary tombstone.
+Reads hide it, as they hid those values.
 """
 
 

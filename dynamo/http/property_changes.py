@@ -63,17 +63,14 @@ class PropertyChanges(NamedTuple):
 def parse_property_changes(body: bytes) -> PropertyChanges | None:
     """Parse a body of the form `{"props": {...}}`. Returns None if it has another form.
 
-    The wrapper may be doubled, because released clients add their own to whatever they are given.
-    It may also be omitted, as on the command line, provided that all names are known properties.
+    The wrapper may be omitted, as on the command line, if all names are known properties.
     """
     document = _parse_object(body)
     if document and document.keys() <= known_property_names() | {DW_REQUIRED}:
         return PropertyChanges(document)
     given = document.pop("props", None)
-    if not isinstance(given, dict):
+    if not isinstance(given, dict) or isinstance(given.get("props"), dict):
         return None
-    if given.keys() == {"props"} and isinstance(given["props"], dict):
-        given = given["props"]
     return PropertyChanges(given, tuple(document))
 
 

@@ -1,16 +1,16 @@
-"""Ways in which release 0.12.0 changed the expiry of an entry that was read and sent back."""
+"""Planted bugs that change the expiry of an entry that was read and sent back."""
 
 from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from dynamo.api import objects
 from dynamo.api.bulk import ObjectPut
+from dynamo.core.objects import write_plan
 from tests.planted.replacing import replaced
 
 
 def applies_the_default_ttl():
-    return patch.object(objects, "gets_default_ttl", lambda *_: True)
+    return patch.object(write_plan, "gets_default_ttl", lambda *_: True)
 
 
 def applies_jitter_again():

@@ -1,6 +1,6 @@
 """Planted bugs that lose a value that a client has never seen, or report it as missing."""
 
-from dynamo.api.contexts import ContextBinder
+from dynamo.api import contexts
 from dynamo.node.extensions.coverage.key_lister import KeyLister
 from dynamo.node.requests.reads.slow_read import SlowPathRead
 from tests.planted.replacing import replaced
@@ -8,7 +8,7 @@ from tests.planted.replacing import replaced
 
 def contexts_fit_any_key():
     """A context does not name its key."""
-    return replaced(ContextBinder, "key_hash_to_bind", lambda _: lambda *_: b"")
+    return replaced(contexts, "KEY_HASH_BYTES", lambda _: 0)
 
 
 def stand_ins_pass_for_primaries():

@@ -145,7 +145,7 @@ class Properties:
 
     @cached_property
     def compression(self) -> bool:
-        """Whether new values may be compressed, once the cluster is at feature level 5."""
+        """Whether new values may be compressed."""
         return self.everything.get("compression") is not False
 
     @property

@@ -67,7 +67,7 @@ def lifetime_errors(given: Mapping[str, object]) -> dict[str, str]:
 def lifetime_of(properties: Mapping[str, object]) -> Lifetime:
     """The TTL and jitter in a bucket's stored properties.
 
-    Releases at feature level 1 stored these properties unchecked, so invalid values are ignored.
+    Old data may hold these properties unchecked, so invalid values are ignored.
     """
     ttl_s = properties.get("ttl_s")
     jitter = properties.get("ttl_jitter")

@@ -72,17 +72,6 @@ class WarningCode(StrEnum):
         "A delete found no value, but [stored a tombstone"
         " anyway](promises.md#deletes-during-outages).",
     )
-    ONLY_STAND_INS = (
-        "only-stand-ins",
-        "Such a delete [reached no primary](promises.md#when-no-primary-responds). This replaces"
-        " `X-Dynamo-Primaries` and `primaries` in the response to a POST with aiohttp's default"
-        " `User-Agent`, which older Python clients send.",
-    )
-    UNSERIALIZED_CONDITION = (
-        "unserialized-condition",
-        "The cluster is [below feature level 6](older-releases.md#lower-feature-levels), so"
-        " competing conditional writes can all succeed.",
-    )
     NOT_RETRYABLE = (
         "not-retryable",
         "The write's [idempotency key](../http/retries.md) cannot be honoured.",

@@ -6,7 +6,6 @@ key has the status that a request for it alone would have had.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from functools import partial
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from msgspec.json import Decoder
@@ -58,7 +57,6 @@ from dynamo.http.reply import JSON, VARY, HttpReply, text_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.object_view import with_datatype_rendered
 from dynamo.http.resources.objects import warn_if_n_val_is_ignored
-from dynamo.http.resources.older_clients import ONLY_STAND_INS, may_be_older_client
 from dynamo.http.resources.quorum_errors import explain_quorum_error, name_slow_links
 from dynamo.http.value_headers import SESSION, VCLOCK
 
@@ -126,7 +124,7 @@ class BulkHandlers:
     def delete(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Delete many keys."""
         run = self._api.bulk.delete_many
-        show = partial(_render_deleted, request)
+        show = _render_deleted
         kind = _BulkKind("DELETE", _DELETES, DeleteItem, _delete_of, run, show)
         return self._answer(kind, request, target, parse_parameters(query))
 
@@ -320,21 +318,15 @@ def _render_stored(result: BulkResult, stored: PutResult) -> None:
     _render_replication(result, stored.replication)
 
 
-def _render_deleted(request: HttpRequest, result: BulkResult, deleted: DeleteResult) -> None:
+def _render_deleted(result: BulkResult, deleted: DeleteResult) -> None:
     result.status = 204 if deleted.was_there or result.warning else 404
     if deleted.is_precautionary:
         result.warning = NO_VALUE_FOUND
-        if (
-            deleted.replication.is_from_stand_ins
-            and result.status == 404
-            and may_be_older_client(request)
-        ):
-            result.warning = ONLY_STAND_INS
     _render_replication(result, deleted.replication)
 
 
 def _render_replication(result: BulkResult, replication: Replication) -> None:
-    if replication.is_from_stand_ins and result.warning != ONLY_STAND_INS:
+    if replication.is_from_stand_ins:
         result.primaries = 0
     if replication.is_less_durable:
         _add_warning(result, REDUCED_DURABILITY)

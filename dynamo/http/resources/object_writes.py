@@ -8,7 +8,6 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
-from dynamo.api.conditions import UNSERIALIZED_CONDITION
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.keys import KeyRequest
 from dynamo.api.memory.gate import group_of
@@ -45,7 +44,6 @@ from dynamo.http.resources.object_view import (
     single_value_header_lines,
     with_datatype_rendered,
 )
-from dynamo.http.resources.older_clients import ONLY_STAND_INS, may_be_older_client
 from dynamo.http.resources.replication import report_replication
 from dynamo.http.resources.retries import attempt_of
 from dynamo.http.value_headers import (
@@ -126,8 +124,6 @@ class ObjectWriteHandlers:
             if isinstance(body, HttpReply):
                 return as_awaitable(body)
             at = target if target.key else replace(target, key=self._random_name().encode())
-            if condition is not None and not api.objects.serializes_conditions:
-                request.warnings += (UNSERIALIZED_CONDITION,)
             work = api.objects.put(
                 Key(at.bucket_type, at.bucket, at.key),
                 described.to_value(body, links, api.wall_ms()),
@@ -253,20 +249,11 @@ class ObjectWriteHandlers:
             condition=condition,
             attempt=attempt_of(api, request, target),
         )
-        if condition is not None and not api.objects.serializes_conditions:
-            request.warnings += (UNSERIALIZED_CONDITION,)
         # A delete with a context never gets 404, which would claim that the key is absent.
         reply = DELETED if deleted.was_there or context is not None else NOT_FOUND
         reply = report_replication(request, reply, deleted.replication)
         if deleted.is_precautionary:
             request.warnings += (NO_VALUE_FOUND,)
-            if (
-                deleted.replication.is_from_stand_ins
-                and context is None
-                and may_be_older_client(request)
-            ):
-                request.warnings += (ONLY_STAND_INS,)
-                return NOT_FOUND
         return reply
 
     def _random_name(self) -> str:

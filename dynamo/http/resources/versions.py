@@ -15,7 +15,6 @@ from msgspec.structs import replace
 
 from dynamo.api.api import Api
 from dynamo.api.client_source import require_current_client
-from dynamo.api.conditions import UNSERIALIZED_CONDITION
 from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.objects import NO_VALUE_FOUND, RequestScope, Trace
 from dynamo.core.bulk.bulk import (
@@ -146,8 +145,6 @@ class VersionHandlers:
         condition = condition_for(request) if request.derived[has_conditions] else None
         if condition is None and not properties.consistent:
             request.warnings += read_option_warnings(parameters.options)
-        if condition is not None and not api.objects.serializes_conditions:
-            request.warnings += (UNSERIALIZED_CONDITION,)
 
         timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
         body, left_s = await read_write_body(self._bodies, request, target, parameters, timeout_s)
@@ -192,8 +189,6 @@ class VersionHandlers:
         api.buckets.properties(target.bucket_type, target.bucket).delete_quorums(options)
         attempt = attempt_of(api, request, target)
         condition = condition_for(request) if request.derived[has_conditions] else None
-        if condition is not None and not api.objects.serializes_conditions:
-            request.warnings += (UNSERIALIZED_CONDITION,)
 
         timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
         body, left_s = await read_write_body(self._bodies, request, target, parameters, timeout_s)
@@ -316,7 +311,7 @@ def _fits_in_json(view: ObjectView) -> bool:
 
 
 def _missing_body_reply(target: PathNames) -> HttpReply:
-    """Release 0.11.0 answered every DELETE with 405, so only a request with a body deletes."""
+    """Only a request with a body deletes, because a dropped body would delete unseen values."""
     reply = coded_reply(
         ErrorCode.METHOD_NOT_ALLOWED,
         f"a DELETE without a body is not supported: send {_DELETE_EXAMPLE},"

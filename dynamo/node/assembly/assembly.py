@@ -357,7 +357,7 @@ class NodeAssembly(LowerLayers, ABC):
             observers,
             senders.stragglers,
         )
-        self.object_requests = ObjectRequests(ctx, view, self.coordinator, observers)
+        self.object_requests = ObjectRequests(ctx, self.coordinator, observers)
         self.forwarded = ForwardedWriteHandler(
             ctx, senders.stragglers, writer, (puts, updates), self._is_serving
         )

@@ -6,7 +6,7 @@ import json
 import pytest
 
 from dynamo import Client, UsageWarning
-from dynamo.api.contexts import ContextBinder, context_for_key
+from dynamo.api.contexts import bind_to_key, context_for_key
 from dynamo.core.encoding.codec import bind_context_to_key, decode_context, encode_context
 from dynamo.core.ids import Key
 from dynamo.core.versioning.siblings import ShortContext
@@ -53,7 +53,7 @@ async def test_context_is_honoured_unless_it_belongs_to_another_key(client, key_
 
 async def test_short_context_keeps_its_type_when_bound_to_key(node):
     key, heads = Key(b"t", b"b", b"k"), ShortContext({b"an actor": 7})
-    encoded = ContextBinder(node).bind_to_key(key, encode_context(heads))
+    encoded = bind_to_key(key, encode_context(heads))
     covered = context_for_key(key, decode_context(encoded))
     assert (type(covered), covered) == (ShortContext, heads)
 

@@ -1,0 +1,178 @@
+"""Puts of objects: one decision, at most one read, and one write."""
+
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from dynamo.api.conditions import condition_for_key
+from dynamo.api.contexts import context_for_key, key_hash_for
+from dynamo.api.expiry import expires_at_ms
+from dynamo.api.keys import Work
+from dynamo.api.objects.results import PutResult
+from dynamo.api.objects.writes import ObjectWrites
+from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.ids import Key
+from dynamo.core.objects.views import object_view_of
+from dynamo.core.objects.write_plan import PriorRead, Write, WritePlan, read_needed
+from dynamo.core.retries.attempts import Attempt
+from dynamo.core.values import Value, value_bytes
+from dynamo.core.versioning.conditions import (
+    Condition,
+)
+from dynamo.core.versioning.siblings import Context
+from dynamo.errors import (
+    CodecError,
+    ObjectTooLarge,
+)
+from dynamo.node.extensions.updates.object_requests import object_result
+from dynamo.node.extensions.updates.request import AnyUpdateRequest
+from dynamo.node.requests.key_request import AnyWriteRequest
+from dynamo.node.requests.scope import RequestScope
+
+_STORED: Final = PutResult()
+
+
+class ObjectPuts(ObjectWrites):
+    """The puts of `ObjectService`."""
+
+    def put(
+        self,
+        key: Key,
+        value: Value,
+        context: Context | None,
+        options: RequestOptions,
+        scope: RequestScope,
+        *,
+        return_object: bool = False,
+        may_omit_object: bool = False,
+        condition: Condition | None = None,
+        attempt: Attempt | None = None,
+        sent_back_ms: float = 0,
+    ) -> Work[PutResult]:
+        """Store a value, which replaces what `context` covers. `Write` describes the arguments.
+
+        The value expires after the TTL of the request, or else of the bucket.
+
+        Raises:
+            ConditionFailed: `condition` does not hold. In a consistent bucket also if `context` is
+                not the current one, or the key exists and neither `context` nor `condition` names
+                its version.
+            BadRequest: as for `expires_at_ms` and `plan_write`.
+            ObjectTooLarge: the value with its metadata exceeds `object_bytes_max`.
+        """
+        properties = self._properties(key.bucket_type, key.bucket)
+        if (size_bytes := value_bytes(value)) > self._bytes_max:
+            raise ObjectTooLarge(
+                f"object size must be at most {self._bytes_max} bytes, got {size_bytes}"
+            )
+        write = Write(
+            key,
+            value,
+            None if context is None else context_for_key(key, context),
+            options,
+            None if condition is None else condition_for_key(key, condition),
+            attempt,
+            attempt is not None and self._is_late_retry(attempt, properties),
+            scope.session is not None,
+            sent_back_ms,
+            return_object,
+            may_omit_object,
+        )
+        if (need := read_needed(write, properties)) is None:
+            return self._send(write, WritePlan(options, attempt), properties, scope)
+        properties.write_quorum(options)  # refuses an invalid quorum before the read
+        return self._read_then_send(write, properties, need, scope)
+
+    async def _read_then_send(
+        self, write: Write, properties: Properties, need: PriorRead, scope: RequestScope
+    ) -> PutResult:
+        plan, scope = await self._read_and_plan(write, properties, need, scope)
+        return await self._send(write, plan, self._properties(*write.key[:2]), scope)
+
+    def _send(
+        self, write: Write, plan: WritePlan, properties: Properties, scope: RequestScope
+    ) -> Work[PutResult]:
+        quorum = properties.write_quorum(plan.options)
+        value = write.value
+        if (at_ms := expires_at_ms(self._node, properties, plan.options)) is not None:
+            value = replace(value, expires_at_ms=at_ms)
+        if write.condition is not None or properties.consistent:
+            return self._send_conditional(write, value, plan.attempt, properties, scope)
+        request = self._coordinator.put(
+            write.key,
+            value,
+            write.context,
+            quorum,
+            properties.conflicts,
+            scope,
+            return_state=write.return_object,
+            compress=properties.compression,
+            alias=None if plan.attempt is None else plan.attempt.alias,
+        )
+        if plan.attempt is not None:
+            self._coordinator.late_attempts.admit(request, plan.attempt)
+        if at_ms is None and not write.return_object:
+            return request.with_result(_empty_put_result)
+        return request.with_result(partial(self._put_result, at_ms, write.return_object))
+
+    def _send_conditional(
+        self,
+        write: Write,
+        value: Value,
+        attempt: Attempt | None,
+        properties: Properties,
+        scope: RequestScope,
+    ) -> Work[PutResult]:
+        """Send a put to the one node that checks all conditions of its key."""
+        request = self._make_replace_request(
+            write,
+            value,
+            attempt,
+            properties,
+            properties.read_quorum(write.options),
+            properties.write_quorum(write.options),
+            scope,
+        )
+        needs_view = write.return_object and not (write.may_omit_object or properties.consistent)
+        return request.with_result(partial(self._replace_result, value.expires_at_ms, needs_view))
+
+    def _replace_result(
+        self, at_ms: int | None, needs_view: bool, request: AnyUpdateRequest
+    ) -> PutResult:
+        result = object_result(request)
+        view = None
+        if result.is_replay:
+            at_ms = result.expires_at_ms
+        if result.state:
+            conflicts = self._properties(*request.key[:2]).conflicts
+            key_hash = key_hash_for(request.key)
+            try:
+                state = decode_siblings(result.state)
+                view = object_view_of(state, conflicts, self._cluster_ms, key_hash=key_hash)
+            except CodecError as error:  # raising it would tell the client that nothing was stored
+                reason = "the write was stored, but the resulting state cannot be decoded"
+                raise request.unknown_outcome_error(reason) from error
+        elif needs_view:
+            raise request.unknown_outcome_error(
+                "the write was stored, but the key's values are too large to return"
+            )
+        replication = request.replication(is_read_from_stand_ins=result.is_from_stand_ins)
+        return PutResult(view, self._ttl_left_ms(at_ms), replication)
+
+    def _put_result(
+        self, at_ms: int | None, return_object: bool, request: AnyWriteRequest
+    ) -> PutResult:
+        view = None
+        if return_object:
+            key_hash = key_hash_for(request.key)
+            view = object_view_of(
+                request.state, request.conflicts, self._cluster_ms, key_hash=key_hash
+            )
+        return PutResult(view, self._ttl_left_ms(at_ms), request.replication())
+
+
+def _empty_put_result(request: AnyWriteRequest) -> PutResult:
+    if request.is_at_stand_ins_only or request.write.preferred_acks:
+        return PutResult(replication=request.replication())
+    return _STORED

@@ -1,0 +1,128 @@
+"""The steps that puts and deletes share: the read before a write, and conditional writes."""
+
+import asyncio
+from typing import Any
+
+from dynamo.api.client_source import current_client
+from dynamo.api.conditions import condition_for_key, make_replace_operation, with_attempt
+from dynamo.api.fairness.waits import require_write_is_wanted_after_read
+from dynamo.api.keys import KeyRequest
+from dynamo.api.objects.reads import ObjectReads
+from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.encoding.codec import encode_value
+from dynamo.core.ids import Bucket, Key
+from dynamo.core.objects.write_plan import (
+    PriorRead,
+    Seen,
+    Write,
+    WritePlan,
+    plan_write,
+    require_condition_holds,
+)
+from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.retries.attempts import Attempt
+from dynamo.core.values import Value
+from dynamo.core.versioning.conditions import (
+    Condition,
+)
+from dynamo.errors import (
+    DeadlineExceeded,
+    DynamoError,
+)
+from dynamo.node.extensions.updates.request import AnyUpdateRequest
+from dynamo.node.requests.scope import RequestScope
+
+
+class ObjectWrites(ObjectReads):
+    """The base of `ObjectPuts` and `ObjectDeletes`."""
+
+    async def require_condition(
+        self, key: Key, condition: Condition, options: RequestOptions, scope: RequestScope
+    ) -> float:
+        """Read the key and check a write's condition. Returns the seconds left for the write.
+
+        A front end calls this so that it need not receive a value that will be refused. The write
+        checks its condition again.
+
+        Raises:
+            ConditionFailed: the condition does not hold.
+            QuorumError: only stand-ins say that the key is absent, and its bucket has no siblings.
+        """
+        clock_s = asyncio.get_running_loop().time
+        deadline_s = clock_s() + scope.timeout_s
+        view, _ = await self._read_before_write(key, options, scope)
+        left_s = deadline_s - clock_s()
+        if left_s <= 0:
+            raise DeadlineExceeded(definite=True)
+        require_condition_holds(condition_for_key(key, condition), view, self._properties(*key[:2]))
+        return left_s
+
+    def _is_late_retry(self, attempt: Attempt, properties: Properties) -> bool:
+        return not properties.consistent and self._coordinator.late_attempts.needs_record(attempt)
+
+    async def _read_and_plan(
+        self, write: Write, properties: Properties, need: PriorRead, scope: RequestScope
+    ) -> tuple[WritePlan, RequestScope]:
+        """Read a write's key. Returns the plan for the write, and its remaining scope."""
+        clock_s = asyncio.get_running_loop().time
+        began_s = clock_s()
+        scope = scope.with_grace_started(self._stopwatch_s())
+        read_scope = RequestScope(scope.timeout_s / 2) if need.is_optional else scope
+        try:
+            seen = await self._read_before_write(write.key, need.options, read_scope)
+        except DynamoError:
+            if not need.is_optional:
+                raise
+            seen = None
+        read_s = clock_s() - began_s
+        if read_s >= scope.timeout_s:
+            raise DeadlineExceeded(definite=True)
+        if (client := current_client()) is not None:
+            require_write_is_wanted_after_read(client, read_s)
+        if write.attempt is not None and need.checks_condition and not write.is_late_retry:
+            self._coordinator.late_attempts.check(Bucket(*write.key[:2]), write.attempt)
+        return plan_write(write, properties, need, seen), scope.with_timeout(
+            scope.timeout_s - read_s
+        )
+
+    async def _read_before_write(
+        self, key: Key, options: RequestOptions, scope: RequestScope
+    ) -> Seen:
+        def make_result(request: KeyRequest[Any]) -> Seen:
+            return Seen(self.view_of_finished_read(request), request.primaries)
+
+        async def make_result_in_steps(request: KeyRequest[Any]) -> Seen:
+            return Seen(await self._read_uncounted(request), request.primaries)
+
+        return await self.read(
+            key, options, scope, make_result, make_result_in_steps, returns_value=False
+        )
+
+    def _make_replace_request(
+        self,
+        write: Write,
+        value: Value,
+        attempt: Attempt | None,
+        properties: Properties,
+        read: ReadQuorum,
+        quorum: WriteQuorum,
+        scope: RequestScope,
+    ) -> AnyUpdateRequest:
+        """Make the update in which a key's coordinator checks a condition and writes `value`."""
+        alias = None if attempt is None or properties.consistent else attempt.alias
+        encoded = encode_value(
+            value, compress=properties.compression, policy=properties.conflicts, alias=alias
+        )
+        operation = make_replace_operation(
+            encoded,
+            write.context,
+            write.condition,
+            properties,
+            read,
+            returns_state=write.return_object,
+        )
+        operation = with_attempt(operation, attempt, value, write.options.ttl_s)
+        return self._object_requests.update(write.key, operation, read, quorum, scope, attempt)
+
+    def _ttl_left_ms(self, at_ms: int | None) -> int | None:
+        return None if at_ms is None else max(at_ms - self._cluster_ms(), 0)

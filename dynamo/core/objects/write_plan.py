@@ -1,0 +1,159 @@
+"""Decides whether a put or delete must first read its key, and what follows from that read.
+
+Most writes need no values from their key. Four kinds do, and any combination shares one read:
+
+    a value that looks like a rendered data type    is refused if the key holds a data type
+    an entry that is sent back without `ttl_s`      stays permanent if it was permanent
+    a retry after its window has ended              needs an earlier attempt to be visible
+    a condition with a session token                is checked against the session's writes
+"""
+
+from typing import NamedTuple
+
+from msgspec import Struct, structs
+
+from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.ids import Key
+from dynamo.core.objects.rendered_datatypes import (
+    RENDERED_TYPES,
+    may_be_redis_string,
+    require_no_datatype,
+)
+from dynamo.core.objects.sent_back_entries import gets_default_ttl, read_options_for
+from dynamo.core.objects.views import ObjectView
+from dynamo.core.quorums.quorum import majority
+from dynamo.core.retries.attempts import Attempt, RecordedAttempt
+from dynamo.core.retries.cancellations import earlier_attempts, may_have_taken_effect
+from dynamo.core.values import Value
+from dynamo.core.versioning.conditions import ONLY_CREATES, Condition, find_mismatch, require_match
+from dynamo.core.versioning.siblings import Context
+from dynamo.errors import AttemptRejected
+
+
+class Write(Struct, gc=False):
+    """A put or delete as its client sent it.
+
+    Attributes:
+        value: a tombstone for a delete.
+        context: the dots of this key that the client has seen; None if it sent no context.
+        attempt: set if the write is retryable.
+        is_late_retry: it is a retry, and its idempotency key is outside the retry window.
+        sent_back_ms: the `modified_at_ms` of an entry from an earlier read; 0 for a new value.
+        return_object: the client wants the object as it is after the write.
+        may_omit_object: the write succeeds even if the object is too large to return.
+    """
+
+    key: Key
+    value: Value
+    context: Context | None
+    options: RequestOptions
+    condition: Condition | None = None
+    attempt: Attempt | None = None
+    is_late_retry: bool = False
+    has_session: bool = False
+    sent_back_ms: float = 0
+    return_object: bool = False
+    may_omit_object: bool = False
+
+
+class PriorRead(NamedTuple):
+    """The read that a write needs, and the reasons for it.
+
+    Attributes:
+        is_optional: the write goes ahead if the read fails, so the read gets only half the time.
+    """
+
+    options: RequestOptions
+    is_optional: bool
+    checks_datatype: bool
+    judges_ttl: bool
+    checks_condition: bool
+
+
+class Seen(NamedTuple):
+    """What the read before a write found, and how many primaries answered it."""
+
+    view: ObjectView
+    primaries: int
+
+
+class WritePlan(Struct, gc=False):
+    """The parts of a write that its read can change."""
+
+    options: RequestOptions
+    attempt: Attempt | None
+
+
+def read_needed(write: Write, properties: Properties) -> PriorRead | None:
+    """The read that must precede a write; None if it can be sent at once."""
+    checks_datatype = (
+        write.value.content_type in RENDERED_TYPES
+        or (write.sent_back_ms != 0 and may_be_redis_string(write.key, write.value))
+    ) and (write.context is not None or write.condition not in (None, ONLY_CREATES))
+    judges_ttl = (
+        write.sent_back_ms != 0
+        and write.options.ttl_s is None
+        and properties.default_lifetime.ttl_s > 0
+    )
+    # Only a read searches for a session's writes. A consistent bucket needs no session.
+    checks_condition = (
+        write.has_session and write.condition is not None and not properties.consistent
+    )
+    is_required = checks_datatype or write.is_late_retry or checks_condition
+    if not (is_required or judges_ttl):
+        return None
+    options = write.options if is_required else read_options_for(write.options, write.context or {})
+    return PriorRead(options, not is_required, checks_datatype, judges_ttl, checks_condition)
+
+
+def plan_write(
+    write: Write, properties: Properties, need: PriorRead, seen: Seen | None
+) -> WritePlan:
+    """Check a write against its read. `seen` is None if an optional read has failed.
+
+    Raises:
+        BadRequest: the write would replace a data type with its rendered form.
+        AttemptRejected: it is a late retry, and no earlier attempt is visible.
+        ConditionFailed: its condition does not hold.
+        QuorumError: a check needs a primary, and only stand-ins say that the key is absent.
+    """
+    plan = WritePlan(write.options, write.attempt)
+    if need.judges_ttl and not _renews_ttl(write, properties, need, seen):
+        plan.options = structs.replace(write.options, ttl_s=0)
+    if seen is None:
+        return plan
+    view = seen.view
+    if need.checks_datatype:
+        require_no_datatype(write.key, view)
+    if write.attempt is not None and write.is_late_retry:
+        if earlier_attempts(view.state, write.attempt.alias).isdisjoint(dict(view.values)):
+            raise AttemptRejected(
+                "the idempotency key is outside the retry window, and no earlier attempt is visible"
+            )
+        plan.attempt = RecordedAttempt(write.attempt.key, write.attempt.number)
+    if write.condition is not None and need.checks_condition:
+        require_condition_holds(write.condition, view, properties, write.attempt)
+    return plan
+
+
+def require_condition_holds(
+    condition: Condition, view: ObjectView, properties: Properties, attempt: Attempt | None = None
+) -> None:
+    """Check a write's condition against a read. For the errors see `plan_write`."""
+    mismatch = find_mismatch(condition, view.as_resource_state())
+    if attempt is not None and may_have_taken_effect(view.state, attempt.alias):
+        mismatch = None  # the write itself may be the cause, so its coordinator decides
+    require_match(
+        mismatch, is_from_stand_ins=view.is_from_stand_ins, is_consistent=properties.consistent
+    )
+    view.refuse_if_absence_unconfirmed(properties.conflicts)
+
+
+def _renews_ttl(write: Write, properties: Properties, need: PriorRead, seen: Seen | None) -> bool:
+    """Whether a sent-back entry gets the default TTL. In doubt it stays, which loses nothing."""
+    if seen is None:
+        return False
+    # Without a context, only most primaries are up to date. An optional read has required them.
+    if not (write.context or need.is_optional or seen.primaries >= majority(properties.n_val)):
+        return False
+    return gets_default_ttl(seen.view, write.context or {}, write.sent_back_ms)
