@@ -45,9 +45,6 @@ class RetryService:
         )
         return not founded_ms - margin_ms <= attempt.time_ms <= node.cluster_ms() + margin_ms
 
-    def require_known_level(self) -> None:
-        """Do nothing: every supported feature level offers retries."""
-
     def why_unsupported(self, bucket: Bucket) -> str:
         """The reason why a bucket's writes cannot be retried, or an empty string if they can."""
         properties = self._properties(*bucket)

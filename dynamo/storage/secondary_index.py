@@ -45,8 +45,6 @@ class SecondaryIndex:
     """The index entries of one node, a `DerivedTable` of its objects. Keys and states are encoded.
 
     Attributes:
-        is_kept: whether writes update the index entries. Releases below feature level 3 would not
-            maintain them.
         is_complete: whether older objects have their entries too
             (`node/extensions/coverage/index_builder.py`).
     """
@@ -54,7 +52,7 @@ class SecondaryIndex:
     def __init__(self, engine: Engine) -> None:
         """Raises `StorageError` if the disk cannot be read."""
         self._engine = engine
-        self.is_kept = self.is_complete = engine.get(Table.META, _COMPLETE_MARK) is not None
+        self.is_complete = engine.get(Table.META, _COMPLETE_MARK) is not None
         self._is_used = bool(engine.keys(_TABLE, b"", None, 1))
         self._lost: set[bytes] = set()  # the storage keys of objects that were found corrupt
 
@@ -62,17 +60,14 @@ class SecondaryIndex:
         self, changes: Sequence[ObjectChange], batch: list[Operation]
     ) -> OnQueued:
         """Append the secondary index updates for these object changes to their batch."""
-        if self.is_kept:
-            if self._is_used and self._engine.steps.may_restart:
-                self._require_lists(
-                    change.storage_key for change in filter(self._is_unread, changes)
-                )
-            for change in changes:
-                if change.is_plain and change.storage_key not in self._lost:
-                    continue
-                after = index_entries(change.after)
-                if after or self._is_used:
-                    self._follow(change, after, batch)
+        if self._is_used and self._engine.steps.may_restart:
+            self._require_lists(change.storage_key for change in filter(self._is_unread, changes))
+        for change in changes:
+            if change.is_plain and change.storage_key not in self._lost:
+                continue
+            after = index_entries(change.after)
+            if after or self._is_used:
+                self._follow(change, after, batch)
         return None
 
     def _is_unread(self, change: ObjectChange) -> bool:

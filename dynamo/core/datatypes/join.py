@@ -139,7 +139,7 @@ def incarnations_of(versions: Sequence[DatatypeVersion], now_ms: int) -> list[Co
     """
     if not versions or (len(versions) == 1 and len(versions[0].incarnations) < 2):
         return list(versions[0].incarnations) if versions else []
-    if all(version.level < 3 for version in versions):
+    if all(version.encoding < 3 for version in versions):
         return (
             [incarnation]
             if (incarnation := IncarnationJoiner(versions).join_single_lifetime(now_ms))

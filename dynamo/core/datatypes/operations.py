@@ -656,7 +656,7 @@ def is_list_push(operation: Operation) -> bool:
     return type(operation) in (PushElements, InsertElement)
 
 
-def is_single_winner_write(operation: Operation, _level: int = 0) -> bool:
+def is_single_winner_write(operation: Operation) -> bool:
     """Whether this is a conditional write, such as SET NX, that only one client may win.
 
     Only a region that is configured to decide such writes may run it. The result is False for a

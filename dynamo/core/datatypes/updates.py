@@ -216,7 +216,7 @@ class _StateBefore:
         self.replaced: Context = state.version_vector()
         self._versions = versions = datatype_versions_of(values, update_context.workspace)
         # A key never returns to a lower encoding, which would drop its merge metadata.
-        encoding = max([update_context.encoding, *[version.level for version in versions]])
+        encoding = max([update_context.encoding, *[version.encoding for version in versions]])
         self.update_context = (
             update_context
             if encoding == update_context.encoding

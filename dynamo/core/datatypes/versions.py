@@ -103,7 +103,7 @@ class DatatypeVersion(NamedTuple):
         seen: the key's clock at the write. An entry that the clock covers and the version lacks has
             been removed.
         incarnations: sorted by expiry; none in a tombstone, and one in encoding 2.
-        level: the encoding, which also selects the rules by which the version is joined.
+        encoding: its format, which also selects the rules by which the version is joined.
         written_at_ms: the time of the write; `encode_version` takes it as an argument.
         origins: the updates that created the key; None below encoding 4, and in a tombstone.
         ended: the creations of the key that deletes have cancelled, with all their updates.
@@ -113,7 +113,7 @@ class DatatypeVersion(NamedTuple):
 
     seen: Context
     incarnations: Sequence[Content] = ()
-    level: int = 2
+    encoding: int = 2
     written_at_ms: int = 0
     origins: KeyCreations | None = None
     ended: KeyCreations | None = None

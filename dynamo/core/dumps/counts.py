@@ -95,7 +95,7 @@ def check_join_cost(values: Sequence[Value]) -> None:
     beginnings = {
         incarnation.created_at_ms
         for version in versions
-        if version.level > 2
+        if version.encoding > 2
         for incarnation in version.incarnations
     }
     unvisited = [[incarnation.root for incarnation in incarnations]]

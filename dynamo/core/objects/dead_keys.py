@@ -119,7 +119,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False, has_expired: bool = Fa
         has_one = len(stamps) == 1 and len(versions) == len(values)
         stamp = stamps.pop() if has_one else inherited_stamps(stamps)
         version = DatatypeVersion(
-            state.version_vector(), level=4 if ended else 2, ended=ended, stamp=stamp
+            state.version_vector(), encoding=4 if ended else 2, ended=ended, stamp=stamp
         )
         return encode_value(encode_version(version, at_ms))
     policies = {value.policy for value in values}

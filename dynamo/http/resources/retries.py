@@ -35,9 +35,7 @@ def attempt_of(
         reason = f"{IDEMPOTENCY_KEY} has no effect without {ATTEMPT}"
     elif not (key := _idempotency_key(headers)):
         raise BadRequest(f"{IDEMPOTENCY_KEY} must be a version 7 UUID")
-    elif reason := _why_unsupported(api, target, is_touch=is_touch):
-        api.retries.require_known_level()
-    else:
+    elif not (reason := _why_unsupported(api, target, is_touch=is_touch)):
         return Attempt(key, number)
     if number > 1:
         raise AttemptRejected(reason)

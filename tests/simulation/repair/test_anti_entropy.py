@@ -408,7 +408,7 @@ def test_dropping_damaged_orphan_reads_no_cold_page_on_the_event_loop():
     async def scenario(world):
         await damaged_orphan(world)
         stores, stalls = world.node("n1").stores, []
-        stores.terms.is_kept = stores.terms._is_used = True  # as on a node with secondary indexes
+        stores.terms._is_used = True  # as on a node with secondary indexes
         await await_commit(partial(stores.engine.commit, [PutRow(Table.TERMS, b"t", b"")]))
         stores.engine.cache.evict_all()
         stores.engine.on_stall = stalls.append

@@ -230,7 +230,7 @@ class IncarnationJoiner:
 
     def _expiry_rank(self, at: int) -> _ExpiryRank:
         incarnation = self._incarnations[at]
-        if self._versions[at].level < 3:
+        if self._versions[at].encoding < 3:
             return _ExpiryRank.NAMED if self._trees.join([at]).root.exists else _ExpiryRank.REPLACED
         if (naming := incarnation.named_by) is None:
             return _ExpiryRank.NONE if incarnation.expires_at_ms is None else _ExpiryRank.INHERITED

@@ -65,7 +65,6 @@ class IndexBuilder(Part):
     async def _complete_index(self) -> None:
         await self._due.wait()
         try:
-            self._terms.is_kept = True
             # An empty commit, to wait until all earlier changes are on disk.
             await await_commit(partial(self._terms.repair, ()))
             await self._index_all()

@@ -131,17 +131,14 @@ class DataTypeCoordinator(Coordinator):
         """Apply operations to a data type; `update.py` has the steps.
 
         Raises:
-            LevelTooLow: the cluster has nodes whose release does not support data types.
             OutcomeUnknown: as for `put`, or a conditional write (such as SET NX) met a concurrent
                 write.
             RequestError: as for `get` and `put`, or no replica has seen the update's context.
         """
-        if (level := self._view.level) < Feature.DATA_TYPES.level:
-            self._view.require_feature(Feature.DATA_TYPES)
         encoded = self.encode_key(key)
         until_s = self._clock_s() + scope.timeout_s
         if self._regions.region_config.prefixes and any(
-            is_single_winner_write(operation, level) for operation in update.operations
+            is_single_winner_write(operation) for operation in update.operations
         ):
             self._regions.check_conditional_writes(encoded)
         modes = self._modes

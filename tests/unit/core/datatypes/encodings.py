@@ -11,7 +11,7 @@ from dynamo.core.encoding.codec import encode_value
 
 def apply_update(before, actor, minted_count, update, context, bytes_max):
     """Like `state_after_update`, but `context.encoding` may also be 2."""
-    if context.encoding > 2 or any(version.level > 2 for version in _versions_of(before)):
+    if context.encoding > 2 or any(version.encoding > 2 for version in _versions_of(before)):
         context = context._replace(encoding=max(context.encoding, 3))
         return updates.state_after_update(before, actor, minted_count, update, context, bytes_max)
     context = context._replace(encoding=3, settled_ms=math.inf)  # keeps no expired incarnations
@@ -25,7 +25,7 @@ def apply_update(before, actor, minted_count, update, context, bytes_max):
         content.named_by = None
         for node in (content.root, *content.root.descendants()):
             node.entries = type(node.entries)(map(_without_claim, node.entries))
-    value = encode_value(encode_version(version._replace(level=2), context.now_ms))
+    value = encode_value(encode_version(version._replace(encoding=2), context.now_ms))
     return after._replace(state=before.write(actor, value, before.version_vector(), minted_count))
 
 

@@ -172,5 +172,5 @@ def test_delete_wins_policy_applies_to_key_in_encoding_3():
 def test_out_of_range_end_time_is_rejected():
     with pytest.raises(CodecError):
         decode_version(
-            encode_version(DatatypeVersion({}, level=4, ended=KeyCreations([], 2**64 - 1)), 0)
+            encode_version(DatatypeVersion({}, encoding=4, ended=KeyCreations([], 2**64 - 1)), 0)
         )
