@@ -44,8 +44,8 @@ CHANGED_BUCKETS_MAX = 4096
 """The most buckets with changed properties. Every node keeps all changes in memory; use a bucket
 type for many buckets with the same properties."""
 
-REMEMBERED_BUCKETS_MAX = 6144
-"""The most buckets that have, or ever had, changed properties, below feature level 8.
+REMEMBERED_BUCKETS_MAX = 100_000
+"""The most buckets that have, or ever had, changed properties.
 
 A bucket that was reset still counts: if the reset were forgotten, gossip would restore old changes.
 """
@@ -118,9 +118,11 @@ class PropertyRegistry:
             ConfigError: a property has an invalid value.
         """
         self._settings = initial_properties(bucket_types, bucket_defaults, claimant)
-        self._claimant = claimant
         self._shows_built_in = shows_built_in
-        self._built_in: dict[bytes, InitialProperties] = {}
+        # A type of the same name in the settings, or created at run time, overrides it.
+        self._built_in = {
+            REDIS_TYPE: redis_properties(self._settings[DEFAULT_BUCKET_TYPE], claimant)
+        }
         self._created_types: dict[bytes, _CreatedType] = {}
         self._changes: dict[Bucket, _PropertyChange] = {}
         self._types: dict[bytes, Properties] = {}
@@ -129,7 +131,7 @@ class PropertyRegistry:
         self.remembered: MutableMapping[bytes, Fact] = {}
         self.remembered_max = REMEMBERED_BUCKETS_MAX
         self.size_bytes = 0
-        for bucket_type in self._settings:
+        for bucket_type in self._settings | self._built_in:
             self._compute_type(bucket_type)
 
     def properties_of(self, bucket: tuple[bytes, bytes]) -> Properties | None:
@@ -171,15 +173,6 @@ class PropertyRegistry:
         return {} if change is None else change.properties
 
     # -- types -----------------------------------------------------------------------------------
-
-    def add_built_in_redis_type(self) -> None:
-        """Add the type `redis`, which nodes of feature level 1 do not know.
-
-        A type of the same name in the settings, or created at run time, overrides it.
-        """
-        default = self._settings[DEFAULT_BUCKET_TYPE]
-        self._built_in[REDIS_TYPE] = redis_properties(default, self._claimant)
-        self._compute_type(REDIS_TYPE)
 
     def is_built_in_type(self, name: bytes) -> bool:
         """Whether a type is built in, and not overridden by a configured or created one."""

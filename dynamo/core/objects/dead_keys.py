@@ -97,7 +97,7 @@ def tombstone_for(state: Siblings, *, wins: bool = False, has_expired: bool = Fa
     deletes have cancelled (`datatypes/merging/deletes.py`). The tombstone of a consistent object
     keeps its stamp and its ledger.
 
-    With `wins` (delete-wins, feature level 4), the tombstone also cancels concurrent versions of a
+    With `wins` (delete-wins), the tombstone also cancels concurrent versions of a
     data type, unless they recreated the key later. Without that, an older string that the tombstone
     has not seen would become visible.
 

@@ -54,8 +54,8 @@ from dynamo.core.ids import (
 from dynamo.core.regions.facts import RegionFacts
 from dynamo.errors import CodecError
 
-FLUSHED_BUCKETS_MAX: Final = 1024
-"""The most buckets that can ever be flushed, below feature level 8."""
+FLUSHED_BUCKETS_MAX: Final = 100_000
+"""The most buckets that can ever be flushed."""
 
 NUMBER_MAX: Final = 2**62
 

@@ -19,8 +19,8 @@ replicas. The ballot of an ordered update has a root just above the *floor*, the
 bound for new stamps (`storage/promises.py`). It is therefore above the stamps of all
 garbage-collected keys.
 
-A value without a stamp comes from a merging (eventually consistent) database or an earlier feature
-level. It is never hidden by a stamp, and neither is the value with another cluster's highest stamp.
+A value without a stamp comes from a merging (eventually consistent) database or from old
+data. It is never hidden by a stamp, and neither is the value with another cluster's highest stamp.
 If an unstamped value replaces stamped ones, it *inherits* their stamps, so that values with lower
 stamps stay hidden.
 """

@@ -54,9 +54,6 @@ log = logging.getLogger(__name__)
 FACTS_MAX = 12_288
 """An upper bound on the number of current members. As `peers_max`, it selects all peers."""
 
-BUCKET_HISTORY_MAX = 100_000
-"""How many buckets can ever be flushed, and how many can ever have properties."""
-
 
 class ClusterView:
     """The cluster as one node sees it.
@@ -96,8 +93,6 @@ class ClusterView:
         self.users = UserRegistry(may_compact=lambda: self.peers() <= self.reachable)
         self.regions = RegionFacts()
         self.generations = GenerationRegistry(self.regions)
-        properties.add_built_in_redis_type()
-        properties.remembered_max = self.generations.flushed_max = BUCKET_HISTORY_MAX
         self.level = LEVEL_MIN
         self.ring = Ring(partitions)
         self.reachable: set[NodeId] = {me}

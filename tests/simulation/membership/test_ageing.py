@@ -11,7 +11,6 @@ from dynamo.core.objects.generations import Generation
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import BadRequest
 from dynamo.node.extensions.flush.sweeper import FlushedKeySweeper
-from dynamo.node.membership import cluster_view
 from dynamo.rpc.connection import PeerConnection
 from tests.search import sized
 from tests.simulation.support.reshaping import change_membership
@@ -132,7 +131,8 @@ def test_one_exchange_reconciles_long_histories_in_both_directions(monkeypatch):
 
 
 def test_limits_are_announced_before_they_are_reached(monkeypatch):
-    monkeypatch.setattr(cluster_view, "BUCKET_HISTORY_MAX", 5)
+    monkeypatch.setattr("dynamo.core.objects.generations.FLUSHED_BUCKETS_MAX", 5)
+    monkeypatch.setattr("dynamo.core.buckets.property_registry.REMEMBERED_BUCKETS_MAX", 5)
 
     async def scenario(world):
         await world.start_all()

@@ -380,7 +380,7 @@ def test_flushed_bucket_limit_does_not_apply_to_redis_databases(monkeypatch):
         await flush(world)
         await flush(world, bucket=DATABASES[3])
 
-    monkeypatch.setattr("dynamo.node.membership.cluster_view.BUCKET_HISTORY_MAX", 1)
+    monkeypatch.setattr("dynamo.core.objects.generations.FLUSHED_BUCKETS_MAX", 1)
     run(scenario)
 
 

@@ -57,7 +57,6 @@ class Case:
 
 def new_cluster(defaults=None):
     registry = PropertyRegistry({}, defaults or {}, shows_built_in=True)
-    registry.add_built_in_redis_type()
     return registry
 
 

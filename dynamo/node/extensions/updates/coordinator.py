@@ -5,7 +5,6 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.join import content_of, decoded_siblings_of, holds_datatype
 from dynamo.core.datatypes.operations import (
     Delete,
@@ -273,7 +272,7 @@ class DataTypeCoordinator(Coordinator):
         else:
             deletion.found.has_target = True
             # The key is not read, so assume that it holds a data type if its bucket allows one.
-            if conflicts is Conflicts.SIBLINGS and self._view.level >= Feature.DATA_TYPES.level:
+            if conflicts is Conflicts.SIBLINGS:
                 seen = await self._put_steps.expand_context(encoded, context, write, deadline_s)
         deletion.found.has_seen_dots = bool(seen)
 

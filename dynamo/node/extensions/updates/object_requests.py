@@ -3,7 +3,6 @@
 from functools import partial
 from typing import Final
 
-from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.operations import (
     ObjectResult,
     ReadObject,
@@ -23,7 +22,6 @@ from dynamo.errors import CodecError, DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
-from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.observers import RequestObservers
 from dynamo.node.requests.phases import HAS_READ
@@ -38,12 +36,10 @@ class ObjectRequests:
     def __init__(
         self,
         ctx: NodeContext,
-        view: ClusterView,
         coordinator: DataTypeCoordinator,
         observers: RequestObservers,
     ) -> None:
         self._ctx = ctx
-        self._view = view
         self._coordinator = coordinator
         self._observers = observers
 
@@ -61,11 +57,9 @@ class ObjectRequests:
         Awaiting the request returns an `ObjectResult` (see `object_result`).
 
         Raises:
-            LevelTooLow: the bucket is consistent, and the cluster is below feature level 6.
             RequestError: as for `DataTypeCoordinator.update`.
         """
         if is_consistent := is_on_consistent_bucket(operation):
-            self._view.require_feature(Feature.CONSISTENT_BUCKETS)
             # Linearizability already guarantees more than a session token.
             scope = RequestScope(scope.timeout_s, scope.trace)
         request: AnyUpdateRequest = self._coordinator.update(
@@ -78,12 +72,7 @@ class ObjectRequests:
         return request
 
     def make_linearizable(self, get: AnyKeyRequest) -> None:
-        """Make a get that has not begun linearizable, by running it as an ordered update.
-
-        Raises:
-            LevelTooLow: the cluster is below feature level 6.
-        """
-        self._view.require_feature(Feature.CONSISTENT_BUCKETS)
+        """Make a get that has not begun linearizable, by running it as an ordered update."""
         get.start_function = self._begin_get
 
     def _begin_get(self, get: AnyKeyRequest) -> None:

@@ -2,6 +2,7 @@
 
 import pytest
 
+from dynamo.core.buckets.bucket_types import BucketType, encode_type
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.ids import Bucket, NodeId
 from dynamo.errors import BadRequest
@@ -12,8 +13,6 @@ DATABASE = Bucket(b"redis", b"0")
 
 def test_redis_type_is_strict_by_default_and_can_be_relaxed():
     registry = PropertyRegistry({}, {"n_val": 2, "r": 1})
-    assert registry.properties_of(DATABASE) is None
-    registry.add_built_in_redis_type()
     quorum = registry.properties_of(DATABASE).read_quorum()
     assert (quorum.n, quorum.r, quorum.sloppy) == (2, 2, False)
     registry.apply(registry.decode(registry.change_fact(DATABASE, {"sloppy_quorum": True}, N1)))
@@ -26,7 +25,6 @@ def test_redis_type_is_strict_by_default_and_can_be_relaxed():
 @pytest.mark.parametrize("shows", [False, True])
 def test_redis_type_is_listed_only_if_redis_is_enabled(shows):
     registry = PropertyRegistry({}, {}, shows_built_in=shows)
-    registry.add_built_in_redis_type()
     assert (
         (b"redis" in registry.active_flag_by_type())
         is (Bucket(b"redis", b"") in registry.properties_in_use())
@@ -36,29 +34,15 @@ def test_redis_type_is_listed_only_if_redis_is_enabled(shows):
 
 def test_configured_type_is_not_overridden():
     registry = PropertyRegistry({"redis": {"n_val": 5}}, {})
-    before = registry.properties_of(DATABASE), registry.n_vals(), registry.active_flag_by_type()
-    registry.add_built_in_redis_type()
-    assert (
-        registry.properties_of(DATABASE),
-        registry.n_vals(),
-        registry.active_flag_by_type(),
-    ) == before
+    assert registry.properties_of(DATABASE).n_val == 5
+    assert not registry.is_built_in_type(b"redis")
 
 
 @pytest.mark.parametrize("is_active", [False, True])
 def test_built_in_redis_type_never_overrides_user_created_type(is_active):
-    old, early = PropertyRegistry({}, {}), PropertyRegistry({}, {})
-    fact = old.type_creation_fact(b"redis", {"n_val": 5}, N1)
-    old.apply(old.decode(fact))
-    if is_active:
-        old.apply(old.decode(fact := old.type_activation_fact(b"redis", N1)))
-    before = old.properties_of(DATABASE), old.n_vals(), old.active_flag_by_type()
-    old.add_built_in_redis_type()
-    early.add_built_in_redis_type()
-    early.apply(early.decode(fact))
-    for registry in (old, early):
-        assert (
-            registry.properties_of(DATABASE),
-            registry.n_vals(),
-            registry.active_flag_by_type(),
-        ) == before
+    registry = PropertyRegistry({}, {})
+    created = BucketType(name=b"redis", given={"n_val": 5}, active=is_active, claimant=N1)
+    registry.apply(registry.decode(encode_type(created, N1, None)))
+    assert registry.active_flag_by_type()[b"redis"] is is_active
+    assert registry.properties_even_if_inactive(DATABASE).n_val == 5
+    assert (registry.properties_of(DATABASE) is not None) is is_active

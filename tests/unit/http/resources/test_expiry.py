@@ -4,7 +4,6 @@ import json
 
 import pytest
 
-from dynamo.api.expiry import dormant_ttl_warnings
 from tests.unit.http import nodes
 
 K = "/buckets/b/keys/k"
@@ -135,22 +134,3 @@ async def test_response_includes_session_token_when_request_has_one(client):
         tokens.add(token := response.headers[SESSION])
     assert len(tokens) == 3
     assert SESSION not in (await client.get(K)).headers
-
-
-async def test_ttls_and_session_tokens_are_unavailable_at_feature_level_1(node, client):
-    await set_properties(client, ttl_s=5)
-    node.view.level = 1
-    refused = [
-        await client.put(f"{K}?ttl_s=1", b"v"),
-        await client.ask("POST", f"{K}/touch"),
-        await client.put(K, b"v", **NEW),
-        await client.get(K, **NEW),
-        await set_properties(client, ttl_s=6),
-    ]
-    for response in refused:
-        assert (response.status, b"dynamo cluster upgrade" in response.body) == (409, True)
-    assert (await client.get(K)).status == 404
-    assert TTL not in (await client.put(K, b"v")).headers
-    assert ["'b'" in warning for warning in dormant_ttl_warnings(node)] == [True]
-    assert (await set_properties(client, ttl_s=0)).status == 204
-    assert not dormant_ttl_warnings(node)

@@ -136,14 +136,3 @@ async def test_update_succeeds_if_bucket_allows_siblings_or_value_exists(python_
 async def test_result_without_primaries_field_warns(python_client, ask):
     with pytest.warns(StandInWarning):
         await ask(python_client)
-
-
-async def test_older_client_learns_of_stand_ins_from_a_warning(client):
-    older = {**JSON, "User-Agent": "Python/3.12 aiohttp/3.12.0"}
-    response = await client.ask("POST", "/buckets/b/keys/k/delete", older)
-    assert (response.status, response.headers.get("x-dynamo-primaries")) == (404, None)
-    assert "only-stand-ins:" in response.headers["x-dynamo-warning"]
-    response = await client.ask("POST", "/buckets/b/bulk/delete", older, b'{"keys":["l"]}')
-    [result] = json.loads(response.body)["results"]
-    assert (result["status"], result.get("primaries")) == (404, None)
-    assert result["warning"].startswith("only-stand-ins:")
