@@ -39,6 +39,9 @@ class Conflicts(enum.IntEnum):
     LAST_WRITE_WINS = 2
     """Like `LATEST`, but a write is timestamped after every value on its coordinator. Lossy."""
 
+    CAUSAL = 3
+    """The default. A write replaces only values that were read by its client or on its behalf."""
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Value:
@@ -54,14 +57,14 @@ class Value:
         links: Links to other objects.
         indexes: Secondary index entries, as pairs of a lowercase field name (including its suffix)
             and a term.
-        modified_at_ms: The coordinator's wall-clock time at the write. It orders writes only in
-            buckets with `last_write_wins` or `allow_mult=false`.
+        modified_at_ms: The coordinator's wall-clock time at the write. It orders only concurrent
+            values that are not kept as siblings.
         expires_at_ms: The cluster time at which the value expires, or None if it does not expire.
         datatype_state: The encoded state of a data type, or empty for a plain object. Clients
             cannot write it.
         deleted: Whether this is a tombstone, in which case the body and metadata are empty.
-        policy: The bucket's conflict policy when the value was written, or None if unknown.
-            Releases up to 0.5.0 did not record it.
+        policy: How the value was stored: `SIBLINGS` if it stays beside concurrent values, `LATEST`
+            if it competes with them by time, or None if that was not recorded.
     """
 
     body: bytes

@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 
 from dynamo.core.buckets.ignored_properties import why_property_is_ignored
 from dynamo.core.buckets.property_rules import (
-    DW_REQUIRED,
+    READ_ONLY,
     coerce_properties,
     intended_property_changes,
     known_property_names,
@@ -47,8 +47,9 @@ class PropertyChanges(NamedTuple):
     def _ignored(self, bucket: Bucket, before: Mapping[str, object]) -> Iterator[tuple[str, str]]:
         for name in self.misplaced:
             yield name, "it must be inside props"
-        if DW_REQUIRED in self.given and self.given[DW_REQUIRED] != before.get(DW_REQUIRED):
-            yield DW_REQUIRED, "it is read-only, so set dw instead"
+        for name, source in READ_ONLY.items():
+            if name in self.given and self.given[name] != before.get(name):
+                yield name, f"it is read-only, so set {source} instead"
         changes = intended_property_changes(coerce_properties(self.given)[0], before)
         after = {**before, **changes}
         typed = bucket.bucket_type != DEFAULT_BUCKET_TYPE
@@ -66,7 +67,7 @@ def parse_property_changes(body: bytes) -> PropertyChanges | None:
     The wrapper may be omitted, as on the command line, if all names are known properties.
     """
     document = _parse_object(body)
-    if document and document.keys() <= known_property_names() | {DW_REQUIRED}:
+    if document and document.keys() <= known_property_names() | READ_ONLY.keys():
         return PropertyChanges(document)
     given = document.pop("props", None)
     if not isinstance(given, dict) or isinstance(given.get("props"), dict):

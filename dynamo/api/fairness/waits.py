@@ -280,6 +280,27 @@ def require_write_is_wanted_after_read(client: WaitingClient, read_s: float) -> 
             raise error
 
 
+def is_overwrite_wanted_after_read(client: WaitingClient, read_s: float) -> bool:
+    """Whether a client surely still waits for an overwrite whose read took this long.
+
+    In doubt the overwrite is stored beside the key's values instead of being refused, so that a
+    half-closed connection is served.
+
+    Raises:
+        RequestError: the client has certainly left, or its request has expired.
+    """
+    if client.check_write is not None:
+        client.check_write()
+    wait = RequestWait(client)
+    wait.record_slow_request(read_s)
+    wait.record_stall(read_s)
+    if wait.is_write_wanted():
+        return True
+    if client.transport is not None and client.transport.is_closing():
+        raise Overloaded("the client closed its connection while the key was being read")
+    return False
+
+
 def record_stall_before_response(client: WaitingClient, stalled_s: float) -> None:
     """Record for how long further input has waited for the response that is about to be sent.
 

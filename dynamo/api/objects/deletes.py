@@ -11,6 +11,7 @@ from dynamo.core.datatypes.operations import TouchObject
 from dynamo.core.ids import Key
 from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.objects.write_plan import Write, read_needed
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import (
@@ -57,9 +58,12 @@ class ObjectDeletes(ObjectWrites):
             attempt is not None and self._is_late_retry(attempt, properties),
             scope.session is not None,
         )
-        # The context was read from another key, so delete nothing. In a bucket without siblings, a
-        # tombstone would still win against the key's value.
-        if is_context_of_other_key(context, key) and not properties.consistent:
+        # The client has read nothing of this key, so delete nothing. A tombstone would still win
+        # against the key's value, or conflict with it.
+        has_read_nothing = is_context_of_other_key(context, key) or (
+            write.context == {} and properties.conflicts is Conflicts.CAUSAL
+        )
+        if has_read_nothing and not properties.consistent:
             if condition is not None:
                 await self.require_condition(key, condition, options, scope)
             return DeleteResult(was_there=False)

@@ -4,15 +4,18 @@ from dataclasses import replace
 from functools import partial
 from typing import Final
 
+from dynamo.api.client_source import ClientSource
 from dynamo.api.conditions import condition_for_key
 from dynamo.api.contexts import context_for_key, key_hash_for
 from dynamo.api.expiry import expires_at_ms
+from dynamo.api.fairness.delayed_writes import NOTICEABLE_DELAY_S
+from dynamo.api.fairness.waits import is_overwrite_wanted_after_read
 from dynamo.api.keys import Work
 from dynamo.api.objects.results import PutResult
 from dynamo.api.objects.writes import ObjectWrites
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.encoding.codec import decode_siblings
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key
 from dynamo.core.objects.views import object_view_of
 from dynamo.core.objects.write_plan import PriorRead, Write, WritePlan, read_needed
 from dynamo.core.retries.attempts import Attempt
@@ -108,13 +111,20 @@ class ObjectPuts(ObjectWrites):
             scope,
             return_state=write.return_object,
             compress=properties.compression,
+            found=plan.found,
             alias=None if plan.attempt is None else plan.attempt.alias,
         )
+        request.is_wanted_after_read = _is_wanted_after_read
         if plan.attempt is not None:
             self._coordinator.late_attempts.admit(request, plan.attempt)
+            request.is_wanted_after_read = partial(self._is_attempt_wanted, plan.attempt)
         if at_ms is None and not write.return_object:
             return request.with_result(_empty_put_result)
         return request.with_result(partial(self._put_result, at_ms, write.return_object))
+
+    def _is_attempt_wanted(self, attempt: Attempt, put: AnyWriteRequest, read_s: float) -> bool:
+        self._coordinator.late_attempts.check(Bucket(*put.key[:2]), attempt)
+        return _is_wanted_after_read(put, read_s)
 
     def _send_conditional(
         self,
@@ -170,6 +180,12 @@ class ObjectPuts(ObjectWrites):
                 request.state, request.conflicts, self._cluster_ms, key_hash=key_hash
             )
         return PutResult(view, self._ttl_left_ms(at_ms), request.replication())
+
+
+def _is_wanted_after_read(put: AnyWriteRequest, read_s: float) -> bool:
+    if read_s <= NOTICEABLE_DELAY_S or not isinstance(put.source, ClientSource):
+        return True
+    return is_overwrite_wanted_after_read(put.source, read_s)
 
 
 def _empty_put_result(request: AnyWriteRequest) -> PutResult:

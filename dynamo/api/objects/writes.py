@@ -19,7 +19,7 @@ from dynamo.core.objects.write_plan import (
     plan_write,
     require_condition_holds,
 )
-from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
+from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import (
@@ -110,9 +110,10 @@ class ObjectWrites(ObjectReads):
     ) -> AnyUpdateRequest:
         """Make the update in which a key's coordinator checks a condition and writes `value`."""
         alias = None if attempt is None or properties.consistent else attempt.alias
-        encoded = encode_value(
-            value, compress=properties.compression, policy=properties.conflicts, alias=alias
-        )
+        # A condition can hold on both sides of a partition, and by default both writes stay.
+        is_causal = properties.conflicts is Conflicts.CAUSAL
+        policy = Conflicts.SIBLINGS if is_causal else properties.conflicts
+        encoded = encode_value(value, compress=properties.compression, policy=policy, alias=alias)
         operation = make_replace_operation(
             encoded,
             write.context,

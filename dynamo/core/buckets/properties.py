@@ -12,7 +12,7 @@ from typing import TypeVar, cast
 import msgspec
 
 from dynamo.core.buckets.eviction import EvictionPolicy, eviction_of
-from dynamo.core.buckets.property_rules import DEFAULTS, DW_REQUIRED
+from dynamo.core.buckets.property_rules import CONFLICT_POLICY, DEFAULTS, DW_REQUIRED
 from dynamo.core.expiry.ttl import Lifetime, lifetime_of
 from dynamo.core.quorums.quorum import (
     Conflicts,
@@ -67,6 +67,8 @@ class Properties:
     Attributes:
         rw: None if it was never set; `all_properties` then shows Riak's default for it.
         dw_is_set: `dw` is a requirement. The built-in one only makes a write wait.
+        allow_mult_is_set: `allow_mult` is a choice, and not the built-in value without a type.
+        has_causal_default: the cluster's feature level allows the policy `Conflicts.CAUSAL`.
         everything: all properties by name, with their JSON values, without the bucket's name.
     """
 
@@ -82,6 +84,8 @@ class Properties:
     basic_quorum: bool
     notfound_ok: bool
     allow_mult: bool
+    allow_mult_is_set: bool
+    has_causal_default: bool
     last_write_wins: bool
     write_once: bool
     sloppy_quorum: bool
@@ -90,11 +94,17 @@ class Properties:
 
     @classmethod
     def from_checked(
-        cls, everything: Mapping[str, object], *, rw_is_set: bool, dw_is_set: bool = True
+        cls,
+        everything: Mapping[str, object],
+        *,
+        rw_is_set: bool,
+        dw_is_set: bool = True,
+        allow_mult_is_set: bool = True,
+        has_causal_default: bool = True,
     ) -> "Properties":
         """Build `Properties` from a complete, validated mapping.
 
-        The flags say that `rw` and `dw` were set explicitly, and are not just the defaults.
+        The `_is_set` flags say that a property was set explicitly, and is not just the default.
         """
 
         def count(name: str) -> Count:
@@ -113,6 +123,8 @@ class Properties:
             basic_quorum=everything["basic_quorum"] is True,
             notfound_ok=everything["notfound_ok"] is True,
             allow_mult=everything["allow_mult"] is True,
+            allow_mult_is_set=allow_mult_is_set,
+            has_causal_default=has_causal_default,
             last_write_wins=everything["last_write_wins"] is True,
             write_once=everything["write_once"] is True,
             sloppy_quorum=everything["sloppy_quorum"] is True,
@@ -131,7 +143,16 @@ class Properties:
             return Conflicts.LATEST
         if self.last_write_wins or self.write_once:
             return Conflicts.LAST_WRITE_WINS
-        return Conflicts.SIBLINGS if self.allow_mult else Conflicts.LATEST
+        if self.allow_mult:
+            return Conflicts.SIBLINGS
+        if self.has_causal_default and not self.allow_mult_is_set:
+            return Conflicts.CAUSAL
+        return Conflicts.LATEST
+
+    @property
+    def conflict_policy(self) -> str:
+        """The name by which clients know the bucket's policy."""
+        return "consistent" if self.consistent else self.conflicts.name.lower()
 
     @cached_property
     def default_lifetime(self) -> Lifetime:
@@ -160,15 +181,16 @@ class Properties:
 
     @property
     def reported(self) -> Mapping[str, object]:
-        """The properties that clients see, which tell an explicit `dw` from the built-in one.
+        """The properties that clients see, which tell explicit values from the built-in ones.
 
-        A built-in `dw` is marked only if `w` is lower, so that the defaults remain Riak's.
+        A built-in `dw` is marked only if `w` is lower, since it makes no difference otherwise.
         """
+        shown = {**self.everything, CONFLICT_POLICY: self.conflict_policy}
         if self.consistent or self.dw != DEFAULTS["dw"]:
-            return self.everything
+            return shown
         if self.dw_is_set or quorum_to_replica_count(self.w, self.n_val) < majority(self.n_val):
-            return {**self.everything, DW_REQUIRED: self.dw_is_set}
-        return self.everything
+            shown[DW_REQUIRED] = self.dw_is_set
+        return shown
 
     def read_quorum(self, options: RequestOptions = NO_OPTIONS) -> ReadQuorum:
         """The quorum of a read.

@@ -119,6 +119,7 @@ class PropertyRegistry:
         """
         self._settings = initial_properties(bucket_types, bucket_defaults, claimant)
         self._shows_built_in = shows_built_in
+        self._has_causal_default = False
         # A type of the same name in the settings, or created at run time, overrides it.
         self._built_in = {
             REDIS_TYPE: redis_properties(self._settings[DEFAULT_BUCKET_TYPE], claimant)
@@ -133,6 +134,11 @@ class PropertyRegistry:
         self.size_bytes = 0
         for bucket_type in self._settings | self._built_in:
             self._compute_type(bucket_type)
+
+    def enable_causal_default(self) -> None:
+        """Give `Conflicts.CAUSAL` to the buckets that have no explicit policy."""
+        self._has_causal_default = True
+        self._compute_type(DEFAULT_BUCKET_TYPE)
 
     def properties_of(self, bucket: tuple[bytes, bytes]) -> Properties | None:
         """The properties of a bucket or type; None if the type does not exist or is inactive.
@@ -451,6 +457,10 @@ class PropertyRegistry:
             rw_is_set="rw" in start.given or "rw" in changes,
             # A Redis database with a low `w` is linearizable only because of its `dw`.
             dw_is_set="dw" in start.given or "dw" in changes or bucket_type == REDIS_TYPE,
+            allow_mult_is_set=bucket_type != DEFAULT_BUCKET_TYPE
+            or "allow_mult" in start.given
+            or "allow_mult" in changes,
+            has_causal_default=self._has_causal_default,
         )
         if start.everything.get("active", True) is not True:
             self._inactive_types[bucket_type] = properties
@@ -471,6 +481,8 @@ class PropertyRegistry:
                 {**base.everything, **changes},
                 rw_is_set="rw" in changes or base.rw is not None,
                 dw_is_set="dw" in changes or base.dw_is_set,
+                allow_mult_is_set="allow_mult" in changes or base.allow_mult_is_set,
+                has_causal_default=base.has_causal_default,
             )
         else:
             self._buckets.pop(bucket, None)

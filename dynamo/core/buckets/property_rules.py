@@ -61,8 +61,11 @@ TYPE_DEFAULTS: Mapping[str, object] = {
 }
 """The defaults of buckets with a type."""
 
+CONFLICT_POLICY = "conflict_policy"
 DW_REQUIRED = "dw_required"
-"""A read-only property that `Properties.reported` derives. It is never stored."""
+
+READ_ONLY: Mapping[str, str] = {CONFLICT_POLICY: "allow_mult or last_write_wins", DW_REQUIRED: "dw"}
+"""The properties that `Properties.reported` derives, and from which. They are never stored."""
 
 DEPTH_MAX = 32
 """The deepest nesting of lists and objects in a property's value; Riak's own have 3 levels."""
@@ -106,7 +109,7 @@ def coerce_properties(properties: Mapping[str, object]) -> tuple[dict[str, objec
     good: dict[str, object] = {}
     reasons: dict[str, str] = {}
     for name, value in properties.items():
-        if name == DW_REQUIRED:  # a client may write back what it has read
+        if name in READ_ONLY:  # a client may write back what it has read
             continue
         check = _CHECKS.get(name)
         try:

@@ -1,13 +1,14 @@
 """Conflict policies: what a write replaces, and what a read returns.
 
-    bucket property    a write replaces                               a read returns
-    allow_mult         what the client's context covers               all siblings
-    neither            that, and all that its coordinator holds       the newest by wall clock
-    last_write_wins    the same, and gets a later time than those     the newest
+    bucket property     a write replaces                               a read returns
+    none                see `overwrites.py`                            all but beaten overwrites
+    allow_mult=true     what the client's context covers               all siblings
+    allow_mult=false    that, and all that its coordinator holds       the newest by wall clock
+    last_write_wins     the same, and gets a later time than those     the newest
 
 Dynamo (4.4) leaves conflicts to the client or to "last write wins" by time, and so does Riak.
 
-Clients of buckets without siblings seldom send contexts. If their writes replaced only what a
+Clients of the last two kinds of bucket seldom send contexts. If their writes replaced only what a
 context covers, a thousand writes would leave a thousand values, of which one is returned. So a
 write there replaces all that its coordinator holds. Values written through different coordinators
 at the same time are all kept until the next write, and readers get the newest. Wall clocks decide
@@ -22,17 +23,17 @@ Under every policy a write replaces what its context covers, even if the replica
 those values yet.
 
 Properties can change, and nodes hear of that at different times. So whether a key is deleted must
-follow from its state alone. For that, each value and tombstone records the policy of its write:
+follow from its state alone. For that, each value and tombstone records how it was stored:
 
-* One that was written without `allow_mult` *beats* the older concurrent values: they are deleted or
-  expire no later than it does (`expiry/expiry_times.py`). So the key is dead under every policy,
-  and is collected as a whole.
-* One that was written with `allow_mult` neither beats nor is beaten. If its bucket later shows only
-  one value, that is the one which lives longest, and the newest of those.
+* One that competes by time *beats* the older concurrent values: they are deleted or expire no later
+  than it does (`expiry/expiry_times.py`). So the key is dead under every policy, and is collected
+  as a whole.
+* One that was stored as a sibling neither beats nor is beaten. If its bucket later shows only one
+  value, that is the one which lives longest, and the newest of those.
 
 For example, v is written on one side of a split, and the key is deleted later on the other side.
-If neither side had `allow_mult`, the key is deleted. If either had, it shows v. No later change of
-the properties alters that. Nothing is written for it, so states merge as they always do.
+If both compete by time, the key is deleted. Otherwise it shows v. No later change of the properties
+alters that. Nothing is written for it, so states merge as they always do.
 
 A value without a recorded policy can be beaten. It hides other values only while its bucket shows
 one value. So the daily scan drops the values that a deleted or expired one hides
@@ -41,6 +42,7 @@ one value. So the daily scan drops the values that a deleted or expired one hide
 
 import enum
 import struct
+from operator import itemgetter
 
 from dynamo.core.datatypes.join import holds_datatype
 from dynamo.core.datatypes.versions import cancelled_creations_of
@@ -83,7 +85,7 @@ def state_after_write(
         minted_count: see `Siblings.write`.
         value: the encoded value to write.
         context: what the client has seen; empty if nothing.
-        conflicts: the bucket's policy.
+        conflicts: with `SIBLINGS` the write replaces only what `context` covers.
 
     Raises:
         CodecError: a stored value is malformed.
@@ -128,13 +130,15 @@ def visible_values(state: Siblings, conflicts: Conflicts) -> list[tuple[Dot, Val
     rivals = [entry for entry in values if entry[1].is_kept_as_sibling]
     if others := [entry for entry in values if not entry[1].is_kept_as_sibling]:
         rivals.append(max(others, key=newest_value_sort_key))
+    if conflicts is Conflicts.CAUSAL:
+        return sorted(rivals, key=itemgetter(0))
     return [max(rivals, key=lambda entry: (dead_from_ms(entry[1]), newest_value_sort_key(entry)))]
 
 
 def context_of_hidden_values(state: Siblings, conflicts: Conflicts, now_ms: int) -> Context:
     """If a key reads as deleted or expired, a context that covers the values which it hides.
 
-    Tombstones, and values written with `allow_mult`, are left out.
+    Tombstones, and values that were stored as siblings, are left out.
 
     Raises:
         CodecError: a stored value is malformed.

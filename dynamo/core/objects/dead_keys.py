@@ -90,8 +90,8 @@ def cancels_writes_until_ms(encoded: bytes) -> int:
 def tombstone_for(state: Siblings, *, wins: bool = False, has_expired: bool = False) -> bytes:
     """The encoded tombstone that may take the place of all siblings of a state.
 
-    It has the write time of the newest sibling. Of the siblings' conflict policies, it takes the
-    one that hides the most concurrent values, so it hides exactly what the siblings hid. A data
+    It takes the conflict policy and the write time of the sibling that hides the most concurrent
+    values, so it hides exactly what the siblings hid. A data
     type's tombstone covers the dots of all entries, present or removed, so a concurrent update
     revives none. It also keeps the siblings' ordering stamps, and their record of the writes that
     deletes have cancelled (`datatypes/merging/deletes.py`). The tombstone of a consistent object
@@ -126,6 +126,8 @@ def tombstone_for(state: Siblings, *, wins: bool = False, has_expired: bool = Fa
     policy = next(
         (policy for policy in (Conflicts.LATEST, Conflicts.SIBLINGS) if policy in policies), None
     )
+    if policy is Conflicts.LATEST:  # the time of a sibling hides nothing
+        at_ms = max(value.modified_at_ms for value in values if not value.is_kept_as_sibling)
     has_delete = any(
         value.deleted and not (value.is_touch or is_reclaimed(value)) for value in values
     )

@@ -32,6 +32,8 @@ class ObjectView(msgspec.Struct, frozen=True):
         expired: how many values have expired.
         now_ms: the cluster time of the view; 0 if no value has an expiry.
         content: the joined content, if the key holds a data type.
+        has_context: clients get `context`. By default even a key that was never written has one,
+            so that two clients that create it do not overwrite each other.
         selected: for a large collection, the members that were read into `content`.
     """
 
@@ -44,11 +46,11 @@ class ObjectView(msgspec.Struct, frozen=True):
     now_ms: int = 0
     content: Content | None = None
     selected: MemberQueryResult | None = None
+    has_context: bool = True
 
     def as_resource_state(self) -> ResourceState:
         """What conditions are checked against: the single value, or all siblings together."""
-        # A tombstone is a version too. A client may hold either form of the context: the
-        # `ShortContext`, or the full one from an older release.
+        # A tombstone is a version too. A client may hold the short or the full form of a context.
         contexts = (self.state.context(), self.state.version_vector()) if self.values else ()
         if not self.exists:
             return ResourceState(False, "", 0, contexts)
@@ -88,6 +90,9 @@ def object_view_of(
     """
     values = visible_values(state, conflicts)
     context = encoded_context_of(state, key_hash)
+    if not values:
+        has_context = conflicts is Conflicts.CAUSAL
+        return ObjectView(values, context, False, state, by_stand_ins, has_context=has_context)
     exists = may_expire = is_typed = False
     for _, value in values:
         exists = exists or not value.deleted

@@ -6,6 +6,8 @@ Most writes need no values from their key. Four kinds do, and any combination sh
     an entry that is sent back without `ttl_s`      stays permanent if it was permanent
     a retry after its window has ended              needs an earlier attempt to be visible
     a condition with a session token                is checked against the session's writes
+
+An overwrite (`overwrites.py`) uses the same read. If it has no other, it reads only clocks.
 """
 
 from typing import NamedTuple
@@ -14,6 +16,7 @@ from msgspec import Struct, structs
 
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.ids import Key
+from dynamo.core.objects.overwrites import Found
 from dynamo.core.objects.rendered_datatypes import (
     RENDERED_TYPES,
     may_be_redis_string,
@@ -21,7 +24,7 @@ from dynamo.core.objects.rendered_datatypes import (
 )
 from dynamo.core.objects.sent_back_entries import gets_default_ttl, read_options_for
 from dynamo.core.objects.views import ObjectView
-from dynamo.core.quorums.quorum import majority
+from dynamo.core.quorums.quorum import Conflicts, majority
 from dynamo.core.retries.attempts import Attempt, RecordedAttempt
 from dynamo.core.retries.cancellations import earlier_attempts, may_have_taken_effect
 from dynamo.core.values import Value
@@ -78,10 +81,11 @@ class Seen(NamedTuple):
 
 
 class WritePlan(Struct, gc=False):
-    """The parts of a write that its read can change."""
+    """The parts of a write that its read can change. `found` is None if there was no read."""
 
     options: RequestOptions
     attempt: Attempt | None
+    found: Found | None = None
 
 
 def read_needed(write: Write, properties: Properties) -> PriorRead | None:
@@ -118,6 +122,10 @@ def plan_write(
         QuorumError: a check needs a primary, and only stand-ins say that the key is absent.
     """
     plan = WritePlan(write.options, write.attempt)
+    if properties.conflicts is Conflicts.CAUSAL:
+        plan.found = (
+            Found({}, 0) if seen is None else Found(seen.view.state.context(), seen.primaries)
+        )
     if need.judges_ttl and not _renews_ttl(write, properties, need, seen):
         plan.options = structs.replace(write.options, ttl_s=0)
     if seen is None:

@@ -30,7 +30,8 @@ from dynamo.errors import BadRequest
 
 _POLICIES: Final = {
     Conflicts.SIBLINGS: "allow_mult",
-    Conflicts.LATEST: "neither allow_mult nor last_write_wins",
+    Conflicts.LATEST: "allow_mult=false",
+    Conflicts.CAUSAL: "the default policy",
     Conflicts.LAST_WRITE_WINS: "last_write_wins",
 }
 

@@ -11,6 +11,7 @@ from dynamo.core.regions.region_config import Share
 _POLICY_NAMES = {
     Conflicts.SIBLINGS: "allow_mult=true",
     Conflicts.LATEST: "allow_mult=false",
+    Conflicts.CAUSAL: "the default policy",
     Conflicts.LAST_WRITE_WINS: "last_write_wins=true",
 }
 

@@ -199,6 +199,13 @@ class DottedVersionVector:
         """The dots that were seen and are no longer live."""
         return {actor: gone for actor, (_, gone) in self.entries.items() if gone}
 
+    def context(self) -> Context:
+        """The causal context of the state that has this clock (`Siblings.context`)."""
+        entries = self.entries
+        if len(entries) <= WHOLE_CONTEXT_ACTORS_MAX:
+            return {actor: seen for actor, (seen, _) in entries.items()}
+        return ShortContext({actor: seen for actor, (seen, gone) in entries.items() if seen > gone})
+
     def has_seen(self, context: Context) -> bool:
         """Whether all dots of `context` were seen here."""
         return all(
@@ -225,6 +232,10 @@ class DottedVersionVector:
             seen = theirs.get(actor, (0, 0))[0]
             missing += max(counter - max(gone, seen), 0)
         return missing
+
+
+NO_CLOCK = DottedVersionVector(entries={})
+"""The clock of a key that was never seen."""
 
 
 def join_contexts(first: Context, second: Context) -> Context:

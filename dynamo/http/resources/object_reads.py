@@ -101,7 +101,7 @@ class ObjectReadHandlers:
         view: ObjectView,
     ) -> HttpReply:
         if not view.values:
-            return NOT_FOUND
+            return _missing_reply(view) if view.has_context else NOT_FOUND
         if not view.exists:
             return _deleted_reply(view)
         if view.content is not None:
@@ -192,6 +192,11 @@ def _not_acceptable_reply(content_type: str) -> HttpReply:
         " /buckets/BUCKET/keys/KEY/versions returns any value as JSON"
     )
     return html_status_reply(406, explanation_line(explanation))
+
+
+def _missing_reply(view: ObjectView) -> HttpReply:
+    """Riak's Java client takes `X-Riak-Vclock` on a 404 for a tombstone, so it has another name."""
+    return NOT_FOUND._replace(head=NOT_FOUND.head + context_header_line(view, "X-Dynamo-Context"))
 
 
 def _deleted_reply(view: ObjectView) -> HttpReply:

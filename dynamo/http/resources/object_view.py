@@ -78,9 +78,9 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
     )
 
 
-def context_header_line(view: ObjectView) -> str:
+def context_header_line(view: ObjectView, name: str = "X-Riak-Vclock") -> str:
     """The header line with the context, which a client sends back with its next write."""
-    return f"X-Riak-Vclock: {b2a_base64(view.context, newline=False).decode()}\r\n"
+    return f"{name}: {b2a_base64(view.context, newline=False).decode()}\r\n"
 
 
 def version_header_lines(view: ObjectView, tag: str, modified_at_ms: int) -> str:

@@ -16,6 +16,7 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Key
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.quorums.replication import NORMAL_REPLICATION
+from dynamo.core.values import Conflicts
 from dynamo.core.versioning.conditions import Condition, ResourceState, find_mismatch, require_match
 from dynamo.core.versioning.siblings import Context
 from dynamo.http.flow.bodies import BodyReader
@@ -119,6 +120,8 @@ class ObjectWriteHandlers:
         if not storing.is_acceptable:
             return as_awaitable(NOT_ACCEPTABLE)
         attempt = attempt_of(api, request, target)
+        if not target.key and context is None and properties.conflicts is Conflicts.CAUSAL:
+            context = {}  # a generated key has no values, so it needs no read
 
         def put(body: bytes | HttpReply, timeout_s: float) -> Awaitable[HttpReply]:
             if isinstance(body, HttpReply):

@@ -199,14 +199,14 @@ class VersionHandlers:
         deadline_s = api.stopwatch_s() + left_s
         scope = RequestScope(left_s, trace, parameters.session)
         encoded = _parse_body(body, _DELETE_DECODER, _DELETE_EXAMPLE).context
-        if not encoded:  # the client has read nothing, so it must not delete anything
+        context = decode_json_context(encoded or None)
+        if not context:  # the client has read nothing, so it must not delete anything
             if condition is not None:
                 left_s = await api.objects.require_condition(key, condition, options, scope)
             found = await api.objects.get(key, options, scope.with_timeout(left_s))
             if found.exists:
                 return _NOTHING_WAS_READ
             return self._stored_reply(request, found, NORMAL_REPLICATION)
-        context = decode_json_context(encoded)
         if is_context_of_other_key(context, key):
             request.warnings += (FOREIGN_CONTEXT,)
 
@@ -260,7 +260,7 @@ class VersionHandlers:
             document["values"] = [
                 bulk_sibling_of(value, value.left_ms(view.now_ms)) for _, value in view.values
             ]
-        if view.values:
+        if view.has_context:
             document["context"] = view.context
         document["clock"] = self._api.admin.named_clock(view)
         return HttpReply(200, head, to_json(document | extra_fields) + b"\n")

@@ -194,6 +194,8 @@ class ClusterView:
             self.facts.replace(fact := self.generations.apply(fact))
         elif kind == LEVEL:
             self.level = max(decode_level(fact), LEVEL_MIN)
+            if self.level >= Feature.KEPT_WRITES.level:
+                self.properties.enable_causal_default()
             self.facts.replace(fact)
         else:
             # Facts of unknown kinds come from newer releases. Pass them on, for rolling upgrades.

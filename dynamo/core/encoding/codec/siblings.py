@@ -2,6 +2,7 @@
 
 import struct
 from collections.abc import Iterable
+from functools import reduce
 from typing import Final
 
 from dynamo.core.encoding.codec.lengths import U32_BYTES, length_at, pack_length
@@ -149,6 +150,11 @@ def decode_clock(clock: bytes) -> DottedVersionVector:
     except struct.error as error:
         raise CodecError(f"invalid clock length: {len(clock)} bytes") from error
     return DottedVersionVector(entries=entries)
+
+
+def merge_clocks(clocks: Iterable[bytes]) -> DottedVersionVector:
+    """Decode and merge one or more clocks, which are usually equal. Raises as `decode_clock`."""
+    return reduce(DottedVersionVector.merge, map(decode_clock, set(clocks)))
 
 
 def supersedes(newer: bytes, held: bytes) -> bool:

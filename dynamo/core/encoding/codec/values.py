@@ -33,7 +33,8 @@ from dynamo.core.versioning.siblings import (
 )
 from dynamo.errors import BadRequest, CodecError
 
-_LATEST_FORM, _SIBLINGS_FORM = b"\xda\0", b"\xdb\0\0\0"  # str 16 and 32, without the last byte
+_LATEST_FORM, _SIBLINGS_FORM = b"\xda\0", b"\xdb\0\0"  # str 16 and 32, with their leading zeros
+_TYPE_BYTES_MAX = 2**16 - 1
 
 
 def encode_value(
@@ -49,7 +50,7 @@ def encode_value(
     lets a retry cancel the value.
 
     Raises:
-        BadRequest: too many entries of metadata, links or indexes.
+        BadRequest: too many entries of metadata, links or indexes, or too long a content type.
     """
     meta = value.meta
     links = value.links
@@ -86,19 +87,35 @@ def encode_value(
 
 
 def _with_policy(head: bytes, policy: Conflicts) -> bytes:
-    """Record a conflict policy in a packed header, unless its content type has over 255 bytes."""
-    if (form := head[1]) > STR_8:
-        return head
-    size, start = (head[2], 3) if form == STR_8 else (form & 0x1F, 2)
-    wide = _SIBLINGS_FORM if policy is Conflicts.SIBLINGS else _LATEST_FORM
-    return b"%c%b%c%b" % (head[0], wide, size, head[start:])
+    """Record in a packed header whether its value is kept as a sibling or competes by time.
+
+    The latter cannot be recorded for a content type of over 255 bytes, but is assumed anyway.
+    """
+    if (form := head[1]) < STR_8:
+        size = form & 0x1F
+        start = 2
+    else:
+        start = 2 + 2 ** (form - STR_8)
+        size = int.from_bytes(head[2:start])
+        if size > _TYPE_BYTES_MAX:
+            raise BadRequest(f"content type must be at most {_TYPE_BYTES_MAX} bytes, got {size}")
+    if policy is Conflicts.SIBLINGS:
+        return b"%c%b%c%c%b" % (head[0], _SIBLINGS_FORM, size >> 8, size & 0xFF, head[start:])
+    return b"%c%c%c%c%b" % (head[0], STR_16, size >> 8, size & 0xFF, head[start:])
+
+
+def with_policy(value: bytes, policy: Conflicts) -> bytes:
+    """A valid encoded value with another recorded policy. The body's bytes are kept."""
+    head_end = U32_BYTES + length_at(value)[0]
+    head = _with_policy(value[U32_BYTES:head_end], policy)
+    return b"".join((pack_length(len(head)), head, memoryview(value)[head_end:]))
 
 
 def _policy_of(value: Encoded) -> Conflicts | None:
     """The conflict policy that `_with_policy` has recorded in a value with a valid header."""
     if value[U32_BYTES + 1] < STR_16:
         return None
-    form = bytes(value[U32_BYTES + 1 : U32_BYTES + 5])
+    form = bytes(value[U32_BYTES + 1 : U32_BYTES + 4])
     if form == _SIBLINGS_FORM:
         return Conflicts.SIBLINGS
     return Conflicts.LATEST if form.startswith(_LATEST_FORM) else None

@@ -97,10 +97,9 @@ class DataTypeCoordinator(Coordinator):
         observers: RequestObservers,
         stragglers: StragglerDetector,
     ) -> None:
-        super().__init__(ctx, batcher, puts, observers, self._encode_if_served)
+        super().__init__(ctx, view, batcher, puts, observers, self._encode_if_served)
         self.groups = groups
         self._ctx = ctx
-        self._view = view
         self._regions = view.regions
         self._time = time
         self.late_attempts = LateAttemptGuard(ctx, view, time)
@@ -256,28 +255,29 @@ class DataTypeCoordinator(Coordinator):
         scope = scope.with_grace_started(self._ctx.stopwatch_s())
         deletion = Deletion(key, context, read, write, conflicts, attempt, scope, deadline_s)
         share = self._regions.region_config.share_of(encoded)
+        deletes_win = share is not None and share.deletes_win
 
         # The siblings of a data type are merged, so a concurrent update would keep the deleted
         # entries alive. To remove them, the delete must record the dots that it has seen.
         seen = None
         if context is None:
-            reading = steps.make_read(self, deletion)
-            state = await reading
+            await steps.read(self, deletion)
+            state = deletion.state
             if attempt is not None:
                 self.late_attempts.check(Bucket(*key[:2]), attempt)
-            steps.record_read(deletion, reading)
             if deletion.found.has_target and holds_datatype(state):
                 deletion.found.holds_datatype = True
                 seen = state.version_vector()
         else:
             deletion.found.has_target = True
             # The key is not read, so assume that it holds a data type if its bucket allows one.
-            if conflicts is Conflicts.SIBLINGS:
+            # A winning delete is an update too, and must not remove what its client has not seen.
+            if conflicts is Conflicts.SIBLINGS or (conflicts is Conflicts.CAUSAL and deletes_win):
                 seen = await self._put_steps.expand_context(encoded, context, write, deadline_s)
         deletion.found.has_seen_dots = bool(seen)
 
         policy = DeletePolicy(
-            deletes_win=share is not None and share.deletes_win,
+            deletes_win=deletes_win,
             is_typed=is_typed,
             is_redis=key.bucket_type == REDIS_TYPE,
             is_ordered=key[:2] in self._modes.ordered,

@@ -127,9 +127,16 @@ class ObjectUpdater:
             )
             return deleted._replace(results=[result.to_result()])
         conflicts = operation.conflicts
-        if conflicts is not Conflicts.SIBLINGS:
+        if conflicts is not Conflicts.SIBLINGS and not spares_siblings:
             replaced = join_contexts(replaced, request.known or {})
-        put = PutChange(request.encoded, operation.value, replaced, conflicts, is_blind=True)
+        # With the default policy, `replaced` already covers all that the write may replace.
+        put = PutChange(
+            request.encoded,
+            operation.value,
+            replaced,
+            conflicts,
+            is_blind=conflicts is not Conflicts.CAUSAL,
+        )
         after = self._versions.state_after_put(put, before, actor, minted_count)
         if operation.returns_state and len(state := encode_siblings(after)) <= self._bytes_max:
             result.state = state
@@ -166,14 +173,18 @@ def _choose_replaced_writes(
 
     The write replaces the values that its condition was checked against, so timestamps never decide
     between it and them. The exception is a condition such as `If-Match: *`, which says nothing of
-    values outside the client's context. In a bucket with siblings those values stay; in other
-    buckets they are replaced unseen, which `request.attempt.hidden` may record.
+    values outside the client's context. With `allow_mult` those values stay, and by default they
+    stay if the write has a context. Otherwise they are replaced unseen, which
+    `request.attempt.hidden` may record.
     """
     context = operation.context
     may_miss_values = exists and not (
         operation.condition.requires_exact_version or (deletes and context is None)
     )
-    spares_siblings = may_miss_values and operation.conflicts is Conflicts.SIBLINGS
+    spares_siblings = may_miss_values and (
+        operation.conflicts is Conflicts.SIBLINGS
+        or (operation.conflicts is Conflicts.CAUSAL and context is not None)
+    )
     if may_miss_values and context and operation.conflicts is Conflicts.LATEST:
         seen = join_contexts(context, request.known or {})
         request.attempt.hidden = values_hidden_by_write(

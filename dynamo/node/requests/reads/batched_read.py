@@ -24,7 +24,7 @@ class BatchedRead(Struct, eq=False):
         answers: by node, the object or clock that it has returned, and the arrival time.
         answered: the same nodes, as a bit mask for `rule`.
         hedges: how many extra primaries were asked because others were slow.
-        state: the object, once a source has answered.
+        state: the object, once a source has answered; empty if the read needs only clocks.
         clock: the clock of the first answer.
         leaves_at_s: when it stops waiting for an overdue primary, and asks the stand-ins too.
         is_open: the batch may still complete this read.

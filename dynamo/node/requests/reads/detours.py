@@ -78,7 +78,9 @@ class ReadRouter:
         if read.primary_wait is not None and read.primary_wait.poll(usable, pending):
             return True
         if not self._meet_quorum(usable, preference):
-            return True
+            if request.witnesses:
+                read.expire()
+            return not request.witnesses
         if request.trace is not None:
             request.trace.record_reroute(stragglers)
         self._detour = Route(preference.sloppy_slots_among(usable), preference, read.route.epoch)

@@ -17,7 +17,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.hint_wait import HintWait
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.fallbacks import FallbackReason
-from dynamo.node.requests.key_request import AnyKeyRequest
+from dynamo.node.requests.key_request import AnyKeyRequest, ClockRead
 from dynamo.node.requests.phases import HAS_READ, QUEUED, ROUTED, ReadingPhase
 from dynamo.node.requests.reads.detours import ReadRouter, Rerouted
 from dynamo.node.requests.reads.session_search import SessionSearch
@@ -105,6 +105,7 @@ class Reader:
                     trace_recorder=trace_recorder,
                     ballot=request.attempt.ballot,
                     has_session=request.session is not None,
+                    needs_values=request.needs_values,
                     hint_wait_ms=request.hint_wait_ms(ctx, stragglers, until_s),
                     primary_wait=request.new_primary_wait(
                         ctx, stragglers, quorum, route.preference
@@ -140,6 +141,9 @@ class Reader:
             except StaleEpoch:
                 await self._senders.epochs.wait_for_newer_placement(read.route, until_s)
             finally:
+                if type(request) is ClockRead:  # it uses the answers even if they are too few
+                    request.clock = request.clock.merge(read.merged_clock())
+                    request.primaries = read.answered_primary_count()
                 read.reserve_for_value = None
                 ctx.deadlines.remove(read)
                 stragglers.unwatch(check)

@@ -9,6 +9,8 @@ clock, and the key exists or `notfound_ok` is set. In any other case the read ta
 (`get.py`), which asks the remaining primaries and the stand-ins at once, and merges what differs.
 So a batched read behaves like a read of all replicas whose other requests are slow, and has the
 same guarantees. `core/cluster/route_rules.py` says which primaries are enough.
+
+A `ClockRead` asks no primary for the object, and their clocks may differ.
 """
 
 import math
@@ -18,7 +20,7 @@ from functools import partial
 from msgspec import Struct
 
 from dynamo.core.cluster.route_rules import COMPLETE, QuorumRules
-from dynamo.core.encoding.codec import clock_of, decode_clock, decode_siblings
+from dynamo.core.encoding.codec import clock_of, decode_clock, decode_siblings, merge_clocks
 from dynamo.core.hints.waits import hint_wait_ms
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.timing import PROBE_FRACTION, TIMER_SLACK_S
@@ -29,7 +31,13 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
 from dynamo.node.replica.replica import Replica
 from dynamo.node.requests.fallbacks import FallbackReason
-from dynamo.node.requests.key_request import Accept, AnyKeyRequest, FallBack, WriteRequest
+from dynamo.node.requests.key_request import (
+    Accept,
+    AnyKeyRequest,
+    ClockRead,
+    FallBack,
+    WriteRequest,
+)
 from dynamo.node.requests.phases import HAS_READ, ReadingPhase
 from dynamo.node.requests.reads.background_read_repair import BackgroundReadRepair
 from dynamo.node.requests.reads.batched_read import BatchedRead
@@ -103,8 +111,10 @@ class ReadBatches:
                 len(choice.bits) < len(route.slots) and self._is_impaired(choice)
             ):
                 self._to_slow_path(request, FallbackReason.PLACEMENT)
-            else:
+            elif request.needs_values:
                 reads.append(BatchedRead(request, me, route, rule, choice, (choice.source,), {}))
+            else:
+                reads.append(BatchedRead(request, me, route, rule, choice, (), {}, state=b""))
         return reads
 
     def _is_impaired(self, choice: ReplicaChoice) -> bool:
@@ -124,17 +134,23 @@ class ReadBatches:
         me = self._ctx.me
         questions = []
         agreed = []
-        own = [read.request.encoded for read in reads if read.choice.source == me]
-        copies = self._replica.own_copies(own, [False] * len(own)) if own else []
+        own = []
+        version_only = []
+        for read in reads:
+            if read.choice.source == me:
+                own.append(read.request.encoded)
+                version_only.append(not read.sources)
+        copies = self._replica.own_copies(own, version_only) if own else []
         if own and (stalled := self._replica.stalled_keys(own)):
             self._skip_stalled(reads, stalled, copies)
         own_states = iter(copies)
         now_s = self._ctx.stopwatch_s()
         for read in reads:
             source, clock_replicas, _, _ = read.choice
+            is_object = read.request.needs_values
             if source != me:
-                questions.append(_Question(source, read, wants_object=True))
-            elif why := self._add_answer(read, me, next(own_states), now_s, is_object=True):
+                questions.append(_Question(source, read, wants_object=is_object))
+            elif why := self._add_answer(read, me, next(own_states), now_s, is_object=is_object):
                 self._fall_back(read, why)
                 continue
             elif not clock_replicas:
@@ -260,7 +276,9 @@ class ReadBatches:
                 return FallbackReason.DIFFER
         if read.clock is None:
             read.clock = clock
-        elif clock != read.clock and not self._adopt_newest_local_state(read, clock):
+        elif (
+            clock != read.clock and read.sources and not self._adopt_newest_local_state(read, clock)
+        ):
             return FallbackReason.DIFFER
         return None if data or read.request.read.notfound_ok else FallbackReason.DIFFER
 
@@ -296,7 +314,10 @@ class ReadBatches:
             answers = read.answers
             assert read.state is not None, "a source has answered"
             try:
-                request.state = decode_siblings(read.state)
+                if type(request) is ClockRead:
+                    request.clock = merge_clocks([clock for clock, _ in answers.values()])
+                else:
+                    request.state = decode_siblings(read.state)
             except CodecError:
                 self.hand_over_to_slow_path(read, FallbackReason.FAILED, needs_object=False)
                 continue
@@ -415,6 +436,7 @@ class ReadBatches:
             trace_recorder=None,
             ballot=ballot,
             has_session=request.session is not None,
+            needs_values=request.needs_values,
             hint_wait_ms=request.hint_wait_ms(
                 self._ctx, self._senders.stragglers, request.deadline_s
             ),

@@ -20,14 +20,14 @@ from functools import partial
 from typing import Any
 
 from dynamo.core.cluster.preference_list import Route
-from dynamo.core.encoding.codec import clock_of, encode_siblings
+from dynamo.core.encoding.codec import clock_of, encode_siblings, merge_clocks
 from dynamo.core.hints.waits import limit_without_grace_ms
 from dynamo.core.ids import NodeId
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.quorums.quorum import ReadQuorum
 from dynamo.core.quorums.tally import QuorumVerdict
 from dynamo.core.receipts import QuorumTrace
-from dynamo.core.versioning.siblings import EMPTY, Siblings
+from dynamo.core.versioning.siblings import EMPTY, DottedVersionVector, Siblings
 from dynamo.errors import (
     BallotTooLow,
     CodecError,
@@ -108,6 +108,7 @@ class SlowPathRead:
         ballot: bytes = b"",
         *,
         has_session: bool = False,
+        needs_values: bool = True,
         hint_wait_ms: int = 0,
         primary_wait: PrimaryWait | None = None,
     ) -> None:
@@ -123,6 +124,7 @@ class SlowPathRead:
             trace_recorder: the record for the receipt, if the client wants one.
             ballot: the Paxos ballot to send with the read; empty if there is none.
             has_session: the result goes into a session token, which may name only durable writes.
+            needs_values: if False, only `merged_clock` has a result, and nothing is repaired.
             hint_wait_ms: how long a replica may wait for the key's hints before it answers.
             primary_wait: applies the majority rule, if the request could lose data. The holders
                 of the key's hints then get the same grace period.
@@ -167,7 +169,8 @@ class SlowPathRead:
         self.reserve_for_value: Callable[[int], bool] | None = None
         self._has_object_timer = False  # keeping the timer would form a reference cycle
         self._on_late_state: Callable[[Siblings], None] | None = None
-        self._repairs = ctx.repairs.read_repair
+        self._needs_values = needs_values
+        self._repairs = ctx.repairs.read_repair and needs_values
         self._repair_until_s = ctx.loop.time() + ctx.cluster.stragglers_s_max
         self.done: asyncio.Future[Siblings] = ctx.loop.create_future()
 
@@ -187,7 +190,8 @@ class SlowPathRead:
         if self._trace_recorder is not None:
             for node, stands_in_for in nodes.items():
                 self._trace_recorder.record_request(node, stands_in_for)
-        self._object_from.add(object_from)
+        if self._needs_values:
+            self._object_from.add(object_from)
         for node in nodes:
             if node != object_from:
                 self.ask_replica(node)
@@ -403,6 +407,8 @@ class SlowPathRead:
 
         None while a value is missing of which only the clock is known. That value is then fetched.
         """
+        if not self._needs_values:
+            return EMPTY
         merged = self._copies.merge_copies()
         if isinstance(merged, Siblings):
             return merged
@@ -463,6 +469,10 @@ class SlowPathRead:
                 clocks=clocks,
                 trace_recorder=self._trace_recorder,
             )
+
+    def merged_clock(self) -> DottedVersionVector:
+        """The merge of the clocks of all nodes that have answered."""
+        return merge_clocks([MISSING, *self._copies.clocks.values()])
 
     def answered_primary_count(self) -> int:
         """The number of primaries that have answered from a complete copy of the partition."""

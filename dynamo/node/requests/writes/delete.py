@@ -1,6 +1,6 @@
 """The steps of a delete, which is a put of a tombstone.
 
-1. If the client sent no context, read the key to get one (`make_read`, `record_read`).
+1. If the client sent no context, read the key to get one (`read`).
 2. Decide whether anything must be written (`core/objects/deletes.py`).
 3. Store a tombstone that replaces the versions in the context (`make_put`).
 
@@ -9,6 +9,7 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from typing import NamedTuple
 
 from msgspec import Struct, field
@@ -18,14 +19,21 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.core.objects.conflicts import has_non_tombstone_value
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.objects.deletes import DeleteFindings
+from dynamo.core.objects.overwrites import Found
 from dynamo.core.quorums.grace import primaries_needed
-from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, could_acknowledge
+from dynamo.core.quorums.quorum import (
+    Conflicts,
+    ReadQuorum,
+    WriteQuorum,
+    could_acknowledge,
+    majority,
+)
 from dynamo.core.quorums.replication import NORMAL_REPLICATION, Replication
 from dynamo.core.receipts import Receipt
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
-from dynamo.errors import QuorumError, QuorumTooLarge
+from dynamo.errors import DynamoError, QuorumError, QuorumTooLarge
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -61,6 +69,7 @@ class Deletion(Struct):
         deadline_s: when the whole delete times out, by the event loop's clock.
         state: the versions that the read found.
         was_there: the client sent a context, or the read found a live value.
+        primaries: how many primaries answered the read.
         is_read_from_stand_ins: the key was read, and no primary answered.
     """
 
@@ -76,6 +85,7 @@ class Deletion(Struct):
     found: DeleteFindings = field(default_factory=DeleteFindings)
     state: Siblings = EMPTY
     was_there: bool = True
+    primaries: int = 0
     is_read_from_stand_ins: bool = False
 
     def result(self, written: AnyWriteRequest) -> DeleteResult:
@@ -106,11 +116,12 @@ class DeleteSteps:
         self._stragglers = stragglers
         self._encode_key = encode_key
 
-    def make_read(self, coordinator: Coordinator, deletion: Deletion) -> KeyRequest[Siblings]:
-        """Make the read that finds the versions to delete.
+    async def read(self, coordinator: Coordinator, deletion: Deletion) -> None:
+        """Find the versions to delete, and record them in `deletion`.
 
         Raises:
-            QuorumError: too few replicas can be reached for the tombstone, so nothing is read.
+            QuorumError: too few replicas can be reached for the read or the tombstone, or the
+                bucket has the default policy and no primary has answered.
         """
         key = deletion.key
         try:
@@ -123,17 +134,41 @@ class DeleteSteps:
                     SlowOrFailedRequest(key, "delete", 0.0, error, Receipt(), task)
                 )
             raise
-        reading = coordinator.get(key, deletion.read, deletion.scope)
-        reading.decides_change = True
-        reading.precedes_write = True
+        is_causal = deletion.conflicts is Conflicts.CAUSAL
+        reading = None
+        if is_causal and deletion.read.required_acks < majority(deletion.read.n):
+            reading = await self._try_majority_read(coordinator, deletion)
+        if reading is None:
+            left_s = deletion.deadline_s - self._ctx.clock_s()
+            reading = _make_read(
+                coordinator, key, deletion.read, deletion.scope.with_timeout(left_s)
+            )
+            await reading
+        if is_causal and not reading.primaries:
+            raise _no_primary_error()
+        self._record_read(deletion, reading)
+
+    async def _try_majority_read(
+        self, coordinator: Coordinator, deletion: Deletion
+    ) -> AnyKeyRequest | None:
+        """Read from most primaries, although the client's `r` is lower. None if that fails."""
+        quorum = replace(deletion.read, r=majority(deletion.read.n))
+        scope = deletion.scope.with_timeout(deletion.scope.timeout_s / 2)
+        reading = _make_read(coordinator, deletion.key, quorum, scope)
+        reading.witnesses = deletion.read.required_acks
+        try:
+            await reading
+        except DynamoError:
+            return None
         return reading
 
-    def record_read(self, deletion: Deletion, reading: AnyKeyRequest) -> None:
+    def _record_read(self, deletion: Deletion, reading: AnyKeyRequest) -> None:
         """Record in `deletion` what its finished read has found.
 
         A read does not show that the key is absent if it misses most primaries, or if the
-        unreachable nodes could have acknowledged a write on their own. That matters only in a
-        bucket without siblings, where a tombstone supersedes older values that it has not seen.
+        unreachable nodes could have acknowledged a write on their own. A tombstone then still
+        matters, except with `allow_mult`: it beats the values that it has not seen, or shows the
+        conflict with them.
         """
         if reading.first_step_began_s > deletion.scope.grace_start_s:
             deletion.scope = deletion.scope.with_grace_moved(reading.first_step_began_s)
@@ -144,6 +179,7 @@ class DeleteSteps:
         )
         found.has_target = has_non_tombstone_value(reading.state)
         deletion.state = reading.state
+        deletion.primaries = reading.primaries
         deletion.is_read_from_stand_ins = not reading.primaries
         deletion.was_there = found.has_target and not is_dead(
             encode_siblings(reading.state), self._time.now_ms()
@@ -156,18 +192,17 @@ class DeleteSteps:
         if tombstone is None:
             now_ms = self._ctx.wall_ms()
             tombstone = Value(body=b"", content_type="", modified_at_ms=now_ms, deleted=True)
-        is_blind = deletion.context is None
-        context = deletion.state.context() if is_blind else deletion.context
+        found = Found(deletion.state.context(), deletion.primaries)
         alias = None if deletion.attempt is None else deletion.attempt.alias
         scope = deletion.scope.with_timeout(deletion.deadline_s - self._ctx.clock_s())
         return coordinator.put(
             deletion.key,
             tombstone,
-            context,
+            deletion.context,
             deletion.write,
             deletion.conflicts,
             scope,
-            is_blind=is_blind,
+            found=found,
             alias=alias,
         )
 
@@ -207,3 +242,22 @@ class DeleteSteps:
         route = self._view.route(encoded, quorum.n, sloppy=quorum.sloppy)
         if route.can_coordinate(me) or not primaries_before_me(me, route):
             self._writer.check_enough_reachable(encoded, quorum, trace)
+
+
+def _make_read(
+    coordinator: Coordinator, key: Key, quorum: ReadQuorum, scope: RequestScope
+) -> KeyRequest[Siblings]:
+    reading = coordinator.get(key, quorum, scope)
+    reading.decides_change = True
+    reading.precedes_write = True
+    return reading
+
+
+def _no_primary_error() -> QuorumError:
+    error = QuorumError("PR", needed=1, got=0, definite=True)
+    error.reason = (
+        "no primary responded, so the values to delete are unknown; send the context of an earlier"
+        " read, or try again when one of the key's primaries is reachable"
+    )
+    error.add_note(error.reason)
+    return error

@@ -46,9 +46,16 @@ _T = TypeVar("_T")
 
 
 class PutRequest(WriteRequest[_T], kw_only=True):
-    """A request to put one key. `change` has the value and its causal context."""
+    """A request to put one key.
+
+    Attributes:
+        change: the value and its causal context.
+        is_wanted_after_read: for an overwrite, gets this request and the duration of its read in
+            seconds. Returns False if its client may have given up, or raises to end the request.
+    """
 
     change: PutChange
+    is_wanted_after_read: Callable[["PutRequest[Any]", float], bool] = lambda _put, _read_s: True
 
     @property
     def may_have_session(self) -> bool:
@@ -197,7 +204,7 @@ class PutSteps(WriteSteps[_Put, ForwardPut, PutDone]):
 
     def rekey_after_flush(self, request: _Put) -> None:
         request.change = put = replace(request.change, key=request.encoded, hidden=())
-        if request.session and put.conflicts is not Conflicts.SIBLINGS:
+        if request.session and put.replaces_held_values:
             put.context = request.session.context_with_session_dots(put.key, put.context)
 
     def make_state_function(self, request: _Put) -> MakeState:
