@@ -15,6 +15,12 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
         "The causal context. Include it in a write to replace the values in this response.",
         BASE64,
     ),
+    "X-Dynamo-Context": (
+        "The causal context of a key that has no value or tombstone, in a bucket with the default"
+        " conflict policy. Send it as `X-Riak-Vclock` to create the key without overwriting a"
+        " concurrent write.",
+        BASE64,
+    ),
     "ETag": (
         "Identifies this version. A compressed response adds the suffix `-gzip`."
         " Conditions accept both forms.",
@@ -189,7 +195,14 @@ _ERRORS: Final[Mapping[str, Json]] = {
         "The key or the bucket type does not exist. For a deleted key, the headers"
         " describe the tombstone.",
         {**TEXT_BODY, **PAGE_BODY},
-        ("X-Riak-Deleted", "X-Dynamo-Expired", "X-Riak-Vclock", PRIMARIES, *OF_OBJECT),
+        (
+            "X-Riak-Deleted",
+            "X-Dynamo-Expired",
+            "X-Riak-Vclock",
+            "X-Dynamo-Context",
+            PRIMARIES,
+            *OF_OBJECT,
+        ),
     ),
     "NotAcceptable": response_object(
         "None of the available formats matches `Accept`.", {**TEXT_BODY, **PAGE_BODY}

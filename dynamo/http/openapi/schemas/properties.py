@@ -9,6 +9,7 @@ from typing import Final
 from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.buckets.property_rules import (
     BOOLEANS,
+    CONFLICT_POLICY,
     COUNT_MAX,
     DEFAULTS,
     DW_REQUIRED,
@@ -78,7 +79,8 @@ _LENIENT_BOOLEAN: Final[Json] = {
 
 _USES: Final = {
     "active": "Whether the bucket type can be used. Applies only to types.",
-    "allow_mult": "Whether concurrent values are kept and returned as siblings.",
+    "allow_mult": "If true, a write without a context adds a sibling. If explicitly false, reads"
+    " return only the newest value. If it was never set, see `conflict_policy`.",
     "backend": "Stored for compatibility with Riak. It has no effect.",
     "basic_quorum": (
         "With `notfound_ok` disabled, whether a read ends once a majority of replicas"
@@ -132,6 +134,12 @@ _USES: Final = {
 def _properties_schema() -> Json:
     shown: dict[str, object] = {
         "name": described_schema("The name of the bucket. Omitted for bucket types.", TEXT),
+        CONFLICT_POLICY: described_schema(
+            "Read-only. The policy that applies to concurrent writes: `causal` by default,"
+            " `siblings` with `allow_mult=true`, `latest` with an explicit `allow_mult=false`,"
+            " `last_write_wins` or `consistent`.",
+            TEXT,
+        ),
         DW_REQUIRED: described_schema(
             "Read-only. True if `dw` was set to `quorum`, and false if `dw` is built in and exceeds"
             " `w`. Otherwise omitted.",
