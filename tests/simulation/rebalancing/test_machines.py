@@ -98,11 +98,11 @@ def test_replicas_end_up_on_distinct_machines_after_staggered_start():
     in_world(1, WorldOptions(nodes=6, seeds=3, shared=3, partitions=8, planning_s=0.5), scenario)
 
 
-def test_first_machine_founds_cluster_once_second_seed_starts():
+def test_first_machine_founds_cluster_and_admits_others_once_second_seed_starts():
     async def scenario(world):
         await asyncio.gather(*map(world.start, ["n1", "n3"]))
         await asyncio.sleep(10)
-        assert world.node("n1").ring.placement is None
+        assert world.node("n1").ring.placement.voters == {"n1"}
         await world.start_all()
         assert machines_of(world, world.node("n1").view.placement.voters) == {"m1", "m2"}
 
