@@ -6,7 +6,7 @@ from dataclasses import replace
 
 import pytest
 
-from chaos.simulation.links import Cut
+from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.encoding.codec import clock_of, encode_siblings
 from dynamo.core.ids import ACTOR_BYTES, Actor, Key, NodeId, encode_key
@@ -494,4 +494,5 @@ def test_quorum_is_met_at_the_second_reply_even_if_the_value_arrives_later() -> 
                     trace, _ = await request(world, node, key_of(f"k{number}"))
                     assert trace.met_ms == sorted(one.took_ms for one in trace.replicas)[1]
 
-    in_world(1, FIVE, scenario)
+    # A latency spike would make the request continue without that replica.
+    in_world(1, replace(FIVE, weather=LatencyProfile(spike_share=0)), scenario)

@@ -5,6 +5,7 @@ from dataclasses import replace
 
 import pytest
 
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.api import bulk
 from dynamo.api.bulk import ObjectPut
@@ -161,7 +162,8 @@ def test_batch_forwards_keys_owned_by_other_primaries():
         assert all(holders(world, key) == {*primaries(world.node("n1"), key)} for key in KEYS)
         assert await get_many(world, KEYS) == names(KEYS)
 
-    in_world(1, cluster(5), scenario)
+    # A latency spike would make the request continue without that replica.
+    in_world(1, replace(cluster(5), weather=LatencyProfile(spike_share=0)), scenario)
 
 
 @pytest.mark.parametrize(("timeout_s", "error"), [(0.5, DeadlineExceeded), (30, QuorumError)])
