@@ -7,6 +7,7 @@ import pytest
 
 from dynamo.local.cluster import LocalCluster
 from tests.support.processes import free_base_port
+from tests.support.releases import build_previous_release
 
 
 @pytest.fixture
@@ -15,3 +16,9 @@ async def cluster(tmp_path: Path) -> AsyncIterator[LocalCluster]:
     made = LocalCluster(tmp_path / "data", nodes=3, base_port=free_base_port(3))
     async with made:
         yield made
+
+
+@pytest.fixture(scope="session")
+def old(tmp_path_factory: pytest.TempPathFactory) -> tuple[str | Path, ...]:
+    """The `dynamo` command of the previous release."""
+    return build_previous_release(tmp_path_factory.mktemp("release"))

@@ -1,7 +1,8 @@
-"""A 0.9.0 cluster is upgraded, aligned and given more cores, under load through HAProxy."""
+"""The previous release is upgraded, aligned and given more cores, under load through HAProxy."""
 
 import asyncio
 import json
+import random
 import subprocess
 from functools import partial
 
@@ -12,7 +13,7 @@ from dynamo.client.errors import Lost
 from tests.cluster.witnesses import Witnesses
 from tests.support.http_proxies import running_proxy
 from tests.support.processes import dynamo, eventually, free_base_port
-from tests.support.releases import BAD_LOG, NEW, RELEASES, build_release
+from tests.support.releases import BAD_LOG, NEW
 
 pytestmark = [pytest.mark.cluster, pytest.mark.thorough, pytest.mark.timeout(900)]
 
@@ -34,7 +35,7 @@ class Machine:
     def __init__(self, home, base_port, number):
         name = f"n{number + 1}"
         first_ports = range(base_port, base_port + NODES_MAX, PROCESSES_MAX)
-        seeds = [f"n{i + 1}@127.0.0.1:{port + NODES_MAX}" for i, port in enumerate(first_ports)]
+        seeds = [f"n{i + 1}@127.0.0.1:{port + NODES_MAX}" for i, port in enumerate(first_ports[:2])]
         port = first_ports[number]
         nodes = name, f"{name}-2", f"{name}-3"
         self.urls_by_node = {node: f"http://127.0.0.1:{port + i}" for i, node in enumerate(nodes)}
@@ -120,14 +121,6 @@ class Operator:
 
 
 @pytest.fixture
-def old(tmp_path_factory):
-    command = build_release(RELEASES["0.9.0"], tmp_path_factory.mktemp("release"))
-    # Compile the server once, rather than in six nodes concurrently.
-    subprocess.run([command[0], "-I", "-c", "import dynamo.serve"], check=True)
-    return command
-
-
-@pytest.fixture
 async def machines(tmp_path):
     base_port = free_base_port(2 * NODES_MAX)
     made = [Machine(tmp_path, base_port, number) for number in range(MACHINES)]
@@ -153,13 +146,29 @@ async def forwards_no_writes(operator, witnesses):
     return await operator.statistic_by_node("coord_redirs_total") == before
 
 
+async def found_unaligned_cluster(operator, machines, program):
+    """A cluster does not align itself if it grows while a node holds more than 64 MiB."""
+    *founders, last = machines
+    for machine in founders:
+        await machine.start(program, processes=2)
+    await operator.wait_until_settled()
+    keys = [str(number) for number in range(100)]
+    body = random.Random(1).randbytes(2**20)
+    async with Client(operator.urls) as client:
+        ballast = client.bucket("ballast")
+        for key in keys:
+            await ballast.put(key, body, w=3)
+        await last.start(program, processes=2)
+        await operator.wait_until_settled()
+        for key in keys:
+            await ballast.delete(key)
+
+
 async def test_upgrade_alignment_and_more_processes_keep_reads_correct(old, machines, tmp_path):
     operator = Operator(machines)
     witnesses = Witnesses("cores", keys=1000, pause_s=0.04)
     is_routed_by_key = partial(forwards_no_writes, operator, witnesses)
-    for machine in machines:
-        await machine.start(old, processes=2)
-    await operator.wait_until_settled()
+    await found_unaligned_cluster(operator, machines, old)
     await witnesses.write_all(operator.urls)
     original = await operator.replicas()
     assert len(replica_sets(original)) > 2
@@ -168,7 +177,7 @@ async def test_upgrade_alignment_and_more_processes_keep_reads_correct(old, mach
     servers = {node: url for machine in machines for node, url in machine.urls_by_node.items()}
     async with running_proxy("haproxy-by-key", tmp_path, servers) as proxy_url:
         async with witnesses.asking([proxy_url], direct=False):
-            await eventually(is_routed_by_key, within_s=60, what="HAProxy routes 0.9.0 by key")
+            await eventually(is_routed_by_key, within_s=60, what="HAProxy routes by key")
             await operator.restart_in_turn(witnesses, processes=2)
             await operator.run("cluster", "upgrade", "--yes")
             await operator.run("cluster", "change", "--quorum-unit", "machine")

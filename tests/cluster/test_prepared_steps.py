@@ -17,7 +17,7 @@ import pytest
 
 from tests.support.printed_steps import follow_steps
 from tests.support.processes import free_base_port
-from tests.support.releases import NEW, RELEASES, build_release
+from tests.support.releases import NEW
 
 pytestmark = [
     pytest.mark.cluster,
@@ -143,11 +143,6 @@ def test_printed_steps_add_cores_replace_a_dead_machine_and_add_another(admin):
     assert admin.run("dynamo get carts alice").strip() == "milk"
 
 
-@pytest.fixture(scope="module")
-def old(tmp_path_factory):
-    return build_release(RELEASES["0.10.0"], tmp_path_factory.mktemp("release"))
-
-
 def texts_in(shop):
     return {path.relative_to(shop): path.read_text() for path in shop.rglob("*") if path.is_file()}
 
@@ -160,7 +155,7 @@ def ports_and_paths(text):
 @pytest.mark.parametrize(
     "options", ["--partitions 64", "--processes 4", "--processes 2 --route-by-key --rpc-port 7000"]
 )
-def test_rerun_keeps_the_ports_and_paths_of_an_earlier_release(old, tmp_path, options):
+def test_rerun_keeps_the_ports_and_paths_of_the_previous_release(old, tmp_path, options):
     shop = tmp_path / "shop"
     arguments = ["prepare", shop, *HOSTS, "--balancer", "127.0.0.10", *options.split()]
     subprocess.run([*old, *arguments], check=True)
@@ -182,10 +177,7 @@ def test_rerun_keeps_the_ports_and_paths_of_an_earlier_release(old, tmp_path, op
     subprocess.run([*old, "prepare", shop], check=True)
 
 
-def test_rerun_corrects_a_directory_of_0_12_and_keeps_ports_credentials_and_edits(
-    tmp_path, tmp_path_factory
-):
-    old = build_release(RELEASES["0.12.0"], tmp_path_factory.mktemp("release"))
+def test_rerun_keeps_the_credentials_and_edits_of_the_previous_release(old, tmp_path):
     shop = tmp_path / "shop"
     options = "--balancer 127.0.0.10 --route-by-key --processes 2 --rpc-port 7000 --http-port 7100"
     subprocess.run([*old, "prepare", shop, *HOSTS, *options.split()], check=True)
@@ -203,16 +195,12 @@ def test_rerun_corrects_a_directory_of_0_12_and_keeps_ports_credentials_and_edit
 
     subprocess.run([*NEW, "prepare", shop], check=True)
     after = texts_in(shop)
-    old_seeds = '["n1@127.0.0.1:7000", "n2@127.0.0.2:7000", "n3@127.0.0.3:7000"]'
-    new_seeds = '["n2@127.0.0.2:7000", "n3@127.0.0.3:7000", "n4@127.0.0.4:7000"]'
-    assert old_seeds in before[Path("n2/node.toml")]
     for path, text in before.items():
         is_secret = path.suffix in (".login", ".pem", ".key")
         if is_secret or str(path) in edits or path.parts[0] in ("n1", "n2", "n3", "n4"):
-            assert after[path] == text.replace(old_seeds, new_seeds), path
+            assert after[path] == text, path
         else:
             assert ports_and_paths(text) <= ports_and_paths(after[path]), path
-    assert "$user.unfinished" in after[Path("logins/install")]
 
     subprocess.run([*NEW, "prepare", shop], check=True)
     assert texts_in(shop) == after

@@ -2,43 +2,20 @@
 
 import asyncio
 import itertools
-import subprocess
 from functools import partial
 
 import pytest
 
 from dynamo import JSON, Client, DynamoError
-from dynamo.client.retryable.support import UNSUPPORTED_S
 from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.storage.disk.directory import FORMAT_OF_LEVEL
 from tests.cluster.witnesses import Witnesses
 from tests.support.processes import eventually, free_base_port
-from tests.support.releases import BAD_LOG, NEW, RELEASES, Node, build_release, upgrade
+from tests.support.releases import BAD_LOG, NEW, PREVIOUS_RELEASE, Node, upgrade
 
 pytestmark = [pytest.mark.cluster, pytest.mark.timeout(900)]
 
-*_, PREVIOUS = RELEASES.values()
-*_, PREVIOUS_LEVEL = (release for release in RELEASES.values() if release.level_max < LEVEL_MAX)
 NODES = 5
-
-
-STARTING_POINTS = [pytest.param(PREVIOUS, id=PREVIOUS.version)]
-if PREVIOUS_LEVEL != PREVIOUS:  # only an upgrade from an older release raises the feature level
-    STARTING_POINTS.append(
-        pytest.param(PREVIOUS_LEVEL, id=PREVIOUS_LEVEL.version, marks=pytest.mark.thorough)
-    )
-
-
-@pytest.fixture(params=STARTING_POINTS)
-def release(request):
-    return request.param
-
-
-@pytest.fixture
-def old(release, tmp_path_factory):
-    command = build_release(release, tmp_path_factory.mktemp("release"))
-    # Compile the server once, rather than in five nodes concurrently.
-    subprocess.run([command[0], "-I", "-c", "import dynamo.serve"], check=True)
-    return command
 
 
 @pytest.fixture
@@ -69,7 +46,7 @@ async def wait_until_all_forward(nodes):
         await eventually(partial(writes_to_all_primaries, node), within_s=90, what=what)
 
 
-async def test_requests_succeed_and_writes_survive_during_upgrade_and_rollback(release, old, nodes):
+async def test_requests_succeed_and_writes_survive_during_upgrade_and_rollback(old, nodes):
     urls, clients = [node.url for node in nodes], Witnesses("rolling", keys=200)
 
     async def restart(node, program):
@@ -87,14 +64,20 @@ async def test_requests_succeed_and_writes_survive_during_upgrade_and_rollback(r
             await restart(node, NEW)
         await restart(nodes[0], old)
         status, errors = await upgrade(nodes[1])
-        if release.level_max < LEVEL_MAX:
+        if PREVIOUS_RELEASE.level_max < LEVEL_MAX:
             assert status == 1
-            assert f"n1 runs version {release.version}" in errors
+            assert f"n1 runs version {PREVIOUS_RELEASE.version}" in errors
         else:
             assert (status, errors) == (0, "")
         await restart(nodes[0], NEW)
         assert await upgrade(nodes[1]) == (0, "")
         await wait_until_all_forward(nodes)
+        if PREVIOUS_RELEASE.level_max < LEVEL_MAX:  # it is too late for a rollback
+            await nodes[0].stop()
+            await nodes[0].start(old)
+            assert await nodes[0].ends() == 1
+            assert f"format {FORMAT_OF_LEVEL[LEVEL_MAX]}" in nodes[0].log.read_text()
+            await restart(nodes[0], NEW)
     await clients.read_all(urls)
     assert (clients.failures, clients.wrong) == ([], [])
     assert not [found for node in nodes for found in BAD_LOG.findall(node.log.read_text())]
@@ -143,6 +126,9 @@ async def test_upgrade_with_a_node_down_loses_no_write_and_delivers_every_hint(o
         for other in living:
             await eventually(partial(reaches_the_living, other), within_s=90, what="reconnection")
         await write_through(other.url for other in living)
+    if PREVIOUS_RELEASE.level_max < LEVEL_MAX:
+        status, errors = await upgrade(nodes[0])
+        assert (status, f"{dead.name} is down" in errors) == (1, True), errors
     await recover_and_check_all_replicas()
     assert await upgrade(nodes[0]) == (0, "")
     await dead.stop()
@@ -192,7 +178,6 @@ class RetryingWriters:
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("release", [RELEASES["0.7.0"]], ids=["before retries"])
 async def test_retrying_clients_apply_nothing_twice_during_upgrade_with_kills(old, nodes):
     async def kill_and_upgrade(node):
         await writers.go_on()
@@ -213,8 +198,6 @@ async def test_retrying_clients_apply_nothing_twice_during_upgrade_with_kills(ol
             for node in nodes:
                 await kill_and_upgrade(node)
             assert await upgrade(nodes[1]) == (0, "")
-            await asyncio.sleep(UNSUPPORTED_S + 1)
-            unknown_before = set(writers.unknown)
             for node in nodes[:2]:
                 await kill_and_upgrade(node)
             writers.is_stopped = True
@@ -223,7 +206,6 @@ async def test_retrying_clients_apply_nothing_twice_during_upgrade_with_kills(ol
                 assert await one.wait_for_hints(60)
         stored = await writers.stored_numbers()
     assert len(stored) == len(set(stored))
-    assert writers.acknowledged <= set(stored) <= writers.acknowledged | writers.unknown
-    assert unknown_before, "no kill interrupted a write"
-    assert writers.unknown == unknown_before
+    assert writers.unknown == set()
+    assert set(stored) == writers.acknowledged
     assert not [found for node in nodes for found in BAD_LOG.findall(node.log.read_text())]

@@ -1,4 +1,4 @@
-"""Counters, hashes, locks and TTLs stay right while older nodes are upgraded, and after."""
+"""Counters, hashes, locks and TTLs stay right during and after a rolling upgrade."""
 
 import asyncio
 import itertools
@@ -13,9 +13,7 @@ from tests.support.processes import eventually, free_base_port
 from tests.support.releases import (
     BAD_LOG,
     NEW,
-    RELEASES,
     Node,
-    build_release,
     upgrade,
     wait_until_connected,
 )
@@ -130,28 +128,12 @@ class Rivals:
         assert await self._each("GET", "held") == [b"first"] * 3
         counted = int(await self.clients[0].get("tickets"))
         assert len(self.numbers) - self.numbers.count(ERROR) <= counted <= len(self.numbers)
-        # At the new level a lock has exactly one winner, and each number is drawn once.
+        # With all nodes up, a lock has exactly one winner, and each number is drawn once.
         assert self.winners[-5:] == [1] * 5
         assert set(self.numbers[-15:]) == set(range(counted - 14, counted + 1))
 
 
-@pytest.mark.parametrize(
-    "release",
-    [
-        RELEASES["0.2.0"],
-        RELEASES["0.3.0"],
-        RELEASES["0.4.0"],
-        RELEASES["0.5.0"],
-        RELEASES["0.6.0"],
-        RELEASES["0.7.0"],
-        RELEASES["0.8.0"],
-        RELEASES["0.9.0"],
-        RELEASES["0.10.0"],
-    ],
-    ids=lambda it: it.version,
-)
-async def test_redis_keys_stay_correct_during_rolling_upgrade(release, tmp_path, tmp_path_factory):
-    old = build_release(release, tmp_path_factory.mktemp("release"))
+async def test_redis_keys_stay_correct_during_rolling_upgrade(old, tmp_path):
     base_port = free_base_port(9)
     nodes, ports = (
         [Node(tmp_path, base_port, n) for n in range(3)],

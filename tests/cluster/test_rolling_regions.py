@@ -1,8 +1,7 @@
-"""Two clusters of 0.2.0 are upgraded, become regions, and are restarted node by node under load."""
+"""Two linked regions of the previous release are upgraded node by node under load."""
 
 import asyncio
 import itertools
-import re
 from contextlib import asynccontextmanager
 
 import pytest
@@ -14,9 +13,7 @@ from tests.support.redis_client import connected
 from tests.support.releases import (
     BAD_LOG,
     NEW,
-    RELEASES,
     Node,
-    build_release,
     upgrade,
     wait_until_connected,
 )
@@ -41,18 +38,15 @@ class Region:
         self.urls = [node.url for node in self.nodes]
         self._redis_ports = dict(zip(self.nodes, itertools.count(base_port + 6), strict=False))
         self._balanced, self._in_round = self.nodes, asyncio.Lock()
-        self.set_ports("redis_port", base_port + 6)
-        self.link_port = base_port + 9
+        self._set_ports("redis_port", base_port + 6)
+        self._set_ports("link_port", base_port + 9)
 
-    def set_ports(self, setting, first):
+    def _set_ports(self, setting, first):
         for port, node in enumerate(self.nodes, start=first):
             node.settings.write_text(f"{node.settings.read_text()}{setting} = {port}\n")
 
-    async def command(self, *arguments):
-        return await run(*arguments, "--config", self.nodes[0].settings)
-
     async def do(self, *arguments):
-        status, output = await self.command(*arguments)
+        status, output = await run(*arguments, "--config", self.nodes[0].settings)
         assert status == 0, output
         return output
 
@@ -126,50 +120,40 @@ async def old_keys(region, bucket):
     return sum([value.body for value in one.siblings] == [b"old"] for one in held)
 
 
-async def is_refused_at_level_2(region, *arguments):
-    status, output = await region.command("region", *arguments)
-    assert status != 0
-    assert re.search(
-        r"(needs|requires feature) level 3.* at level 2.*`dynamo cluster upgrade[ `]", output
-    ), output
+async def link(eu, us):
+    for region in eu, us:
+        region.card.write_text(await region.do("region", "card", region.name))
+    await eu.do("region", "add", us.card)
+    await us.do("region", "add", eu.card)
+    for order, what in (
+        ((eu, us), "--bucket carts"),
+        ((eu, us), "--type redis --bucket 0 --claims each"),
+        ((us, eu), "--bucket us"),
+    ):
+        for region in order:
+            await region.do("region", "share", "--among", "eu,us", *what.split())
+    await eu.do("region", "wait", "us", "--timeout", 300)
 
 
-async def test_upgraded_clusters_become_regions_and_survive_rolling_restart(regions, tmp_path):
+async def test_linked_regions_lose_no_write_during_rolling_upgrade(old, regions):
     eu, us = regions
-    old = build_release(RELEASES["0.2.0"], tmp_path)
+
+    async def both_go_on():
+        await asyncio.gather(eu.goes_on(), us.goes_on())
+
     for region in regions:
         await found(region, old)
+    await link(eu, us)
 
-    async with eu.shopping():
-        eu.set_ports("link_port", eu.link_port)
-        await eu.restart(eu.goes_on)
-        await is_refused_at_level_2(eu, "card", "eu")
-        assert await upgrade(eu.nodes[0]) == (0, "")
-        eu.card.write_text(await eu.do("region", "card", "eu"))
-
-        status, output = await us.command("region", "add", eu.card)
-        assert (status, "runs an older release" in output) == (1, True), output
-        us.set_ports("link_port", us.link_port)
-        await us.restart(eu.goes_on)
-        await is_refused_at_level_2(us, "card", "us")
-        await is_refused_at_level_2(us, "add", eu.card)
-        assert await upgrade(us.nodes[0]) == (0, "")
-        us.card.write_text(await us.do("region", "card", "us"))
-
-        await eu.do("region", "add", us.card)
-        await us.do("region", "add", eu.card)
-        for order, what in (
-            ((eu, us), "--bucket carts"),
-            ((eu, us), "--type redis --bucket 0 --claims each"),
-            ((us, eu), "--bucket us"),
-        ):
-            for region in order:
-                await region.do("region", "share", "--among", "eu,us", *what.split())
+    async with eu.shopping(), us.shopping():
+        await eu.restart(both_go_on)
+        # Regions on different releases replicate in both directions.
         await eu.do("region", "wait", "us", "--timeout", 300)
-
-        async with us.shopping():
-            for region in regions:
-                await region.restart(lambda: asyncio.gather(eu.goes_on(), us.goes_on()))
+        await us.do("region", "wait", "eu", "--timeout", 300)
+        await us.restart(both_go_on)
+        for region in regions:
+            assert await upgrade(region.nodes[0]) == (0, "")
+            await both_go_on()
 
     await eu.do("region", "wait", "us", "--timeout", 300)
     await us.do("region", "wait", "eu", "--timeout", 300)

@@ -16,6 +16,7 @@ from tests.deployment.hosts import (
     until,
     writable_copy,
 )
+from tests.support.releases import PREVIOUS_RELEASE
 
 FRONTS = {"front": "10.0.0.10", "second front": "10.1.0.10"}
 
@@ -125,12 +126,12 @@ def booted(addresses, debian, software, logs):
 
 
 @contextmanager
-def booted_for_upgrade(addresses, debian, release, directory):
-    """Machines that each have their own installation of a release, and a clone of this version."""
+def booted_for_upgrade(addresses, debian, directory):
+    """Machines that each have the previous release installed, and a clone of this version."""
     source = directory / "source"
     software = directory / "software"
     run("git", "clone", "--quiet", "--no-checkout", ROOT, source)
-    run("git", "-C", source, "checkout", "--quiet", release.commit)
+    run("git", "-C", source, "checkout", "--quiet", PREVIOUS_RELEASE.commit)
     software.mkdir(mode=0o755)
     install(debian, software, directory, source)
     mounts = (f"--bind-ro={ROOT}:/root/dynamo", f"--bind-ro={software}:/opt/previous")

@@ -1,4 +1,4 @@
-"""Builds earlier releases from the Git history and runs their nodes, for upgrade tests."""
+"""Builds the previous release from the Git history and runs its nodes, for upgrade tests."""
 
 import asyncio
 import json
@@ -14,10 +14,7 @@ from dynamo.errors import DynamoError
 from tests.support.processes import dynamo, eventually
 
 NEW = (sys.executable, "-m", "dynamo")
-BAD_LOG = re.compile(
-    "peer protocol violation|gossiped record rejected|does not decode|Traceback"
-    "|protocol broken|a fact was refused"  # the wording of releases up to 0.7.0
-)
+BAD_LOG = re.compile("peer protocol violation|gossiped record rejected|does not decode|Traceback")
 
 
 class Release(NamedTuple):
@@ -26,34 +23,21 @@ class Release(NamedTuple):
     level_max: int
 
 
-RELEASES = {
-    release.version: release
-    for release in (
-        Release("19f4cde", "0.1.0", level_max=1),
-        Release("12f5cc1", "0.2.0", level_max=2),
-        Release("e2f7086", "0.3.0", level_max=3),
-        Release("92cb812", "0.4.0", level_max=4),
-        Release("acf2c71", "0.5.0", level_max=5),
-        Release("d603bca", "0.6.0", level_max=6),
-        Release("93a1d79", "0.7.0", level_max=7),
-        Release("6185c1c", "0.8.0", level_max=8),
-        Release("7d60e12", "0.9.0", level_max=9),
-        Release("25a1e5e", "0.10.0", level_max=10),
-        Release("eb677b0", "0.11.0", level_max=10),
-        Release("812c009", "0.12.0", level_max=11),
-    )
-}
+PREVIOUS_RELEASE = Release("ed0a541", "0.13.0", level_max=12)
+"""The release from which rolling upgrades start."""
 
 
-def build_release(release, home):
+def build_previous_release(home):
     """The command of the release, built from the history. `-I` keeps it from this checkout."""
     root, archive = Path(__file__).parents[2], home / "dynamo-kv.tar.gz"
-    pack = ["git", "archive", "--prefix=s/", "-o", archive, release.commit]
+    pack = ["git", "archive", "--prefix=s/", "-o", archive, PREVIOUS_RELEASE.commit]
     subprocess.run(pack, cwd=root, check=True)
     subprocess.run([sys.executable, "-m", "venv", "--without-pip", home], check=True)
     python = (home / "bin/python", "-I", "-m")
     pip = (sys.executable, "-m", "pip", "--python", python[0])
     subprocess.run([*pip, "install", "-q", "--no-compile", archive], check=True)
+    # Compile the server once, rather than in several nodes concurrently.
+    subprocess.run([python[0], "-I", "-c", "import dynamo.serve"], check=True)
     return (*python, "dynamo")
 
 

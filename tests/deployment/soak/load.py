@@ -186,7 +186,7 @@ class Client:
     def _choose_write(self, seen):
         if not seen or self._random.random() < 0.7:
             return "puts"
-        if self._load.is_upgraded and isinstance(self._connection, HttpSiblings):
+        if isinstance(self._connection, HttpSiblings):
             return self._random.choice(("deletes", "deletes on /versions"))
         return "deletes"
 
@@ -208,10 +208,7 @@ class Client:
 
 
 class Load:
-    """All clients. Their reads must be fresh from `healthy_since_s`.
-
-    They use only the requests of the previous release until `is_upgraded` is set.
-    """
+    """All clients. Their reads must be fresh from `healthy_since_s`."""
 
     def __init__(self, front):
         front.do("""dynamo bucket update baskets '{"allow_mult": true}'""")
@@ -219,7 +216,6 @@ class Load:
         login = front.do("cat shop/logins/app.login").strip()
         self.namespace = front.namespace
         self.healthy_since_s = math.inf
-        self.is_upgraded = False
         self.create_stream = partial(HttpEventStream, authority, login)
         self.clients = [
             Client(self, protocol(authority, login), profile, share)

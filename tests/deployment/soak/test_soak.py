@@ -9,13 +9,12 @@ from itertools import cycle, product
 
 import pytest
 
-from dynamo.version import VERSION
 from tests.benchmarks.figures import tell
 from tests.deployment.guide import FRONTS, blocks, booted_for_upgrade, run_section
 from tests.deployment.hosts import until
 from tests.deployment.soak.cluster import ADDRESSES, NODES, SLOW_ENDS, Cluster
 from tests.deployment.soak.load import LARGE, Load
-from tests.support.releases import BAD_LOG, RELEASES
+from tests.support.releases import BAD_LOG, PREVIOUS_RELEASE
 
 SOAK_S = 20 * 60
 ROUNDS = 2
@@ -31,7 +30,6 @@ GROWTH_MAX = {
     "watches": 0,
     "staged_bytes": 0,
 }
-PREVIOUS = [release for release in RELEASES.values() if release.version != VERSION][-1]
 
 pytestmark = [pytest.mark.thorough, pytest.mark.linux, pytest.mark.timeout(SOAK_S + 1800)]
 
@@ -40,13 +38,10 @@ def upgrade(machines):
     front = machines[FRONTS["front"]]
     install = "/opt/dynamo/bin/pip install -q ./dynamo"
     ((_, restart),) = blocks("operate/upgrades.md", "Rolling restart", "needs systemd")
-    run_section(machines, "operate/upgrades.md", "Update the systemd unit for 0.13.0")
     for address in ADDRESSES:
         machines[address].do(install)
         machines[address].do(f"{restart.strip()} || exit")
-        assert "DYNAMO_FAILURES_FILE" in machines[address].do("systemctl show dynamo")
     front.do(install)
-    run_section(machines, "operate/upgrades.md", "Update a prepared directory for 0.13.0")
     front.do("dynamo status --wait-s 120; dynamo cluster upgrade --yes")
 
 
@@ -81,16 +76,15 @@ def inject_faults(cluster, load):
 
 
 def test_upgraded_deployment_keeps_its_data_and_releases_its_resources(debian, tmp_path):
-    with booted_for_upgrade([FRONTS["front"], *ADDRESSES], debian, PREVIOUS, tmp_path) as machines:
+    with booted_for_upgrade([FRONTS["front"], *ADDRESSES], debian, tmp_path) as machines:
         run_section(machines, "operate/deployment.md", "Three machines")
-        assert PREVIOUS.version in machines[ADDRESSES[0]].do("dynamo --version")
+        assert PREVIOUS_RELEASE.version in machines[ADDRESSES[0]].do("dynamo --version")
         cluster = Cluster(machines)
         load = Load(machines[FRONTS["front"]])
 
         with load.running():
             upgrade(machines)
             load.healthy_since_s = time.monotonic() + SETTLE_S
-            load.is_upgraded = True
             with load.watching():
                 time.sleep(WARM_UP_S)
         before = cluster.measure_idle_resources()
