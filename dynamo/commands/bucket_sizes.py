@@ -1,12 +1,9 @@
 """`dynamo buckets --sizes`: the estimated keys and bytes of each bucket."""
 
-from http import HTTPStatus
-
 import click
 import msgspec
 from rich.filesize import decimal
 
-from dynamo.client.errors import Refused
 from dynamo.client.reports import parse_report
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands.printing import as_one_line, new_table, print_json
@@ -17,7 +14,7 @@ from dynamo.terminal.console import plain_console
 
 def show_bucket_sizes(client: SyncClient, bucket_type: str | None, *, as_json: bool) -> None:
     """Print the sizes of the buckets of one type, or of all types if `bucket_type` is None."""
-    report = _fetch(client)
+    report = parse_report(client.bucket_sizes(), BucketSizes)
     _warn_of_omissions(report)
     if bucket_type is not None:
         matching = [size for size in report.buckets if size.bucket_type == bucket_type]
@@ -32,23 +29,10 @@ def show_bucket_sizes(client: SyncClient, bucket_type: str | None, *, as_json: b
         click.echo(f"No buckets of type {as_one_line(bucket_type)} were found.")
 
 
-def _fetch(client: SyncClient) -> BucketSizes:
-    try:
-        return parse_report(client.bucket_sizes(), BucketSizes)
-    except Refused as refused:
-        if refused.status != HTTPStatus.NOT_FOUND:
-            raise
-        raise click.ClickException(
-            "this node runs release 0.9.0 or earlier, which does not report bucket sizes; use"
-            " --node to connect to an upgraded node"
-        ) from refused
-
-
 def _warn_of_omissions(report: BucketSizes) -> None:
     if report.silent:
         click.echo(
-            f"Warning: sizes exclude {list_nodes(report.silent)} (down, slow, or running release"
-            " 0.9.0 or earlier).",
+            f"Warning: sizes exclude {list_nodes(report.silent)} (down or slow).",
             err=True,
         )
     if report.withheld:

@@ -28,7 +28,7 @@ _ROTATION_STEPS: Final = {
     "start": (
         CertificateAuthority.start_rotation,
         "Give {ca} to all clients, and a new card to linked regions.\n"
-        "Python clients of release 0.9.0 or later reload the file; restart all other clients.\n"
+        "Python clients reload the file; restart all other clients.\n"
         "The file contains two certificates. Java's keytool imports only the first certificate of"
         " a file, so import each one separately.\n"
         "Then run the `switch` step.",
@@ -127,10 +127,7 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
             f" {f'{others} and ' if others else ''}all clients: the old one expires on"
             f" {authority.replaced_until:%F}."
         )
-        click.echo(
-            "Linked regions pick it up automatically, except that regions running 0.3.0 need a new"
-            " card from `dynamo region card`."
-        )
+        click.echo("Linked regions pick it up automatically.")
 
 
 @cert.command(

@@ -8,7 +8,7 @@ import click
 
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
-from dynamo.client.errors import Denied, Lost, Refused, Unavailable, Unreachable
+from dynamo.client.errors import Denied, Lost, Unavailable, Unreachable
 from dynamo.client.reports import fetch_member_list, parse_report
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.machine_names import expand_machine_names, has_machine_names, is_machine
@@ -206,8 +206,8 @@ def change(
             now = parse_report(_ask(urls, Client.cluster), MoveStatus)
             changes = expand_machine_names(changes, now)
         if not changes["align"]:
-            del changes["align"]  # releases up to 0.9.0 reject the field
-        answer = _ask(urls, lambda client: _plan_changes(client, changes))
+            del changes["align"]  # the field is optional, and is sent only on request
+        answer = _ask(urls, lambda client: client.plan_changes(changes))
     elif any(changes.values()):
         raise click.UsageError(
             "--commit cannot be combined with other changes; the plan already lists them"
@@ -283,22 +283,8 @@ def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]
     return asyncio.run(asked())
 
 
-async def _plan_changes(client: Client, changes: dict[str, object]) -> JsonObject:
-    try:
-        return await client.plan_changes(changes)
-    except Refused as error:
-        unknown = [field for field in changes if f"unknown field `{field}`" in str(error)]
-        if not unknown:
-            raise
-        option = unknown[0].replace("_", "-")
-        raise click.ClickException(
-            f"this node's release does not support --{option}; upgrade all nodes, then run"
-            f" `{_suggested_command('upgrade')}`"
-        ) from error
-
-
 async def _switch_quorum_unit(client: Client, quorum_unit: str) -> JsonObject:
-    answer = await _plan_changes(client, {"quorum_unit": quorum_unit})
+    answer = await client.plan_changes({"quorum_unit": quorum_unit})
     return await client.commit_plan(parse_report(answer, PlanPreview).plan)
 
 

@@ -20,8 +20,7 @@ from rich.console import Console
 from rich.table import Table
 
 from dynamo.client.client import Client
-from dynamo.client.errors import Refused
-from dynamo.client.reports import fetch_member_list, parse_report
+from dynamo.client.reports import parse_report
 from dynamo.commands import key_options as options
 from dynamo.commands.one_node import ANSWER_S_MAX
 from dynamo.commands.printing import escape_unprintable, new_table, print_json
@@ -116,7 +115,7 @@ async def _ask(urls: Sequence[str]) -> _Reports:
     reports = {report.node: report for report in asked.values()}
     tried = set(reports)
     for url, report in asked.items():
-        if report.digest and not (reached := _believed_up(report)) <= tried:
+        if not (reached := _believed_up(report)) <= tried:
             with suppress(DynamoError):
                 async with Client(
                     [url], timeout_s=ANSWER_S_MAX, **given_credential_options()
@@ -130,19 +129,11 @@ async def _ask(urls: Sequence[str]) -> _Reports:
 
 
 async def _report_of_node(url: str) -> GossipReport | DynamoError:
-    """One node's gossip report. Nodes before release 0.5.0 report only which members are up."""
     async with Client([url], timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
         try:
-            with suppress(Refused):
-                return parse_report(await client.gossip(), GossipReport)
-            known = await fetch_member_list(client)
+            return parse_report(await client.gossip(), GossipReport)
         except DynamoError as error:
             return error
-    members = [
-        PeerStatusReport(node=member.node, opinion=member.opinion)
-        for member in known.present_members
-    ]
-    return GossipReport(node=known.node, now_ms=0, digest="", members=members, changes=[])
 
 
 def _in_order(nodes: Iterable[NodeId]) -> list[NodeId]:
@@ -237,7 +228,7 @@ def _history_reaches_back_to(report: GossipReport, change: LearnedChange) -> boo
     A restart empties the list, although the node still has the changes.
     """
     oldest_ms = report.changes[0].learned_at_ms if report.changes else 0
-    return bool(report.digest) and oldest_ms <= change.learned_at_ms
+    return oldest_ms <= change.learned_at_ms
 
 
 def _delay_text(delay_ms: int) -> str:
@@ -252,20 +243,15 @@ def _notes(nodes: Sequence[NodeId], reports: _Reports) -> Iterator[str]:
     groups: dict[str, list[NodeId]] = {}
     for node, report in reports.items():
         groups.setdefault(report.digest, []).append(node)
-    if old := groups.pop("", None):
-        yield (
-            f"The release running on {','.join(old)} is too old to report changes or query other"
-            " nodes."
-        )
     if len(groups) > 1:
         yield (
             "These groups of nodes have received different changes:"
             f" {' | '.join(map(','.join, groups.values()))}."
         )
-    elif groups:
+    else:
         yield "All reporting nodes have received the same changes."
     if silent := [node for node in nodes if node not in reports]:
         yield (
-            f"No report from {','.join(silent)}. If a node is only partitioned from the others or"
-            " runs an older release, add its URL to --node."
+            f"No report from {','.join(silent)}. If a node is only partitioned from the others,"
+            " add its URL to --node."
         )

@@ -4,7 +4,6 @@ import asyncio
 from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from typing import Final
 
 import click
 import msgspec
@@ -31,9 +30,6 @@ from dynamo.terminal.options import (
     with_connection_options,
     with_node_options,
 )
-
-OLD_AGE_S_MAX: Final = 2.8
-"""The greatest age of a hints report from a 0.1.0 node: 1 s to collect it, plus 1.8 s cached."""
 
 _HintsByNode = dict[str, Hints | None]
 _Counts = Mapping[NodeId, int]
@@ -169,8 +165,6 @@ async def _wait(urls: Sequence[str], timeout_s: float) -> Mapping[str, _Counts |
     while True:
         try:
             async with connect_to_one_node(urls) as asked:
-                if asked.is_old_release:
-                    await asyncio.sleep(began_s + OLD_AGE_S_MAX - clock_s())
                 each = parse_report(await asked.client.each("hints"), _HintsByNode)
         except DynamoError:  # the node may be restarting
             each = dict.fromkeys(each)

@@ -28,11 +28,6 @@ class ReportingNode(NamedTuple):
     client: Client
     members: MemberList
 
-    @property
-    def is_old_release(self) -> bool:
-        """Whether the node runs 0.1.0, whose reports of hints and tombstones may be cached."""
-        return self.members.level is None
-
     async def reports_by_member(
         self, report: Literal["stats", "hints", "tombstones"]
     ) -> JsonObject:

@@ -103,12 +103,9 @@ def refusal_reason_of(refused: Refused) -> str:
         return text
     if isinstance(document, dict):
         return explain_refusal("; ".join(f"{name}: {reason}" for name, reason in document.items()))
-    words = {
-        "not_active": "the bucket type is not active; create and activate it first",
-        "no_default_update": "this node's release only reads the default type from the setting"
-        " bucket_defaults; upgrade the node to 0.7.0 or later",
-    }
-    return words.get(document, text) if isinstance(document, str) else text
+    if document == "not_active":
+        return "the bucket type is not active; create and activate it first"
+    return text
 
 
 def explain_refusal(refusal: str) -> str:

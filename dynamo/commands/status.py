@@ -17,9 +17,8 @@ from dynamo.commands import key_options as options
 from dynamo.commands.one_node import POLL_S, connect_to_one_node
 from dynamo.commands.printing import ExitStatus, escape_unprintable, new_table, print_json
 from dynamo.commands.status_notes import expired_key_notes, restart_notes, stale_read_notes
-from dynamo.commands.status_survey import Survey, without_unreliable_advice
+from dynamo.commands.status_survey import Survey
 from dynamo.commands.unfinished_work import UnfinishedWork
-from dynamo.core.cluster.features import Feature
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.combined_health import (
     combine_health,
@@ -231,7 +230,7 @@ async def _ask(urls: Sequence[str]) -> _StatusReports:
         members = await _with_waiting_machines(asked.client, asked.members, health)
     return _StatusReports(
         members,
-        without_unreliable_advice(health, members),
+        health,
         parse_report(reports[1], dict[NodeId, HintUsage | None]),
         hidden_writes,
         notes,
@@ -279,9 +278,7 @@ async def _ask_hidden_writes(client: Client, health: Health) -> HiddenWrites:
     """The report on concurrent writes hidden by last-write-wins; fetched only if there are any."""
     if not (
         count := sum(
-            node_health.vitals.hidden_writes or 0
-            for node_health in health.nodes
-            if node_health.vitals
+            node_health.vitals.hidden_writes for node_health in health.nodes if node_health.vitals
         )
     ):
         return HiddenWrites()
@@ -372,10 +369,10 @@ def _print(first: _StatusReports, seen: _StatusReports) -> None:
     counts = pluralize(len(members.present_members), "node")
     if has_machines:
         counts += f" on {pluralize(len(machines), 'machine')}"
-    # Scripts written for earlier releases match this wording, as in "5 answer". It counts the
-    # nodes that answer the first node, so it stays below the total during a network partition.
+    # Scripts match this wording, as in "5 answer". It counts the nodes that answer the first node,
+    # so it stays below the total during a network partition.
     counts += f", {pluralize(len(first.vitals) or 1, 'answers', 'answer')}"
-    level = members.level or 1  # a release that reports no level supports only level 1
+    level = members.level
     console.print(f"cluster {members.cluster}, {counts}, level {level}, seen from {seen.seen_from}")
     nodes = (
         {} if health is None else {node_health.node: node_health for node_health in health.nodes}
@@ -476,10 +473,10 @@ def _quorum_unit_notes(health: Health) -> Iterator[str]:
     if health.quorum_unit in _QUORUM_UNIT_NOTES:
         yield _QUORUM_UNIT_NOTES[health.quorum_unit]
     elif health.quorum_unit == "node" and is_advisable:
-        remedy = "run `dynamo cluster change --quorum-unit machine`"
-        if (health.level or 1) < Feature.MACHINE_QUORUMS.level:
-            remedy = f"finish the upgrade, then {remedy}"
-        yield f"quorums count nodes, so one machine can acknowledge a write alone; {remedy}"
+        yield (
+            "quorums count nodes, so one machine can acknowledge a write alone; run `dynamo cluster"
+            " change --quorum-unit machine`"
+        )
 
 
 def _verdict_lines(health: Health | None, members: MemberList) -> Iterator[str]:
@@ -553,6 +550,5 @@ def _other_finding_lines(verdict: Verdict) -> Iterator[str]:
 
 def _loop_lag_lines(seen: _StatusReports) -> Iterator[str]:
     """The lag is not a column, because scripts count the table's fields from both ends."""
-    reported_ms = [vitals.event_loop_lag_ms for vitals in seen.vitals.values()]
-    if lags_ms := [lag_ms for lag_ms in reported_ms if lag_ms is not None]:
+    if lags_ms := [vitals.event_loop_lag_ms for vitals in seen.vitals.values()]:
         yield f"Event loop lag: lowest {min(lags_ms):,.1f} ms, highest {max(lags_ms):,.1f} ms."

@@ -15,7 +15,7 @@ def restart_notes(reports: Mapping[NodeId, LocalHealthReport]) -> Iterator[str]:
     restarted = {node: report for node, report in reports.items() if report.unplanned_restarts}
     if not restarted:
         return
-    count = sum(report.unplanned_restarts or 0 for report in restarted.values())
+    count = sum(report.unplanned_restarts for report in restarted.values())
     age_s, latest = min(
         (report.unplanned_restart_age_s, node) for node, report in restarted.items()
     )

@@ -10,8 +10,6 @@ from collections.abc import Awaitable, Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
-from msgspec.structs import replace
-
 from dynamo.client.client import Client
 from dynamo.client.network.endpoints import normalize_origin
 from dynamo.client.reports import HintUsage, fetch_member_list, parse_report
@@ -27,18 +25,6 @@ ROUND_S_MAX: Final = ANSWER_S_MAX
 """The time limit for each of the two rounds of requests, however many addresses there are."""
 
 _CONNECTIONS_MAX: Final = 128
-
-
-def without_unreliable_advice(health: Health, members: MemberList) -> Health:
-    """Withhold the statements about clients if the node runs release 0.1.0."""
-    if members.level is not None:
-        return health
-    verdict = replace(
-        health.verdict,
-        clients=f"Unknown: {health.node} runs version 0.1.0, whose health status ignores R and W.",
-        can_wait="Unknown. Connect to an upgraded node.",
-    )
-    return replace(health, verdict=verdict)
 
 
 class Survey:
@@ -96,8 +82,7 @@ class Survey:
         for url in sorted(urls, key=lambda url: name_order(self.member_lists[url].node)):
             with suppress(DynamoError):
                 async with self._connections, _client(url, ANSWER_S_MAX) as client:
-                    health = parse_report(await client.health(), Health)
-                    self.healths.append(without_unreliable_advice(health, self.member_lists[url]))
+                    self.healths.append(parse_report(await client.health(), Health))
                     await self._ask_hint_usages(client)
                 return
 

@@ -44,11 +44,6 @@ def tombstones(urls: list[str], as_json: bool) -> None:
 
 async def _ask(urls: Sequence[str]) -> JsonObject:
     async with connect_to_one_node(urls) as asked:
-        if asked.is_old_release:
-            message = (
-                f"{asked.members.node} runs version 0.1.0, so its report may be up to 15 s old"
-            )
-            click.echo(message, err=True)
         return await asked.reports_by_member("tombstones")
 
 

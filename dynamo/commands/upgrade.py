@@ -8,7 +8,6 @@ import click
 
 from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
-from dynamo.client.errors import Refused
 from dynamo.client.reports import parse_report
 from dynamo.core.cluster.levels import LEVEL_MAX, UpgradeStatus, describe_upgrade_blockers
 from dynamo.terminal.options import given_credential_options, with_node_options
@@ -63,11 +62,4 @@ def _ask(urls: Sequence[str], request: Callable[[Client], Awaitable[JsonObject]]
         async with Client(urls, timeout_s=TIMEOUT_S, **given_credential_options()) as client:
             return await request(client)
 
-    try:
-        return parse_report(asyncio.run(asked()), UpgradeStatus)
-    except Refused as error:
-        if error.status != 404:
-            raise
-        raise click.ClickException(
-            f"the node you connected to runs version 0.1.0; restart every node with {VERSION} first"
-        ) from error
+    return parse_report(asyncio.run(asked()), UpgradeStatus)

@@ -75,8 +75,7 @@ def watch(
     Lines that begin with `---` report unreachable nodes, unreadable keys and lost connections. The
     command reconnects automatically, and then prints what has changed in the meantime.
 
-    Exits with status 0 on Ctrl-C, or when the program that reads its output exits. Requires feature
-    level 12.
+    Exits with status 0 on Ctrl-C, or when the program that reads its output exits.
     """
     if keys and prefix is not None:
         raise click.UsageError("specify either KEY or --prefix, but not both")

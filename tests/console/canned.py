@@ -101,7 +101,7 @@ def of_thirty_nodes(*, per_machine=1, down=("n17",)):
             cluster="large",
             at_ms=NOW_MS,
             epoch=9,
-            level=1,
+            level=13,
             can_upgrade=True,
             verdict=judge_health(now),
             nodes=now.nodes,

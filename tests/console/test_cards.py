@@ -58,9 +58,7 @@ def reports():
         siblings=[rankings.KeyWithSiblings(*name, 40, NOW_MS)],
         failures=[rankings.FailureCount("http", "overloaded", 7, NOW_MS, client)],
         listings=[rankings.ListingCount(*name[:2], client, 30)],
-        outdated=["n2"],
         workloads=[ThrottledWorkload("large", "default", "<b>job", "<i>etl", 7, 2, 0.4, 1)],
-        workloads_unknown=["n2"],
     )
     return made | {
         "health": replace(made["health"], nodes=[first, *others]),
@@ -146,7 +144,6 @@ async def test_cards_render_with_null_fields(tab, reports, view, known):
     if view == "overview":
         await tab.shows("oldest hint is unknown" if known else "Timed out waiting for a report")
         await expect(tab.page.get_by_text("lag unknown")).to_have_count(2 if known else 0)
-        await expect(tab.page.get_by_text(re.compile("^Feature level"))).to_have_count(0)
 
 
 @pytest.mark.parametrize(

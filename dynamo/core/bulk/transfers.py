@@ -34,7 +34,7 @@ _MEMBERS = Meta(min_length=1, max_length=MEMBERS_MAX)  # checked before the memb
 
 # Runs before the operation that adds members, so that they are stored only if the key is missing.
 # This `Touch` changes nothing, but fails if the key exists and is not a string. If the key is a
-# string, adding the members fails instead. This works at every feature level.
+# string, adding the members fails instead.
 _REFUSE_IF_COLLECTION: Final = Touch(None, ("lasting", "expiring"), returns_old=True)
 
 _REMOVED_FROM = {"field": Kind.HASH, "remove": Kind.SET, "member": Kind.ZSET}
@@ -55,10 +55,10 @@ class BucketLimits(Struct, frozen=True):
     """A bucket's limits at a node, so that an import can check a file before it writes.
 
     Attributes:
-        level: the cluster's feature level. Values can expire from level 2 on.
+        level: the cluster's feature level.
         is_redis_database: Redis clients use the bucket.
         members_max: the most members of one collection.
-        time_ms: the cluster's time; 0 from nodes before feature level 4.
+        time_ms: the cluster's time.
     """
 
     object_bytes_max: int
@@ -78,7 +78,7 @@ class BucketLimits(Struct, frozen=True):
     def why_too_many_members(self) -> str:
         """Why a collection with more than `members_max` members is refused."""
         needs = (
-            " (larger collections require feature level 4 and sloppy_quorum=false)"
+            " (larger collections require sloppy_quorum=false)"
             if self.members_max == MEMBERS_MAX
             else ""
         )

@@ -48,7 +48,7 @@ class BucketSizes(Struct, frozen=True, kw_only=True):
     Attributes:
         buckets: Up to 1,000 buckets, largest first.
         withheld: The number of buckets omitted because the caller is not permitted to list them.
-        silent: The nodes that did not respond, or that run release 0.9.0 or earlier.
+        silent: The nodes that did not respond.
     """
 
     buckets: Sequence[BucketSize]

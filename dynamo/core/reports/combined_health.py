@@ -4,7 +4,6 @@ Each side knows best which requests it can serve, so those statements are kept. 
 other nodes are down is replaced by the diagnosis of `reachability.py`.
 """
 
-import re
 from collections.abc import Iterator, Sequence
 from typing import Final
 
@@ -27,9 +26,6 @@ _LISTED_CONSEQUENCES: Final = (
     Condition.REBALANCE_BLOCKED,
 )
 """The consequences of a network fault that `describe_service` does not cover."""
-
-_CALLS_NODES_DOWN: Final = re.compile(r" (is|are) (down|not responding)| not answer")
-"""Recognizes the finding about unreachable nodes in releases that report no `condition`."""
 
 _STATEMENT_OPENINGS: Final = {
     "Yes: ": "",
@@ -152,7 +148,7 @@ def _other_findings(sides: Sequence[Side], to_do: str) -> list[Finding]:
     independent = []
     for side in sides:
         for finding in _findings_of(side.health.verdict):
-            if _is_network_fault(finding):
+            if finding.condition in _NETWORK_FAULTS:
                 continue
             located = replace(finding, sentence=f"On {_side_name(side)}: {finding.sentence}")
             if finding.caused_by not in _NETWORK_FAULTS:
@@ -167,9 +163,3 @@ def _findings_of(verdict: Verdict) -> Iterator[Finding]:
     if verdict.tone is not Severity.OK:
         yield Finding(**{field: getattr(verdict, field) for field in Finding.__struct_fields__})
     yield from verdict.also
-
-
-def _is_network_fault(finding: Finding) -> bool:
-    if finding.condition:
-        return finding.condition in _NETWORK_FAULTS
-    return bool(_CALLS_NODES_DOWN.search(finding.sentence))

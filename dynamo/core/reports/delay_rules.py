@@ -24,7 +24,7 @@ def slow_disk_findings(seen: HealthSummary) -> Iterator[Finding]:
     }
     suspects = {node.node for node in seen.situation.nodes if node.is_lagging or is_slow(node)}
     if seen.sum_over_nodes(lambda vitals: vitals.current_counts.node_puts) >= _WRITES_MIN:
-        usual_ms = median_low(vitals.disk_delay_ms or 0 for vitals in seen.vitals.values())
+        usual_ms = median_low(vitals.disk_delay_ms for vitals in seen.vitals.values())
         suspects |= {node for node in delays_ms if delays_ms[node] > DELAY_RATIO_MAX * usual_ms}
     if slow := {node for node in suspects if delays_ms.get(node, 0) > NOTABLE_DELAY_MS}:
         yield Finding(

@@ -1,7 +1,8 @@
 """The JSON of reports, and the types of fields that several of them have.
 
 A report is a struct. Its JSON, its schema in `/openapi.json` and the check of what a node sent all
-follow from the struct and its docstring. A new field needs a default, since older nodes lack it.
+follow from the struct and its docstring. A new field needs a default, since nodes of the
+previous release do not send it.
 """
 
 import json

@@ -78,7 +78,7 @@ class Finding(Struct, frozen=True):
     caused_by: str = ""
 
     def __post_init__(self) -> None:
-        # Releases before 0.3.0 set this field only for warnings.
+        # The most severe findings are always urgent, so rules set this field only for warnings.
         if self.tone is Severity.BAD:
             force_setattr(self, "presses", True)
 

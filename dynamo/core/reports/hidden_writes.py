@@ -66,8 +66,7 @@ class HiddenWrites(Struct, frozen=True, kw_only=True):
         buckets: The buckets with hidden writes in the last 24 hours, highest count first.
         sentence: A summary of the first few buckets, or empty if there are none.
         to_do: The recommended actions, or empty if no bucket is affected.
-        silent: The nodes that did not respond, or that run a release before 0.6.0, which does not
-            count hidden writes.
+        silent: The nodes that did not respond.
     """
 
     buckets: Sequence[BucketHiddenWrites] = ()

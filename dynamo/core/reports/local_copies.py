@@ -24,7 +24,6 @@ class EarlyDelivery(enum.StrEnum):
     HANDOFF_DISABLED = enum.auto()
     DISABLED = enum.auto()
     DISABLED_ON_TARGET = enum.auto()
-    LEVEL_TOO_LOW = enum.auto()
     N_VAL_RAISED = enum.auto()
 
 
@@ -32,7 +31,6 @@ class StallCause(enum.StrEnum):
     """Why no hints are being delivered to a target that is reachable."""
 
     HANDOFF_DISABLED = enum.auto()
-    VALUE_TOO_LARGE = enum.auto()
     REJECTED = enum.auto()
     NO_REPLY = enum.auto()
     PRIMARIES_UNREACHABLE = enum.auto()
@@ -50,13 +48,12 @@ class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "siz
             replicas.
         early_delivery: `active` if the target has confirmed that it requests a key's hints before
             it answers a read. Otherwise the hints can cause stale reads, and this is the reason:
-            `unreachable`, `unconfirmed`, `handoff_disabled`, `disabled`, `disabled_on_target`,
-            `level_too_low` or `n_val_raised`. Null for releases up to 0.11.0.
+            `unreachable`, `unconfirmed`, `handoff_disabled`, `disabled`, `disabled_on_target` or
+            `n_val_raised`.
         stalled_s: For how long attempts at delivery have made no progress. It is 0 unless that
-            has lasted for 20 s and the target is reachable. Null for releases up to 0.12.0.
+            has lasted for 20 s and the target is reachable.
         stall_cause: Null unless delivery has stalled. Otherwise one of `handoff_disabled`,
-            `value_too_large` (for a slow link below feature level 12), `rejected`, `no_reply`,
-            `primaries_unreachable` or `unknown`.
+            `rejected`, `no_reply`, `primaries_unreachable` or `unknown`.
         slow_link: The link to the target, if it is known to be slow.
     """
 
@@ -66,8 +63,8 @@ class KeptHints(Struct, frozen=True, kw_only=True, rename={"target": "for", "siz
     oldest_age_s: Amount | None = None
     reachable: bool = False
     removed: bool = False
-    early_delivery: str | None = None
-    stalled_s: Amount | None = None
+    early_delivery: str = EarlyDelivery.UNCONFIRMED.value
+    stalled_s: Amount = 0
     stall_cause: str | None = None
     slow_link: SlowLink | None = None
 

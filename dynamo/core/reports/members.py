@@ -64,14 +64,14 @@ class MemberList(Struct, frozen=True, kw_only=True):
 
     Attributes:
         node: The responding node.
-        level: The cluster's feature level, or null if the node runs version 0.1.0.
+        level: The cluster's feature level.
         startup_wait: What the responding node is waiting for before it can join its cluster. Null
-            if it is not waiting, and for releases up to 0.12.0.
+            if it is not waiting.
     """
 
     node: NodeId
     cluster: str
-    level: int | None = None
+    level: int
     members: Sequence[Member]
     startup_wait: StartupWait | None = None
 
@@ -148,13 +148,13 @@ class CallerRights(Struct, frozen=True, kw_only=True):
         may_read: Whether the caller is permitted to read keys in at least one bucket.
         may_write: Whether the caller is permitted to write keys in at least one bucket.
         may_list_all_keys: Whether the caller can list the keys of every bucket without a rejection
-            or, with `logins = "trial"`, a warning about its grants. Null before version 0.10.0.
+            or, with `logins = "trial"`, a warning about its grants.
     """
 
     authentication: Literal["none", "basic"] = "none"
     may_read: bool = True
     may_write: bool = True
-    may_list_all_keys: bool | None = None
+    may_list_all_keys: bool = False
 
 
 def ring_table_of(ring: Ring, n: int) -> RingTable:

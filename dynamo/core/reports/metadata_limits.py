@@ -10,16 +10,15 @@ WARNING_PERCENT: Final = 80
 
 _USE_TYPES: Final = "Reset the properties of unused buckets, or set properties on a bucket type."
 _MIGRATE: Final = "To free the limit, dump the data and restore it into a new cluster."
-_UPGRADE: Final = "Below feature level 8, run `dynamo cluster upgrade` to raise the limit."
 
 
 class MetadataLimit(enum.Enum):
     """A limit: what it counts, and what to do when it is nearly reached."""
 
-    FLUSHED_BUCKETS = "buckets that were ever flushed", f"{_UPGRADE} Otherwise, reuse bucket names."
+    FLUSHED_BUCKETS = "buckets that were ever flushed", "Reuse bucket names."
     REMEMBERED_BUCKETS = (
         "buckets that ever had custom properties",
-        f"{_UPGRADE} Otherwise, reuse bucket names or set properties on a bucket type.",
+        "Reuse bucket names or set properties on a bucket type.",
     )
     CUSTOM_BUCKETS = "buckets with custom properties", _USE_TYPES
     PROPERTY_SIZE = "the total size of bucket properties", _USE_TYPES
@@ -28,7 +27,7 @@ class MetadataLimit(enum.Enum):
     GRANTS = "the size of grants", "Revoke unused grants, or grant on bucket types instead."
     REVOKED_GRANTS = (
         "the size of grants, including revoked ones",
-        "At feature level 8, change the users' grants while all nodes are up.",
+        "Change the users' grants while all nodes are up.",
     )
     CHANNEL_PREFIXES = "channel prefixes that were ever shared", "Reuse earlier prefixes."
     REGION_HISTORY = (

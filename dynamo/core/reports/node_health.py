@@ -40,11 +40,11 @@ class EventCounts(Struct, frozen=True, kw_only=True):
     Attributes:
         http_shed: The number of requests rejected because of overload. These are not counted as
             gets or puts.
-        coord_redirs: The number of writes forwarded to a primary. It is 0 before version 0.10.0.
+        coord_redirs: The number of writes forwarded to a primary.
         server_errors: The number of requests that received a 5xx response or its Redis
-            equivalent, excluding `http_shed`. It is 0 before version 0.10.0.
-        http_failures: The number of internal errors over HTTP. It is 0 before version 0.10.0.
-        redis_data_commands: The number of Redis commands on keys. It is 0 before version 0.10.0.
+            equivalent, excluding `http_shed`.
+        http_failures: The number of internal errors over HTTP.
+        redis_data_commands: The number of Redis commands on keys.
     """
 
     node_gets: Whole = 0
@@ -116,51 +116,46 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     """A node's report on its own health.
 
     Attributes:
-        uptime_s: The time since the process started, or null if the node runs version 0.1.0.
+        uptime_s: The time since the process started.
         unplanned_restarts: The number of restarts after a crash, kill or fatal error in the last
-            24 hours, up to 1,000. Null for releases up to 0.10.0.
+            24 hours, up to 1,000.
         unplanned_restart_age_s: The time since the latest of them, or 0 if there was none.
         unreached: The members that the node cannot reach.
         recent: Event counts for the last five minutes, or since startup if that is more recent.
-        current: Event counts for the last ten seconds. Null before version 0.6.0.
+        current: Event counts for the last ten seconds.
         has_recovered: Whether the unmet quorums and rejected hints in `current` have ended: the
             node has since reconnected to all of its peers, and they have not recurred.
         requests_s: Requests per second over the last minute.
-        cpu_cores: The process's CPU usage over the last minute, in cores. Null before version
-            0.3.0.
-        available_cores: The number of cores that the process may use. Null before version 0.10.0.
+        cpu_cores: The process's CPU usage over the last minute, in cores, or null if unknown.
+        available_cores: The number of cores that the process may use, or null if unknown.
         event_loop_lag_ms: The median event loop lag over the last 30 seconds, which rises with
-            load. Null before version 0.9.0.
+            load.
         is_saturated: Whether that lag or a lasting queue shows that the node is short of capacity.
         is_saturated_by_queues: Whether it is saturated only because requests keep queueing.
-        memory_bytes: Resident memory, excluding cached data pages. Null before version 0.3.0.
+        memory_bytes: Resident memory, excluding cached data pages, or null if unknown.
         keys: The number of keys on the node, excluding tombstones. Null while the node is counting
-            them, and in version 0.1.0.
+            them.
         held_bytes: The size of the node's data.
         room_bytes: The free space available for data.
         stalled_s: A lower bound on the duration of a disk flush, or 0 if no write is waiting for
             one.
-        disk_delay_ms: The duration of the latest disk flush or read, whichever is longer. Null
-            before version 0.10.0.
+        disk_delay_ms: The duration of the latest disk flush or read, whichever is longer.
         slow_round_trips_ms: The round-trip time to each peer for which it stays above 100 ms.
-        slow_links: The links whose speed has recently limited this node's transfers. Null for
-            releases up to 0.12.0.
+        slow_links: The links whose speed has recently limited this node's transfers.
         refills: Whether the node lost its disk and is still rebuilding its data.
-        refill_bytes_per_s: The rebuild's transfer rate. It is 0 if no data is arriving, and before
-            version 0.4.0.
+        refill_bytes_per_s: The rebuild's transfer rate. It is 0 if no data is arriving.
         refill_left_s: The estimated time until the rebuild completes, or null if unknown.
-        siblings_max: The node setting with this name. Null before version 0.10.0.
+        siblings_max: The node setting with this name.
         is_empty: Whether the node is known to store no keys.
         has_redis_use: Whether the node stores a Redis key or has run a command on one in the last
-            five minutes. Null before version 0.5.0.
+            five minutes, or null if it could not read its store.
         keys_repaired: The number of keys fixed by read repair and anti-entropy since startup.
-        evicted_keys: The number of keys evicted to free space since startup. Null before version
-            0.4.0.
+        evicted_keys: The number of keys evicted to free space since startup.
         hidden_writes: The number of concurrent writes that the node has counted for
-            `/admin/hidden-writes`. Null before version 0.6.0.
+            `/admin/hidden-writes`.
         pacing_rate: The current limit on background work, in units per second.
         serves: Whether the node accepts client requests. False during startup and shutdown.
-        is_level_due: Whether the node founded the cluster and is about to raise the feature level.
+        is_level_due: Always false.
         duplicates: The node IDs that a second process was seen using, each with that process's
             address.
         strangers: The members whose addresses were found to belong to nodes of a different cluster.
@@ -180,18 +175,18 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
         near_limits: The metadata limits that are at least 80% used, each with the percentage.
     """
 
-    uptime_s: int | None = None
-    unplanned_restarts: Whole | None = None
+    uptime_s: int = 0
+    unplanned_restarts: Whole = 0
     unplanned_restart_age_s: Whole = 0
     unreached: Sequence[NodeId] = ()
     recent: EventCounts = EventCounts()
-    current: EventCounts | None = None
+    current: EventCounts = EventCounts()
     has_recovered: bool = False
     requests_s: Amount = 0
     latencies: Latencies = Latencies()
     cpu_cores: Amount | None = None
     available_cores: Whole | None = None
-    event_loop_lag_ms: Amount | None = None
+    event_loop_lag_ms: Amount = 0
     is_saturated: bool = False
     is_saturated_by_queues: bool = False
     memory_bytes: Whole | None = None
@@ -199,9 +194,9 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     held_bytes: Whole
     room_bytes: Whole
     stalled_s: Amount = 0
-    disk_delay_ms: Amount | None = None
+    disk_delay_ms: Amount = 0
     slow_round_trips_ms: Mapping[NodeId, Amount] = {}
-    slow_links: Sequence[SlowLink] | None = None
+    slow_links: Sequence[SlowLink] = ()
     hints: Sequence[KeptHints] = ()
     refills: bool = False
     refill_bytes_per_s: Whole = 0
@@ -209,8 +204,8 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     is_empty: bool = False
     has_redis_use: bool | None = None
     keys_repaired: Whole = 0
-    evicted_keys: Whole | None = None
-    hidden_writes: Whole | None = None
+    evicted_keys: Whole = 0
+    hidden_writes: Whole = 0
     pacing_rate: Amount = 0
     serves: bool = True
     is_level_due: bool = False
@@ -227,16 +222,11 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     certificate_is_refused: bool = False
     regions: Regions = Regions()
     near_limits: Mapping[str, Whole] = {}
-    siblings_max: Whole | None = None
+    siblings_max: Whole = 0
 
     @property
     def current_counts(self) -> EventCounts:
-        """The event counts of the last ten seconds, excluding failures that have ended.
-
-        Releases before 0.6.0 do not report them, so those of the last five minutes are returned.
-        """
-        if self.current is None:
-            return self.recent
+        """The event counts of the last ten seconds, excluding failures that have ended."""
         return self.current.without_outage_failures() if self.has_recovered else self.current
 
     @property

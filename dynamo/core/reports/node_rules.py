@@ -269,21 +269,6 @@ def not_serving_findings(seen: HealthSummary) -> Iterator[Finding]:
         ).about(Condition.NOT_SERVING, idle)
 
 
-def pending_level_findings(seen: HealthSummary) -> Iterator[Finding]:
-    """Report a new cluster that has all its seed nodes, but has yet to raise its feature level.
-
-    Until it does, it refuses features such as Redis and users.
-    """
-    if founders := seen.nodes_where(lambda vitals: vitals.is_level_due):
-        yield Finding(
-            Severity.WARN,
-            "The cluster is being set up",
-            f"{list_nodes(founders)} is about to enable all features.",
-            "Yes. This takes only a second or two.",
-            "If this persists, run `dynamo cluster upgrade` to see the reason.",
-        )
-
-
 def clock_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report wall clocks that have no majority, or that differ from the majority."""
     if ahead := seen.nodes_named_in_reports(lambda vitals: vitals.clocks_ahead_s):

@@ -250,13 +250,10 @@ def handoff_findings(seen: HealthSummary) -> Iterator[Finding]:
         ).about(Condition.HINTS_BLOCKED, blocked)
     rows = [kept for vitals in seen.vitals.values() for kept in vitals.hints if kept.hints]
     targets -= unable
-    stalled = targets & {kept.target for kept in rows if kept.is_stalled}
-    # Releases up to 0.12.0 do not report whether their deliveries make progress.
-    unverified = targets & {kept.target for kept in rows if kept.stalled_s is None}
-    if waiting := stalled | unverified:
-        message = f"{_hints_text(seen, waiting)} waiting for {list_nodes(waiting)}."
+    if stalled := targets & {kept.target for kept in rows if kept.is_stalled}:
+        message = f"{_hints_text(seen, stalled)} waiting for {list_nodes(stalled)}."
         yield Finding(Severity.OK, _safety_text(seen), message, "Yes.", "Nothing.")
-    if back := targets - waiting:
+    if back := targets - stalled:
         message = f"{_hints_text(seen, back)} being delivered to {list_nodes(back)}."
         yield Finding(Severity.OK, _safety_text(seen), message, _AUTOMATIC, "Nothing.")
 

@@ -122,7 +122,7 @@ def saturation_findings(seen: HealthSummary) -> Iterator[Finding]:
     queueing = seen.nodes_where(lambda vitals: vitals.is_saturated_by_queues)
     sentences = []
     if lagging := nodes - queueing:
-        lag_ms = max(seen.vitals[node].event_loop_lag_ms or 0 for node in lagging)
+        lag_ms = max(seen.vitals[node].event_loop_lag_ms for node in lagging)
         sentences.append(
             f"CPU time is running short on {list_nodes(lagging)}, with a sustained event loop lag"
             f" of up to {lag_ms:,.0f} ms."

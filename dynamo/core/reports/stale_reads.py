@@ -6,7 +6,6 @@ from typing import Final, NamedTuple
 
 from msgspec import Struct
 
-from dynamo.core.hints.waits import LEVEL
 from dynamo.core.ids import NodeId
 from dynamo.core.reports.local_copies import EarlyDelivery, KeptHints
 from dynamo.core.reports.node_health import NodeHealth
@@ -53,10 +52,6 @@ _OBSTACLES: Final[Mapping[str | None, _Obstacle]] = {
         "early delivery is disabled on a node that awaits the hints for {targets}",
         "Enable `hinted_handoff` and `hints_before_reads` on every node.",
     ),
-    EarlyDelivery.LEVEL_TOO_LOW: _Obstacle(
-        f"the cluster's feature level is below {LEVEL}",
-        "Upgrade all nodes, then run `dynamo cluster upgrade`.",
-    ),
     EarlyDelivery.UNCONFIRMED: _Obstacle(
         "the list of hinted keys has not been acknowledged by {targets} yet",
         "If this lasts more than a few seconds, check the load and network of {targets}.",
@@ -96,7 +91,7 @@ def judge_stale_reads(
             holders[obstacle].add(holder)
             targets[obstacle].add(kept.target)
         elif kept.early_delivery != EarlyDelivery.ACTIVE:
-            unreported.add(holder)  # it runs a different release
+            unreported.add(holder)  # a newer release may report other reasons
     if holders:
         reasons = []
         remedies = []
@@ -111,7 +106,7 @@ def judge_stale_reads(
         return StaleReads(
             possible=None,
             sentence=f"Pending hints may cause stale reads: {nodes} did not report on this.",
-            to_do="Check that all nodes are running the current release, and can be reached.",
+            to_do="Check that all nodes can be reached, and run the same release.",
         )
     if delayed := {kept.target for _, kept in pending if kept.slow_link or kept.is_stalled}:
         nodes = list_nodes(delayed)

@@ -10,7 +10,7 @@ from msgspec import Struct
 from dynamo.core.ids import NodeId
 from dynamo.core.receipts import decode_receipt, encode_receipt
 from dynamo.core.reports.fields import Amount, KeyName, Name, Whole
-from dynamo.core.reports.sampling import COUNTED_KEYS_MAX, SAMPLE_EVERY, is_outlier, mean_of_others
+from dynamo.core.reports.sampling import SAMPLE_EVERY, is_outlier, mean_of_others
 from dynamo.core.reports.traffic_rankings import (
     ROWS_MAX,
     BusyBucket,
@@ -55,23 +55,22 @@ class NodeNotableRequest(Struct, frozen=True, array_like=True):
 
 
 class NodeTraffic(Struct, frozen=True, kw_only=True):
-    """One node's traffic. Releases before 0.10 omit the fields that have defaults.
+    """One node's traffic.
 
     Attributes:
         hot: the candidates for hot keys, as (key, reads per second, writes per second).
         recent_s: the period that `requests_s` and `hot` cover.
         distinct_keys: a lower bound on the number of keys sampled in that period.
         period_s: the period that the rankings cover.
-        workloads: None for releases up to 0.10.0.
-        watches: the open watches. Releases up to 0.12.0 have none, and omit it.
+        watches: the open watches.
     """
 
     requests_s: Amount
     hot: Sequence[tuple[Name, Amount, Amount]]
     notable: Sequence[NodeNotableRequest]
     recent_s: Amount = WINDOW_S
-    distinct_keys: Whole | None = None
-    period_s: Amount | None = None
+    distinct_keys: Whole = 0
+    period_s: Amount = 0
     keys: Sequence[tuple[Name, NodeLoad]] = ()
     buckets: Sequence[tuple[tuple[str, str], NodeLoad]] = ()
     clients: Sequence[tuple[ClientName, NodeLoad]] = ()
@@ -79,7 +78,7 @@ class NodeTraffic(Struct, frozen=True, kw_only=True):
     siblings: Sequence[NodeMaximum] = ()
     failures: Sequence[NodeFailures] = ()
     listings: Sequence[ListingCount] = ()
-    workloads: Sequence[ThrottledWorkload] | None = None
+    workloads: Sequence[ThrottledWorkload] = ()
     watches: Whole = 0
 
 
@@ -126,10 +125,10 @@ class Traffic(Struct, frozen=True, kw_only=True):
         siblings: The requested keys with the most siblings, if at least 5. Not sampled.
         failures: The error responses other than `not-found`, most frequent first. Not sampled.
         listings: The most frequent listings, key counts and queries. Not sampled.
-        outdated: The nodes whose release contributes only to `requests_s`, `hot` and `notable`.
+        outdated: Always empty.
         workloads: The workloads with waiting, delayed or rejected requests, ordered by `waiting`,
-            `rejected` and `waited_s`. Not sampled. Releases up to 0.10.0 omit it.
-        workloads_unknown: The nodes whose release does not contribute to `workloads`.
+            `rejected` and `waited_s`. Not sampled.
+        workloads_unknown: Always empty.
         watches: The number of open watches on the nodes that responded.
     """
 
@@ -138,7 +137,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
     notable: Sequence[NotableRequest]
     silent: Sequence[NodeId]
     at_ms: int = 0
-    period_s: float | None = None
+    period_s: float = 0
     keys: Sequence[BusyKey] = ()
     buckets: Sequence[BusyBucket] = ()
     clients: Sequence[BusyClient] = ()
@@ -147,7 +146,7 @@ class Traffic(Struct, frozen=True, kw_only=True):
     failures: Sequence[FailureCount] = ()
     listings: Sequence[ListingCount] = ()
     outdated: Sequence[NodeId] = ()
-    workloads: Sequence[ThrottledWorkload] | None = None
+    workloads: Sequence[ThrottledWorkload] = ()
     workloads_unknown: Sequence[NodeId] = ()
     watches: int = 0
 
@@ -164,7 +163,7 @@ def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Tra
             shown.append(_notable_request(node, request, now_ms))
     parts = told.values()
     hot = _hot_keys(parts)
-    period_s = max((part.period_s or 0 for part in parts), default=0)
+    period_s = max((part.period_s for part in parts), default=0)
     recent_s = _mean_recent_s(list(parts))
     buckets = busiest((row for part in parts for row in part.buckets), recent_s, period_s)
     clients = busiest((row for part in parts for row in part.clients), recent_s, period_s)
@@ -197,9 +196,7 @@ def traffic_of(reports: Mapping[NodeId, NodeTraffic | None], now_ms: int) -> Tra
             for total in failures_per_code(row for part in parts for row in part.failures)
         ],
         listings=most_listings((row for part in parts for row in part.listings), ROWS_MAX),
-        outdated=[node for node, report in told.items() if report.period_s is None],
-        workloads=most_throttled((row for part in parts for row in part.workloads or ()), ROWS_MAX),
-        workloads_unknown=[node for node, report in told.items() if report.workloads is None],
+        workloads=most_throttled((row for part in parts for row in part.workloads), ROWS_MAX),
         watches=sum(part.watches for part in parts),
     )
 
@@ -225,26 +222,16 @@ def _hot_keys(reports: Iterable[NodeTraffic]) -> dict[Name, HotKey]:
     for report in reports:
         samples_per_rate = report.recent_s / SAMPLE_EVERY
         total = report.requests_s * samples_per_rate
-        distinct = report.distinct_keys or _distinct_keys_of_old_report(report)
         for name, gets_s, puts_s in report.hot:
             gets[name] += round(100 * gets_s)
             puts[name] += round(100 * puts_s)
             count = (gets_s + puts_s) * samples_per_rate
             samples[name] += count
-            expected[name] += mean_of_others(count, total, distinct)
+            expected[name] += mean_of_others(count, total, report.distinct_keys)
     names = [
         name for name, _ in (gets + puts).most_common() if is_outlier(samples[name], expected[name])
     ]
     return {name: HotKey(*name, gets[name] / 100, puts[name] / 100) for name in names[:ROWS_MAX]}
-
-
-def _distinct_keys_of_old_report(report: NodeTraffic) -> int:
-    """Estimate `distinct_keys`. If the list is not full, each unlisted key had one sample."""
-    if len(report.hot) >= SENT_ROWS_MAX:
-        return len(report.hot)
-    unlisted_s = report.requests_s - sum(gets_s + puts_s for _, gets_s, puts_s in report.hot)
-    unlisted_keys = round(unlisted_s * report.recent_s / SAMPLE_EVERY)
-    return min(len(report.hot) + unlisted_keys, COUNTED_KEYS_MAX)
 
 
 def _notable_request(node: NodeId, request: NodeNotableRequest, now_ms: int) -> NotableRequest:

@@ -31,7 +31,7 @@ class NodeLoad(Struct, frozen=True):
     Attributes:
         peak_samples: the number of samples in its busiest interval.
         expected_samples: the number that an even load would explain in that interval.
-        history: the number of samples in each interval, newest first. Empty up to release 0.10.0.
+        history: the number of samples in each interval, newest first.
     """
 
     requests: Whole
@@ -77,8 +77,7 @@ class EstimatedLoad(Struct, frozen=True):
         peak_s: The sum of each node's highest 30-second rate.
         stands_out: The load is at least three times that of the average key, or of any other bucket
             or client at the same time, and chance is unlikely to explain the difference.
-        stands_out_now: The load stands out in the last 30 to 60 seconds. Releases up to 0.10.0
-            omit this field.
+        stands_out_now: The load stands out in the last 30 to 60 seconds.
     """
 
     requests: int
@@ -226,11 +225,10 @@ def _dominates_now(
 
 
 def _dominated_earlier(load: NodeLoad, others: Sequence[NodeLoad]) -> bool:
-    # A peak far above all other peaks needs no history, which older releases do not send.
+    # A peak far above all other peaks stands out regardless of when they occurred.
     if others and is_outlier(load.peak_samples, max(other.peak_samples for other in others)):
         return True
-    histories = [other.history for other in others]
-    return all(histories) and dominated_an_interval(load.history, histories)
+    return dominated_an_interval(load.history, [other.history for other in others])
 
 
 def _add_up(loads: Iterable[tuple[_T, NodeLoad]]) -> list[tuple[_T, NodeLoad]]:

@@ -31,10 +31,6 @@ _EXPLANATIONS: Final[Mapping[str | None, _Explanation]] = {
     StallCause.HANDOFF_DISABLED: _Explanation(
         "hinted handoff is disabled", "Enable `hinted_handoff` on {holders}."
     ),
-    StallCause.VALUE_TOO_LARGE: _Explanation(
-        "a value is too large to cross a slow link below feature level 12",
-        "Upgrade all nodes, then run `dynamo cluster upgrade`.",
-    ),
     StallCause.REJECTED: _Explanation(
         "the hints are rejected", "See the log of {holders} for the reason."
     ),
@@ -59,7 +55,7 @@ def stall_findings(hints_by_holder: Mapping[NodeId, Sequence[KeptHints]]) -> Ite
     for explanation, stalled in stalls.items():
         holders = list_nodes({holder for holder, _ in stalled})
         targets = {kept.target for _, kept in stalled}
-        longest_s = max(kept.stalled_s or 0 for _, kept in stalled)
+        longest_s = max(kept.stalled_s for _, kept in stalled)
         duration = f" for {format_duration(longest_s)}" if longest_s else ""
         yield Finding(
             Severity.WARN,
@@ -93,7 +89,7 @@ def full_link_findings(seen: HealthSummary) -> Iterator[Finding]:
     links = {
         (node, link.peer): link
         for node, vitals in seen.vitals.items()
-        for link in vitals.slow_links or ()
+        for link in vitals.slow_links
     }
     if busy := {ends: link for ends, link in links.items() if link.is_busy}:
         yield Finding(

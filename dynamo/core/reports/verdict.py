@@ -34,7 +34,7 @@ class Verdict(Finding, frozen=True, kw_only=True):
 
     Attributes:
         clients: A sentence that states whether clients are affected.
-        next_failure: The effect on clients if one more machine fails. Null in version 0.1.0.
+        next_failure: The effect on clients if one more machine fails.
         also: The other findings, grouped by cause, with the most urgent group first.
         unknown: What could not be determined because nodes did not respond, or empty if all nodes
             responded.
@@ -44,11 +44,11 @@ class Verdict(Finding, frozen=True, kw_only=True):
         removable: The node that is down, if it is the only one and all of its partitions have
             another live replica.
         stale_reads: Whether pending hints can cause stale reads. Null if no hint is known to be
-            pending, and for releases up to 0.11.0.
+            pending.
     """
 
     clients: str
-    next_failure: str | None = None
+    next_failure: str = ""
     also: Sequence[Finding]
     unknown: str
     live: Sequence[int]
@@ -65,20 +65,20 @@ class Health(Struct, frozen=True, kw_only=True):
         node: The responding node.
         at_ms: The responding node's wall-clock time after it collected the other nodes' reports.
         epoch: The epoch of the responding node's placement.
-        level: The cluster's feature level, or null if the node runs version 0.1.0.
+        level: The cluster's feature level.
         can_upgrade: Whether all members support a higher feature level, which
             `dynamo cluster upgrade` enables.
         quorum_unit: What quorums count: `node`, `machine`, or `machine_pending` while earlier
-            writes may still be on one machine. Null before version 0.10.0.
+            writes may still be on one machine.
     """
 
     node: NodeId
     cluster: str
     at_ms: int
     epoch: int
-    level: int | None = None
+    level: int
     can_upgrade: bool = False
-    quorum_unit: str | None = None
+    quorum_unit: str = "node"
     verdict: Verdict
     nodes: Sequence[NodeHealth]
     moving: MoveSummary
@@ -110,7 +110,6 @@ def _status_findings(seen: HealthSummary, outlook: QuorumOutlook) -> list[Findin
         *replica_rules.move_findings(seen),
         *(request_rules.failed_request_findings(seen) if is_failing else ()),
         *replica_rules.handoff_findings(seen),
-        *node_rules.pending_level_findings(seen),
     ]
     findings.sort(key=lambda finding: list(Severity).index(finding.tone))
     return findings or [replica_rules.healthy_finding(seen)]

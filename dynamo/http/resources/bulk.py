@@ -124,8 +124,7 @@ class BulkHandlers:
     def delete(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Delete many keys."""
         run = self._api.bulk.delete_many
-        show = _render_deleted
-        kind = _BulkKind("DELETE", _DELETES, DeleteItem, _delete_of, run, show)
+        kind = _BulkKind("DELETE", _DELETES, DeleteItem, _delete_of, run, _render_deleted)
         return self._answer(kind, request, target, parse_parameters(query))
 
     async def _answer(

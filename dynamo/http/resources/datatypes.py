@@ -98,8 +98,7 @@ class DatatypeHandlers:
     ) -> HttpReply:
         kind = _kind_in(target, self._bucket_property(target, "datatype"))
         if isinstance(kind, HttpReply):
-            # Riak answers 403, but clients of earlier releases expect 404 if the bucket type has no
-            # datatype.
+            # Unlike in Riak, which answers 403, a read gets 404 if the type has no datatype.
             return kind._replace(status=404) if kind.status == 403 else kind
         members: MemberQuery = EVERY_MEMBER
         if kind in (Kind.SET, Kind.GSET, Kind.MAP):

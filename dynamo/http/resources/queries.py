@@ -5,7 +5,7 @@ from contextlib import aclosing
 from typing import Final
 
 from dynamo.api.api import Api
-from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
+from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket
 from dynamo.core.queries.query import Completeness, RangeQuery, term_query
 from dynamo.core.queries.rows import KEYS, decode_row_term, key_name_in_row
@@ -123,7 +123,7 @@ class QueryHandlers:
             _timeout_s(given),
             max_rows,
             pattern,
-            options=self._quorum_options(request, bucket, given),
+            options=self._quorum_options(bucket, given),
             completeness=completeness,
             is_exact=target.key == (target.last or target.key),
         )
@@ -147,19 +147,11 @@ class QueryHandlers:
         body = b'{"%b":[%b]%b}' % (results.name.encode(), listed, ending and b"," + ending)
         return HttpReply(200, JSON + VARY, body)
 
-    def _quorum_options(
-        self, request: HttpRequest, bucket: Bucket, given: Mapping[str, str]
-    ) -> RequestOptions:
-        """The query's `r`. An invalid one only warns, because releases before 0.8 ignored it."""
-        properties = self._api.buckets.properties(*bucket)
-        try:
-            options = RequestOptions(r=parse_r(given))
-            if options.r is not None:
-                properties.read_quorum(options)
-        except BadRequest:
-            reason = "unless it is a quorum name or a number up to the bucket's n_val"
-            request.warnings += (ignored_parameter("r", reason),)
-            return NO_OPTIONS
+    def _quorum_options(self, bucket: Bucket, given: Mapping[str, str]) -> RequestOptions:
+        """The query's `r`. Raises `BadRequest` if it is invalid for the bucket."""
+        options = RequestOptions(r=parse_r(given))
+        if options.r is not None:
+            self._api.buckets.properties(*bucket).read_quorum(options)
         return options
 
 

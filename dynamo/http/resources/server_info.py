@@ -84,9 +84,7 @@ class ServerInfoHandlers:
     async def ready(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
         """GET /ready: 200 if the node serves and has its data.
 
-        With the query parameter `quorum`, the node must also reach enough replicas. This is a
-        parameter because earlier releases ignore it. They would answer a new path with 404, and so
-        fail the load balancer's check during an upgrade.
+        With the query parameter `quorum`, the node must also reach enough replicas.
         """
         front_end = parse_query(query).get("quorum")
         if front_end not in (None, *FrontEnd):

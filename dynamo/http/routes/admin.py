@@ -60,7 +60,6 @@ _CLOCKS_RESPONSES: Final[Answers] = {
         "The versions that the read returned.", json_content("KeyClocks"), ("Vary", *OF_OBJECT)
     ),
     "400": response_ref("BadRead"),
-    "409": response_ref("LevelTooLow"),
 }
 
 
@@ -290,7 +289,7 @@ def _cluster_change_routes() -> Iterator[HttpRoute]:
             **WHEN_WRITING,
             "200": json_response("The cluster is at the highest feature level.", "UpgradeStatus"),
             "409": response_object(
-                "A node is down or runs an older release.",
+                "A node is down or runs the previous release.",
                 TEXT_BODY,
                 ("X-Dynamo-Acks", "X-Dynamo-Definite"),
             ),

@@ -133,7 +133,6 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
                 "The keys were deleted. Their disk space is reclaimed in the background."
             ),
             "404": response_ref("NoPath"),
-            "409": response_ref("LevelTooLow"),
         },
         needs=(Permission.LIST_KEYS, Permission.DELETE),
         tag=BUCKETS,
@@ -223,7 +222,6 @@ def _query_route(path: str, name: str, description: str) -> HttpRoute:
                 ("Vary",),
             ),
             "404": response_ref("NoPath"),
-            "409": response_ref("LevelTooLow"),
         },
         (
             *("max_results", "continuation", "return_terms", "term_regex"),

@@ -44,7 +44,6 @@ _ANY_DATATYPE: Final[Answers] = {
         TEXT_BODY,
         ("Location",),
     ),
-    "409": response_ref("LevelTooLow"),
 }
 _UPDATED: Final[Answers] = {
     **WITH_BODY,
@@ -61,7 +60,7 @@ _UPDATED: Final[Answers] = {
     ),
 }
 _NO_SIBLINGS: Final = response_object(
-    "The bucket does not have `allow_mult` enabled, or the cluster is at feature level 1.",
+    "The bucket does not have `allow_mult` enabled.",
     TEXT_BODY,
     ("X-Dynamo-Acks", "X-Dynamo-Definite"),
 )
@@ -130,7 +129,6 @@ def routes() -> Iterator[HttpRoute]:
             **_WHEN_READING,
             "200": _NUMBER,
             "404": response_object("The key is missing, deleted or expired.", TEXT_BODY, _HEADERS),
-            "409": response_ref("LevelTooLow"),
         },
         _READING,
         needs=(Permission.GET,),

@@ -58,7 +58,6 @@ _READ: Final[Answers] = {
         "The value has not changed.", None, ("ETag", "Vary", TTL, PRIMARIES, *OF_OBJECT)
     ),
     "404": response_ref("NotFound"),
-    "409": response_ref("LevelTooLow"),
     "412": response_ref("ConditionFailed"),
 }
 _DELETED: Final[Answers] = {

@@ -6,11 +6,9 @@ from typing import Final
 
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
-    TEXT_BODY,
     WITH_BODY,
     json_content,
     json_response,
-    response_object,
 )
 from dynamo.http.routes.route import HttpRoute, report_responses
 
@@ -59,9 +57,6 @@ def routes() -> Iterator[HttpRoute]:
         report_responses("Regions"),
         needs=(Permission.OBSERVE,),
     )
-    too_low = response_object(
-        "The cluster's feature level is too low.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")
-    )
     for end, (name, body, description) in _POSTS.items():
         done = json_response("The request succeeded.", "Card" if end == "card" else "Regions")
         yield HttpRoute(
@@ -70,7 +65,7 @@ def routes() -> Iterator[HttpRoute]:
             attrgetter(f"regions.{end}"),
             name,
             description,
-            {**WITH_BODY, "200": done, "409": too_low},
+            {**WITH_BODY, "200": done},
             needs=(Permission.OPERATE if end == "wait" else Permission.ADMIN,),
             body={"required": True, "content": json_content(body)},
         )

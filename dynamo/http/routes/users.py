@@ -25,9 +25,6 @@ _CHANGED: Final[Answers] = {
     "200": json_response(
         "The change was stored on this node and sent to all other nodes.", "UserChanged"
     ),
-    "409": response_object(
-        "The cluster is at feature level 1.", TEXT_BODY, ("X-Dynamo-Acks", "X-Dynamo-Definite")
-    ),
 }
 
 

@@ -53,7 +53,6 @@ _READ: Final[Answers] = {
     "404": json_response(
         "The key or the bucket type does not exist.", "NoVersions", PRIMARIES, *OF_OBJECT
     ),
-    "409": _json_error("LevelTooLow"),
     "503": _json_error("Unavailable"),
 }
 _STORED: Final[Answers] = {

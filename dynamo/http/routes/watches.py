@@ -19,7 +19,6 @@ _STREAM: Final[Answers] = {
         ("Vary",),
     ),
     "404": response_ref("UnknownType"),
-    "409": response_ref("LevelTooLow"),
 }
 
 

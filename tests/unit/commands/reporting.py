@@ -18,7 +18,7 @@ def words(done):
     return [line.split() for line in done.stdout.splitlines()]
 
 
-def knows(node, count, *, level=2, **changes):
+def knows(node, count, *, level=13, **changes):
     """n1 knows so many members and a removed one. All advertise its address, as the samples do."""
     names = [f"n{i + 1}" for i in range(count)]
     members = [
@@ -35,4 +35,4 @@ def knows(node, count, *, level=2, **changes):
         for name in (*names, "gone")
     ]
     known = {"node": "n1", "cluster": "c", "members": members}
-    node.reports("/admin/members", known if level is None else known | {"level": level})
+    node.reports("/admin/members", known | {"level": level})

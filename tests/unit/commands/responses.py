@@ -7,8 +7,8 @@ EACH = "/admin/each/hints"
 
 def kept(target, count, **but):
     row = {"for": target, "hints": count, "bytes": 100 * count, "oldest_age_s": 61.5}
-    row |= {"stalled_s": None, "stall_cause": None, "slow_link": None}
-    return row | {"reachable": True, "removed": False, "early_delivery": None} | but
+    row |= {"stalled_s": 0, "stall_cause": None, "slow_link": None}
+    return row | {"reachable": True, "removed": False, "early_delivery": "unconfirmed"} | but
 
 
 def hold(node, **rows):

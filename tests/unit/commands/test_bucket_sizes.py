@@ -22,10 +22,3 @@ async def test_sizes_are_escaped_labelled_and_filtered_by_type(node):
     assert "n3" in done.stderr
     done = await run("buckets --sizes --type default --json", node.url)
     assert [size["estimated_keys"] for size in json.loads(done.stdout)["buckets"]] == [7]
-
-
-async def test_older_node_is_reported_with_a_remedy(node):
-    node.says("GET /admin/bucket-sizes", status=404, body=b"not found\n")
-    done = await run("buckets --sizes", node.url)
-    assert done.exit_code == 1
-    assert "upgraded node" in done.stderr

@@ -197,7 +197,6 @@ async def test_list_prints_types_and_activation_state(node: FakeNode) -> None:
     [
         (b'{"n_val":"odd","r":"x"}', "n_val: odd; r: x"),
         (b'"not_active"', "activate"),
-        (b'"no_default_update"', "bucket_defaults"),
         (b"something else\n", "something else"),
     ],
 )

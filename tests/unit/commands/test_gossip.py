@@ -6,7 +6,7 @@ import pytest
 from dynamo.commands.gossip import _print_reports
 from dynamo.core.reports.gossip import GossipReport
 from tests.unit.commands.asked import fake_node
-from tests.unit.commands.reporting import knows, run, words
+from tests.unit.commands.reporting import run, words
 
 
 def report(number, side, *, nodes=4, learned_ms=None, digest="aa"):
@@ -48,11 +48,6 @@ async def test_restarted_node_is_not_reported_as_missing_older_change(node):
     shown = words(await run("gossip", node.url))
     assert ["news", "8", "s", "first", "?"] in shown
     assert ["restart", "4", "s", "-", "first"] in shown
-
-
-async def test_gossip_shows_peer_status_from_older_release(node):
-    knows(node, 2, n2={"opinion": "down"})
-    assert ["seen", "by", "n1", "up", "down"] in words(await run("gossip", node.url))
 
 
 async def test_gossip_summarizes_hundred_nodes(node):

@@ -82,27 +82,15 @@ async def test_wait_tolerates_starting_node_and_ignores_newer_hints(node):
     assert (await waiting).exit_code == 0
 
 
-async def test_wait_ignores_stale_report_from_older_node(node, monkeypatch):
-    monkeypatch.setattr(hints, "OLD_AGE_S_MAX", 0.2)
-    knows(node, 1, level=None)
-    hold(node, n1=[])
-    clock_s = asyncio.get_running_loop().time
-    began_s = clock_s()
-    waiting = asyncio.create_task(run("hints wait --timeout-s 0.01", node.url))
-    await polled(node)
-    assert clock_s() - began_s > 0.19
-    assert (await waiting).exit_code == 0
-
-
 async def test_notes_name_slow_links_and_stalls_without_changing_the_table(node):
     link = {"peer": "n2", "bytes_per_s": 50_000, "is_full": True, "left_bytes": 10**6, "left_s": 20}
     slow = kept("n2", 2, stalled_s=0, slow_link=link)
-    stalled = kept("n3", 1, stalled_s=45, stall_cause="value_too_large")
+    stalled = kept("n3", 1, stalled_s=45, stall_cause="rejected")
     knows(node, 3)
     hold(node, n1=[slow, stalled], n2=[], n3=[])
     done = await run("hints", node.url)
     assert (done.exit_code, [row[-1] for row in words(done)[1:]]) == (0, ["up", "up"])
     link_note, stall_note, _ = done.stderr.splitlines()
     assert all(part in link_note for part in ("n1 and n2", "50.0 kB/s", "20 s left"))
-    assert all(part in stall_note for part in ("n1 to n3", "45 s", "dynamo cluster upgrade"))
+    assert all(part in stall_note for part in ("n1 to n3", "45 s", "log of n1"))
     assert json.loads((await run("hints --json", node.url)).stdout)["n1"] == [slow, stalled]

@@ -24,13 +24,14 @@ from tests.unit.http.nodes import running, until
 HINT_USAGE = {"hints_bytes": 990, "hints_bytes_max": 1000, "hints_refused_total": 141}
 
 
-def is_in(node, now, *, verdict=None, level=2, **more):
+def is_in(node, now, *, verdict=None, level=13, **more):
     knows(node, len(now.nodes), level=level)
     health = Health(
         node="n1",
         cluster="c",
         at_ms=NOW_MS,
         epoch=1,
+        level=level,
         verdict=verdict or judge_health(now),
         nodes=[replace(one, version=one.vitals and "0.2.0") for one in now.nodes],
         moving=now.moving,
@@ -51,7 +52,7 @@ async def test_dead_node_is_down_even_if_its_address_is_reused(node):
     is_in(node, situation(3, down=["n3"]))
     done = await run("status", node.url)
     first, _, n1, _, n3, *_ = map(" ".join, words(done))
-    assert first.startswith("cluster c, 3 nodes, 2 answer, level 2")
+    assert first.startswith("cluster c, 3 nodes, 2 answer, level 13")
     assert n1.startswith("n1 up 256 1.0 GB 10.0 GB 0, 99% full, 141 rejected 0.2.0")
     assert n3.startswith("n3 down 256 ? ? ? ?")
     assert (done.exit_code, "all reads and writes" in done.stdout) == (0, True)
@@ -133,18 +134,9 @@ async def test_wait_returns_when_rebuild_finishes(node, monkeypatch):
     assert (await waiting).exit_code == 0
 
 
-async def test_urgency_advice_from_older_node_is_hidden(node):
-    now = situation(3, down=["n3"])
-    old = replace(judge_health(now), can_wait="Until morning, yes.", next_failure=None)
-    is_in(node, now, verdict=old, level=None)
-    for line in ("status", "status --json"):
-        output = (await run(line, node.url)).stdout
-        assert ("morning" in output, "Unknown" in output) == (False, True)
-
-
 @pytest.mark.parametrize("is_due", [True, False])
 async def test_pending_upgrade_is_reported_without_failing_check(node, is_due):
-    is_in(node, situation(3), level=1, can_upgrade=is_due)
+    is_in(node, situation(3), level=12, can_upgrade=is_due)
     done = await run("status --check", node.url)
     assert (done.exit_code, "dynamo cluster upgrade" in done.stdout) == (0, is_due)
 
@@ -256,7 +248,6 @@ async def test_hidden_writes_are_counted_even_if_report_fails(node):
         ("abcabc", "node", True),
         ("abab", "node", False),
         ("abc", "node", False),
-        ("abcabc", None, False),
         ("abcabc", "machine", False),
         ("abcabc", "machine_pending", False),
     ],
@@ -285,7 +276,7 @@ async def test_waiting_nodes_are_shown_on_their_machine(node):
     assert ["n5", "n4"] in [line[:2] for line in words(done)]
 
 
-@pytest.mark.parametrize(("state", "possible"), [("active", False), ("level_too_low", True)])
+@pytest.mark.parametrize(("state", "possible"), [("active", False), ("disabled", True)])
 async def test_status_says_whether_hints_can_cause_stale_reads(node, state, possible):
     well = situation()
     first, *others = well.nodes

@@ -39,9 +39,3 @@ async def test_tombstones_are_listed_by_node_and_reason(node):
     ]
     assert (done.exit_code, done.stderr) == (0, "")
     assert json.loads((await run("tombstones --json", node.url)).stdout) == each
-
-
-async def test_report_from_older_node_shows_staleness_warning(node):
-    knows(node, 1, level=None)
-    node.reports("/admin/each/tombstones", {"n1": TOMBSTONES})
-    assert "15 s" in (await run("tombstones", node.url)).stderr

@@ -13,9 +13,11 @@ from tests.unit.commands.responses import answers
 PATH = "/admin/cluster/upgrade"
 
 
-async def upgrade(node, *flags, typed="", level=1, obstacles=None):
-    for method, at in (("GET", level), ("POST", 2)):
-        status = UpgradeStatus(level=at, level_max=2, obstacles=obstacles or {}, warnings=["mind"])
+async def upgrade(node, *flags, typed="", level=12, level_max=13, obstacles=None):
+    for method, at in (("GET", level), ("POST", level_max)):
+        status = UpgradeStatus(
+            level=at, level_max=level_max, obstacles=obstacles or {}, warnings=["mind"]
+        )
         answers(node, f"{method} {PATH}", status)
     words = ["cluster", "upgrade", *flags, "--node", node.url]
     done = await asyncio.to_thread(CliRunner().invoke, main, words, input=typed)
@@ -39,10 +41,10 @@ async def test_upgrade_reports_blocking_node(node):
 
 
 async def test_upgrade_is_idempotent(node):
-    done, has_switched = await upgrade(node, level=2)
+    done, has_switched = await upgrade(node, level=13)
     assert (has_switched, done.exit_code) == (False, 0)
 
 
 async def test_node_on_previous_release_is_not_reported_as_upgraded(node):
-    done, _ = await upgrade(node, level=2)
+    done, _ = await upgrade(node, level=12, level_max=12)
     assert f"restart every node with {VERSION}" in done.stderr

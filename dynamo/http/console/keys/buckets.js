@@ -39,7 +39,7 @@ export function searchByPrefix({ bucket_type, bucket }, prefix) {
 export const chosenBucket = ({ bucket_type, bucket } = chosen) =>
   bucket == null ? null : { bucket_type, bucket };
 
-export function bucketLists({ mayWrite, health }) {
+export function bucketLists({ mayWrite }) {
   const { bucket_type, bucket } = chosen;
   const bucketButton = (name) =>
     h(
@@ -61,7 +61,7 @@ export function bucketLists({ mayWrite, health }) {
     ),
     bucket == null
       ? h("div.wide", hotKeys())
-      : isolated("Keys", () => keySearch(chosenBucket(), health.level, firstKey())),
+      : isolated("Keys", () => keySearch(chosenBucket(), firstKey())),
   );
 }
 

@@ -51,11 +51,11 @@ function change(changes, of = search) {
   redraw();
 }
 
-export function keySearch(bucket, level, whenEmpty) {
+export function keySearch(bucket, whenEmpty) {
   const { typed, asked, pages, look } = searchIn(bucket);
   const where = `in ${bucketLabel(bucket)}`;
   const lack = asked.by === "index" && lacking(asked);
-  const entries = lack ? [] : pagesOf(bucket, asked, level);
+  const entries = lack ? [] : pagesOf(bucket, asked);
   const { data, error } = entries.at(-1) ?? {};
   if (lack || entries[0].data || error)
     search.rows = entries.flatMap((entry) => entry.data?.rows ?? []);
@@ -149,13 +149,13 @@ function queryPath({ by, prefix, field, first, last }) {
 }
 
 /** The responses for the visible pages. Each page is requested once the previous one arrives. */
-function pagesOf(bucket, asked, level) {
+function pagesOf(bucket, asked) {
   const first = `${search.id}/index/${queryPath(asked)}?return_terms=true&max_results=${PAGE}`;
   const entries = [];
   for (let path = first; path && entries.length < search.pages;) {
     const entry = answer(path, {
       stamp: search.look,
-      load: (at) => page(at, bucket, asked, level),
+      load: (at) => page(at, bucket, asked),
     });
     entries.push(entry);
     path = entry.data?.continuation && `${first}&continuation=${encode(entry.data.continuation)}`;
@@ -163,16 +163,16 @@ function pagesOf(bucket, asked, level) {
   return entries;
 }
 
-async function page(path, bucket, { by, prefix }, level) {
-  // Without the feature level or grant for index queries, fall back to an unordered key listing.
+async function page(path, bucket, { by, prefix }) {
+  // Without the grant for index queries, fall back to an unordered key listing.
   async function listed() {
     const query = `&prefix=${encode(prefix)}`;
     const { names, hasMore } = await readNames(keysPath(bucket), "keys", 4 * PAGE, query);
-    return { keys: names.filter((name) => name.startsWith(prefix)).sort(), hasMore };
+    return { keys: names.sort(), hasMore };
   }
   const orListed = (error) =>
     by === "key" && error.status === 403 ? listed() : Promise.reject(error);
-  const found = await (by === "key" && level < 3 ? listed() : readJson(path).catch(orListed));
+  const found = await readJson(path).catch(orListed);
   const pairs = found.results?.flatMap(Object.entries) ?? found.keys.map((key) => [null, key]);
   const facts = await factsOf(bucket, pairs).catch(() => []); // the user may list, but not read
   return { ...found, rows: pairs.map(([term, key], at) => ({ term, key, ...facts[at] })) };

@@ -50,7 +50,7 @@ export function nodeTable(health) {
   return h(
     "section",
     heading(title(nodes.length - verdict.away.length, nodes.length), [
-      health.level && `Feature level ${health.level}. `,
+      `Feature level ${health.level}. `,
       "Metrics cover the last minute.",
     ]),
     h(
@@ -160,9 +160,9 @@ function details({ http, zone, machine, version, vitals }) {
     Zone: zone,
     Machine: machine,
     Version: version,
-    Uptime: vitals?.uptime_s != null && duration(1000 * vitals.uptime_s),
+    Uptime: vitals && duration(1000 * vitals.uptime_s),
     Keys: vitals?.keys != null && number(vitals.keys),
-    "Evicted keys": vitals?.evicted_keys != null && number(vitals.evicted_keys),
+    "Evicted keys": vitals && number(vitals.evicted_keys),
     Data: vitals && size(vitals.held_bytes),
     "Free space": vitals && size(vitals.room_bytes),
   }).filter(([, value]) => value);
@@ -182,15 +182,13 @@ function figures(nodes, health) {
     const ms = Math.max(...all.map((vitals) => vitals.latencies[field]));
     return ms ? latency(ms) : "–";
   };
-  // Versions before 0.3.0 do not report CPU or memory usage.
+  // A node may be unable to measure its CPU or memory usage.
   const total = (field, show) =>
     all.some((vitals) => vitals[field] == null) ? "–" : show(sum(all, (vitals) => vitals[field]));
-  // Versions before 0.9.0 do not report event loop lag.
-  const lags = all.map((vitals) => vitals.event_loop_lag_ms);
   return [
     rate(sum(all, (vitals) => vitals.requests_s)),
     total("cpu_cores", (cores) => `${number(100 * cores)}%`),
-    lags.some((ms) => ms == null) ? "–" : latency(Math.max(...lags)),
+    latency(Math.max(...all.map((vitals) => vitals.event_loop_lag_ms))),
     total("memory_bytes", size),
     number(sum(nodes, (one) => one.partitions)),
     [`${size(held)} of ${size(whole)}`, meter(held / (whole || 1))],

@@ -1,7 +1,7 @@
 // The ten-minute rankings of the Traffic view, which `dynamo top` also shows.
 
 import { h } from "../lib/dom.js";
-import { clock, duration, latency, listed, number, rate, size } from "../lib/format.js";
+import { clock, duration, latency, number, rate, size } from "../lib/format.js";
 import { card, columns, heading, keyLink, sign } from "../lib/widgets.js";
 
 const PROXY_NOTE =
@@ -73,8 +73,6 @@ const RANKINGS = [
       number(row.rejected),
     ],
     ifEmpty: "No workload was delayed or rejected.",
-    isOptional: true, // Behind a load balancer, an older release may send the report.
-    excludedNodes: (traffic) => traffic.workloads_unknown,
   },
   {
     field: "large_values",
@@ -93,13 +91,11 @@ const RANKINGS = [
 ];
 
 export function rankingCards(entry) {
-  if (entry.data?.period_s == null) return [];
-  const shown = RANKINGS.filter(({ field, isOptional }) => !isOptional || entry.data[field]);
-  return shown.map((ranking) => card(ranking.title, entry, (data) => table(ranking, data)));
+  if (!entry.data) return [];
+  return RANKINGS.map((ranking) => card(ranking.title, entry, (data) => table(ranking, data)));
 }
 
-function table({ field, title, isEstimate, headers, cells, ifEmpty, excludedNodes }, traffic) {
-  const excluded = excludedNodes?.(traffic) ?? [];
+function table({ field, title, isEstimate, headers, cells, ifEmpty }, traffic) {
   const rows = traffic[field];
   const period = duration(1000 * traffic.period_s);
   const line = ([name, ...values]) =>
@@ -117,7 +113,6 @@ function table({ field, title, isEstimate, headers, cells, ifEmpty, excludedNode
           h("tbody", rows.map(cells).map(line)),
         )
       : h("p.note", ifEmpty),
-    excluded.length > 0 && h("p.note", `This excludes ${listed(excluded)} (older release).`),
     rows.some((row) => row.kind === "address") && h("p.note", PROXY_NOTE),
   ];
 }

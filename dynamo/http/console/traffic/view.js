@@ -2,7 +2,7 @@
 
 import { answer, topology } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
-import { clock, latency, listed, number, rate } from "../lib/format.js";
+import { clock, latency, number, rate } from "../lib/format.js";
 import { label, shortPath } from "../lib/names.js";
 import { card, columns, heading, keyLink, meter, sign, without } from "../lib/widgets.js";
 import { rankingCards } from "./rankings.js";
@@ -24,8 +24,6 @@ export function trafficView({ health }) {
       rankingCards(entry),
     ),
     entry.data && without(entry.data.silent),
-    entry.data?.outdated?.length > 0 &&
-      h("p.note", `The rankings exclude ${listed(entry.data.outdated)} (older release).`),
   ];
 }
 

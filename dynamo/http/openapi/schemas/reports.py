@@ -89,7 +89,7 @@ _ATTRIBUTE: Final = re.compile(r"^ {4}(\w+): (.+(?:\n {8}.+)*)", re.MULTILINE)
 def schemas() -> Mapping[str, Json]:
     """The schemas by name."""
     # All fields are marked as required, since a node always sends them. The structs have defaults
-    # only to decode the reports of older nodes.
+    # for convenience, and to decode the reports of the previous release.
     reports = {
         name: {**schema, "required": list(schema["properties"]), "additionalProperties": False}
         if "properties" in schema

@@ -32,6 +32,7 @@ def views(count, broken=(), dead=(), **options):
         ]
         verdict = judge_health(replace(healthy, me=name, nodes=nodes))
         health = Health(
+            level=13,
             node=name,
             cluster="c",
             at_ms=NOW_MS,
@@ -52,6 +53,6 @@ def views(count, broken=(), dead=(), **options):
             )
             for index, node in enumerate(nodes)
         ]
-        return health, MemberList(node=name, cluster="c", level=2, members=members)
+        return health, MemberList(node=name, cluster="c", level=13, members=members)
 
     return {name: view(name) for name in names if name not in dead}

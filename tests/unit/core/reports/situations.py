@@ -27,6 +27,11 @@ def needing(n, nodes, primaries=0, *, sloppy=True, machines=0):
     )
 
 
+def _report(fields):
+    """A node's report. Unless `current` is given, its recent events are still going on."""
+    return LocalHealthReport(**{"current": fields["recent"]} | fields)
+
+
 def situation(
     count=4, *, machines=None, down=(), joining=(), ns=(3,), quorums=None, moving=None, **vitals
 ):
@@ -47,7 +52,7 @@ def situation(
             opinion="down" if name in down else "up",
             partitions=sum(name in nodes for nodes in replicas_of(serving, ns[0])),
             away_since_ms=NOW_MS - 240_000 if name in down else None,
-            vitals=None if name in down else LocalHealthReport(**well | vitals.get(name, {})),
+            vitals=None if name in down else _report(well | vitals.get(name, {})),
         )
         for name in names
     ]

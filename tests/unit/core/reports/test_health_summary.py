@@ -10,6 +10,6 @@ def test_urgency_does_not_depend_on_wording():
     assert Finding(Severity.WARN, "", "", "Act now.", "", presses=True).presses
 
 
-def test_bad_finding_from_an_older_node_is_urgent():
+def test_bad_finding_is_always_urgent():
     texts = dict.fromkeys(("meaning", "sentence", "can_wait", "to_do"), "")
     assert msgspec.convert({"tone": "bad", "presses": False, **texts}, Finding).presses

@@ -93,14 +93,6 @@ def test_partition_does_not_hide_a_full_disk_on_another_side():
     assert health.verdict.removable is None
 
 
-def test_older_release_without_conditions_calls_no_running_node_down():
-    reports = [
-        (replace(health, verdict=replace(health.verdict, condition="")), members)
-        for health, members in views(3, links_between("n1 | n2 n3")).values()
-    ]
-    assert called_down(diagnose(reports)[1]) == set()
-
-
 def test_other_regions_strangers_and_removed_nodes_are_not_in_the_cluster():
     reports = views(3, links_between("n1 | n2 n3"), n1={"strangers": ["n3"]})
     health, members = reports["n1"]

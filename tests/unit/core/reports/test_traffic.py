@@ -21,8 +21,10 @@ def test_traffic_report_sums_rates_and_always_includes_failed_request():
     failed = NodeNotableRequest(900, name, "put", 1, "timeout", "no receipt")
     traffic = traffic_of(
         {
-            "n1": NodeTraffic(requests_s=9, hot=[(name, 2, 1)], notable=slow),
-            "n2": NodeTraffic(requests_s=9, hot=[(name, 3, 0)], notable=[failed]),
+            "n1": NodeTraffic(requests_s=9, hot=[(name, 2, 1)], notable=slow, distinct_keys=200),
+            "n2": NodeTraffic(
+                requests_s=9, hot=[(name, 3, 0)], notable=[failed], distinct_keys=200
+            ),
             "n3": None,
         },
         1000,

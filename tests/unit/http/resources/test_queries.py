@@ -34,11 +34,10 @@ async def paged(client, path, size):
 
 
 @pytest.mark.parametrize("r", ["9", "most", "%0d%0a"])
-async def test_invalid_quorum_only_warns(client, r):
+async def test_invalid_quorum_is_rejected(client, r):
     await store(client, "k", age_int=1)
     response = await client.get(f"{INDEX}/age_int/1?r={r}")
-    assert (response.status, json.loads(response.body)) == (200, {"keys": ["k"]})
-    assert response.headers["x-dynamo-warning"].startswith("ignored-parameter: r ")
+    assert response.status == 400
 
 
 async def test_results_are_ordered_by_term_and_paginated(client):

@@ -145,15 +145,6 @@ def test_equal_clients_on_different_nodes_do_not_stand_out(seed):
     assert not any(client.estimate.stands_out for client in nodes.traffic().clients)
 
 
-def test_older_node_contributes_hot_keys_and_is_listed():
-    nodes = Nodes(2)
-    nodes.run_even_load(40, 10, 1000)
-    for _ in range(100):
-        nodes.logs[1].on_sample(HOT, "get", HAMMER)
-    traffic = nodes.traffic(old=[1])
-    assert ([key.key for key in traffic.hot], traffic.outdated) == (["hot"], ["n1"])
-
-
 def test_only_address_does_not_stand_out():
     nodes = Nodes(1)
     for _ in range(1000):
