@@ -61,6 +61,7 @@ async def test_data_directory_opens_intact(version, tmp_path):
     node = SingleNode(tmp_path, free_base_port(3))
     async with node.running(archive.program) as connection:
         await archive.check_reads(connection)
+        await check_dormant_properties_have_no_effect(connection)
     assert json.loads((tmp_path / "n1/format.json").read_bytes())["format"] >= FORMAT_VERSION
     assert not BAD_LOG.findall(node.log.read_text())
 
