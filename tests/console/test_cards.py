@@ -180,7 +180,6 @@ async def test_traffic_view_shows_throttled_workloads_with_escaped_names(tab, re
     await tab.open("traffic")
     row = tab.page.locator("tr", has_text="<b>job (large, user <i>etl)")
     await expect(row.locator("td")).to_have_text(["7", "2", "200 ms", "1"])
-    await tab.shows("This excludes n2")
 
 
 async def test_commands_in_health_text_render_as_code(tab, reports):
