@@ -41,11 +41,6 @@ class Alignment(enum.Enum):
     """All of them, even if most of the data has to move."""
 
 
-def alignment_at(level: int) -> Alignment:
-    """The alignment that every node of a cluster at this feature level can compute."""
-    return Alignment.MOVING
-
-
 def default_alignment(survey: ClusterMoveProgress) -> Alignment:
     """The alignment of a rebalance for which no operator has requested one.
 

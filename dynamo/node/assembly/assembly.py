@@ -192,13 +192,7 @@ class NodeAssembly(LowerLayers, ABC):
             ),
         )
         self._versions.on_detached.append(stores.watch.record_key_removal)
-        self.tree_checkpointer = TreeCheckpointer(
-            stores.engine,
-            stores.trees,
-            stores.objects,
-            may_store=lambda: True,
-        )
-        self.upgrade.on_prepared.append(self.tree_checkpointer.wake)
+        self.tree_checkpointer = TreeCheckpointer(stores.engine, stores.trees, stores.objects)
         self._report_requests = ReportCollector(view, send, ctx.clock_s)
         self._ask_hints = partial(self._report_requests.collect_reports, "hints", Hints)
         self.maintenance = MaintenanceJobs(

@@ -170,7 +170,7 @@ class LowerLayers:
         state_bytes_max = ctx.config.siblings_bytes_max
         epochs = EpochSynchroniser(view, self._facts, self.links.peers)
         self._slow_link_sender = SlowLinkSender(
-            ctx, view, self.links.peers, self.stores.watch, self.links.heartbeats.usual_round_trip_s
+            ctx, self.links.peers, self.stores.watch, self.links.heartbeats.usual_round_trip_s
         )
         large = LargeStateTransfer(
             epochs.send,

@@ -129,7 +129,7 @@ class MaintenanceJobs:
             stores.objects,
             self.pacer,
             partitions=view.ring.partitions,
-            position=ScrubPosition(stores.engine, lambda: view.level),
+            position=ScrubPosition(stores.engine),
         )
         upkeep = ChunkUpkeep(ctx, view, stores, send)
         drop_hidden = partial(drop_hidden_values, view, time, stores.objects)

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.cluster.placement import NAME, PlacementMember, PlacementRole, QuorumUnit
-from dynamo.core.rebalancing.lanes import alignment_at
+from dynamo.core.rebalancing.lanes import Alignment
 from dynamo.core.rebalancing.move_progress import OBSTACLE_CHARS_MAX, ChunkProgress, MoveProgress
 from dynamo.core.rebalancing.transitions import founding_placement
 from dynamo.errors import OutcomeUnknown
@@ -218,7 +218,7 @@ class RebalancingParts:
             view.ring.partitions,
             view.n_vals.now,
             born_ms,
-            alignment_at(view.level),
+            Alignment.MOVING,
         )
         placement = await self._planner.run(deal)
         if counts_machines:

@@ -1,6 +1,5 @@
 """The scrubber's position, stored so that a frequently restarted node checks all partitions."""
 
-from collections.abc import Callable
 from contextlib import suppress
 from typing import Final
 
@@ -9,23 +8,20 @@ from dynamo.storage.engine import Engine, PutRow
 from dynamo.storage.tables import Table
 
 _META_KEY: Final = b"scrub position"
-_STORED_FROM_LEVEL: Final = 8
 
 
 class ScrubPosition:
     """The next partition to scrub. Any value is safe, so the record needs no checksum."""
 
-    def __init__(self, engine: Engine, level: Callable[[], int]) -> None:
+    def __init__(self, engine: Engine) -> None:
         self.partition = 0
         self._engine = engine
-        self._level = level
         with suppress(Corrupted):
             self.partition = int.from_bytes(engine.get(Table.META, _META_KEY) or b"")
 
     def move_to(self, partition: int) -> None:
         """Set the position. If it cannot be stored, a restart only repeats some work."""
         self.partition = partition
-        if self._level() >= _STORED_FROM_LEVEL:
-            row = PutRow(Table.META, _META_KEY, partition.to_bytes(4))
-            with suppress(Overloaded):
-                self._engine.commit([row], lambda _error: None)
+        row = PutRow(Table.META, _META_KEY, partition.to_bytes(4))
+        with suppress(Overloaded):
+            self._engine.commit([row], lambda _error: None)

@@ -20,7 +20,7 @@ of that key too, or a restart would replay the old entry over a newer one.
 
 import asyncio
 import logging
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import filterfalse
@@ -92,19 +92,11 @@ _Row = tuple[bytes, bytes]
 class TreeCheckpointer(Part):
     """Starts the hash trees' journal once the node has enough keys, and makes its checkpoints."""
 
-    def __init__(
-        self,
-        engine: Engine,
-        trees: MerkleTrees,
-        objects: ObjectStore,
-        may_store: Callable[[], bool],
-    ) -> None:
-        """`may_store` says whether older releases, which cannot read a journal, are locked out."""
+    def __init__(self, engine: Engine, trees: MerkleTrees, objects: ObjectStore) -> None:
         self._engine = engine
         self._trees = trees
         self._journal = trees.index.journal
         self._objects = objects
-        self._may_store = may_store
         self._partitions = len(trees.stored.numbers)
         self._turns = min(self._partitions, _TURNS_MAX)
         self._header_row: Operation | None = None
@@ -125,7 +117,7 @@ class TreeCheckpointer(Part):
         await self._is_due.wait()
         self._is_due.clear()
         if not self._journal.is_on:
-            if not self._may_store() or self._trees.loaded_key_count() < KEYS_MIN:
+            if self._trees.loaded_key_count() < KEYS_MIN:
                 return
             self._journal.is_on = True
         try:

@@ -17,7 +17,6 @@ from typing import Any, Final
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.context import NodeContext
-from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.slow_links.calls import SlowLinkCall, may_have_large_reply
 from dynamo.node.peers.slow_links.held_keys import KeyHolder, keys_in
 from dynamo.node.transfers.measured_link import MeasuredLink
@@ -48,7 +47,6 @@ class SlowLinkSender:
     def __init__(
         self,
         ctx: NodeContext,
-        view: ClusterView,
         peers: Peers,
         holder: KeyHolder,
         usual_round_trip_s: Callable[[NodeId], float],

@@ -64,8 +64,7 @@ class Pair:
         handler = SlowLinkRequestHandler(self.callee, self.served, self.callee_keys, lambda _: None)
         self.served |= handler.handlers()
         peers = SimpleNamespace(send_whole=self.send_whole, divert=lambda *_: None)
-        view = SimpleNamespace()
-        self.sender = SlowLinkSender(self.caller, view, peers, self.caller_keys, lambda _: 0.0)
+        self.sender = SlowLinkSender(self.caller, peers, self.caller_keys, lambda _: 0.0)
         self.sender.suspect_link(N2)
         self.link = self.caller.slow_links.link_to(N2)
         self.link.is_slow = True

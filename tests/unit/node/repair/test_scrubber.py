@@ -358,7 +358,7 @@ def test_frequently_restarted_scan_reaches_every_key() -> None:
             await kept.merge(name, state(A, b"x"))
         pacer = Pacer(asyncio.get_running_loop().time, p99_s_max=1)
         for _ in range(PARTITIONS):
-            position = ScrubPosition(kept.engine, lambda: 8)
+            position = ScrubPosition(kept.engine)
             restarted = scrubber.Scrubber(
                 kept.trees, kept.store, pacer, partitions=PARTITIONS, position=position
             )

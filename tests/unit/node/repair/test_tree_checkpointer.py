@@ -35,7 +35,6 @@ class Stored(Kept):
     """A node's stores with a checkpointer."""
 
     n_vals_hash = b""
-    may_store = True
 
     def _open(self):
         self.engine = MemoryEngine(self.disk, delay_s=lambda: 0.0001)
@@ -44,7 +43,7 @@ class Stored(Kept):
         pacer = Pacer(asyncio.get_running_loop().time, p99_s_max=1)
         pacer.rate = 1e6
         self.scrubber = Scrubber(trees, self.store, pacer, partitions=PARTITIONS)
-        self.checkpointer = TreeCheckpointer(self.engine, trees, self.store, lambda: self.may_store)
+        self.checkpointer = TreeCheckpointer(self.engine, trees, self.store)
         self.task = asyncio.gather(self._keep_loaded(), self._keep_stored())
         self.task.add_done_callback(asyncio.Future.exception)
 
@@ -294,18 +293,18 @@ def test_failed_startup_preserves_snapshots():
         kept.task.cancel()
         engine = MemoryEngine(kept.disk)
         trees = MerkleTrees(engine, PARTITIONS, RING.partition_of, kept.n_of)
-        await TreeCheckpointer(engine, trees, kept.store, lambda: True).close()
+        await TreeCheckpointer(engine, trees, kept.store).close()
         assert kept.restored(engine).key_count() == len(KEYS)
 
     run(scenario)
 
 
-def test_index_only_store_gains_snapshots_while_accepting_writes():
+def test_index_only_store_gains_snapshots_while_accepting_writes(monkeypatch):
     async def scenario(kept):
-        kept.may_store = False
-        await kept.filled(MANY)
+        with monkeypatch.context() as patch:
+            patch.setattr("dynamo.node.repair.tree_checkpointer.KEYS_MIN", len(MANY) + 1)
+            await kept.filled(MANY)
         assert (kept.rows(TREES_PREFIX), kept.disk.count(Table.TREES)) == ([], len(MANY))
-        kept.may_store = True
         kept.crash(0)
         for name in MANY:
             write_one(kept.store, name, blind(b"new"), lambda error: None)
