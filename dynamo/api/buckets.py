@@ -1,14 +1,21 @@
 """Buckets and bucket types: their properties, and lists of what they hold."""
 
+import asyncio
 from collections.abc import AsyncIterator, Mapping
+from contextlib import suppress
+from typing import Final
 
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.buckets.quorum_checks import quorum_warnings
 from dynamo.core.ids import Bucket, NodeId, encode_bucket
 from dynamo.core.reports.wording import list_nodes
 from dynamo.core.support.warning_codes import WarningCode
-from dynamo.errors import UnknownBucketType
+from dynamo.core.values import Conflicts
+from dynamo.errors import DynamoError, UnknownBucketType
 from dynamo.node.node import Node
+
+_SHOW_SIBLINGS: Final = (Conflicts.SIBLINGS, Conflicts.CAUSAL)
+_EMPTY_CHECK_S_MAX: Final = 1.0
 
 
 class BucketService:
@@ -26,6 +33,7 @@ class BucketService:
         self._registry = node.properties
         self._changes = node.bucket_properties
         self._key_lister = node.key_lister
+        self._dump_reader = node.dump_reader
         self._flusher = node.flusher
         self._counter = node.key_counter
         self._view = node.view
@@ -56,7 +64,9 @@ class BucketService:
         """
         reasons = self._registry.validate_changes(bucket, changes)
         if not reasons:
+            before = self.properties(*bucket).conflicts
             _warn_of_unconfirmed(await self._changes.change(bucket, changes), warnings)
+            await self._warn_if_siblings_are_hidden(bucket, before, warnings)
         return reasons
 
     def quorum_warnings(self, bucket: Bucket, before: Mapping[str, object]) -> tuple[str, ...]:
@@ -67,7 +77,26 @@ class BucketService:
 
     async def reset_properties(self, bucket: Bucket, warnings: list[str] | None = None) -> None:
         """Give a bucket the properties of its type again."""
+        before = self.properties(*bucket).conflicts
         _warn_of_unconfirmed(await self._changes.reset(bucket), warnings)
+        await self._warn_if_siblings_are_hidden(bucket, before, warnings)
+
+    async def _warn_if_siblings_are_hidden(
+        self, bucket: Bucket, before: Conflicts, warnings: list[str] | None
+    ) -> None:
+        after = self.properties(*bucket)
+        if warnings is None or before not in _SHOW_SIBLINGS or after.conflicts in _SHOW_SIBLINGS:
+            return
+        empty = set[Bucket]()
+        with suppress(TimeoutError, DynamoError):  # the change has succeeded, so warn in doubt
+            async with asyncio.timeout(_EMPTY_CHECK_S_MAX):
+                empty = await self._dump_reader.find_empty({bucket})
+        if not empty:
+            warnings.append(
+                f"{WarningCode.HIDDEN_SIBLINGS}: reads now show only one value of each key, and the"
+                " next write discards its siblings (to resolve them first, restore the previous"
+                " policy)"
+            )
 
     async def flush(self, bucket: Bucket) -> None:
         """Remove all keys of a bucket; for errors see `Flusher.flush`."""

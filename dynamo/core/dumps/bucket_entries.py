@@ -62,8 +62,12 @@ def bucket_entries_of(registry: PropertyRegistry, selection: KeySelection) -> li
 
 
 def effective_properties(properties: Properties) -> Given:
-    """Omit the built-in `dw` and `rw`, because setting them to the same values has an effect."""
-    is_set = {"dw": properties.dw_is_set, "rw": properties.rw is not None}
+    """Omit the built-in values that have a different effect if they are set explicitly."""
+    is_set = {
+        "dw": properties.dw_is_set,
+        "rw": properties.rw is not None,
+        "allow_mult": properties.allow_mult_is_set or not properties.has_causal_default,
+    }
     return {name: value for name, value in properties.everything.items() if is_set.get(name, True)}
 
 

@@ -36,6 +36,7 @@ from dynamo.core.dumps.protections import (
     PropertyAction,
     TargetBucket,
     choose_property_action,
+    has_default_policy,
     keeps_siblings,
     missing_protections,
     needed_by_reads,
@@ -48,6 +49,7 @@ _IMMUTABLE: Final = ("write_once", "datatype", "consistent")
 _SIBLING_POLICY: Final = ("allow_mult", "last_write_wins")
 _MUST_MATCH: Final = frozenset({*_SIBLING_POLICY, *_IMMUTABLE})
 _UNLESS_SET: Final = {
+    "allow_mult": False,
     "consistent": False,
     "dw": DEFAULTS["dw"],
     "rw": DEFAULTS["rw"],
@@ -401,8 +403,15 @@ class _Planner:
 
     def _compare(self, name: Bucket, tolerated: Given) -> None:
         """Report the remaining differences from the dump, as if `tolerated` had been set."""
+        planned = {**self._planned(name), **tolerated}
+        if has_default_policy(self._expected(name)) and planned.get("allow_mult") is False:
+            found = self.plan.notes if self.keep_properties else self.plan.conflicts
+            found.append(
+                f"{describe_bucket(name)} has allow_mult=false here, which would hide the conflicts"
+                " that the default policy shows in the dump"
+            )
         dumped = {**_UNLESS_SET, **self._expected(name)}
-        here = {**_UNLESS_SET, **self._planned(name), **tolerated}
+        here = {**_UNLESS_SET, **planned}
         for setting in sorted({*dumped, *here}.difference(CLUSTER_SPECIFIC)):
             theirs = to_json_text(dumped.get(setting)).decode()
             ours = to_json_text(here.get(setting)).decode()

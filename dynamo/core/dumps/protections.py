@@ -88,6 +88,12 @@ def keeps_siblings(properties: Mapping[str, object]) -> bool:
     return bool(properties.get("allow_mult") and not properties.get("last_write_wins"))
 
 
+def has_default_policy(properties: Mapping[str, object]) -> bool:
+    """Whether a bucket's `effective_properties` select `Conflicts.CAUSAL`."""
+    is_lossy = properties.get("last_write_wins") or properties.get("write_once")
+    return "allow_mult" not in properties and not is_lossy
+
+
 def was_reset(name: Bucket, registry: PropertyRegistry) -> bool:
     """Whether a bucket's properties were ever reset, which is a choice to follow its type."""
     fact = registry.remembered.get(fact_name_of(name))

@@ -3,7 +3,7 @@
 A property that the store knows is unsafe unless it is listed here. Quorums are compared by their
 combined effect: for example, a higher `n_val` can stop reads and writes from overlapping.
 
-In all mappings of properties, `dw` and `rw` are present only if they were set explicitly.
+In all mappings of properties, `allow_mult`, `dw` and `rw` are present only if they were set.
 """
 
 from collections.abc import Mapping, Sequence

@@ -7,9 +7,6 @@ from typing import Final
 
 from dynamo.core.quorums.timing import OVERDUE_DELIVERY, PROBE_FRACTION, RESERVED_DELAYS
 
-LEVEL: Final = 11
-"""The feature level from which reads wait for hints."""
-
 _SHARE_OF_SHORT_TIMEOUT: Final = 0.25
 """A read can wait in up to three steps: for the local copy, in a batch, and on the slow path."""
 

@@ -132,7 +132,6 @@ class RegionFacts:
     Attributes:
         received_ms: per region, the time before which all its acknowledged writes have arrived
             here.
-        levels: per region, its feature level when it last answered this process.
         fenced: the key prefixes for which clients are refused, with the reasons (`fences.py`).
     """
 
@@ -140,7 +139,6 @@ class RegionFacts:
         self.region_config = RegionConfig()
         self.rollback_counters = RollbackCounters()
         self.received_ms: dict[RegionId, int] = {}
-        self.levels: dict[RegionId, int] = {}
         self.channels = SharedChannels()
         self.fences = FenceRegistry()
         self.fenced: Mapping[bytes, str] = {}

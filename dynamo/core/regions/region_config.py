@@ -253,7 +253,9 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
         gone: dict[RegionId, tuple[str, ...] | None] = {self.me: own_gone}
         for region in self.other_regions_of(share):
             gone[region] = self.regions[region].gone if region in self.linked_regions else None
-        agreed = share.prefix, share.origin, share.conflicts, share.datatype, share.claims, gone
+        # Regions may have recorded the default policy under either name (`with_current_policy`).
+        conflicts = Conflicts.LATEST if share.conflicts is Conflicts.CAUSAL else share.conflicts
+        agreed = share.prefix, share.origin, conflicts, share.datatype, share.claims, gone
         return blake2b(_encode(agreed), digest_size=8).digest()
 
     def with_region(self, region: Region) -> "RegionConfig":

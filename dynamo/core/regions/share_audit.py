@@ -2,6 +2,8 @@
 
 from collections.abc import Iterator
 
+from msgspec.structs import replace
+
 from dynamo.core.buckets.property_audit import Contradiction, describe_property, quote_argument
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.ids import Bucket
@@ -14,6 +16,21 @@ _POLICY_NAMES = {
     Conflicts.CAUSAL: "the default policy",
     Conflicts.LAST_WRITE_WINS: "last_write_wins=true",
 }
+
+
+def with_current_policy(registry: PropertyRegistry, share: Share) -> Share:
+    """The share with its policy as it is named now.
+
+    Below feature level 13, a share recorded the default policy as `LATEST`.
+    """
+    properties = registry.properties_of(share.bucket)
+    if (
+        share.conflicts is Conflicts.LATEST
+        and properties
+        and properties.conflicts is Conflicts.CAUSAL
+    ):
+        return replace(share, conflicts=Conflicts.CAUSAL)
+    return share
 
 
 def audit_share(registry: PropertyRegistry, share: Share) -> Iterator[Contradiction]:

@@ -52,6 +52,11 @@ class WarningCode(StrEnum):
         "ignored-property",
         "The bucket property is unknown, is used only by Riak, or does not apply to this bucket.",
     )
+    HIDDEN_SIBLINGS = (
+        "hidden-siblings",
+        "A bucket that may contain keys now shows only one value of each. Its siblings stay stored"
+        " until their key is written again.",
+    )
     UNATTAINABLE_QUORUM = (
         "unattainable-quorum",
         "An update of a bucket or type left a quorum above `n_val`, or `n_val` above the number"

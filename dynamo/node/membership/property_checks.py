@@ -16,7 +16,7 @@ from dynamo.core.cluster.facts import Fact
 from dynamo.core.ids import Bucket
 from dynamo.core.regions.changes import conflict_policy_and_datatype, key_prefix_of
 from dynamo.core.regions.region_config import prefixes_overlap
-from dynamo.core.regions.share_audit import audit_share
+from dynamo.core.regions.share_audit import audit_share, with_current_policy
 from dynamo.errors import BadRequest, StartupError
 from dynamo.node.membership.cluster_view import ClusterView
 
@@ -99,7 +99,7 @@ def check_shares(view: ClusterView, bucket: Bucket, change: Fact) -> None:
         return
     changed = view.properties.with_fact(change)
     for share in affected:
-        for found in audit_share(changed, share):
+        for found in audit_share(changed, with_current_policy(view.properties, share)):
             if _share_terms(changed, found.bucket) != _share_terms(view.properties, found.bucket):
                 remedy = "run `dynamo region unshare` first"
                 if found.bucket != bucket:
@@ -120,7 +120,7 @@ def _share_terms(registry: PropertyRegistry, bucket: Bucket) -> object:
 def _audit(view: ClusterView, registry: PropertyRegistry) -> list[Contradiction]:
     found = list(audit_properties(registry))
     for share in view.regions.region_config.shares.values():
-        found.extend(audit_share(registry, share))
+        found.extend(audit_share(registry, with_current_policy(registry, share)))
     return found
 
 

@@ -15,6 +15,7 @@ from dynamo.core.encoding.codec import decode_context, encode_siblings
 from dynamo.core.encoding.session_tokens import SessionEntry
 from dynamo.core.ids import NodeId
 from dynamo.core.regions.region_config import RegionId
+from dynamo.core.regions.share_audit import with_current_policy
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.anti_entropy.comparison import NODES_MAX, partitions_from_bits
 from dynamo.node.context import NodeContext
@@ -210,7 +211,11 @@ class RegionRequestHandler(Part):
         self._asked_s[region] = began_s + FRESH_S
 
     def _answer_shares(self, region: RegionId) -> messages.SharedBucketsReply:
-        shares = (share for share in self._local.config.shares.values() if region in share.among)
+        shares = (
+            with_current_policy(self._view.properties, share)
+            for share in self._local.config.shares.values()
+            if region in share.among
+        )
         return messages.SharedBucketsReply(
             list(map(msgspec.msgpack.encode, shares)),
             list(self._local.removed_nodes),

@@ -79,12 +79,10 @@ class RegionPinger:
         """Ping a region if it is linked, record its answer, and sleep until the next ping."""
         ctx = self._ctx
         sent_s = self._ctx.clock_s()
-        level = self._view.level
         pong = (
             await self._link.ping(region) if region in self._local.config.linked_regions else None
         )
         if pong is not None:
-            self._view.regions.levels[region] = level  # connected regions have equal feature levels
             await self._apply_pong(region, pong, ctx.ms_since(sent_s))
         await self._update_fence(region, has_answered=pong is not None)
         await asyncio.sleep(PING_S if pong else PING_S / 2)

@@ -255,7 +255,6 @@ class DataTypeCoordinator(Coordinator):
         scope = scope.with_grace_started(self._ctx.stopwatch_s())
         deletion = Deletion(key, context, read, write, conflicts, attempt, scope, deadline_s)
         share = self._regions.region_config.share_of(encoded)
-        deletes_win = share is not None and share.deletes_win
 
         # The siblings of a data type are merged, so a concurrent update would keep the deleted
         # entries alive. To remove them, the delete must record the dots that it has seen.
@@ -271,13 +270,12 @@ class DataTypeCoordinator(Coordinator):
         else:
             deletion.found.has_target = True
             # The key is not read, so assume that it holds a data type if its bucket allows one.
-            # A winning delete is an update too, and must not remove what its client has not seen.
-            if conflicts is Conflicts.SIBLINGS or (conflicts is Conflicts.CAUSAL and deletes_win):
+            if conflicts is Conflicts.SIBLINGS:
                 seen = await self._put_steps.expand_context(encoded, context, write, deadline_s)
         deletion.found.has_seen_dots = bool(seen)
 
         policy = DeletePolicy(
-            deletes_win=deletes_win,
+            deletes_win=share is not None and share.deletes_win,
             is_typed=is_typed,
             is_redis=key.bucket_type == REDIS_TYPE,
             is_ordered=key[:2] in self._modes.ordered,
