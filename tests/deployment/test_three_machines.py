@@ -36,7 +36,7 @@ def test_documented_operating_procedures_work(machines):
     query = "promtool query instant http://localhost:9090 dynamo_verdict"
 
     printed = do("operate/deployment.md", "Three machines")
-    assert "cluster shop, 6 nodes on 3 machines, 6 answer, level 12" in printed, printed
+    assert "cluster shop, 6 nodes on 3 machines, 6 answer, level 13" in printed, printed
     assert "dump verified: 1 key" in front("dynamo restore --check /var/backups/dynamo/*")
     until(lambda: front(query).count("=> 0 ") == 6)
     master = (

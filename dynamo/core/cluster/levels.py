@@ -87,7 +87,7 @@ def describe_old_node(node: str, level: int) -> str:
 
 
 def describe_node_problems(reasons: Mapping[_Name, str]) -> str:
-    """Format a list of nodes and their problems, such as "n2 is down, n3 runs version 0.1.0"."""
+    """Format a list of nodes and their problems, such as "n2 is down, n3 runs version 0.13.0"."""
     named = [f"{node} {reason}" for node, reason in reasons.items()]
     more = f", and {len(named) - _NAMED_MAX} more" if len(named) > _NAMED_MAX else ""
     return ", ".join(named[:_NAMED_MAX]) + more

@@ -196,7 +196,7 @@ class ClusterJoiner:
             if not self._may_have_moved(node)
         ]
         if refusals and not self._peers.connected_peers:
-            raise StartupError("; ".join(refusals))
+            raise StartupError("; ".join(dict.fromkeys(refusals)))
 
     async def _pause(self, pause_s: float = CHECK_S) -> None:
         """Wait a moment before the next check.

@@ -12,7 +12,6 @@ from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.errors import PeerUnreachable, QuorumError
 from dynamo.node.assembly import rebalancing
 from dynamo.node.membership.seed_check import CALLING_S, SeedCheck
-from dynamo.rpc import handshake
 from tests.planted.replacing import replaced
 from tests.simulation.support.accidents import other_cluster, restore, snapshot_of
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
@@ -289,16 +288,13 @@ def test_new_cluster_with_the_same_node_ids_starts_at_a_former_address(other_see
     [
         ("cluster", "same"),
         ("cluster", "different"),
-        ("cluster", "different, in an earlier release"),
         ("empty founder", "same"),
         ("waiting nodes", "same"),
         ("waiting nodes", "different"),
     ],
 )
-def test_moved_cluster_ignores_the_nodes_at_its_former_addresses(monkeypatch, successor, settings):
+def test_moved_cluster_ignores_the_nodes_at_its_former_addresses(successor, settings):
     cluster = SMALL.cluster if settings == "same" else replace(SMALL.cluster, stragglers_s_max=20.0)
-    if settings.endswith("earlier release"):  # it compares the settings before the identities
-        monkeypatch.setattr(handshake, "_cluster_identity", lambda _statement: None)
 
     async def start_successor(world):
         other = World(world.loop, 2, replace(SMALL, cluster=cluster))
