@@ -6,7 +6,8 @@ import pytest
 
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key
+from dynamo.errors import BadRequest
 from dynamo.node.requests.scope import RequestScope
 from tests.simulation.regions.globe import cart, on_globe, options_of
 from tests.simulation.support.upgrades import install, upgrade
@@ -77,5 +78,35 @@ def test_context_is_bound_to_key_in_shared_and_local_buckets():
         await globe.link("eu", "us")
         await globe.share("eu", "us")
         assert await globe.worlds["eu"].ask("eu2", versions) == [3, 3]
+
+    on_globe(story, options_of(10.0))
+
+
+@pytest.mark.slow
+def test_bucket_shared_at_the_previous_level_gets_the_default_policy(monkeypatch):
+    monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", LEVEL_MIN)
+    key = Key(b"default", b"b", b"k")
+    shared = {"bucket_type": "default", "bucket": "b"}
+
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us", **shared)
+        for name in ("eu", "us"):
+            await install_next(globe, name)
+            await upgrade(globe.worlds[name], f"{name}1")
+        with pytest.raises(BadRequest, match="shared with other regions"):
+            await globe.worlds["eu"].ask(
+                "eu1",
+                lambda api: api.buckets.change_properties(Bucket(*key[:2]), {"allow_mult": False}),
+            )
+
+        monkeypatch.setattr("chaos.simulation.world.LEVEL_MAX", LEVEL_MAX)
+        await globe.link("eu", "us", "ap")
+        await globe.share("eu", "us", "ap", **shared)
+        await asyncio.gather(*(globe.put(f"{name}1", key, name) for name in globe.worlds))
+        await asyncio.sleep(5)
+        assert await globe.shown("us2", key) == {"eu", "us", "ap"}
+        await globe.delete("ap1", key)
+        await globe.collected(key, *globe.worlds, within_s=600)
 
     on_globe(story, options_of(10.0))

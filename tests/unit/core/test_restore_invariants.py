@@ -240,3 +240,35 @@ def test_reset_bucket_is_restored_only_if_it_keeps_siblings_as_in_the_dump(offse
                 dumped = case.source.properties_of(name).everything
                 after = registry.properties_of(name).everything
                 assert keeps_siblings(after) == keeps_siblings(dumped)
+
+
+def at_level_13(defaults=None):
+    registry = new_cluster(defaults)
+    registry.enable_causal_default()
+    return registry
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "is_refused"),
+    [
+        (new_cluster(), at_level_13(), False),
+        (new_cluster(), at_level_13({"allow_mult": False}), False),
+        (at_level_13(), at_level_13(), False),
+        (at_level_13({"allow_mult": False}), at_level_13(), False),
+        (at_level_13(), at_level_13({"allow_mult": False}), True),
+    ],
+)
+def test_restore_is_refused_only_if_it_would_hide_conflicts(source, target, is_refused):
+    header = header_of(bucket_entries_of(source, KeySelection()))
+    plan = plan_restore(header, target, nodes=3, n_val=3, keep_properties=False)
+    assert (bool(plan.conflicts), plan.missing) == (is_refused, {})
+
+
+@pytest.mark.parametrize("has_keys", [False, True])
+def test_explicit_latest_policy_is_restored_only_to_an_empty_bucket(has_keys):
+    name = Bucket(b"default", b"b")
+    source = with_properties(new_cluster(), name, {"allow_mult": False})
+    occupied = {name, Bucket(b"default", b"")} if has_keys else set()
+    registry, restored = restore(Case(source, at_level_13(), [name], occupied, KeySelection()))
+    assert restored == [name]
+    assert registry.properties_of(name).conflict_policy == ("causal" if has_keys else "latest")

@@ -6,7 +6,10 @@ from unittest.mock import Mock
 
 import pytest
 
-from dynamo.api.fairness.waits import require_write_is_wanted_after_read
+from dynamo.api.fairness.waits import (
+    is_overwrite_wanted_after_read,
+    require_write_is_wanted_after_read,
+)
 from dynamo.errors import Overloaded
 
 
@@ -26,5 +29,6 @@ async def test_write_is_rejected_after_a_long_read_if_its_client_has_left(
         check_write=None,
         wait=None,
     )
+    assert is_overwrite_wanted_after_read(client, read_s) is not is_rejected
     with pytest.raises(Overloaded, match="closed") if is_rejected else nullcontext():
         require_write_is_wanted_after_read(client, read_s)

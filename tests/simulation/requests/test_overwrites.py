@@ -1,0 +1,83 @@
+"""The read that precedes a write without a context, in a bucket with the default policy."""
+
+import asyncio
+import random
+
+import pytest
+
+from chaos.simulation.links import Cut, LatencyProfile
+from chaos.simulation.world import WorldOptions
+from dynamo.core.ids import Key
+from dynamo.core.values import Conflicts
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.one_object import bodies, read, remove, split, write
+from tests.simulation.support.scenario import in_world
+
+pytestmark = pytest.mark.simulation
+
+KEY = Key(b"default", b"b", b"k")
+ONES = {"w": 1, "dw": 1}
+
+
+def story(nodes):
+    """Runs a story in a started world. It gets the primaries of the key, then the other nodes."""
+
+    def run(steps):
+        async def scenario(world):
+            await world.start_all()
+            first = primaries(world.node("n1"), KEY)
+            await steps(world, *first, *sorted({*world.names} - {*first}))
+
+        options = WorldOptions(nodes=nodes, partitions=8, weather=LatencyProfile(spike_share=0))
+        in_world(1, options, scenario)
+
+    return run
+
+
+def test_overwrite_does_not_transfer_the_old_value():
+    @story(nodes=5)
+    async def _(world, *nodes):
+        for node in (nodes[0], nodes[-1]):
+            await write(world, nodes[1], KEY, random.Random(0).randbytes(2_000_000), w=3)
+            world.network.limit_bandwidth(100_000)
+            began_s = world.loop.time()
+            await write(world, node, KEY, b"small", w=3)
+            assert world.loop.time() - began_s < 0.2
+            [(_, value)] = (await read(world, node, KEY)).values
+            assert (value.body, value.policy) == (b"small", Conflicts.LATEST)
+            world.network.limit_bandwidth(10**9)
+
+
+@pytest.mark.parametrize("cut", list(Cut))
+def test_isolated_node_stays_writable_and_replaces_its_own_overwrites(cut):
+    @story(nodes=3)
+    async def _(world, alone, other, _third):
+        await write(world, other, KEY, b"before", w=3)
+        split(world, [alone], cut)
+        began_s = world.loop.time()
+        await write(world, alone, KEY, b"first", timeout_s=10, **ONES)
+        assert world.loop.time() - began_s < 1.5
+        await write(world, alone, KEY, b"minority", **ONES)
+        await write(world, other, KEY, b"majority")
+        await world.heal_all()
+        await asyncio.sleep(10)
+        assert bodies(await read(world, other, KEY, r=3)) == [b"majority", b"minority"]
+
+
+def test_delete_with_a_low_r_reads_most_primaries():
+    @story(nodes=3)
+    async def _(world, behind, other, _third):
+        await world.stop(behind)
+        await write(world, other, KEY, b"v")
+        await world.start_all()
+        await remove(world, behind, KEY, r=1)
+        [(_, tombstone)] = (await read(world, other, KEY, r=3)).values
+        assert (tombstone.deleted, tombstone.policy) == (True, Conflicts.LATEST)
+
+
+def test_read_of_an_overwrite_is_not_counted_as_a_get():
+    @story(nodes=3)
+    async def _(world, node, *_):
+        await write(world, node, KEY, b"v")
+        counters = world.node(node).stats.counters
+        assert (counters.node_gets, counters.node_puts) == (0, 1)
