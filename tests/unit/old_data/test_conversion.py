@@ -176,7 +176,7 @@ def test_cleared_property_beats_the_old_version_but_no_later_change(by, bucket):
     cleared = clear_dormant_properties(old, 1)
     assert effects([*old, *cleared], bucket) == (0, 0, "noeviction", 2)
     assert effects([*cleared, *old], bucket) == (0, 0, "noeviction", 2)
-    later = view_of(cleared).properties.change_fact(bucket, {"ttl_s": 5}, NodeId("a"))
+    later = view_of(old).properties.change_fact(bucket, {"ttl_s": 5}, NodeId("a"))
     assert effects([later, *clear_dormant_properties(old, 1)], bucket)[0] == 5
 
 
@@ -211,7 +211,7 @@ async def test_setting_that_an_upgraded_member_uses_is_not_dormant(tmp_path):
 async def test_level_that_is_only_in_the_log_counts(tmp_path):
     running = tmp_path / "running"
     await make_old(running, level=1, version=FORMAT_VERSION, facts=deleting_facts())
-    engine = LmdbEngine(running / "engine", durability="os", map_bytes_max=2**26)
+    engine = LmdbEngine(running / "engine", durability="os")
     await commit(engine, [level_fact(LEVEL_MIN)])
     killed = shutil.copytree(running, tmp_path / "killed")
     await engine.close()
