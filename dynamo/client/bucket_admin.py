@@ -165,12 +165,16 @@ class BucketAdmin:
             await self._client_parts.exchange(ClientRequest(method="GET", path=path))
         )
 
-    async def _keeps_siblings(self, timeout_s: float | None) -> bool:
-        """Whether the bucket keeps siblings; False if the user may not read its properties."""
+    async def _has_siblings_policy(self, timeout_s: float | None) -> bool:
+        """Whether `allow_mult` is in effect; False if the user may not read the properties."""
+        properties = await self._properties_if_permitted(timeout_s)
+        return bool(properties.get("allow_mult")) and why_no_siblings(properties) is None
+
+    async def _properties_if_permitted(self, timeout_s: float | None) -> JsonObject:
         try:
-            return why_no_siblings(await self.properties(timeout_s=timeout_s)) is None
+            return await self.properties(timeout_s=timeout_s)
         except Denied:
-            return False
+            return {}
 
     async def _is_consistent(self) -> bool:
         """Whether the bucket is `consistent`; False if its properties cannot be read in time."""

@@ -23,10 +23,10 @@ from dynamo.client.bucket_requests import OnReceipt as OnReceipt
 from dynamo.client.bulk.reads import make_bulk_read_call
 from dynamo.client.bulk.writes import Put, delete_many, put_many
 from dynamo.client.codecs import NO_CODEC, T, decode_with, encode_with
-from dynamo.client.conditions import condition_headers
+from dynamo.client.conditions import can_be_condition, condition_headers
 from dynamo.client.conflicts import select_conflicts, warn_if_writes_may_be_missed, why_no_conflicts
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
-from dynamo.client.errors import ConditionFailed, Denied, Undecodable
+from dynamo.client.errors import ConditionFailed, Conflict, Denied, Undecodable
 from dynamo.client.headers import TTL, VCLOCK
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.inheritance import Inheritance
@@ -44,8 +44,8 @@ from dynamo.client.retries import RETRY_S, UpdateRetries
 from dynamo.client.single_keys import SingleKeyRequests
 from dynamo.client.update_groups import SharedRead, WriteResult, as_if_read, contains_only
 from dynamo.client.update_queue import UpdateTurn
-from dynamo.client.usage_warnings import warn_at_caller, warn_of_stand_ins
-from dynamo.client.values import Context, Found
+from dynamo.client.usage_warnings import warn_at_caller, warn_of_stand_ins, why_no_siblings
+from dynamo.client.values import Context, Found, covers_no_write, siblings_differ
 from dynamo.client.watches.status import WatchStatus
 from dynamo.client.watches.watch import ReconnectingWatch
 from dynamo.core.values import Value
@@ -183,8 +183,9 @@ class BucketClient(SingleKeyRequests[T]):
     ) -> list[bool]:
         """Delete any number of keys. Each item is a key, or a pair of a key and a context.
 
-        A context of None, which a read of a missing key can return, also deletes a value that was
-        written after the read. Skip such keys: `[(key, found.context) for ... if found]`.
+        A context of None also deletes a value that was written after the read. In a bucket with an
+        explicit conflict policy, a read of a missing key can return None, so skip such keys:
+        `[(key, found.context) for ... if found]`.
 
         Returns:
             For each key in order, the result that `delete` would return.
@@ -201,7 +202,7 @@ class BucketClient(SingleKeyRequests[T]):
         *,
         keep_ttl: bool | None = None,
         indexes: Indexes | None = None,
-        conditional: bool = False,
+        conditional: bool | None = None,
         drop_undeclared: bool = False,
         rewrite: bool = False,
         retry_s: float = RETRY_S,
@@ -212,10 +213,10 @@ class BucketClient(SingleKeyRequests[T]):
         The value keeps its content type, encoding, metadata, links and index entries. With a model
         class, unchanged and undeclared fields keep their JSON. To replace these, return a `Value`.
 
-        In a consistent bucket, or with `conditional`, an update that loses to another write starts
-        over. `change` may then be called several times, but at most one result is written.
-        Otherwise, concurrent updates create siblings in a bucket with `allow_mult`, and overwrite
-        each other in other buckets.
+        Without a resolver, or in a consistent bucket, the write is conditional: an update that
+        loses to another write starts over. `change` may then be called several times, but at most
+        one result is written. With a resolver, concurrent updates create siblings for it to merge,
+        unless the bucket's conflict policy keeps only the newest value.
 
         One client's updates of a key wait in a queue. The queue is not a lock: updates run
         concurrently if it stalls for about a second, or once they have waited for `retry_s`.
@@ -229,7 +230,8 @@ class BucketClient(SingleKeyRequests[T]):
                 only to a new key. Otherwise, the expiry time is reset as by `put`. If that removes
                 an expiry time, the client warns once per bucket, unless you pass False or `ttl_s`.
             indexes: New secondary index terms by field. Other fields keep their terms.
-            conditional: Write only if the key is unchanged since the read.
+            conditional: Whether to write only if the key is unchanged since the read. The default
+                is True without a resolver, and False with one.
             drop_undeclared: Remove the stored fields that the model class does not declare.
             rewrite: Encode the result as `put` does, for example to migrate a document. Unchanged
                 fields are encoded again, and undeclared fields are removed.
@@ -241,9 +243,12 @@ class BucketClient(SingleKeyRequests[T]):
 
         Raises:
             ConditionFailed: Other writes kept winning for `retry_s`. Nothing was written.
+            Conflict: The key has siblings, for example after a network partition, and the bucket
+                has no resolver. Equal siblings count, since two increments have the same result,
+                unless the bucket has `allow_mult`.
             BadRequest: The result cannot be encoded, or an undeclared field cannot be preserved.
             QuorumError: Too few replicas responded. Also raised if only stand-ins report the key as
-                missing and the bucket does not keep siblings, since the write could hide a value.
+                missing, unless the bucket has `allow_mult`, or the default policy and a resolver.
             DynamoError: If the error is not `definite`, the change is applied once or not at all.
         """
         check_options(options, UpdateOptions)
@@ -276,7 +281,7 @@ class BucketClient(SingleKeyRequests[T]):
         *,
         keep_ttl: bool | None,
         indexes: Indexes | None,
-        conditional: bool,
+        conditional: bool | None,
         drop_undeclared: bool,
         rewrite: bool,
     ) -> T | ConditionFailed | None:
@@ -288,6 +293,8 @@ class BucketClient(SingleKeyRequests[T]):
         )
         if turn.group:
             seen = replace(seen, siblings=(as_if_read(turn.group.value),))
+        if conditional is None:
+            conditional = self._needs_condition(seen)
         write = partial(
             self._write_update, key, retries, options, keep_ttl=keep_ttl, conditional=conditional
         )
@@ -326,6 +333,8 @@ class BucketClient(SingleKeyRequests[T]):
         seen = await self.get(key, **options_declared_by(options, ReadOptions))
         if await self._could_hide_value(seen, options):
             raise only_stand_ins()
+        if await self._is_unresolvable(seen, options):
+            raise Conflict(seen.siblings)
         return SharedRead(seen.as_stored(), asked_at_s, time.monotonic())
 
     async def _write_update(
@@ -378,9 +387,10 @@ class BucketClient(SingleKeyRequests[T]):
         """Return the value of `key`. If it has none, store and return the result of `load()`.
 
         Within one client, only one caller loads a key at a time, and the others wait up to
-        `timeout_s` for its result or error. Other processes may load the key too, so this method
-        returns the newest sibling instead of raising `Conflict`. If only stand-ins responded and
-        the bucket does not keep siblings, the loaded value is not stored, since it could hide one.
+        `timeout_s` for its result or error. Other processes may load the key too. Without a
+        resolver, the value that is stored first wins. If the key has siblings, this method returns
+        the newest instead of raising `Conflict`. If only stand-ins responded, the loaded value is
+        stored only if the bucket has `allow_mult`, or the default policy and a resolver.
 
         A value that the codec cannot decode, for example after a change to its class, is loaded
         again and replaced. The client logs a warning when that happens.
@@ -412,9 +422,13 @@ class BucketClient(SingleKeyRequests[T]):
                 return value
             try:
                 await self.put(
-                    key, value, context=seen.context, **options_declared_by(options, PutOptions)
+                    key,
+                    value,
+                    context=seen.context,
+                    if_match=seen if self._needs_condition(seen) else None,
+                    **options_declared_by(options, PutOptions),
                 )
-            except ConditionFailed:  # the bucket is consistent, and another process was first
+            except ConditionFailed:  # another process was first
                 seen = await self.get(key, **options_declared_by(options, ReadOptions))
                 return self._newest_if_decodable(seen) or value
             return value
@@ -461,13 +475,36 @@ class BucketClient(SingleKeyRequests[T]):
         """Return the HyperLogLog at `key`. The bucket type must have the datatype `hll`."""
         return HllKey(self._requests, key)
 
+    def _needs_condition(self, seen: Found[T]) -> bool:
+        """Whether a write after the read `seen` must avoid siblings, which nothing could merge."""
+        return self._resolve is None and can_be_condition(seen)
+
     async def _could_hide_value(self, seen: Found[T], options: UpdateOptions) -> bool:
         """Whether a write after the read `seen` could overwrite a value that the read missed.
 
-        That is so if only stand-ins said "not found", and the bucket keeps no siblings.
+        That is so if only stand-ins said "not found", unless the application is prepared for the
+        sibling: it has enabled `allow_mult`, or has a resolver for a bucket that keeps siblings.
         """
-        is_unsure = not (seen.exists or seen.reached_primary)
-        return is_unsure and not await self._keeps_siblings(options.get("timeout_s"))
+        if seen.exists or seen.reached_primary:
+            return False
+        timeout_s = options.get("timeout_s")
+        if self._resolve is None:
+            return not await self._has_siblings_policy(timeout_s)
+        if seen.context is not None and covers_no_write(seen.context):
+            return False  # only the default policy gives a context to a key without a version
+        return why_no_siblings(await self._properties_if_permitted(timeout_s)) is not None
+
+    async def _is_unresolvable(self, seen: Found[T], options: UpdateOptions) -> bool:
+        """Whether an update must fail on siblings even if they are equal.
+
+        Two increments have the same result, so replacing both would lose one. With `allow_mult`,
+        however, every repeated put leaves an equal sibling.
+        """
+        if self._resolve is not None or len(seen.siblings) < 2 or not seen.exists:
+            return False
+        return siblings_differ(seen.siblings) or not await self._has_siblings_policy(
+            options.get("timeout_s")
+        )
 
 
 def _newest(siblings: Sequence[Value]) -> Value | None:

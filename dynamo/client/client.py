@@ -182,8 +182,8 @@ class Client:
             codec: How to convert values: `TEXT`, `JSON`, a dataclass, a msgspec struct, a pydantic
                 model or a custom `Codec`. By default, writes take bytes and reads return a `Value`.
             resolve: A function that merges siblings into one value. Without it, accessing the value
-                of a key with siblings raises `Conflict`. The first update warns if the bucket does
-                not keep siblings (`allow_mult`).
+                of a key with siblings raises `Conflict`. With it, `update` needs no condition.
+                The first update warns if the bucket's conflict policy keeps no siblings.
             on_receipt: A function that receives the `Receipt` of each request for a key. These
                 requests then wait for all replicas instead of a quorum.
 

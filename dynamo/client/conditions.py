@@ -45,6 +45,11 @@ def condition_headers(
     return headers
 
 
+def can_be_condition(found: Found[Any]) -> bool:
+    """Whether `if_match` accepts a read's result. A proxy may have removed or weakened its ETag."""
+    return not found.exists or _ETAG.fullmatch(found.etag or "") is not None
+
+
 def _quote_etag(etag: object) -> str:
     if not isinstance(etag, str) or (match := _ETAG.fullmatch(etag)) is None:
         raise BadRequest(f"invalid ETag: {etag!r:.80}; use the ETag returned by a read of the key")

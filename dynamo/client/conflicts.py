@@ -11,7 +11,12 @@ from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.codecs import T
 from dynamo.client.errors import Denied
 from dynamo.client.requests import ClientRequest
-from dynamo.client.usage_warnings import PartialResultWarning, warn_at_caller, why_no_siblings
+from dynamo.client.usage_warnings import (
+    KEEP_SIBLINGS,
+    PartialResultWarning,
+    warn_at_caller,
+    why_no_siblings,
+)
 from dynamo.client.values import Found
 from dynamo.core.reports.wording import list_nodes
 from dynamo.errors import DynamoError, QuorumError
@@ -23,8 +28,8 @@ def why_no_conflicts(properties: Mapping[str, object]) -> str | None:
         return "it has consistent=true, so a write that would conflict is rejected"
     if setting := why_no_siblings(properties):
         return (
-            f"it has {setting}, so a read returns only one of several concurrent writes. To keep"
-            " them all, use a bucket with allow_mult=true and last_write_wins=false"
+            f"it has {setting}, so a read returns only one of several concurrent writes."
+            f" {KEEP_SIBLINGS}"
         )
     # A `datatype` does not rule out siblings, because the bucket also accepts ordinary values.
     return None

@@ -17,6 +17,8 @@ from dynamo.core.values import Link, Value, term_as_text
 from dynamo.errors import BadRequest
 
 VCLOCK = "x-riak-vclock"
+MISSING_KEY_CONTEXT = "x-dynamo-context"
+"""Holds the context of a key that was never written. A write sends it as `VCLOCK`."""
 DELETED = "x-riak-deleted"
 EPOCH = "x-dynamo-epoch"
 IDEMPOTENCY_KEY = "idempotency-key"
@@ -124,13 +126,13 @@ def parse_context(headers: Mapping[str, str]) -> Context | None:
     Raises:
         BadAnswer: it is not base64.
     """
-    text = headers.get(VCLOCK)
+    text = headers.get(VCLOCK, headers.get(MISSING_KEY_CONTEXT))
     if text is None:
         return None
     try:
         return Context.parse(text)
     except BadRequest as error:
-        raise BadAnswer(f"invalid X-Riak-Vclock header: {error}") from error
+        raise BadAnswer(f"invalid X-Riak-Vclock or X-Dynamo-Context header: {error}") from error
 
 
 def parse_ttl_s(headers: Mapping[str, str]) -> float | None:

@@ -18,7 +18,7 @@ from dynamo.client.bucket_admin import BucketAdmin
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.codecs import Codec, T, encode_with
 from dynamo.client.conditions import Expected, condition_headers
-from dynamo.client.headers import VCLOCK, headers_for_put
+from dynamo.client.headers import VCLOCK, headers_for_put, parse_context
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.options import (
     DeleteOptions,
@@ -29,7 +29,7 @@ from dynamo.client.options import (
 from dynamo.client.paths import Name, key_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.usage_warnings import UNDELETED, UNREPLACED, warn_of_stand_ins
-from dynamo.client.values import Context, Found, Resolver
+from dynamo.client.values import Context, Found, Resolver, covers_no_write
 from dynamo.core.values import Value
 
 # Asks for all siblings in one answer.
@@ -81,8 +81,9 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
                 Bytes do not bypass the codec.
             content_type: Overrides the codec's content type.
             context: The context of a read, whose values this write replaces. Without one, the write
-                is concurrent with the stored value. In a consistent bucket, the context is also a
-                condition, and a write without any version can only create the key.
+                replaces the current values, but adds a sibling in a bucket with `allow_mult`. In a
+                consistent bucket, the context is also a condition, and a write without any version
+                can only create the key.
             if_match: Write only if the key is unchanged. Accepts the result of `get`, its `etag`,
                 or `"*"` for any existing value.
             if_none_match: Write only if the key has no value.
@@ -92,7 +93,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         Raises:
             ConditionFailed: The condition does not hold, and the key is unchanged.
             QuorumError: Too few replicas responded. Also raised for `if_none_match` if only
-                stand-ins report the key as missing and the bucket does not keep siblings.
+                stand-ins report the key as missing, unless the bucket has `allow_mult`.
         """
         written = with_index_entries(encode_with(value, self._codec, content_type), indexes)
         conditions = condition_headers(context, if_match, if_none_match=if_none_match)
@@ -134,16 +135,18 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         `if_match` is a condition, as for `put`. So is `context` in a consistent bucket. In any
         other bucket without siblings, a delete with a context also removes newer values.
 
-        `found.context` can be None for a missing key, and `context=None` also deletes a value that
-        was written after the read. Use `delete(key, if_match=found)` to prevent that.
+        In a bucket with an explicit conflict policy, `found.context` can be None for a missing key,
+        and `context=None` also deletes a value that was written after the read. Use
+        `delete(key, if_match=found)` to prevent that.
 
         Returns:
-            False if no value was found, or if the context belongs to another key.
+            False if no value was found, or if the context is that of a missing key or another key.
 
         Raises:
             ConditionFailed: The condition does not hold, and the key is unchanged.
-            QuorumError: Too few replicas responded or, in a bucket with siblings, only stand-ins
-                did and they have no value.
+            QuorumError: Too few replicas responded. Without a context, also raised if no primary
+                responded: always with the default conflict policy, and with `allow_mult` if the
+                stand-ins have no value.
         """
         full_key = self._requests.key(key)
         headers = condition_headers(context, if_match)
@@ -157,7 +160,9 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         was_there = did_key_exist(answer)
         if not has_reached_primary(answer):
             warn_of_stand_ins(UNDELETED)
-        return was_there
+        # A delete with a context is never answered with 404, even if it can remove nothing.
+        sent = parse_context(headers)
+        return was_there and (sent is None or not covers_no_write(sent))
 
     async def touch(self, key: Name, **options: Unpack[UpdateOptions]) -> bool:
         """Make the value expire `ttl_s` seconds from now, or never if `ttl_s` is 0.

@@ -239,7 +239,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         *,
         keep_ttl: bool | None = None,
         indexes: Indexes | None = None,
-        conditional: bool = False,
+        conditional: bool | None = None,
         drop_undeclared: bool = False,
         rewrite: bool = False,
         retry_s: float = RETRY_S,

@@ -6,7 +6,7 @@ import warnings
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from dynamo.core.buckets.property_rules import DW_REQUIRED, known_property_names
+from dynamo.core.buckets.property_rules import CONFLICT_POLICY, READ_ONLY, known_property_names
 from dynamo.core.support.typos import probably_meant_name, suggested_name
 from dynamo.core.support.warning_codes import WarningCode, split_warnings
 
@@ -15,6 +15,12 @@ UNDELETED: Final = "an older value may survive the delete"
 
 UNREPLACED: Final = "the write was stored, but might not replace an older value"
 """The warning for a put that has reached no primary."""
+
+KEEP_SIBLINGS: Final = (
+    "To keep them all, use a bucket with the default conflict policy, which requires feature"
+    " level 13"
+)
+"""The advice for a bucket that keeps only one of several concurrent writes."""
 
 _IGNORED_PROPERTY: Final = re.compile(rf"{WarningCode.IGNORED_PROPERTY}: (\S*)")
 _SUPPRESSED_PREFIXES: Final = (
@@ -45,7 +51,7 @@ class PartialResultWarning(UserWarning):
 
 def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:
     """Map each unknown property name to the known name that was probably meant, or to None."""
-    known = known_property_names() | {"name", DW_REQUIRED}  # a user may write back a read
+    known = known_property_names() | {"name", *READ_ONLY}  # a user may write back a read
     return {name: probably_meant_name(str(name), known) for name in names if name not in known}
 
 
@@ -80,7 +86,9 @@ def why_no_siblings(properties: Mapping[str, object]) -> str | None:
     for name in ("last_write_wins", "write_once"):
         if properties.get(name):
             return f"{name}=true"
-    return None if properties.get("allow_mult") else "allow_mult=false"
+    if properties.get("allow_mult") or properties.get(CONFLICT_POLICY) == "causal":
+        return None
+    return "allow_mult=false"
 
 
 def warn_of_unused_resolver(bucket: str, properties: Mapping[str, object]) -> None:
@@ -88,9 +96,7 @@ def warn_of_unused_resolver(bucket: str, properties: Mapping[str, object]) -> No
     if not properties.get("consistent") and (reason := why_no_siblings(properties)):
         warn_at_caller(
             f"the resolver for bucket {bucket!r} is never called: the bucket has {reason}, so only"
-            " one of several concurrent updates is kept and the others are lost. Use a bucket with"
-            " allow_mult=true and last_write_wins=false, which are the defaults for a new bucket"
-            " type"
+            f" one of several concurrent updates is kept and the others are lost. {KEEP_SIBLINGS}"
         )
 
 

@@ -14,8 +14,9 @@ from typing import Generic, cast
 from dynamo.client.codecs import NO_CODEC, Codec, T, decode_with
 from dynamo.client.errors import Conflict
 from dynamo.client.paths import Name
+from dynamo.core.encoding.codec import decode_context
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest
+from dynamo.errors import BadRequest, CodecError
 
 Resolver = Callable[[Sequence[T]], T]
 """A function that merges two or more concurrent values, which it receives in no particular order.
@@ -70,9 +71,10 @@ class Found(Generic[T]):
     Attributes:
         siblings: The stored siblings, including tombstones. There is normally one, and none if the
             key was never written or only a tombstone remains.
-        context: The causal context of these siblings, or None if the key was never written.
-            It can also be None if the key was deleted or has expired. A delete with `context=None`
-            removes even a value written after this read, so pass `if_match=found` instead.
+        context: The causal context of these siblings. In a bucket with the default conflict
+            policy, a missing key has one too, so use `exists` to test for a value. In other
+            buckets it can be None for a missing key. A delete with `context=None` removes even a
+            value written after this read, so pass `if_match=found` instead.
         etag: The version to pass as `if_match`. For a missing key it is empty, and requires that
             the key is still missing.
         reached_primary: False if only stand-ins responded. They store only what was written while
@@ -113,7 +115,7 @@ class Found(Generic[T]):
             BadRequest: The bucket has no codec, and the resolver did not return a `Value`.
             Undecodable: The codec cannot decode a sibling.
         """
-        if len(self.siblings) > 1 and self.resolve is None and _differ(self.siblings):
+        if len(self.siblings) > 1 and self.resolve is None and siblings_differ(self.siblings):
             raise Conflict(self.siblings)
         values = self.values
         if len(values) > 1 and self.resolve is not None:
@@ -149,7 +151,15 @@ class Found(Generic[T]):
         return cast("Found[Value]", replace(self, resolve=None, codec=NO_CODEC))
 
 
-def _differ(siblings: Sequence[Value]) -> bool:
+def covers_no_write(context: Context | None) -> bool:
+    """Whether a context comes from a read that found neither a value nor a tombstone."""
+    try:
+        return context is None or not decode_context(context.token)
+    except CodecError:
+        return False
+
+
+def siblings_differ(siblings: Sequence[Value]) -> bool:
     """Whether siblings differ in anything but their times and the order of their metadata."""
     first, *others = (
         replace(

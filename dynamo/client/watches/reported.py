@@ -7,7 +7,7 @@ repeated states are dropped, and the other keys are read to find out whether the
 from dataclasses import dataclass
 from typing import Final
 
-from dynamo.client.values import Found
+from dynamo.client.values import Found, covers_no_write
 from dynamo.client.watches.events import WatchEvent
 from dynamo.core.values import Value
 
@@ -37,6 +37,11 @@ class NeededRead:
         """Plan the next read."""
         self.due_s = now_s + self.pause_s
         self.pause_s = min(2 * self.pause_s, PAUSE_S_MAX)
+
+
+def is_unknown_to_stand_ins(found: Found[Value]) -> bool:
+    """Whether only stand-ins responded, and they hold neither a value nor a tombstone."""
+    return not (found or found.reached_primary) and covers_no_write(found.context)
 
 
 class ReportedStates:
@@ -91,7 +96,7 @@ class ReportedStates:
             self.key_errors[key] = event.error
         elif event.too_large:
             self.needed_reads[key] = NeededRead(is_too_large=True)
-        elif was_present and event.values == [] and event.primaries == 0 and not event.context:
+        elif was_present and event.values == [] and is_unknown_to_stand_ins(event.as_found()):
             # Stand-ins do not know the key, which does not show that it was deleted.
             self.needed_reads[key] = NeededRead(is_too_large=False)
         elif event.values is not None or event.type is not None:

@@ -121,10 +121,21 @@ async def test_conditional_write_does_not_fail_over_after_disconnect():
         assert not two.requests
 
 
-async def test_update_retries_with_current_value_after_conflict():
+@pytest.mark.parametrize(("conditional", "etag"), [(None, '"tag1"'), (False, None)])
+async def test_update_retries_with_current_value_after_conflict(conditional, etag):
     async with node(holds(1), STALE, holds(5), STORED) as one, Client([one.url]) as client:
-        assert await client.bucket("b", codec=JSON).update("k", increment) == 6
+        bucket = client.bucket("b", codec=JSON)
+        assert await bucket.update("k", increment, conditional=conditional) == 6
     assert written(one) == [2, 6]
+    assert conditions_of(one.requests[1]) == [etag, None, "AQI="]
+    assert len(one.requests) == 4
+
+
+@pytest.mark.parametrize("etag", [{}, {"ETag": 'W/"tag"'}], ids=["removed", "weakened"])
+async def test_update_sends_only_its_context_if_proxy_has_changed_etag(etag):
+    read = says(200, b"1", Content_Type="application/json", X_Riak_Vclock="AQI=", **etag)
+    async with node(read, STORED) as one, Client([one.url]) as client:
+        assert await client.bucket("b", codec=JSON).update("k", increment) == 2
     assert conditions_of(one.requests[1]) == [None, None, "AQI="]
 
 

@@ -4,7 +4,6 @@ import pytest
 
 from dynamo import JSON, Client, Put
 from dynamo.client import indexes
-from dynamo.client.usage_warnings import UsageWarning
 from dynamo.errors import BadRequest
 from tests.support.http_client import serving
 from tests.unit.client import scripted
@@ -49,8 +48,8 @@ async def test_invalid_index_entry_is_rejected_before_sending(wrong):
 
 
 @pytest.mark.parametrize("r", [9, "most"])
-async def test_query_warns_about_invalid_quorum(bucket, r):
-    with pytest.warns(UsageWarning, match="r has no effect"):
+async def test_query_rejects_invalid_quorum(bucket, r):
+    with pytest.raises(BadRequest, match="400"):
         await bucket.query_page("n_int", 1, r=r, allow_partial=True)
 
 

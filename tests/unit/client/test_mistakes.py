@@ -89,7 +89,7 @@ async def test_parameter_values_are_escaped_and_validated():
 async def test_a_resolver_in_a_bucket_without_siblings_warns_once(properties):
     async with node(shows(), properties, STORED, shows(), STORED) as one:
         async with Client([one.url]) as client:
-            with pytest.warns(UserWarning, match="resolver.*allow_mult"):
+            with pytest.warns(UserWarning, match="resolver.*(allow_mult=false|last_write_wins)"):
                 await client.bucket("b", resolve=first).update("k", lambda _: b"1")
             await client.bucket("b", resolve=first).update("k", lambda _: b"2")
         assert [request.method for request in one.requests] == ["GET", "GET", "POST", "GET", "POST"]
