@@ -10,7 +10,6 @@ from dynamo.api.objects import ObjectService
 from dynamo.client.requests import ClientRequest
 from dynamo.client.retryable.writes import WriteRetrier
 from dynamo.core import consistent_buckets
-from dynamo.core.cluster.features import Feature
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.encoding.codec import consistent_version_of
 from dynamo.core.ids import Dot
@@ -46,7 +45,7 @@ def forwarder_tries_again():
 
 
 def without_idempotency_keys():
-    """Not a bug: the client behaves as it does below feature level 8."""
+    """Not a bug: the client does not make its writes retryable."""
     return replaced(WriteRetrier, "may_retry", lambda _: lambda *_: False)
 
 
@@ -136,14 +135,12 @@ def _unordered_bulk(method):
     return replaced(BulkRequests, method, wrong)
 
 
-def _unordered(method, is_wrong=lambda _objects: True):
+def _unordered(method):
     """A method of `ObjectService` takes a consistent bucket for a strict one."""
 
     def wrong(right):
         def run(objects, *arguments, **options):
-            if is_wrong(objects):
-                objects = _blind_to_consistent(objects)
-            return right(objects, *arguments, **options)
+            return right(_blind_to_consistent(objects), *arguments, **options)
 
         return run
 
@@ -201,12 +198,6 @@ def restores_are_not_ordered():
     return replaced(
         dump_restorer, "_RestoreGroup", lambda right: lambda *fields: right(*fields[:-1], False)
     )
-
-
-def lower_level_writes_as_before():
-    """A node that knows the bucket's type, but is below its level, takes plain writes."""
-    level = Feature.CONSISTENT_BUCKETS.level
-    return _unordered("put", lambda objects: objects._node.view.level < level)
 
 
 # -- ordinary buckets ------------------------------------------------------------------------------

@@ -7,7 +7,6 @@ import pytest
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import NO_OPTIONS
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Update
 from dynamo.core.ids import Key, encode_key
@@ -52,13 +51,11 @@ in_each_bucket = pytest.mark.parametrize(
 )
 
 
-def story(key=KEY, level=LEVEL_MAX, excused=()):
+def story(key=KEY, excused=()):
     """Runs a story in a started world. It gets the primaries of the key, then the other nodes."""
 
     def run(steps):
         async def scenario(world):
-            for machine in world.machines.values():
-                machine.level_max = level
             await world.start_all()
             first = primaries(world.node("n1"), key)
             return await steps(world, *first, *sorted({*world.names} - {*first}))
@@ -194,7 +191,7 @@ def test_stand_ins_alone_cannot_create_key_in_bucket_without_siblings():
 
 
 @pytest.mark.parametrize("cut", list(Cut))
-def test_rejections_in_network_partition_do_not_exceed_feature_level_5_baseline(cut):
+def test_sloppy_bucket_with_siblings_accepts_conditional_writes_in_network_partition(cut):
     async def refusals(world, *_):
         async def sign_up(number):
             await asyncio.sleep(number * 0.05)
@@ -207,7 +204,7 @@ def test_rejections_in_network_partition_do_not_exceed_feature_level_5_baseline(
         split(world, world.names[:2], cut)
         return sum(await asyncio.gather(*map(sign_up, range(120))))
 
-    assert story()(refusals) <= story(level=5)(refusals)
+    assert story()(refusals) == 0
 
 
 @pytest.mark.parametrize("cut", [Cut.REFUSE, Cut.DROP])
@@ -245,14 +242,3 @@ def test_conditional_write_returns_object_and_advances_session():
         assert bodies(view) == [b"x"]
         assert known == view.state.version_vector()
         assert view.context == (await read(world, first, KEY)).context
-
-
-def test_condition_is_checked_without_forwarding_below_feature_level_6():
-    @story(level=5)
-    async def _(world, first, second, *_):
-        assert await write(world, second, KEY, b"a", ONLY_CREATES)
-        seen = await read(world, second, KEY)
-        assert not await write(world, second, KEY, b"b", ONLY_CREATES)
-        assert not await remove(world, second, KEY, ONLY_CREATES)
-        assert await remove(world, second, KEY, if_match(seen))
-        assert not world.sum_counters()["coord_redirs"]

@@ -10,7 +10,6 @@ from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions, until
 from dynamo.api.bulk import ObjectDelete, ObjectPut
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
-from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Update
 from dynamo.core.dumps.contents import RestorePageRequest
@@ -21,7 +20,7 @@ from dynamo.core.regions.changes import ShareRequest
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ANY_TAG, ONLY_CREATES, Condition
 from dynamo.core.versioning.siblings import EMPTY
-from dynamo.errors import BadRequest, ConditionFailed, LevelTooLow, OutOfSpace, RequestError
+from dynamo.errors import BadRequest, ConditionFailed, OutOfSpace, RequestError
 from dynamo.node.calls import await_commit
 from dynamo.node.requests.scope import RequestScope
 from dynamo.settings.schema import ClusterConfig
@@ -49,13 +48,11 @@ BUCKET = Bucket(b"one", b"b")
 KEY = Key(*BUCKET, b"k")
 
 
-def story(options=THREE, level=LEVEL_MAX):
+def story(options=THREE):
     """Runs a story in a started world. It gets the primaries of `KEY`, then the other nodes."""
 
     def run(steps):
         async def scenario(world):
-            for machine in world.machines.values():
-                machine.level_max = level
             await world.start_all()
             first = primaries(world.node("n1"), KEY)
             return await steps(world, *first, *sorted({*world.names} - {*first}))
@@ -478,26 +475,6 @@ def test_consistent_bucket_cannot_be_replicated_across_regions():
             await globe.operate("eu", lambda it: it.share(asked))
 
     on_globe(sharing)
-
-
-# -- levels --------------------------------------------------------------------------------------
-
-
-def test_consistent_buckets_require_feature_level_6():
-    @story(level=5)
-    async def _(world, first, *_):
-        touch = RequestOptions(ttl_s=5)
-        for request in (
-            write(world, first, KEY, b"x"),
-            write(world, first, KEY, b"x", ONLY_CREATES),
-            remove(world, first, KEY),
-            read(world, first, KEY),
-            world.ask(first, lambda api: api.objects.touch(KEY, touch, RequestScope(5))),
-            world.ask(first, lambda api: api.buckets.types.create(b"t", {"consistent": True})),
-        ):
-            with pytest.raises(LevelTooLow, match="level 6"):
-                await request
-        assert not holders(world, KEY)
 
 
 # -- full disks ----------------------------------------------------------------------------------

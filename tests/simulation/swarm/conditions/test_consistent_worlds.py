@@ -19,8 +19,10 @@ HOSTILE = ConditionsPlan(
 
 WORLDS = {
     **{f"event {event}": replace(HOSTILE, events=[event] * 3) for event in EVENTS},
-    "past upgrade": replace(HOSTILE, past="upgrade", is_configured=False),
-    "tombstones_collected": replace(HOSTILE, mixes=["create swap stale delete"], collects=1.0),
+    "past upgrade": replace(HOSTILE, past="upgrade"),
+    "tombstones_collected": replace(
+        HOSTILE, mixes=["create swap stale delete delete"], collects=1.0
+    ),
     "consistent restore 204": replace(HOSTILE, mixes=["create restore delete get"], pause_s=0.05),
 }
 """By what must have happened in them."""
@@ -57,17 +59,11 @@ CONVICTIONS = [
     (bugs.versions_count_writes, world_with("create swap get flush"), 0, "returned"),
     (bugs.restore_keeps_version, RESTORES, 2, "linearizable"),
     (bugs.refusal_is_not_final, STRANDED, 7, "linearizable"),
-    (bugs.reads_are_not_ordered, world_with("swap get get"), 55, "linearizable"),
+    (bugs.reads_are_not_ordered, replace(STRANDED, mixes=["swap get get"]), 0, "linearizable"),
     (bugs.bulk_puts_are_not_ordered, world_with("get bulk_put"), 0, "linearizable"),
     (bugs.bulk_deletes_are_not_ordered, world_with("swap bulk_delete"), 0, "linearizable"),
     (bugs.touches_are_not_ordered, RACING_TOUCHES, 3, "linearizable"),
     (bugs.restores_are_not_ordered, RACING_RESTORES, 1, "linearizable"),
-    (
-        bugs.lower_level_writes_as_before,
-        world_with("create get", past="upgrade"),
-        0,
-        "linearizable",
-    ),
 ]
 """A bug, a world, the seed that has convicted it, and the rule that it breaks."""
 

@@ -1,8 +1,4 @@
-"""In a split, a sloppy bucket with siblings refuses no conditional write that level 5 takes.
-
-Two worlds of one seed get the same split and the same requests. In one the nodes are at level 5,
-where a conditional write is a read and then a plain write, as in release 0.5.0.
-"""
+"""A sloppy bucket with siblings accepts conditional writes from the first moment of a partition."""
 
 import asyncio
 from itertools import product
@@ -11,7 +7,6 @@ import pytest
 
 from chaos.simulation.links import Cut
 from chaos.simulation.world import WorldOptions
-from dynamo.core.cluster.levels import LEVEL_MAX
 from tests.planted.condition_bugs import coordinator_is_not_probed
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.conditions.clients import with_bucket_types
@@ -35,10 +30,8 @@ WRITES, PAUSE_S = 150, 0.05
 """They begin with the split, before any node has noticed it."""
 
 
-def count_failures(seed, cuts, mode, level):
+def count_failures(seed, cuts, mode):
     async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max = level
         await world.start_all()
         ports = HttpPorts(world)
 
@@ -58,12 +51,10 @@ def count_failures(seed, cuts, mode, level):
 @pytest.mark.parametrize("mode", Cut, ids=lambda mode: mode.value)
 @pytest.mark.parametrize("shape", CUTS)
 @pytest.mark.sample_combinations
-def test_conditional_write_failures_do_not_exceed_feature_level_5_baseline(shape, mode):
-    before, now = (count_failures(0, CUTS[shape], mode, level) for level in (5, LEVEL_MAX))
-    assert now <= before
+def test_no_conditional_write_fails_in_network_partition(shape, mode):
+    assert count_failures(0, CUTS[shape], mode) == 0
 
 
 def test_missing_coordinator_probe_is_detected():
-    split = 0, CUTS["two sides"], Cut.DROP
     with coordinator_is_not_probed():
-        assert count_failures(*split, LEVEL_MAX) > count_failures(*split, 5)
+        assert count_failures(0, CUTS["two sides"], Cut.DROP) > 0

@@ -1,20 +1,18 @@
 """The small, hostile world of `ordering/trial.py`, with the keys of a consistent bucket.
 
 It has the same faults of single messages, events and rules for errors. In some worlds clients begin
-below the level that has consistent buckets, and write while the cluster is upgraded.
+at the previous feature level, and write while the cluster is upgraded.
 """
 
-import asyncio
 import random
-from contextlib import suppress
 from dataclasses import dataclass, fields, replace
 
-from dynamo.core.cluster.levels import LEVEL_MAX
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.ids import Bucket, Key, encode_key
-from dynamo.errors import DynamoError
 from tests.simulation.support.checks import Outcome
 from tests.simulation.support.redis_clients import Error
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.upgrades import upgrade
 from tests.simulation.swarm.conditions.clients import with_bucket_types
 from tests.simulation.swarm.conditions.consistent_keys import CONSISTENT, MIXES, ConsistentKey
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
@@ -24,24 +22,18 @@ from tests.simulation.swarm.ordering.trial import OrderingTrial
 
 BUCKET = Bucket(CONSISTENT.encode(), b"b")
 PROPERTIES = {"consistent": True, "compression": True}
-LEVEL = 6
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class ConditionsPlan(ordering.OrderingPlan):
-    """One world. Its only `past` is "upgrade", and it has no pipelines.
-
-    Attributes:
-        is_configured: the bucket type is in the cluster's settings, also before an upgrade.
-    """
+    """One world. Its only `past` is "upgrade", and it has no pipelines."""
 
     mixes: tuple[str, ...] = MIXES
-    is_configured: bool = True
 
     @property
     def options(self):
         options = ordering.OrderingPlan.options.fget(self)
-        return with_bucket_types(options, {CONSISTENT: PROPERTIES} if self.is_configured else {})
+        return with_bucket_types(options, {CONSISTENT: PROPERTIES})
 
 
 def draw(seed):
@@ -49,8 +41,7 @@ def draw(seed):
     drawn, rng = ordering.draw(f"{seed}/conditions"), random.Random(f"{seed}/conditions")
     plan = ConditionsPlan(**{field.name: getattr(drawn, field.name) for field in fields(drawn)})
     past = "upgrade" if drawn.past in ("upgrade", "loosen") else None
-    plan = replace(plan, mixes=rng.sample(MIXES, 3), grouped=0.0, past=past)
-    return replace(plan, is_configured=not past or rng.random() < 0.5)
+    return replace(plan, mixes=rng.sample(MIXES, 3), grouped=0.0, past=past)
 
 
 def run_plan(seed, plan, *, keep_all=False, read_s=None):
@@ -74,36 +65,18 @@ class ConditionsTrial(OrderingTrial):
             await super()._prepare()
             return
         world.trace.note_readable_event(str(self.plan))
-        for level_max in (LEVEL - 1, LEVEL_MAX):
+        for level_max in (LEVEL_MIN, LEVEL_MAX):
             for machine in world.machines.values():
                 if machine.process:
                     world.crash(machine.name)
                 machine.level_max = level_max
             await world.start_all()
         self.keys = [self._new_key() for _ in range(self.plan.keys)]
-        await self.round(self._try_to_create_type)
-        await self.round(self._upgrade)
+        await self.round()
+        await self.round(lambda: upgrade(world, self._rng.choice(world.names)))
         await world.wait_until_healthy()
         self._counts["past upgrade"] += 1
         self._replies.clear()
-
-    async def _try_to_create_type(self):
-        async def create(api):
-            await api.buckets.types.create(BUCKET.bucket_type, PROPERTIES)
-            await api.buckets.types.activate(BUCKET.bucket_type)
-
-        with suppress(DynamoError):
-            await self.world.ask(self._rng.choice(self.world.names), create)
-
-    async def _upgrade(self):
-        """The type is asked for all along, so that it exists as early as it can."""
-        world, node = self.world, self._rng.choice(self.world.names)
-        upgrade = asyncio.create_task(world.call(node, lambda it: it.upgrade.raise_cluster_level()))
-        async with asyncio.timeout(60):
-            while not any(one.properties.properties_of(BUCKET) for one in world.running_nodes()):
-                await self._try_to_create_type()
-                await asyncio.sleep(0.005)
-        await upgrade
 
     def _new_key(self):
         """Keys of one partition share a promise and a floor."""
