@@ -101,8 +101,8 @@ class Globe:
         self.cards = {}
         self._first, self._seed, self._delay_s = first, seed, delay_s
 
-    async def found(self, name, **options):
-        """Start a cluster, and name it as a region."""
+    async def found(self, name, start=World.start_all, **options):
+        """Start a cluster with `start`, and name it as a region."""
         first = self._first
         world = first
         if name != first.options.prefix:
@@ -112,7 +112,7 @@ class Globe:
         world.region_wire = lambda wire: Tap(wire, self)
         self.worlds[name] = world
         self.spread()
-        await world.start_all()
+        await start(world)
         self.cards[name] = await self.operate(
             name, lambda it: it.make_region_card(CardRequest(name=name))
         )

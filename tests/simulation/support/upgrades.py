@@ -22,7 +22,7 @@ async def at_previous_level(world, old=()):
     for machine in world.machines.values():
         machine.level_max = LEVEL_MIN
     await world.start_all()
-    await put(world, "n1", KEY, "before", WriteQuorum(n=3, w=3))
+    await put(world, world.names[0], KEY, "before", WriteQuorum(n=3, w=3))
     for name in world.names:
         if name not in old:
             await install(world, name, LEVEL_MAX)
