@@ -33,8 +33,7 @@ add() {
       ;;
     *)
       echo "$report" >&2
-      echo "Error: cannot tell whether $user was removed. Check that the node is running, and" \
-        "upgrade it if it runs release 0.12.0 or earlier." >&2
+      echo "Error: cannot tell whether $user was removed. Check that the node is running." >&2
       exit 1
       ;;
     esac

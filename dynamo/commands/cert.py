@@ -11,7 +11,6 @@ from dynamo.commands.key_options import help_examples
 from dynamo.commands.prepare.directory import (
     dropped_nodes,
     renew_balancer_certificate,
-    update_install_script,
 )
 from dynamo.commands.prepare.texts import INSTALL
 from dynamo.core.ids import PROCESSES_MAX, is_node_id, process_node_id
@@ -160,8 +159,6 @@ def rotate(directory: Path, step: str) -> None:
         for node, named in hosts.items():
             authority.issue(node, named)
             click.echo(f"{directory / node}: updated")
-            if update_install_script(directory / node):
-                click.echo(f"{directory / node / INSTALL}: replaced; the original is {INSTALL}.old")
         _renew_balancer(directory, authority)
     except OSError as error:
         raise ConfigError(f"{error.filename or directory}: {error.strerror}") from error

@@ -36,7 +36,6 @@ from dynamo.commands.prepare.texts import (
     render_shared_files,
     unit_with_processes,
 )
-from dynamo.commands.samples import read_sample
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import ConfigError
 from dynamo.files.private_files import DIRECTORY_MODE, FILE_MODE, write_atomically
@@ -124,16 +123,6 @@ def renew_balancer_certificate(directory: Path, authority: CertificateAuthority)
         return None
     authority.issue_for_balancer(site.balancers, directory / BALANCER_FOLDER)
     return directory / BALANCER_FOLDER
-
-
-def update_install_script(folder: Path) -> bool:
-    """Update a node's install script if it predates CA rotation, and return whether it did."""
-    script = folder / INSTALL
-    if not script.exists() or b'!= authority(".")' not in script.read_bytes():
-        return False
-    shutil.copy2(script, script.with_suffix(".old"))
-    _write(script, read_sample("install/node.sh"))
-    return True
 
 
 def _read_site(directory: Path) -> PreparedCluster:

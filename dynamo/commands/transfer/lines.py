@@ -19,6 +19,9 @@ MARK: Final = "\ufeff"
 _END_OF_FILE: Final = "\x1a"
 """Ctrl-Z, which Windows's `copy a+b` appends. It must not become part of the last value."""
 
+_MARKED: Final = ("utf-8-sig", "utf-16", "utf-32")
+"""What `json.detect_encoding` returns for a file with a byte order mark."""
+
 Line = tuple[int, str]
 """The number of a line, from 1, and its text with the line end that the file has."""
 
@@ -54,7 +57,7 @@ class BadLine(BadRequest):
 def read_numbered_lines(file: io.BufferedReader, encoding: str | None) -> Iterator[Line]:
     """The numbered lines of a file, which is left open.
 
-    `encoding` replaces the default of UTF-8. A byte order mark, UTF-16 and UTF-32 override it.
+    `encoding` replaces the default of UTF-8. Only a byte order mark overrides it.
 
     Raises:
         BadLine: a line is too long, or cannot be decoded.
@@ -74,7 +77,9 @@ def _decoded(file: io.BufferedReader | gzip.GzipFile, encoding: str | None) -> I
         if start.startswith(starts):
             raise BadLine(1, cause)
     detected = json.detect_encoding(start)
-    encoding = encoding if encoding and detected == "utf-8" else detected
+    # Detection also supplies the byte order that a name such as "utf-16" leaves open.
+    if encoding is None or detected in _MARKED or detected.startswith(codecs.lookup(encoding).name):
+        encoding = detected
     text = io.TextIOWrapper(file, encoding, errors="dynamo.mark", newline="")
     try:
         for number, line in enumerate(iter(lambda: text.readline(LINE_CHARS_MAX), ""), start=1):

@@ -80,7 +80,7 @@ def as_redis_value(value: Value) -> RedisValue:
         return value.body
     if has_ambiguous_escape(value):
         raise BadRequest(
-            "a member contains an ambiguous escape such as \\xff, which release 0.2.0 exported for"
+            "a member contains an ambiguous escape such as \\xff, which old exports use for"
             " both the byte and the literal text. Export again, or write the byte as \\udcff and"
             " the text as \\u005cxff"
         )

@@ -384,7 +384,6 @@ def test_running_nodes_accept_each_other_throughout_ca_rotation(shop, tmp_path, 
         config = NodeConfig(node_id=name, data_dir=tmp_path, certs_dir=str(installed))
         nodes[name] = NodeCertificates(config, "shop", lambda: int(time.time() * 1000))
     original = nodes["n1"].contexts
-    (shop / "n1/install").write_text('authority("/etc/dynamo") != authority(".")')
     for step in ("start", "start", "switch", "switch", "finish", "finish"):
         cert("rotate", shop, step)
         for name, node in nodes.items():

@@ -17,7 +17,7 @@ from dynamo.commands.transfer import json_lines, rows, tables
 from dynamo.commands.transfer.files import read_entries
 from dynamo.commands.transfer.instants import format_timestamp, parse_timestamp_s
 from dynamo.commands.transfer.json_lines import encode_json_line
-from dynamo.commands.transfer.lines import BadLine
+from dynamo.commands.transfer.lines import BadLine, read_numbered_lines
 from dynamo.commands.transfer.records import KeyValueFields, records_of_siblings
 from dynamo.commands.transfer.redis_values import as_record_value, as_redis_value
 from dynamo.commands.transfer.tables import encode_row, escape_formula, header_row
@@ -220,6 +220,12 @@ def test_legacy_encoding_is_not_guessed():
 @pytest.mark.parametrize("order", ["le", "be"])
 def test_explicit_encoding_needs_no_bom(encoding, order):
     assert pairs(CSV.encode(f"utf-{encoding[-2:]}-{order}"), encoding=encoding) == pairs(CSV)
+
+
+def test_explicit_byte_order_is_not_overridden_by_a_guess():
+    text = "一,key,value\n"  # its first byte is zero in little-endian order
+    file = io.BufferedReader(io.BytesIO(text.encode("utf-16-le")))
+    assert list(read_numbered_lines(file, "utf-16-le")) == [(1, text)]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
