@@ -29,6 +29,7 @@ One in 64 runs a light application beside a heavy job (`neighbours/`, or `--only
 One in 64 reads soon after a fault, while hints are pending (`healing/`, or `--only healing`).
 One in 64 repairs a node behind a slow link (`bottlenecks/`, or `--only bottlenecks`).
 One in 64 watches keys and prefixes through faults (`watches/`, or `--only watches`).
+One in 64 checks that the default conflict policy keeps every write (`causal/`, or `--only causal`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -51,6 +52,8 @@ from tests.simulation.swarm.actors import trial as of_actors
 from tests.simulation.swarm.actors.dots import DotChecker
 from tests.simulation.swarm.bottlenecks import trial as of_bottlenecks
 from tests.simulation.swarm.bottlenecks.plans import draw as draw_bottlenecks
+from tests.simulation.swarm.causal import trial as of_causal
+from tests.simulation.swarm.causal.plans import draw as draw_causal
 from tests.simulation.swarm.cluster import trial as of_cluster
 from tests.simulation.swarm.cluster.plans import (
     NAMED_SEEDS,
@@ -97,6 +100,7 @@ NEIGHBOURS = "neighbours"
 HEALING = "healing"
 BOTTLENECKS = "bottlenecks"
 WATCHES = "watches"
+CAUSAL = "causal"
 
 SEEDS_BY_KIND = {
     # kind: (first seed, modulus, remainders)
@@ -112,6 +116,7 @@ SEEDS_BY_KIND = {
     HEALING: (NAMED_SEEDS, 64, {49}),
     BOTTLENECKS: (NAMED_SEEDS, 64, {5}),
     WATCHES: (NAMED_SEEDS, 64, {37}),
+    CAUSAL: (NAMED_SEEDS, 64, {21}),
 }
 """The seeds that draw a special kind of world. Changing a row changes what recorded seeds test."""
 
@@ -181,6 +186,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_bottlenecks.run_plan(seed, draw_bottlenecks(seed), keep_all=keep_all)
     if kind == WATCHES:
         return of_watches.run_plan(seed, draw_watches(seed), keep_all=keep_all)
+    if kind == CAUSAL:
+        return of_causal.run_plan(seed, draw_causal(seed), keep_all=keep_all)
     if kind == LATE:
         return of_late.run_plan(seed, draw_late(seed), keep_all=keep_all)
     if kind == GUARDS:
@@ -298,6 +305,7 @@ def main() -> None:
             HEALING,
             BOTTLENECKS,
             WATCHES,
+            CAUSAL,
             *FEATURES,
         ],
         help="the clients of this feature alone",

@@ -1,0 +1,117 @@
+"""Planted bugs in the default conflict policy (`dynamo/core/objects/overwrites.py`)."""
+
+from dynamo.api.objects import writes
+from dynamo.core.encoding.codec import is_tombstone
+from dynamo.core.objects import views
+from dynamo.core.quorums.quorum import Conflicts
+from dynamo.errors import QuorumError
+from dynamo.node.requests import coordinator
+from dynamo.node.requests.writes import overwriter
+from dynamo.node.requests.writes.delete import DeleteSteps
+from dynamo.node.requests.writes.overwriter import Overwriter
+from dynamo.node.requests.writes.version_generator import PutChange
+from tests.planted.replacing import replaced
+
+# -- writes with a context or a condition ----------------------------------------------------------
+
+
+def _always_competing(encode_value):
+    return lambda value, **options: encode_value(value, **options | {"policy": Conflicts.LATEST})
+
+
+def update_replaces_unseen_values():
+    """A write with a context also replaces whatever its coordinator holds."""
+    return replaced(PutChange, "replaces_held_values", lambda _: True)
+
+
+def update_competes_by_time():
+    return replaced(coordinator, "encode_value", _always_competing)
+
+
+def conditional_write_competes_by_time():
+    """Of the winners on two sides of a partition, only the newer one remains."""
+    return replaced(writes, "encode_value", _always_competing)
+
+
+def missing_key_has_no_context():
+    """Clients that create the same key send no context, so they overwrite each other."""
+
+    def wrong(view_type):
+        def make_view(values, *fields, **named):
+            return view_type(values, *fields, **named | {"has_context": bool(values)})
+
+        return make_view
+
+    return replaced(views, "ObjectView", wrong)
+
+
+# -- overwrites whose read reaches most primaries --------------------------------------------------
+
+
+def overwrite_ignores_its_read():
+    """It replaces only what its coordinator holds, so clocks decide against earlier overwrites."""
+
+    def wrong(right):
+        def settle(overwrites, put, primaries):
+            put.change.context = {}
+            right(overwrites, put, primaries)
+
+        return settle
+
+    return replaced(Overwriter, "settle", wrong)
+
+
+def overwrites_never_compete():
+    """Concurrent overwrites become siblings, even in a healthy cluster."""
+    return replaced(overwriter, "competes_by_time", lambda _: lambda *_, **__: False)
+
+
+def overwrite_does_not_wait_for_majority():
+    """With `w=1`, the read of the next overwrite can miss an acknowledged one."""
+    return replaced(overwriter, "quorum_of_competing_overwrite", lambda _: lambda quorum, _: quorum)
+
+
+def overwrite_competes_in_shared_bucket():
+    def wrong(right):
+        return lambda primaries, replicas, **_: right(primaries, replicas, is_shared=False)
+
+    return replaced(overwriter, "competes_by_time", wrong)
+
+
+# -- overwrites whose read reaches fewer -----------------------------------------------------------
+
+
+def _competes_without_majority(*, deletes):
+    def wrong(right):
+        def settle(overwrites, put, primaries):
+            is_affected = is_tombstone(put.change.value) == deletes
+            right(overwrites, put, put.write.n if is_affected else primaries)
+
+        return settle
+
+    return replaced(Overwriter, "settle", wrong)
+
+
+def put_without_majority_competes_by_time():
+    return _competes_without_majority(deletes=False)
+
+
+def delete_without_majority_competes_by_time():
+    return _competes_without_majority(deletes=True)
+
+
+def delete_without_primary_is_acknowledged():
+    """It stores a tombstone that covers nothing, so the value returns after the partition."""
+
+    def wrong(right):
+        async def read(steps, key_coordinator, deletion):
+            try:
+                await right(steps, key_coordinator, deletion)
+            except QuorumError as error:
+                if error.got:
+                    raise
+                deletion.found.may_exist = True
+
+        return read
+
+    return replaced(DeleteSteps, "read", wrong)
