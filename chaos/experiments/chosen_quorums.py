@@ -1,7 +1,8 @@
 """Turns the options `--config` and `--quorum` into the modes that an experiment compares.
 
 Each bucket type and each `--quorum` becomes one labelled mode, which has a bucket type of its own
-in the lab's cluster. Whatever the lab cannot reproduce is named in the report.
+in the lab's cluster. Only the default policy, which no type can have, is measured in buckets
+without a type. Whatever the lab cannot reproduce is named in the report.
 """
 
 import re
@@ -12,12 +13,13 @@ from pathlib import Path
 from typing import Final
 
 from chaos.checkers.findings import Observation, make_observation
-from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.modes import UNTYPED, Conflicts, ConsistencyMode
 from chaos.errors import SettingError
 from chaos.experiments.trial.plan import NODES
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import TYPE_DEFAULTS, coerce_properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE, initial_properties
+from dynamo.core.quorums.quorum import Conflicts as Policy
 from dynamo.core.quorums.quorum import quorum_to_replica_count
 from dynamo.errors import ConfigError, QuorumTooLarge
 from dynamo.settings.toml_files import load_shared, read_toml
@@ -99,7 +101,9 @@ def choose_quorums(config: Path | None, quorums: Sequence[str]) -> ChosenQuorums
         omissions.append(f"Settings not applied: {', '.join(unapplied)}.")
     return ChosenQuorums(
         modes=tuple(measured),
-        bucket_types={mode.bucket_type: given for mode, given in measured.items()},
+        bucket_types={
+            mode.bucket_type: given for mode, given in measured.items() if not mode.untyped
+        },
         omissions=tuple(omissions),
         options=shlex.join(words),
         config_text=config_text,
@@ -137,7 +141,10 @@ def _read_config(path: Path) -> tuple[str, dict[str, Properties], list[str]]:
         raise SettingError(str(error)) from error
     types = {
         name.decode(): Properties.from_checked(
-            everything, rw_is_set="rw" in given, dw_is_set="dw" in coerce_properties(given)[0]
+            everything,
+            rw_is_set="rw" in given,
+            dw_is_set="dw" in coerce_properties(given)[0],
+            allow_mult_is_set=name.decode() != UNTYPED or "allow_mult" in given,
         )
         for name, (given, everything) in initial.items()
     }
@@ -158,7 +165,7 @@ def _make_mode(label: str, properties: Properties) -> ConsistencyMode:
     conflicts = Conflicts.LWW
     if properties.consistent:
         conflicts = Conflicts.CONSISTENT
-    elif properties.allow_mult and not properties.last_write_wins:
+    elif properties.conflicts in (Policy.CAUSAL, Policy.SIBLINGS):
         conflicts = Conflicts.SIBLINGS
     return ConsistencyMode(
         label=label,
@@ -169,6 +176,7 @@ def _make_mode(label: str, properties: Properties) -> ConsistencyMode:
         pw=write.pw,
         sloppy=properties.sloppy_quorum,
         conflicts=conflicts,
+        untyped=properties.conflicts is Policy.CAUSAL,
     )
 
 

@@ -39,7 +39,7 @@ lasts_s = 6
 r = 2
 w = 2
 sloppy_quorum = true    # stand-ins count towards the quorum
-conflicts = "siblings"  # or "lww": the last write wins, as with allow_mult = false
+conflicts = "siblings"  # or "causal", as in buckets without a type, or "lww" (last write wins)
 expect = { refused_max = 5, lost_max = 0 }
 
 [[quorums]]
@@ -53,7 +53,10 @@ expect = { stale_max = 0, lost_max = 0 }
 _TABLES_MAX: Final = 20
 _BATCH_KEYS: Final = 5
 
-_VALUES: Final = ("siblings", "lww")
+_CAUSAL: Final = "causal"
+"""The policy of buckets without a type. It is measured with `ConsistencyMode.untyped`."""
+
+_VALUES: Final = ("siblings", _CAUSAL, "lww")
 WORKLOADS: Final[Mapping[str, tuple[str, ...]]] = {
     **dict.fromkeys(("registers", "deletes"), (*_VALUES, "consistent")),
     "batches": _VALUES,
@@ -66,7 +69,7 @@ WORKLOADS: Final[Mapping[str, tuple[str, ...]]] = {
 _CHOICES: Final[Mapping[str, Collection[str]]] = {
     "workload": WORKLOADS,
     "trigger": ("any", "acknowledgement", "checkpoint"),
-    "conflicts": tuple(Conflicts),
+    "conflicts": (*Conflicts, _CAUSAL),
     "meets": ("siblings", "hint", "repair", "unmet-quorum"),
     "report": ("costs", "availability", "stale-reads", "phases"),
 }
@@ -189,6 +192,8 @@ class Quorum(Struct, frozen=True):
     @property
     def mode(self) -> ConsistencyMode:
         """These settings as the `ConsistencyMode` that the lab's clients take."""
+        if self.conflicts == _CAUSAL:
+            return replace(replace(self, conflicts=Conflicts.SIBLINGS).mode, untyped=True)
         return msgspec.convert(self, ConsistencyMode, from_attributes=True)
 
 
@@ -280,10 +285,10 @@ def validate_file(tables: Mapping[str, object]) -> ExperimentFile:
                 f"[[faults]] number {first} and {second}: both stop {shared[0]} at the same time;"
                 " increase at_s for one of them"
             )
-    modes = [quorum.mode for quorum in file.quorums]
+    names = [quorum.mode.name for quorum in file.quorums]
     for index, quorum in enumerate(file.quorums):
         repeats = (
-            modes.index(quorum.mode) < index and f"{quorum.mode.name} is listed more than once"
+            names.index(quorum.mode.name) < index and f"{quorum.mode.name} is listed more than once"
         )
         if mistake := _mistake_in(quorum, file, len(staying)) or repeats:
             raise SettingError(f"[[quorums]] number {index + 1}: {mistake}")

@@ -15,6 +15,7 @@ from chaos.checkers.recordings.recording import Outcome, load_recording
 from chaos.cli import main
 from chaos.experiments.catalogue.cap import MINORITY_FAILS, CapTradeOff
 from chaos.experiments.measurements.impact import measure_impact
+from dynamo.core.buckets.property_registry import PropertyRegistry
 from tests.planted.bugs import counts_stand_ins_in_strict_mode
 from tests.unit.chaos.report.terminal_output import printed
 
@@ -48,7 +49,9 @@ def test_result_fits_one_screen_and_agrees_with_json(tmp_path):
     assert len(table.displayed_rows) == 8
     assert not any("2/2" in row[0] for row in table.displayed_rows)
     assert {row.mode for row in judgement.findings.impact if row.lost.affected} == {SLOPPY_LWW.name}
-    assert "siblings lost none" in screen
+    assert "the default bucket lost none" in screen
+    [trial] = load_recording(path.parent).trials
+    assert trial.head.modes[0].bucket_type == "default"
     assert all(" ".join(row) in screen for row in table.displayed_rows)
     assert judgement.summary.conclusion in screen
     assert "requests failed on the minority side." in screen
@@ -97,13 +100,22 @@ def test_strict_writes_on_the_minority_side_fail_the_run_and_change_its_conclusi
     assert "must fail on the minority side, but" in result["summary"]["conclusion"]
 
 
+def test_default_bucket_that_loses_writes_fails_the_run(tmp_path, monkeypatch):
+    monkeypatch.setattr(PropertyRegistry, "enable_causal_default", lambda _: None)
+    result = json.loads(simulate(tmp_path, status=1).read_text())
+    verdicts = {rule["rule"]: rule["verdict"] for rule in result["findings"]["rules"]}
+    assert verdicts["no acknowledged write is lost"] == "fail"
+    assert "the default bucket lost none" not in result["summary"]["conclusion"]
+
+
 def test_rows_labelled_sloppy_add_up_to_the_conclusion_and_json_keeps_its_wording(tmp_path):
     path = simulate(tmp_path, status=0)
     stored = msgspec.json.decode(path.read_bytes(), type=RunJudgement)
     assert stored.title == "E49: A partition, for keys with one minority replica (simulated)"
-    assert stored.summary.tables[0].displayed_rows[-1][0] == "default (last write wins)"
+    assert stored.summary.tables[0].displayed_rows[-1][0] == "sloppy, last write wins"
     recording = load_recording(path.parent)
     shown = CapTradeOff().prepare_for_display(stored, recording)
+    assert shown.summary.tables[0].displayed_rows[0][0] == "sloppy (default bucket)"
     sloppy = [row for row in shown.summary.tables[0].displayed_rows if "sloppy" in row[0]]
     requests = sum(int(row[2].partition("/")[2]) for row in sloppy)
     assert f"served all {requests} requests" in shown.summary.conclusion

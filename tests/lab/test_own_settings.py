@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
+from chaos.checkers.recordings.recording import load_recording
 from chaos.cli import main
 from chaos.experiments.runner.batch import replay_arguments
 
@@ -85,3 +86,28 @@ def test_experiment_file_report_draws_the_map(tmp_path):
     found = json.loads((run / "summary.json").read_text())["findings"]
     assert [point["mode"] for point in found["impact_map"]] == ["strict 1/3"]
     assert (run / "charts/cap-map.png").exists()
+
+
+@pytest.mark.parametrize("workload", ["registers", "deletes", "batches"])
+def test_experiment_file_measures_the_default_policy(tmp_path, monkeypatch, workload):
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    file = tmp_path / "mine.toml"
+    file.write_text(
+        f'report = []\nload = {{ workload = "{workload}" }}\n'
+        'faults = [{ fault = "split n1,n2", lasts_s = 2 }]\n'
+        'quorums = [{ conflicts = "causal", expect = { lost_max = 0 } }]'
+    )
+    run, _ = simulate(tmp_path, "run", str(file))
+    [trial] = load_recording(run).trials
+    assert [mode.bucket_type for mode in trial.head.modes] == ["default"]
+
+
+def test_matrix_loses_no_addition_in_the_default_bucket(tmp_path, monkeypatch):
+    """Each set begins as a missing key, so its first additions depend on that key's context."""
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    config = tmp_path / "cluster.toml"
+    config.write_text("[cluster.bucket_defaults]\nr = 1")
+    run, _ = simulate(tmp_path, "matrix", "--fault=split", "--light", f"--config={config}")
+    [point] = json.loads((run / "summary.json").read_text())["findings"]["cap_whole_fault"]
+    assert (point["mode"], point["lost"]) == ("default 3/1/2", 0)
+    assert point["additions"] > 0

@@ -14,7 +14,7 @@ import msgspec
 
 
 class Conflicts(enum.StrEnum):
-    """How concurrent writes are resolved. The value is the name of the bucket type."""
+    """How concurrent writes are resolved. The value is the name of the lab's bucket type."""
 
     SIBLINGS = "siblings"
     """All are kept until a client resolves them."""
@@ -47,6 +47,9 @@ BUCKET_TYPES: Final[dict[str, dict[str, object]]] = {
 """The properties of the lab's bucket types. Only key listings use a type's quorum, which is a
 strict R=2 for `siblings`. Other requests name their own."""
 
+UNTYPED: Final = "default"
+"""The bucket type that stands for buckets without a type."""
+
 N: Final = 3
 
 LINEARIZABLE_NAME: Final = "linearizable"
@@ -68,6 +71,9 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
         pw: how many primaries must store a write, even a sloppy one. Not for Redis databases.
         label: the user's name for these settings. Such a mode has a bucket type of its own, which
             the trial's plan must define, so any `n` works with any `conflicts`.
+        untyped: its buckets have no type, and therefore the store's default policy, `causal`. That
+            policy promises the same as `Conflicts.SIBLINGS` to a write with a context, so the mode
+            has the same name and rules. After the preload, its workloads must send contexts.
     """
 
     r: int
@@ -80,6 +86,7 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
     pr: int = 0
     pw: int = 0
     label: str = ""
+    untyped: bool = False
 
     @property
     def name(self) -> str:
@@ -109,6 +116,8 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
     @property
     def bucket_type(self) -> str:
         """The type of its buckets."""
+        if self.untyped:
+            return UNTYPED
         if self.label:
             return self.slug
         return str(self.conflicts) if self.n == N else f"{self.conflicts}-{self.n}"
@@ -137,5 +146,6 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
 STRICT: Final = ConsistencyMode(r=2, w=2, sloppy=False)
 CONSISTENT: Final = ConsistencyMode(r=2, w=2, sloppy=False, conflicts=Conflicts.CONSISTENT)
 SLOPPY: Final = ConsistencyMode(r=2, w=2, sloppy=True)
+DEFAULT_BUCKET: Final = ConsistencyMode(r=2, w=2, sloppy=True, untyped=True)
 SLOPPY_ONE: Final = ConsistencyMode(r=1, w=1, sloppy=True)
 SLOPPY_LWW: Final = ConsistencyMode(r=2, w=2, sloppy=True, conflicts=Conflicts.LWW)

@@ -26,7 +26,7 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import (
     BUCKET_TYPES,
     CONSISTENT,
-    SLOPPY,
+    DEFAULT_BUCKET,
     SLOPPY_LWW,
     STRICT,
     ConsistencyMode,
@@ -57,19 +57,15 @@ MINORITY_FAILS: Final = Rule(
 )
 
 _MODE_LABELS: Final = {
-    SLOPPY_LWW.name: "default (last write wins)",
-    SLOPPY.name: "sloppy, with siblings",
+    DEFAULT_BUCKET.name: "sloppy, with siblings",
     STRICT.name: "strict, with siblings",
+    SLOPPY_LWW.name: "sloppy, last write wins",
 }
-_RELABELLED: Final = {_MODE_LABELS[SLOPPY_LWW.name]: "sloppy, last write wins"}
-"""The conclusion adds up all sloppy rows, so reports label each of them as sloppy."""
-_SLOPPY_MODES: Final = (SLOPPY_LWW.name, SLOPPY.name)
+_RELABELLED: Final = {_MODE_LABELS[DEFAULT_BUCKET.name]: "sloppy (default bucket)"}
+"""Applies only if the recording shows that the row was measured in a bucket without a type."""
+_SLOPPY_MODES: Final = (SLOPPY_LWW.name, DEFAULT_BUCKET.name)
 
-_BUCKET_TYPES: Final = BUCKET_TYPES | {
-    # This is the default bucket's conflict policy. Other experiments also set `last_write_wins`.
-    SLOPPY_LWW.bucket_type: {"allow_mult": False},
-    CONSISTENT.bucket_type: {"consistent": True},
-}
+_BUCKET_TYPES: Final = BUCKET_TYPES | {CONSISTENT.bucket_type: {"consistent": True}}
 
 _CANDIDATE_KEYS: Final = 48
 _KEYS: Final = 16
@@ -129,7 +125,7 @@ def _conclude(trial: Trial) -> Iterator[Finding]:
     rows = list(measure_impact(trial))
     yield Observation(_describe_sloppy([row for row in rows if row.mode in _SLOPPY_MODES]))
     yield Observation(_describe_strict([row for row in rows if row.mode not in _SLOPPY_MODES]))
-    if losses := _describe_losses(rows):
+    if losses := _describe_losses(trial, rows):
         yield Observation(losses)
 
 
@@ -146,14 +142,15 @@ def _describe_sloppy(rows: Sequence[ClientImpact]) -> str:
     return f"Sloppy quorums {availability} {format_count(stale)} reads were stale."
 
 
-def _describe_losses(rows: Sequence[ClientImpact]) -> str:
-    default = sum_proportions(row.lost for row in rows if row.mode == SLOPPY_LWW.name)
-    siblings = sum_proportions(row.lost for row in rows if row.mode == SLOPPY.name)
-    if not (default.checked and siblings.checked):
+def _describe_losses(trial: Trial, rows: Sequence[ClientImpact]) -> str:
+    latest = sum_proportions(row.lost for row in rows if row.mode == SLOPPY_LWW.name)
+    default = sum_proportions(row.lost for row in rows if row.mode == DEFAULT_BUCKET.name)
+    if not (latest.checked and default.checked):
         return ""
+    keeper = "the default bucket" if DEFAULT_BUCKET in trial.head.modes else "siblings"
     return (
-        f"The default bucket lost {pluralize(default.affected, 'acknowledged write')}; siblings"
-        f" lost {siblings.affected or 'none'}."
+        f"Last write wins lost {pluralize(latest.affected, 'acknowledged write')}; {keeper}"
+        f" lost {default.affected or 'none'}."
     )
 
 
@@ -183,19 +180,19 @@ class CapTradeOff(Experiment):
     id = "E49"
     name = "cap"
     displayed_title = "What a partition costs each quorum setting"
-    footnote = "Each key has one minority replica. Last write wins is the default."
+    footnote = "Each key has one minority replica."
     hypothesis = (
         "During a network partition, sloppy quorums stay available on both sides but return stale"
-        " reads, and last write wins loses updates that siblings keep. Strict quorums and"
-        " consistent buckets return no stale reads, but fail on the side with a minority of the"
-        " key's replicas."
+        " reads, and last write wins loses updates that the default bucket keeps as siblings."
+        " Strict quorums and consistent buckets return no stale reads, but fail on the side with a"
+        " minority of the key's replicas."
     )
     faults = (
         "n1 and n2 are cut off from n3, n4 and n5. The load uses only keys with exactly one replica"
         " on n1 or n2; with arbitrary keys, some strict requests fail on each side."
     )
     must_hold = (
-        "Only the default bucket may lose an acknowledged write. Strict and consistent requests"
+        "Only last write wins may lose an acknowledged write. Strict and consistent requests"
         " never return stale data, and never succeed on the minority side."
     )
     predicted = "Sloppy requests succeed on both sides, and strict requests on the majority side."
@@ -208,10 +205,12 @@ class CapTradeOff(Experiment):
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         # This is also the order of the findings in `summary.json`, so add new modes at the end.
-        modes = (SLOPPY, STRICT, CONSISTENT, SLOPPY_LWW)
+        modes = (DEFAULT_BUCKET, STRICT, CONSISTENT, SLOPPY_LWW)
         return (plan_partition(modes, _BUCKET_TYPES, cuts, seed),)
 
     def prepare_for_display(self, judgement: RunJudgement, recording: Recording) -> RunJudgement:
+        if not any(DEFAULT_BUCKET in trial.head.modes for trial in recording.trials):
+            return super().prepare_for_display(judgement, recording)
         tables = []
         for table in judgement.summary.tables:
             rows = [(_RELABELLED.get(mode, mode), *rest) for mode, *rest in table.displayed_rows]

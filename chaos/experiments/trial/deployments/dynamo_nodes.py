@@ -145,9 +145,12 @@ def settings_of(plan: TrialPlan) -> Settings:
     """The settings that all nodes of a trial share. Raises `SettingError` if they are invalid."""
     # Create these bucket types only if the plan uses them: one with N=1 forbids replacing a dead
     # node, and the older releases that `--node-command` may start have no consistent buckets.
-    few = {m.bucket_type: {"allow_mult": True, "n_val": m.n} for m in plan.modes if m.n != N}
-    few |= {m.bucket_type: {"consistent": True} for m in plan.modes if m == CONSISTENT}
+    typed = [mode for mode in plan.modes if not mode.untyped]
+    few = {m.bucket_type: {"allow_mult": True, "n_val": m.n} for m in typed if m.n != N}
+    few |= {m.bucket_type: {"consistent": True} for m in typed if m == CONSISTENT}
     cluster = {**CLUSTER, "bucket_types": BUCKET_TYPES | few, **plan.cluster}
+    if untyped := next((mode for mode in plan.modes if mode.untyped), None):
+        cluster["bucket_defaults"] = {"n_val": untyped.n}
     try:
         return Settings(
             cluster=ClusterConfig(**cluster),  # type: ignore[arg-type]

@@ -57,6 +57,24 @@ def test_lab_cluster_gets_the_effective_settings(tmp_path, properties, name, exp
 
 
 @pytest.mark.parametrize(
+    ("properties", "name", "is_untyped"),
+    [
+        ("n_val = 5", "default 5/3/3", True),
+        ("allow_mult = true", "default 3/2/2", False),
+        ("allow_mult = false", "default 3/2/2 lww", False),
+        ("last_write_wins = true", "default 3/2/2 lww", False),
+    ],
+)
+def test_default_policy_is_measured_without_a_bucket_type(tmp_path, properties, name, is_untyped):
+    chosen = choose(tmp_path, f"[cluster.bucket_defaults]\n{properties}")
+    [mode] = chosen.modes
+    assert (mode.name, mode.untyped, chosen.omissions) == (name, is_untyped, ())
+    cluster = settings_of(resolve_with_quorums("cap", chosen).plan_trials(["drop"], 1)[0]).cluster
+    assert cluster.bucket_defaults == ({"n_val": mode.n} if is_untyped else {})
+    assert (mode.bucket_type in cluster.types) != is_untyped
+
+
+@pytest.mark.parametrize(
     ("text", "named"),
     [
         ("bucket_types.t.datatype = 'set'", "Not measured: t, because it holds a data type"),
