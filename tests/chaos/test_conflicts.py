@@ -6,21 +6,30 @@ The reads after a partition use `pr=3`, so their results reflect all three repli
 import asyncio
 
 
-async def test_concurrent_writes_become_siblings_that_a_context_resolves(dynamo_cluster, http):
-    """Vector clocks show that both writes replace the original, and neither replaces the other."""
-    bucket = await http.create_bucket("carts", allow_mult=True)
-    cart = await http.find_key(bucket, replicas="n1,n3,n4")
+async def test_default_bucket_keeps_the_writes_of_both_sides(dynamo_cluster, http):
+    """A write replaces only the values that its client has read, or that were read for it."""
+    cart, note = await http.find_keys("/buckets/shop", 2, replicas="n1,n3,n4")
     await http.preload(cart, "bread")
+
+    # On a healthy cluster, an overwrite without a context replaces the value through any node.
+    for node in dynamo_cluster.nodes:
+        assert (await http.put(node, note, f"from {node}")).status == 204
+        read = await http.get("n1", note)
+        assert (read.status, read.text) == (200, f"from {node}")
 
     async with dynamo_cluster.split("n1,n2", "n3,n4,n5", how="refuse"):
         for node, item in [("n1", "milk"), ("n3", "eggs")]:
             read = await http.get(node, cart)
-            write = await http.put(node, cart, f"{read.text}, {item}", context=read.context)
-            assert write.status == 204
+            update = await http.put(node, cart, f"{read.text}, {item}", context=read.context)
+            overwrite = await http.put(node, note, f"buy {item}")
+            assert (update.status, overwrite.status) == (204, 204)
 
+    # Neither side saw the other's writes, so both keys have siblings.
+    assert (await http.get_siblings("n5", note, pr=3)).siblings == ["buy eggs", "buy milk"]
     conflict = await http.get_siblings("n5", cart, pr=3)
-    assert (conflict.status, conflict.siblings) == (300, ["bread, eggs", "bread, milk"])
+    assert conflict.siblings == ["bread, eggs", "bread, milk"]
 
+    # A write with the context of that read resolves the conflict.
     assert (await http.put("n5", cart, "bread, eggs, milk", context=conflict.context)).status == 204
     read = await http.get("n1", cart, pr=3)
     assert (read.status, read.text) == (200, "bread, eggs, milk")

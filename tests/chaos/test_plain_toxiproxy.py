@@ -18,7 +18,6 @@ def test_writes_on_both_sides_of_a_partition_become_siblings(dynamo_cluster):
 
     with dynamo_cluster.sync_client("n1") as n1, dynamo_cluster.sync_client("n3") as n3:
         left, right = (client.bucket("carts", codec=TEXT) for client in (n1, n3))
-        left.set_properties({"allow_mult": True})
         for link in links:
             link.disable()
         with pytest.warns(StandInWarning):  # the key's primaries are n3, n4 and n5

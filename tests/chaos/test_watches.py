@@ -16,12 +16,11 @@ async def next_values(watch):
 
 async def test_two_watches_diverge_during_a_partition_and_converge_after_it(dynamo_cluster, http):
     """Ann and Bob watch the same cart through different nodes, and each adds an item."""
-    bucket = await http.create_bucket("carts", allow_mult=True)
-    cart = await http.find_key(bucket, replicas="n1,n3,n4")
+    cart = await http.find_key("/buckets/carts", replicas="n1,n3,n4")
     bread = await http.preload(cart, "bread")
 
     def watch_cart(client):
-        carts = client.bucket("carts", bucket_type="carts", codec=TEXT)
+        carts = client.bucket("carts", codec=TEXT)
         return aclosing(carts.watch(cart.rpartition("/")[2]))
 
     async with (
