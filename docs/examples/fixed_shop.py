@@ -12,14 +12,13 @@ class FixedShop(Shop):
     """Replaces only what was wrong."""
 
     async def set_up(self) -> None:
-        await self.keep_both_carts()
+        self.merge_carts()
         await self.make_users_consistent()
 
-    # Fix 1: the bucket keeps both carts as siblings, and a read merges them. That is enough for a
+    # Fix 1: a resolver merges the siblings whenever the cart is read. That is enough for a
     # cart to which items are only added. To remove items too, use a set.
 
-    async def keep_both_carts(self) -> None:
-        await self.carts.set_properties({"allow_mult": True})
+    def merge_carts(self) -> None:
         self.carts = self.client.bucket(
             "carts", codec=JSON, resolve=lambda carts: sorted(set().union(*carts))
         )

@@ -23,7 +23,8 @@ class Shop:
     async def set_up(self) -> None:
         """Runs when the server starts."""
 
-    # Mistake 1: of two carts that were written on two sides of a split, only the newer survives.
+    # Mistake 1: a cart that was written on both sides of a split has siblings, and nothing merges
+    # them, so it can be neither read nor updated.
 
     async def add_item(self, user: str, item: str) -> None:
         await self.carts.update(user, lambda items: [*(items or []), item])

@@ -32,7 +32,9 @@ async def test_a_cart_keeps_every_item(dynamo_simulation, servers):
                 added.add(item)
 
     await dynamo_simulation.under_faults(shop())
-    cart = await (await servers[0].get("/carts/ann")).json()
+    response = await servers[0].get("/carts/ann")
+    assert response.ok, f"the cart cannot be read: {await response.text()}"
+    cart = await response.json()
     assert added <= set(cart), f"the cart lost {sorted(added - set(cart))}"
 
 

@@ -107,7 +107,7 @@ def test_reset_restores_data_membership_and_links(dynamo_cluster):
         with dynamo_cluster.sync_client("n1") as client, redis_of(dynamo_cluster, "n1", 3) as store:
             assert not client.bucket("b").get("k")
             assert store.incr("runs") == 1
-            assert not client.bucket("b").properties()["allow_mult"]
+            assert client.bucket("b").properties()["conflict_policy"] == "causal"
             client.bucket("b").put("k", b"v")
             client.bucket("b").set_properties({"allow_mult": True})
             client.create_bucket_type("shop", {})

@@ -37,16 +37,16 @@ ADDED_NODES_MAX: Final = 7
 a node reads its peers' proxy addresses only when it starts."""
 
 _SETTINGS: Final = Settings(
-    cluster=ClusterConfig(partitions=64, bucket_defaults={"allow_mult": True}),
+    cluster=ClusterConfig(partitions=64),
     node=NodeConfig(node_id=NodeId("n1"), data_dir=Path(DATA), handoff_interval_s=0.5),
 )
-"""The settings of a new demo cluster: few enough partitions to draw the ring, buckets that keep
-siblings, and prompt hinted handoff."""
+"""The settings of a new demo cluster: few enough partitions to draw the ring, and prompt hinted
+handoff."""
 
-_TEST_SETTINGS: Final = Settings(
-    cluster=ClusterConfig(partitions=64), node=replace(_SETTINGS.node, anti_entropy_interval_s=1.0)
+_TEST_SETTINGS: Final = replace(
+    _SETTINGS, node=replace(_SETTINGS.node, anti_entropy_interval_s=1.0)
 )
-"""The settings of a test cluster. Buckets keep the defaults that they have in production."""
+"""The settings of a test cluster, whose replicas must converge soon after a fault."""
 
 CLIENTS: Final = ("http", "redis")
 """The names of the clients in a test cluster. Each has its own proxy link to every node."""

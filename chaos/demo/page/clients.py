@@ -21,6 +21,7 @@ from dynamo.client.buckets import BucketClient
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.values import Context, Found
 from dynamo.core.cluster.ring import Ring
+from dynamo.core.encoding.codec import encode_context
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import DynamoError
 
@@ -29,6 +30,10 @@ KEYS_PER_KIND: Final = 64
 
 BUCKET_TYPES: Final = {"consistent": CONSISTENT_TYPE, "strict": "default", "sloppy": "default"}
 """The kinds of client, and the bucket type of each."""
+
+_NOTHING_SEEN: Final = Context(encode_context({}))
+"""The context of a client that has not seen a key. A write without a context would replace values
+that the key's history cannot name, and later reads would wrongly count as stale."""
 
 
 def choose_keys(kind: str) -> list[str]:
@@ -88,6 +93,8 @@ class LoadClients:
         history = self._histories[key]
         write = self._begin(Action.PUT, mode, side, key)
         based_on, context = self._last_answers.get((side, key), (None, None))
+        if context is None and not mode.linearizable:
+            context = _NOTHING_SEEN
         w = None if mode.linearizable else mode.w
         history.record(write := replace(write, written=str(write.index), based_on=based_on))
         try:

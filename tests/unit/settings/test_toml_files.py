@@ -66,7 +66,7 @@ def test_node_sample_lists_every_setting() -> None:
 
 def test_cluster_sample_loads() -> None:
     settings = load_shared(SAMPLES / "cluster.toml")
-    assert settings.cluster.bucket_defaults == {"r": "quorum", "w": "quorum", "allow_mult": True}
+    assert settings.cluster.bucket_defaults == {"r": "quorum", "w": "quorum"}
     examples = {"fast-reads", "fast-writes", "strict", "carts", "sessions"}
     assert set(settings.cluster.bucket_types) == examples
 

@@ -13,7 +13,7 @@ BUCKET_TYPES: dict[str, dict[str, int | bool]] = {
     # Usernames, stock and orders cannot be merged, so each request needs a majority of replicas.
     "shop-consistent": {"consistent": True},
     # Any two nodes can accept a write to a cart. Concurrent versions are kept as siblings.
-    "shop-sloppy": {"allow_mult": True},
+    "shop-sloppy": {},
     # All five nodes store every session, so customers stay logged in during a partition.
     "shop-sessions": {"n_val": 5, "r": 2, "w": 2, "dw": 2, "rw": 2, "notfound_ok": False},
 }
