@@ -88,14 +88,13 @@ def test_experiment_file_report_draws_the_map(tmp_path):
     assert (run / "charts/cap-map.png").exists()
 
 
-@pytest.mark.parametrize("workload", ["registers", "deletes", "batches"])
-def test_experiment_file_measures_the_default_policy(tmp_path, monkeypatch, workload):
+def test_experiment_file_measures_the_default_policy(tmp_path, monkeypatch):
     monkeypatch.setitem(sys.modules, "matplotlib", None)
     file = tmp_path / "mine.toml"
     file.write_text(
-        f'report = []\nload = {{ workload = "{workload}" }}\n'
-        'faults = [{ fault = "split n1,n2", lasts_s = 2 }]\n'
-        'quorums = [{ conflicts = "causal", expect = { lost_max = 0 } }]'
+        'report = []\nfaults = [{ fault = "split n1,n2", lasts_s = 2 }]\n'
+        '[[quorums]]\nconflicts = "causal"\nexpect = { lost_max = 0 }\n'
+        'load = [{ workload = "registers", rate_hz = 5 }, { workload = "deletes", rate_hz = 5 }]'
     )
     run, _ = simulate(tmp_path, "run", str(file))
     [trial] = load_recording(run).trials

@@ -29,7 +29,7 @@ from dynamo.client.datatypes.keys import Fetched
 from dynamo.client.errors import Refused, Unavailable
 from dynamo.client.options import PutOptions, ReadOptions, UpdateOptions
 from dynamo.client.sessions import Session
-from dynamo.client.values import Context, Found
+from dynamo.client.values import Context, Found, covers_no_write
 from dynamo.core.values import Value
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import (
@@ -475,8 +475,9 @@ def _answer_of_values(found: Found) -> _Answer:
     shown = tuple(
         verified_value_name(value.body, value.content_type, value.meta) for value in found.values
     )
-    # A context without a value, or with a tombstone, covers a delete.
-    is_deleted = found.context is not None and (not shown or len(found.siblings) > len(shown))
+    # A context that covers a write, but comes with a tombstone or without a value, covers a delete.
+    has_gap = not shown or len(found.siblings) > len(shown)
+    is_deleted = has_gap and not covers_no_write(found.context)
     return _Answer({0: 404, 1: 200}.get(len(found.siblings), 300), shown, found.context, is_deleted)
 
 
