@@ -50,6 +50,27 @@ async def test_create_and_resolve_conflict_then_delete_key(tab, carts):
     assert await bodies(carts, "alice") == []
 
 
+async def test_default_bucket_keeps_write_made_during_an_edit(tab, client):
+    page = tab.page
+    notes = client.bucket("notes")
+    await tab.open("keys/notes/todo")
+    await tab.shows("was not found", "h1")
+    await page.get_by_label("Store a value").fill("first")
+    await tab.click("Create key…")
+    await tab.confirm("Store")
+    await tab.shows("has one value", "h1")
+
+    await page.get_by_text("Edit or delete").click()
+    await page.get_by_label("New value").fill("mine")
+    await notes.put("todo", b"theirs", content_type="text/plain", w="all")
+    await tab.click("Replace value…")
+    await tab.confirm("Store")
+    await tab.shows("has 2 values", "h1")
+    await tab.shows("all versions are kept", ".lead")
+    assert await bodies(notes, "todo") == [b"mine", b"theirs"]
+    await notes.delete("todo", w="all")
+
+
 async def test_keeping_binary_sibling_preserves_bytes_and_metadata(tab, carts):
     url = f"{tab.url}/types/shop/buckets/carts/keys/logo"
     headers = {

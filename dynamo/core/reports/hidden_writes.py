@@ -1,4 +1,4 @@
-"""Reports concurrent writes that lost unseen in buckets without siblings (*hidden* writes).
+"""Reports concurrent writes that lost unseen in buckets with `allow_mult=false` (*hidden* writes).
 
 See `core/objects/hidden_writes.py`.
 """
@@ -23,9 +23,10 @@ _NAMED_MAX: Final = 3
 _NAME_CHARS_MAX: Final = 60
 
 _REMEDIES: Final = (
-    "To keep concurrent writes as siblings, set `allow_mult=true`. To reject conflicting writes,"
-    ' send `If-Match` or use a bucket type with `{"consistent": true}`. If the newest write should'
-    " win, set `last_write_wins=true`."
+    "The cause is `allow_mult=false`. To keep concurrent writes, return the bucket to the default"
+    " policy with `dynamo bucket reset`, which requires feature level 13; if its type has that"
+    " setting, use `allow_mult=true`. To reject conflicting writes, send `If-Match` or use a bucket"
+    ' type with `{"consistent": true}`. If the newest write should win, set `last_write_wins=true`.'
 )
 
 

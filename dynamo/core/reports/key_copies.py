@@ -64,6 +64,8 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
         members: The total number of members in a large collection, if the body contains only the
             first ones.
         named_dot: The write that created this value.
+        is_kept_as_sibling: False if a newer concurrent write can hide this value, as it can hide an
+            overwrite in a bucket with the default conflict policy.
     """
 
     deleted: bool
@@ -81,6 +83,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
     stamp: Annotated[str, Meta(pattern="^([0-9a-f]{2})*$")] = ""
     members: Whole | None = None
     named_dot: NamedDot | None = None
+    is_kept_as_sibling: bool = False
 
 
 class _ClockEntry(Struct, frozen=True, array_like=True):
@@ -156,11 +159,13 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
         hash: The key's hash in hexadecimal. Its leading bits determine the partition.
         copies: The copy on each primary, in order, followed by the copies on that primary's
             stand-ins.
-        siblings: The siblings that remain after merging all copies, newest first.
-        allow_mult: Whether reads return all siblings, rather than only the first.
-        context: The `X-Riak-Vclock` value that a write must send to replace all siblings, or null
-            if no copy was found.
-        clock: The merged vector clock, which all siblings share.
+        siblings: The siblings that remain after merging all copies, newest first. With the default
+            conflict policy, overwrites that have lost to a newer one are omitted.
+        allow_mult: Whether reads return all of `siblings`, rather than only the first. This is true
+            with the conflict policies `causal` and `siblings`.
+        context: The `X-Riak-Vclock` value that a write must send to replace all siblings. If no
+            copy was found, it is null, except with the default conflict policy.
+        clock: The merged vector clock, which all siblings share. It is empty if no copy was found.
     """
 
     hash: str
@@ -251,6 +256,7 @@ def _sibling(
         datatype=datatype,
         members=members,
         stamp=stamp_of(data).hex(),
+        is_kept_as_sibling=value.is_kept_as_sibling,
     )
 
 
@@ -277,7 +283,10 @@ def compare_copies(
     stamps = {dot: bytes.fromhex(known[dot].stamp) for dot, _ in merged.dots() if dot in known}
     highest = winning_stamps(stamps.values())
     live = [dot for dot, stamp in stamps.items() if stamp in highest]
-    dots = sorted(((known[dot].modified_at_ms, dot) for dot in live), reverse=True)
+    dots = sorted(live, key=lambda dot: (known[dot].modified_at_ms, dot), reverse=True)
+    is_causal = conflicts is Conflicts.CAUSAL
+    if is_causal:
+        dots = _without_beaten_overwrites(dots, known)
     rank = {node: index for index, node in enumerate(route.preference.primaries)}
     asked_slots: list[tuple[NodeId, NodeId | None]] = [
         *((node, None) for node in rank),
@@ -312,11 +321,20 @@ def compare_copies(
         copies=sorted(
             copies, key=lambda copy: rank.get(copy.stands_in_for or copy.node, len(rank))
         ),
-        siblings=[replace(known[dot], named_dot=names.name_dot(dot)) for _, dot in dots],
+        siblings=[replace(known[dot], named_dot=names.name_dot(dot)) for dot in dots],
         clock=names.name_clock(merged.version_vector()),
-        allow_mult=conflicts is Conflicts.SIBLINGS,
-        context=None if merged.is_empty else encode_context(merged.context()),
+        allow_mult=is_causal or conflicts is Conflicts.SIBLINGS,
+        context=None if merged.is_empty and not is_causal else encode_context(merged.context()),
     )
+
+
+def _without_beaten_overwrites(newest_first: list[Dot], known: Mapping[Dot, Sibling]) -> list[Dot]:
+    """The dots that a read shows with the default policy; see `objects/overwrites.py`."""
+    overwrites = [
+        dot for dot in newest_first if not (known[dot].is_kept_as_sibling or known[dot].datatype)
+    ]
+    beaten = set(overwrites[1:])
+    return [dot for dot in newest_first if dot not in beaten]
 
 
 def _role(

@@ -140,7 +140,7 @@ def _report_routes() -> Iterator[HttpRoute]:
         "/admin/hidden-writes",
         lambda on: on.admin.hidden_writes,
         "pollHiddenWrites",
-        "Report concurrent writes that buckets without siblings have hidden. The report"
+        "Report concurrent writes that an explicit `allow_mult=false` has hidden. The report"
         f" is cached for up to {FRESH_S['hidden-writes']:g} s.",
         report_responses("HiddenWrites"),
         needs=(Permission.OBSERVE,),

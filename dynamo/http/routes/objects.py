@@ -213,8 +213,9 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         lambda on: on.objects.store,
         f"store{style}Object",
         "Store an object. If the request includes a context, the new value replaces"
-        " the values that the context covers. In an ordinary bucket without siblings, it"
-        " also replaces newer values.",
+        " the values that the context covers. With the conflict policies `latest` and"
+        " `last_write_wins`, it also replaces newer values. Without a context, it replaces the"
+        " current values, or adds a sibling if the bucket has `allow_mult=true`.",
         stored,
         _STORING,
         needs=(Permission.PUT,),
@@ -227,8 +228,8 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         lambda on: on.objects.delete,
         f"delete{style}Object",
         "Delete an object. If the request includes a context, the values that the"
-        " context covers are deleted. In an ordinary bucket without siblings, newer values are"
-        " deleted too; use `If-Match` to prevent this.",
+        " context covers are deleted. With the conflict policies `latest` and `last_write_wins`,"
+        " newer values are deleted too; use `If-Match` to prevent this.",
         _DELETED,
         (*READING, *WRITING, "rw", *ANY_OBJECT, VCLOCK, *PRECONDITIONS, *RETRYING),
         needs=(Permission.DELETE,),

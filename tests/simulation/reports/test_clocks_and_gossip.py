@@ -45,10 +45,14 @@ async def clocks(api):
 def test_vector_clock_report_identifies_removed_and_restarted_nodes():
     async def scenario(world):
         await world.start_all()
+        latest = {"allow_mult": False}
+        await world.call("n1", lambda node: node.bucket_properties.change(CARTS, latest))
+        await asyncio.sleep(5)
         place = await world.ask("n1", lambda api: api.admin.locate_key(ANN))
         primary, (stand_in, asked) = place.primaries[0].node, (one.node for one in place.stand_ins)
         await split(world, [stand_in, asked])
         await put(world, stand_in, b"milk")
+        await asyncio.sleep(1)  # so that the timestamps differ
         await put(world, primary, b"tea")
         await heal(world)
         seen = await world.ask(asked, clocks)

@@ -82,10 +82,10 @@ function replicas({ partition, copies }, { name, health }) {
   );
 }
 
-function headline({ siblings, context, allow_mult }) {
+function headline({ siblings, clock, allow_mult }) {
   const values = siblings.filter(isAlive).length;
   // Absence is never certain: `copies` omits unresponsive nodes that may hold an earlier hint.
-  if (!context) return "was not found on any node that responded";
+  if (!clock.length) return "was not found on any node that responded";
   const datatype = datatypeOf({ siblings });
   if (datatype) return `is a ${datatype}`;
   if (!values || (!allow_mult && !isAlive(siblings[0])))
@@ -94,7 +94,8 @@ function headline({ siblings, context, allow_mult }) {
   return `has ${values === 1 ? "one value" : `${values} values`}${isDeleted ? " and a tombstone" : ""}`;
 }
 
-function remarks({ siblings, copies, context, allow_mult }, health) {
+function remarks({ siblings, copies, clock, allow_mult }, health) {
+  const isFound = clock.length > 0;
   const nodes = (holds) => copies.filter(holds).map((copy) => copy.node);
   const silent = nodes((copy) => copy.standing === "unknown");
   const silentOthers = health.nodes
@@ -105,10 +106,10 @@ function remarks({ siblings, copies, context, allow_mult }, health) {
   const behind = nodes(
     (copy) =>
       copy.standing === "behind" ||
-      (context && copy.standing === "missing" && copy.role === "primary"),
+      (isFound && copy.standing === "missing" && copy.role === "primary"),
   );
   return [
-    !context && "The nodes below are responsible for this key. ",
+    !isFound && "The nodes below are responsible for this key. ",
     siblings.length > 1 && [
       "Clients wrote this key concurrently; ",
       datatypeOf({ siblings })

@@ -1,4 +1,4 @@
-// The buckets without siblings that have hidden concurrent writes.
+// The buckets with `allow_mult=false` that have hidden concurrent writes.
 
 import { answer } from "../lib/answers.js";
 import { h } from "../lib/dom.js";
