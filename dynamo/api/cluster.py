@@ -2,12 +2,23 @@
 
 from dynamo.api.quorum_advice import Access, weaker_quorums
 from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.cluster.features import Feature
 from dynamo.core.cluster.levels import UpgradeStatus
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import BadRequest, DeadlineExceeded, QuorumError, QuorumTooLarge
 from dynamo.node.node import Node
 
 _NAMED_LINKS_MAX = 3
+
+_KEPT_WRITES_WARNINGS = (
+    "buckets without a type, on which allow_mult was never set, will keep concurrent writes as"
+    " siblings instead of showing only the newest. Existing data reads as before. After"
+    " concurrent updates or a network partition, a read can return status 300 with all values;"
+    " applications must then merge them, and write the result with the context of that read.",
+    "in those buckets, a write without a context will first read the key's version. For a cache,"
+    " or any bucket in which the newest write should win, first run: dynamo bucket update BUCKET"
+    " '{\"last_write_wins\": true}'",
+)
 
 
 class ClusterService:
@@ -85,7 +96,9 @@ class ClusterService:
             level=level,
             level_max=level_max,
             obstacles=named,
-            warnings=[],
+            warnings=[*_KEPT_WRITES_WARNINGS]
+            if level < Feature.KEPT_WRITES.level <= level_max
+            else [],
         )
 
     async def upgrade(self) -> UpgradeStatus:
