@@ -124,8 +124,9 @@ def _quorum_options(command: _F) -> _F:
     "--contexts/--blind",
     default=False,
     show_default="blind",
-    help="With --contexts, read the key before each write and send its causal context. Blind"
-    " writes create siblings in buckets with allow_mult=true.",
+    help="With --contexts, read the key before each write and send its causal context; writes that"
+    " race then leave siblings. Blind writes replace the value, but create siblings in buckets with"
+    " allow_mult=true.",
 )
 @click.option(
     "--headers",

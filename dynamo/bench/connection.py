@@ -194,7 +194,7 @@ class ContextConnection(BenchConnection):
         self._context = b""
 
     def on_header(self, name: bytes, text: bytes) -> None:
-        if name.lower() == b"x-riak-vclock":
+        if name.lower() in (b"x-riak-vclock", b"x-dynamo-context"):
             self._context = text
 
     def _start_request(self, choice: PlannedRequest, began_s: float, now_s: float) -> None:
@@ -209,7 +209,7 @@ class ContextConnection(BenchConnection):
             self._next_request(now_s)
             return
         key = self._phase.keys[choice.key]
-        # A missing key has no context, so its write is blind.
+        # With an explicit conflict policy, a missing key has no context, so its write is blind.
         request = (
             self._requests.write_with_context(key, self._context)
             if self._context

@@ -67,7 +67,7 @@ class BenchPlan:
             the next request when it has its answer (closed loop).
         read_fraction: fraction of reads; the others are writes.
         contexts: read the key before each write, and send the context with the write. Otherwise
-            writes are blind, that is, concurrent with existing values.
+            writes are blind, that is, sent without a context.
         n_val: set the bucket's `n_val` to this first; None leaves the bucket unchanged.
         quorums: query parameters (`r`, `pr`, `w`, `pw`, `dw`, `node_confirms`) and their values.
         warmup_s: load before the measured time, in addition to `duration_s`.

@@ -50,7 +50,7 @@ _name = click.argument("name", metavar="BUCKET", callback=_warn_of_missing_type)
         "dynamo keys --type carts shop --prefix alice: --json",
         "dynamo keys sessions --index user_bin=alice",
         "dynamo keys sessions --index started_int=0 --to 1700000000",
-        "dynamo keys --type carts shop --conflicts",
+        "dynamo keys carts --conflicts",
     )
 )
 @with_node_options
@@ -182,7 +182,11 @@ def bucket() -> None:
 @options.as_json
 @_name
 def show(urls: list[str], bucket_type: str, as_json: bool, name: str) -> None:
-    """Print all properties of a bucket."""
+    """Print all properties of a bucket.
+
+    The read-only property conflict_policy shows how concurrent writes are handled. With causal, the
+    default, a write replaces only values that its client has read, or that were read on its behalf.
+    """
     with SyncClient(urls, **given_credential_options()) as client:
         properties = client.bucket(name, bucket_type=bucket_type).properties()
     (print_json if as_json else print_properties)(properties)

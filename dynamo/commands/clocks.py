@@ -54,7 +54,7 @@ def _print(seen: KeyClocks) -> None:
         note = f"merged into one {sibling.datatype}" if is_part else ""
         table.add_row(*_cells(sibling), "expired" if sibling.expires_in_ms == 0 else note)
     for sibling in seen.hidden:
-        table.add_row(*_cells(sibling), "hidden: the newest value wins in this bucket")
+        table.add_row(*_cells(sibling), "hidden: a newer concurrent write wins")
     for line in console.render_lines(table, pad=False):
         console.print("".join(segment.text for segment in line).rstrip())
     shared = ", shared by all siblings" if table.row_count > 1 else ""

@@ -98,9 +98,11 @@ def put(
 
     Specify the value as VALUE, as `-` to read standard input, or with --file.
 
-    A write without --context is concurrent with any existing values, so it adds a sibling in a
-    bucket that keeps siblings. In a consistent bucket, overwriting a key requires its current
-    context or ETag; without one, the write succeeds only if the key does not exist.
+    By default, a write with --context replaces only the values that were read with that context,
+    and any other value remains as a sibling. A write without --context replaces the current values,
+    but adds a sibling in a bucket with allow_mult=true. In a consistent bucket, overwriting a key
+    requires its current context or ETag; without one, the write succeeds only if the key does not
+    exist.
 
     If a condition fails, nothing is changed and the command exits with status 7.
     """
@@ -174,13 +176,12 @@ def delete(
     Without --context, reads KEY from -r replicas and deletes the values that it finds. The deletion
     must be acknowledged by -w replicas.
 
-    In a bucket that keeps siblings (allow_mult), --context deletes only the values that the context
-    covers. In a consistent bucket, the context must be current. In any other bucket, including an
-    untyped bucket with default properties, newer values are deleted too; use --if-match to prevent
-    this.
+    With --context, only the values that the context covers are deleted. In a consistent bucket, the
+    context must be current. If `dynamo bucket show` reports the conflict_policy latest or
+    last_write_wins, newer values are deleted too; use --if-match to prevent this.
 
     Exits with status 7 if a condition fails. Exits with status 4 if the key is not found or, with
-    --context, if the context belongs to a different key.
+    --context, if the context is that of a missing key or a different key.
     """
     work = key_requests.delete(target, context=context, if_match=if_match, r=r, w=w, trace=trace)
     raise SystemExit(asyncio.run(work))

@@ -275,7 +275,7 @@ async def _with_waiting_machines(client: Client, members: MemberList, health: He
 
 
 async def _ask_hidden_writes(client: Client, health: Health) -> HiddenWrites:
-    """The report on concurrent writes hidden by last-write-wins; fetched only if there are any."""
+    """The report on concurrent writes hidden by `allow_mult=false`; fetched only if any exist."""
     if not (
         count := sum(
             node_health.vitals.hidden_writes for node_health in health.nodes if node_health.vitals

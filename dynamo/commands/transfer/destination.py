@@ -8,6 +8,7 @@ from msgspec.structs import replace
 
 from dynamo.client.errors import Denied
 from dynamo.client.sync_client import SyncBucketClient
+from dynamo.client.usage_warnings import KEEP_SIBLINGS, why_no_siblings
 from dynamo.commands.transfer import redis_values
 from dynamo.commands.transfer.collection_spool import SpooledCollection
 from dynamo.commands.transfer.instants import format_timestamp
@@ -47,13 +48,15 @@ class ImportDestination:
             properties = {}
             why = f"the bucket's properties cannot be read ({error})"
         else:
-            why = "the bucket would keep only one; enable allow_mult and disable last_write_wins"
+            why = (
+                f"the bucket has {why_no_siblings(properties)}, and would keep only one."
+                f" {KEEP_SIBLINGS}"
+            )
         if properties.get("datatype"):
             raise BadRequest(
                 "cannot import into a bucket of data types; use `dynamo dump` and `dynamo restore`"
             )
-        keeps_siblings = properties.get("allow_mult") and not properties.get("last_write_wins")
-        self._why_no_siblings = None if keeps_siblings else why
+        self._why_no_siblings = why if why_no_siblings(properties) else None
         self._limits = requests.read_limits()
         self.is_redis = self._limits.is_redis_database and not as_objects
         self.ttl_s = 0 if self.is_redis else lifetime_of(properties).ttl_s

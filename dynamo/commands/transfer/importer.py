@@ -19,7 +19,7 @@ from dynamo.client.bulk.writes import Put
 from dynamo.client.options import PutOptions
 from dynamo.client.paths import name_bytes
 from dynamo.client.sync_client import SyncBucketClient
-from dynamo.client.values import Context, Found
+from dynamo.client.values import Context, Found, covers_no_write
 from dynamo.commands.transfer.exporting import read_all_or_raise
 from dynamo.commands.transfer.large_keys import LargeKeyTransfer
 from dynamo.commands.transfer.pacing import UNLIMITED, ImportPacer
@@ -78,6 +78,7 @@ class Importer:
         self._put = partial(_put_each, bucket, options)
         # The bucket's TTL jitter must not shift an absolute expiry time.
         self._put_without_jitter = partial(_put_each, bucket, options | PutOptions(ttl_jitter=0))
+        self._put_returning = bucket.put_returning
         self._requests = requests
         self._options = options
         self._delete = with_item_results(
@@ -133,14 +134,21 @@ class Importer:
                 ImportOutcome.RESOLVED,
             ):
                 continue
+            context = found.context
+            if context is not None and covers_no_write(context) and _has_tombstone(siblings):
+                try:
+                    context, siblings = self._create_for_tombstone(key, siblings, context)
+                except DynamoError as error:
+                    outcomes[key] = error
+                    continue
             # All siblings are written with the same context, so they stay concurrent.
             for turn, sibling in enumerate(siblings):
                 if sibling.value.deleted:
-                    deletes.append((key, found.context or _EMPTY_CONTEXT))
+                    deletes.append((key, context or _EMPTY_CONTEXT))
                 elif sibling.redis is not None:
                     for_redis.append(key)
                 else:
-                    put = Put(key, sibling.value, found.context, _ttl_s(sibling, now_s))
+                    put = Put(key, sibling.value, context, _ttl_s(sibling, now_s))
                     (puts if sibling.expires_at_s is None else exact_puts).append((turn, put))
         for request, some in ((self._put, puts), (self._put_without_jitter, exact_puts)):
             # A bulk request may contain a key only once. To keep requests full, send the first
@@ -175,6 +183,35 @@ class Importer:
         for key, sibling, found in large:
             outcomes[key] = self._store_large(key, sibling, found)
         return [(entry, outcomes[key]) for key, entry in page.items()]
+
+    def _create_for_tombstone(
+        self, key: bytes, siblings: list[ImportedValue], missing: Context
+    ) -> tuple[Context, list[ImportedValue]]:
+        """Give a missing key its first value. Returns a context, and the siblings to write with it.
+
+        With the default conflict policy, a delete with a missing key's context stores nothing. A
+        tombstone can become a sibling only by replacing some version, so this writes one.
+
+        Raises:
+            DynamoError: the write failed.
+        """
+        first, *others = (sibling for sibling in siblings if not sibling.value.deleted)
+        options = self._options
+        if (ttl_s := _ttl_s(first, time.time())) is not None:
+            options = options | PutOptions(ttl_s=ttl_s)
+
+        def create(_keys: Sequence[bytes]) -> list[tuple[bytes, Found | DynamoError]]:
+            try:
+                return [(key, self._put_returning(key, first.value, context=missing, **options))]
+            except DynamoError as error:
+                return [(key, error)]
+
+        [(_, stored)] = retry_failed_items(create, [key], self._retry_s)
+        if isinstance(stored, DynamoError):
+            raise stored
+        if stored.context is None or len(stored.siblings) > 1:
+            return missing, others  # the new context would replace another client's write
+        return stored.context, siblings
 
     def _store_large(
         self, key: bytes, sibling: ImportedValue, found: Found
@@ -279,6 +316,10 @@ def _as_read(sibling: ImportedValue) -> Value:
 
 def _bodies(values: Iterable[Value]) -> Counter[bytes | None]:
     return Counter(None if value.deleted else value.body for value in values)
+
+
+def _has_tombstone(siblings: Sequence[ImportedValue]) -> bool:
+    return any(sibling.value.deleted for sibling in siblings)
 
 
 def _has_expired(sibling: ImportedValue, now_s: float) -> bool:

@@ -234,6 +234,12 @@ async def test_write_has_no_context_after_not_found_read() -> None:
     assert made.wire.written[3:] == [REQUESTS.write(b"k2")]
 
 
+async def test_write_sends_context_of_missing_key() -> None:
+    made = rig(WRITE_2, kind=ContextConnection)
+    made.connection.data_received(MISSING.replace(b"\r\n", b"\r\nX-Dynamo-Context: AQA=\r\n", 1))
+    assert made.wire.written[1:] == [REQUESTS.write_with_context(b"k2", b"AQA=")]
+
+
 async def test_write_is_skipped_if_its_read_fails() -> None:
     made = rig(WRITE_0, READ_1, kind=ContextConnection)
     made.connection.data_received(FAILED)

@@ -50,8 +50,10 @@ async def texts(at, bucket_type="default"):
 
 
 @pytest.mark.parametrize("name", ["out.jsonl", "out.csv", "out.tsv"])
-async def test_export_and_import_keep_values_siblings_and_expiry(at, tmp_path, name):
-    source, copy = (at.client.bucket(bucket, bucket_type="multi") for bucket in "ab")
+@pytest.mark.parametrize("copy_type", ["multi", "default"])
+async def test_export_and_import_keep_values_siblings_and_expiry(at, tmp_path, name, copy_type):
+    source = at.client.bucket("a", bucket_type="multi")
+    copy = at.client.bucket("b", bucket_type=copy_type)
     described = Value(body=b"=1", content_type="a/b", meta=(("by", "me"),))
     await source.put_many([(b"\xff", b"\0"), ("m", described), ("two", b"1"), ("two", b"2")])
     await source.put("timed", b"", ttl_s=3600)
@@ -61,7 +63,7 @@ async def test_export_and_import_keep_values_siblings_and_expiry(at, tmp_path, n
     path = str(tmp_path / name)
     assert (await run(at, "export", "--type", "multi", "a", path)).exit_code == 0
     for _ in range(2):
-        assert (await run(at, "import", "--type", "multi", "b", path)).exit_code == 0
+        assert (await run(at, "import", "--type", copy_type, "b", path)).exit_code == 0
     before, after = await contents(source), await contents(copy)
     assert (len(before), after.keys()) == (5, before.keys())
     for key, found in after.items():
@@ -70,8 +72,26 @@ async def test_export_and_import_keep_values_siblings_and_expiry(at, tmp_path, n
         }
         assert len(found.siblings) == len(before[key].siblings)
     assert 3000 < after["timed"].ttl_s <= 3600.001
-    refused = await run(at, "import", "b", path)
-    assert (refused.exit_code, "allow_mult" in refused.stderr, await texts(at)) == (1, True, {})
+    newest = at.client.bucket("newest")
+    await newest.set_properties({"allow_mult": False})
+    refused = await run(at, "import", "newest", path)
+    assert (refused.exit_code, "allow_mult=false" in refused.stderr) == (1, True)
+    assert await contents(newest) == {}
+
+
+async def test_import_with_replace_leaves_only_the_siblings_of_the_file(at, file):
+    bucket = at.client.bucket("b")
+    for key in ("one", "two"):
+        missing = await bucket.get(key)
+        for value in (b"x", b"y"):
+            await bucket.put(key, value, context=missing.context)
+    lines = [
+        {"key": "one", "value": "a"},
+        *({"key": "two", "value": v, "siblings": 2} for v in "bc"),
+    ]
+    path = file("".join(f"{json.dumps(line)}\n" for line in lines))
+    assert (await run(at, "import", "b", path, "--replace", "--format", "jsonl")).exit_code == 0
+    assert await texts(at) == {"one": ["a"], "two": ["b", "c"]}
 
 
 async def test_consistent_bucket_round_trips(at, tmp_path):
