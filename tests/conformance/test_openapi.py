@@ -82,9 +82,8 @@ def test_object_parameters_are_documented(name: str) -> None:
 
 def test_all_bucket_properties_are_documented() -> None:
     for schema in ("Properties", "PropertyChanges"):
-        assert (
-            set(SCHEMAS[schema]["properties"]) - {"name", "dw_required"} == known_property_names()
-        )
+        writable = set(SCHEMAS[schema]["properties"]) - {"name", "conflict_policy", "dw_required"}
+        assert writable == known_property_names()
 
 
 # -- sound ---------------------------------------------------------------------------------------
