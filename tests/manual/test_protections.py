@@ -42,7 +42,7 @@ SHOWN_BY = {
     "join as a node": [_NO_SECRET_IN_BACKUP, *_UNPROVEN],
     "pose as another node": _UNPROVEN,
     "read or write as a node": [
-        ("unit/rpc/test_handshake.py", "only_first_release_may_omit_node_state"),
+        ("unit/rpc/test_handshake.py", "peer_below_lowest_level_is_refused_with_the_remedy"),
         (
             "simulation/membership/test_removal.py",
             "peers_reject_requests_from_unaware_removed_node",
