@@ -44,5 +44,6 @@ def start_cold(price_of: Callable[[str], object]) -> None:
 
 
 if __name__ == "__main__":
+    prices.set_properties({"last_write_wins": True})
     start_cold(price_by_hand)
     start_cold(price_loaded_once)

@@ -66,7 +66,7 @@ def test_only_a_new_bucket_type_needs_all_nodes():
 
 def test_javascript_get_does_not_report_an_unreachable_cart_as_empty():
     manual = (ROOT / "docs/http/javascript.md").read_text()
-    get = manual[manual.index("async function get(") : manual.index("const configured")]
+    get = manual[manual.index("async function get(") : manual.index("const ann")]
 
     def test(simulation):
         urls = [f"{simulation.url('n1')}/buckets/carts/keys/{key}/versions" for key in KEYS]

@@ -203,12 +203,25 @@ async def test_readme_inline_commands_run_after_the_first_example(tmp_path: Path
     text = README.read_text()
     mechanisms = re.findall(r"^\| [\w ]+ \| `(dynamo .*?)`", text, re.M)
     assert len(mechanisms) == 6
-    (keep_siblings,) = re.findall(r"`(dynamo bucket update .*?)`", text)
     conflict, merge, *_ = _trials(README)
     read = Trial(conflict.commands.splitlines()[-1], merge.shown)
-    inline = [Trial(command, "...") for command in (keep_siblings, *mechanisms)]
+    inline = [Trial(command, "...") for command in mechanisms]
     missing = read._replace(shown='{"values":[]...}')
     await _check_on_one_cluster([missing, conflict, merge, read, *inline], tmp_path)
+
+
+@pytest.mark.timeout(600)
+async def test_readme_update_merges_siblings_on_a_plain_cluster(tmp_path: Path) -> None:
+    """Without the demo's partition, the writes conflict by sending the same context."""
+    conflict, merge, *_ = _trials(README)
+    writes = [line for line in conflict.commands.splitlines() if "-X PUT" in line]
+    read = "curl -s http://127.0.0.1:8098/buckets/carts/keys/ann/versions"
+    racing = [
+        f'context=$({read} | grep -o \'"context":"[^"]*"\')',
+        *(write.replace("'{", "'{'$context',") for write in writes),
+    ]
+    merged = merge._replace(shown='{"values":[{"value":"milk,tea",...}],"context":...}')
+    await _check_on_one_cluster([Trial("\n".join(racing), "..."), merged], tmp_path)
 
 
 @pytest.mark.parametrize(
