@@ -309,7 +309,7 @@ def test_import_error_names_the_file_argument(tmp_path: Path) -> None:
 
 def test_delete_help_explains_when_context_protects_newer_values() -> None:
     text = " ".join(run("delete", "--help").output.split())
-    assert "(allow_mult), --context deletes only" in text
+    assert "only the values that the context covers are deleted" in text
     assert "newer values are deleted too" in text
 
 

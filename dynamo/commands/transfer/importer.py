@@ -138,8 +138,8 @@ class Importer:
             if context is not None and covers_no_write(context) and _has_tombstone(siblings):
                 try:
                     context, siblings = self._create_for_tombstone(key, siblings, context)
-                except DynamoError as error:
-                    outcomes[key] = error
+                except DynamoError as failure:
+                    outcomes[key] = failure
                     continue
             # All siblings are written with the same context, so they stay concurrent.
             for turn, sibling in enumerate(siblings):

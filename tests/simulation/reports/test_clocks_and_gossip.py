@@ -32,10 +32,9 @@ async def heal(world):
     await asyncio.sleep(10)
 
 
-def put(world, node, body):
-    return world.ask(
-        node, lambda api: api.objects.put(ANN, Value(body=body), {}, NO_OPTIONS, RequestScope(5))
-    )
+def put(world, node, body, at_ms):
+    value = Value(body=body, modified_at_ms=at_ms)
+    return world.ask(node, lambda api: api.objects.put(ANN, value, {}, NO_OPTIONS, RequestScope(5)))
 
 
 async def clocks(api):
@@ -51,9 +50,8 @@ def test_vector_clock_report_identifies_removed_and_restarted_nodes():
         place = await world.ask("n1", lambda api: api.admin.locate_key(ANN))
         primary, (stand_in, asked) = place.primaries[0].node, (one.node for one in place.stand_ins)
         await split(world, [stand_in, asked])
-        await put(world, stand_in, b"milk")
-        await asyncio.sleep(1)  # so that the timestamps differ
-        await put(world, primary, b"tea")
+        await put(world, stand_in, b"milk", at_ms=1)
+        await put(world, primary, b"tea", at_ms=2)
         await heal(world)
         seen = await world.ask(asked, clocks)
         assert [(one.body, one.named_dot.name) for one in seen.siblings] == [(b"tea", primary)]
@@ -61,7 +59,7 @@ def test_vector_clock_report_identifies_removed_and_restarted_nodes():
 
         world.crash(primary)
         await world.start_all()
-        await put(world, primary, b"rice")
+        await put(world, primary, b"rice", at_ms=3)
         world.crash(stand_in)
         await world.ask(asked, lambda api: api.cluster.removal.remove(stand_in, even_if_up=True))
         clock = (await world.ask(asked, lambda api: api.admin.key_copies_report(ANN))).clock
