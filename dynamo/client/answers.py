@@ -154,6 +154,7 @@ def parse_get_result(
             context=parse_context(answer.headers),
             etag=answer.headers.get("etag", "").strip('"') or None,
             reached_primary=has_reached_primary(answer),
+            accepts_equal_siblings="x-dynamo-conflict-policy" not in answer.headers,
             resolve=resolve,
             codec=codec,
             key=key,

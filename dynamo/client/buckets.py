@@ -45,7 +45,7 @@ from dynamo.client.single_keys import SingleKeyRequests
 from dynamo.client.update_groups import SharedRead, WriteResult, as_if_read, contains_only
 from dynamo.client.update_queue import UpdateTurn
 from dynamo.client.usage_warnings import warn_at_caller, warn_of_stand_ins, why_no_siblings
-from dynamo.client.values import Context, Found, covers_no_write, siblings_differ
+from dynamo.client.values import Context, Found, covers_no_write, has_conflict
 from dynamo.client.watches.status import WatchStatus
 from dynamo.client.watches.watch import ReconnectingWatch
 from dynamo.core.values import Value
@@ -333,7 +333,7 @@ class BucketClient(SingleKeyRequests[T]):
         seen = await self.get(key, **options_declared_by(options, ReadOptions))
         if await self._could_hide_value(seen, options):
             raise only_stand_ins()
-        if await self._is_unresolvable(seen, options):
+        if self._resolve is None and has_conflict(seen):
             raise Conflict(seen.siblings)
         return SharedRead(seen.as_stored(), asked_at_s, time.monotonic())
 
@@ -493,18 +493,6 @@ class BucketClient(SingleKeyRequests[T]):
         if seen.context is not None and covers_no_write(seen.context):
             return False  # only the default policy gives a context to a key without a version
         return why_no_siblings(await self._properties_if_permitted(timeout_s)) is not None
-
-    async def _is_unresolvable(self, seen: Found[T], options: UpdateOptions) -> bool:
-        """Whether an update must fail on siblings even if they are equal.
-
-        Two increments have the same result, so replacing both would lose one. With `allow_mult`,
-        however, every repeated put leaves an equal sibling.
-        """
-        if self._resolve is not None or len(seen.siblings) < 2 or not seen.exists:
-            return False
-        return siblings_differ(seen.siblings) or not await self._has_siblings_policy(
-            options.get("timeout_s")
-        )
 
 
 def _newest(siblings: Sequence[Value]) -> Value | None:

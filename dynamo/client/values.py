@@ -83,6 +83,9 @@ class Found(Generic[T]):
         codec: The codec that decodes siblings for `value` and `values`.
         ttls_s: Each sibling's remaining TTL at the time of the read, or None if it does not expire.
         key: The key that was read.
+        accepts_equal_siblings: Whether `value` returns siblings that are equal without a resolver.
+            False for siblings in a bucket with the default conflict policy, where they come from
+            concurrent writes, such as two increments.
     """
 
     siblings: tuple[Value, ...]
@@ -93,6 +96,7 @@ class Found(Generic[T]):
     codec: Codec[T] = field(default=NO_CODEC, compare=False, repr=False)
     ttls_s: tuple[float | None, ...] = field(default=(), compare=False)
     key: Name | None = field(default=None, compare=False, repr=False)
+    accepts_equal_siblings: bool = field(default=True, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         if self.etag is None:
@@ -111,11 +115,12 @@ class Found(Generic[T]):
         """The decoded value, after merging any siblings, or None if the key does not exist.
 
         Raises:
-            Conflict: The siblings differ in body or metadata, and the bucket has no resolver.
+            Conflict: The key has siblings, and the bucket has no resolver. With `allow_mult`, only
+                siblings that differ in body or metadata count.
             BadRequest: The bucket has no codec, and the resolver did not return a `Value`.
             Undecodable: The codec cannot decode a sibling.
         """
-        if len(self.siblings) > 1 and self.resolve is None and siblings_differ(self.siblings):
+        if self.resolve is None and has_conflict(self):
             raise Conflict(self.siblings)
         values = self.values
         if len(values) > 1 and self.resolve is not None:
@@ -151,6 +156,13 @@ class Found(Generic[T]):
         return cast("Found[Value]", replace(self, resolve=None, codec=NO_CODEC))
 
 
+def has_conflict(found: Found[T]) -> bool:
+    """Whether a result has siblings of which none can stand for the others."""
+    if len(found.siblings) < 2 or not found.exists:
+        return False
+    return not found.accepts_equal_siblings or _siblings_differ(found.siblings)
+
+
 def covers_no_write(context: Context | None) -> bool:
     """Whether a context comes from a read that found neither a value nor a tombstone."""
     try:
@@ -159,7 +171,7 @@ def covers_no_write(context: Context | None) -> bool:
         return False
 
 
-def siblings_differ(siblings: Sequence[Value]) -> bool:
+def _siblings_differ(siblings: Sequence[Value]) -> bool:
     """Whether siblings differ in anything but their times and the order of their metadata."""
     first, *others = (
         replace(

@@ -36,13 +36,7 @@ def conditional_write_competes_by_time():
 def missing_key_has_no_context():
     """Clients that create the same key send no context, so they overwrite each other."""
 
-    def wrong(view_type):
-        def make_view(values, *fields, **named):
-            return view_type(values, *fields, **named | {"has_context": bool(values)})
-
-        return make_view
-
-    return replaced(views, "ObjectView", wrong)
+    return replaced(views.ObjectView, "has_context", lambda _: property(lambda it: bool(it.values)))
 
 
 # -- overwrites whose read reaches most primaries --------------------------------------------------

@@ -44,6 +44,7 @@ def make_bulk_read_call(
             context=None if result.context is None else Context(result.context),
             etag=result.etag,
             reached_primary=result.primaries != 0,
+            accepts_equal_siblings=result.conflict_policy is None,
             resolve=resolve,
             codec=codec,
             key=result.key or result.key_base64,

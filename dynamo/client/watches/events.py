@@ -26,6 +26,7 @@ class WatchEvent(Struct, gc=False):
     key_base64: bytes | None = None
     values: list[BulkSibling] | None = None
     context: bytes | None = None
+    conflict_policy: str | None = None
     primaries: int | None = None
     type: str | None = None
     value: Raw = Raw()
@@ -68,6 +69,7 @@ class WatchEvent(Struct, gc=False):
             siblings=values,
             ttls_s=tuple(sibling.ttl_s for sibling in siblings),
             context=None if self.context is None else Context(self.context),
+            accepts_equal_siblings=self.conflict_policy is None,
             reached_primary=reached_primary,
         )
 

@@ -151,6 +151,7 @@ class BulkResult(Struct, omit_defaults=True, gc=False):
     acks: int | None = None
     retry_after_s: float | None = None
     warning: str | None = None
+    conflict_policy: str | None = None
 
 
 class BulkResponseBody(Struct):

@@ -29,11 +29,10 @@ class ObjectView(msgspec.Struct, frozen=True):
         exists: whether any of the values is not a tombstone.
         state: the merged siblings from the replicas, including those that are not shown.
         is_from_stand_ins: no primary has answered, so older values may be missing.
+        is_causal: the key's bucket has the default conflict policy.
         expired: how many values have expired.
         now_ms: the cluster time of the view; 0 if no value has an expiry.
         content: the joined content, if the key holds a data type.
-        has_context: clients get `context`. By default even a key that was never written has one,
-            so that two clients that create it do not overwrite each other.
         selected: for a large collection, the members that were read into `content`.
     """
 
@@ -42,11 +41,20 @@ class ObjectView(msgspec.Struct, frozen=True):
     exists: bool
     state: Siblings
     is_from_stand_ins: bool = False
+    is_causal: bool = False
     expired: int = 0
     now_ms: int = 0
     content: Content | None = None
     selected: MemberQueryResult | None = None
-    has_context: bool = True
+
+    @property
+    def has_context(self) -> bool:
+        """Whether clients get `context`.
+
+        By default even a key that was never written has one, so that two clients that create it do
+        not overwrite each other.
+        """
+        return self.is_causal or bool(self.values)
 
     def as_resource_state(self) -> ResourceState:
         """What conditions are checked against: the single value, or all siblings together."""
@@ -90,9 +98,7 @@ def object_view_of(
     """
     values = visible_values(state, conflicts)
     context = encoded_context_of(state, key_hash)
-    if not values:
-        has_context = conflicts is Conflicts.CAUSAL
-        return ObjectView(values, context, False, state, by_stand_ins, has_context=has_context)
+    is_causal = conflicts is Conflicts.CAUSAL
     exists = may_expire = is_typed = False
     for _, value in values:
         exists = exists or not value.deleted
@@ -102,7 +108,7 @@ def object_view_of(
         elif value.datatype_state:
             is_typed = True
     if not (may_expire or is_typed):
-        return ObjectView(values, context, exists, state, by_stand_ins)
+        return ObjectView(values, context, exists, state, by_stand_ins, is_causal)
     now_ms = expiry_check_time_ms((value for _, value in values), cluster_ms)
     content = None
     if is_typed:
@@ -120,7 +126,7 @@ def object_view_of(
     if not exists:
         shown = [(dot, _as_tombstone(value)) for dot, value in values]
     return ObjectView(
-        shown, context, exists, state, by_stand_ins, expired, now_ms, content, selected
+        shown, context, exists, state, by_stand_ins, is_causal, expired, now_ms, content, selected
     )
 
 

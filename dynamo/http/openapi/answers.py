@@ -15,6 +15,11 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
         "The causal context. Include it in a write to replace the values in this response.",
         BASE64,
     ),
+    "X-Dynamo-Conflict-Policy": (
+        "`causal` if these are siblings in a bucket with the default policy. They then come from"
+        " concurrent writes, and are a conflict even if they are equal.",
+        {"type": "string"},
+    ),
     "X-Dynamo-Context": (
         "The causal context of a key that has no value or tombstone, in a bucket with the default"
         " conflict policy. Send it as `X-Riak-Vclock` to create the key without overwriting a"
@@ -97,7 +102,16 @@ RECEIPT: Final = "X-Dynamo-Replicas"
 PRIMARIES: Final = "X-Dynamo-Primaries"
 TTL: Final = "X-Dynamo-TTL"
 OF_OBJECT: Final = (RECEIPT, EPOCH, "X-Dynamo-Session", "X-Dynamo-Warning")
-SIBLINGS: Final = ("X-Riak-Vclock", "ETag", "Last-Modified", "Vary", TTL, PRIMARIES, *OF_OBJECT)
+SIBLINGS: Final = (
+    "X-Riak-Vclock",
+    "X-Dynamo-Conflict-Policy",
+    "ETag",
+    "Last-Modified",
+    "Vary",
+    TTL,
+    PRIMARIES,
+    *OF_OBJECT,
+)
 VERSION: Final = (*SIBLINGS, "Link", "Content-Encoding")
 
 

@@ -304,6 +304,8 @@ def _render_found(result: BulkResult, view: ObjectView) -> None:
         values = with_datatype_rendered(view).values
         now_ms = view.now_ms
         result.status = 200 if len(values) == 1 else 300
+        if len(values) > 1 and view.is_causal:
+            result.conflict_policy = "causal"
         result.etag = view.etag()
         result.values = [bulk_sibling_of(value, value.left_ms(now_ms)) for _, value in values]
     if view.is_from_stand_ins:

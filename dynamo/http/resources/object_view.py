@@ -59,6 +59,8 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
     """
     current = view.as_resource_state()
     lines = version_header_lines(view, current.tag, current.modified_at_ms) + VARY_SIBLINGS
+    if view.is_causal:
+        lines += "X-Dynamo-Conflict-Policy: causal\r\n"
     if form == "text/plain":
         lines += HOW_TO_READ_SIBLINGS
         return HttpReply(300, PLAIN + lines, siblings_text(dot for dot, _ in view.values))

@@ -145,3 +145,12 @@ async def test_update_without_resolver_does_not_create_key_on_stand_ins():
         with pytest.raises(QuorumError):
             await client.bucket("b", codec=JSON).update("k", increment)
     assert {request.method for request in one.requests} == {"GET"}
+
+
+async def test_equal_siblings_are_a_conflict_in_every_kind_of_read(bucket):
+    await create_siblings(bucket, 1, 1)
+    async with aclosing(bucket.watch("k")) as changes:
+        _, watched = await anext(changes)
+    for found in (await bucket.get("k"), *await bucket.get_many(["k"]), watched):
+        with pytest.raises(Conflict):
+            _ = found.value

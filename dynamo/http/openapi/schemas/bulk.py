@@ -37,6 +37,10 @@ _MEANINGS: Final = {
     "status": ("The HTTP status that a request for this key alone would have returned."),
     "values": "The value if the status is 200, or all siblings if it is 300.",
     "etag": "The ETag of a key that was found, without quotes.",
+    "conflict_policy": (
+        "`causal` if these are siblings in a bucket with the default policy. They then come from"
+        " concurrent writes, and are a conflict even if they are equal."
+    ),
     "primaries": (
         "Present if only stand-ins responded, in which case a missing object may still exist."
     ),

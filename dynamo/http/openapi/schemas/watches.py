@@ -38,6 +38,10 @@ SCHEMAS: Final[Mapping[str, Json]] = {
             "The causal context, for a write that replaces these values or removes these members.",
             BASE64,
         ),
+        conflict_policy=described_schema(
+            "`causal` if these are siblings in a bucket with the default policy.",
+            {"type": "string"},
+        ),
         clock=_VERSIONS["clock"],
         primaries=described_schema(
             "Present if only stand-ins responded, in which case older values may be missing.",
