@@ -423,8 +423,9 @@ async def test_consistent_put_is_rejected_if_key_changed_since_last_get(tab):
 
 async def test_get_returns_long_siblings_in_full_but_keeps_message_short(tab):
     where, values = {"bucket": "b", "key": "k", "node": "n1"}, [str(at) * 500 for at in range(8)]
+    missing = await (await post(tab, "key", action="get", **where)).json()
     for value in values:
-        await post(tab, "key", action="put", value=value, **where)
+        await post(tab, "key", action="put", value=value, context=missing["context"], **where)
     answer = await (await post(tab, "key", action="get", **where)).json()
     assert answer["values"] == values
     assert len(answer["message"]) < 500

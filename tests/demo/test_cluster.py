@@ -75,8 +75,9 @@ async def test_awaited_fault_takes_effect_without_blocking_the_event_loop(dynamo
     await dynamo_cluster.recover()
     async with dynamo_cluster.client() as client:
         assert (await client.divergence(keys_max=1))["equal"]
-        # As in production, the default bucket keeps only the newest value.
-        assert (await client.bucket("carts").get("ann", r=3)).value.body == b"tea"
+        # As in production, the default bucket keeps the writes of both sides.
+        found = await client.bucket("carts").get("ann", r=3)
+        assert sorted(value.body for value in found.values) == [b"milk", b"tea"]
 
 
 @with_each_proxy

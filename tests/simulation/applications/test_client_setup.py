@@ -1,7 +1,6 @@
 """The real client against simulated nodes: bucket type setup, and warnings about the cluster."""
 
 import asyncio
-import warnings
 
 import pytest
 
@@ -10,7 +9,6 @@ from chaos.simulation.front_ends import serve_clients, url
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo import BucketTypeConflict, Client, Denied, QuorumError, Refused, UsageWarning
-from dynamo.core.cluster.levels import LEVEL_MAX
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -18,10 +16,8 @@ pytestmark = pytest.mark.simulation
 OPTIONS = WorldOptions(nodes=3, partitions=8, weather=LatencyProfile(base_s=(0.001, 0.05)))
 
 
-def run(program, seed=0, level=LEVEL_MAX):
+def run(program, seed=0):
     async def scenario(world):
-        for machine in world.machines.values():
-            machine.level_max = level
         serve_clients(world)
         await world.start_all()
         with application(world):
@@ -120,20 +116,16 @@ def test_ensure_bucket_type_retries_for_down_node_but_not_invalid_definition():
     run(program)
 
 
-@pytest.mark.parametrize(("level", "expected"), [(5, 3), (6, 0)])
-def test_conditional_writes_warn_only_if_the_cluster_cannot_serialize_them(level, expected):
+@pytest.mark.filterwarnings("error::dynamo.UsageWarning")
+def test_conditional_writes_in_a_default_bucket_do_not_warn():
     async def program(_world):
         async with Client(url("n1")) as client:
             bucket = client.bucket("b")
-            with warnings.catch_warnings(record=True, action="always") as warned:
-                await bucket.put("other", b"")
-                await bucket.put("k", b"1", if_none_match=True)
-                await bucket.update("k", lambda _: b"2", conditional=True)
-                await bucket.delete("k", if_match="*")
-        return [str(one.message) for one in warned if one.category is UsageWarning]
+            await bucket.put("k", b"1", if_none_match=True)
+            await bucket.update("k", lambda _: b"2", conditional=True)
+            await bucket.delete("k", if_match="*")
 
-    texts = run(program, level=level)
-    assert ["dynamo cluster upgrade" in text for text in texts] == [True] * expected
+    run(program)
 
 
 def test_properties_are_compared_as_json():

@@ -450,17 +450,6 @@ def test_errors_that_another_connection_would_repeat_are_raised(monkeypatch):
     passes(test)
 
 
-def test_node_without_the_route_is_reported_as_too_old(monkeypatch):
-    async def test(cluster):
-        async with cluster.client("n1") as client:
-            with pytest.raises(Refused, match=r"too old for watches.*feature level 12") as raised:
-                await anext(client.bucket("b").watch("k"))
-            assert raised.value.status == 404
-
-    monkeypatch.setattr("dynamo.client.watches.watch.bucket_path", lambda _: "/unknown")
-    passes(test)
-
-
 def test_closing_the_client_ends_its_watches():
     async def test(cluster):
         async with cluster.client("n1") as client:

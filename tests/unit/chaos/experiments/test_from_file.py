@@ -180,7 +180,8 @@ def test_every_workload_builds_in_each_allowed_mode(read, workload):
         quorum = f'r = 2, w = 2, sloppy = false, conflicts = "{conflicts}"'
         text = f'faults = {{ fault = "kill n1" }}\nquorums = {{ {quorum} }}\n'
         [load] = plan_of(read(f'{text}load = {{ workload = "{workload}", keys = 7 }}')).load
-        assert (len(load.make_workload().keys), load.mode.conflicts) == (7, conflicts)
+        policy = "causal" if load.mode.untyped else load.mode.conflicts
+        assert (len(load.make_workload().keys), policy) == (7, conflicts)
 
 
 def test_optional_fields_are_applied_to_plan(read):
