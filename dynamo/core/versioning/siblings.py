@@ -234,10 +234,6 @@ class DottedVersionVector:
         return missing
 
 
-NO_CLOCK = DottedVersionVector(entries={})
-"""The clock of a key that was never seen."""
-
-
 def join_contexts(first: Context, second: Context) -> Context:
     """The smallest context that covers both contexts."""
     if not second:

@@ -1,7 +1,7 @@
 """Encodes and decodes siblings and their clocks."""
 
 import struct
-from collections.abc import Iterable
+from collections.abc import Iterable, Set
 from functools import reduce
 from typing import Final
 
@@ -9,6 +9,7 @@ from dynamo.core.encoding.codec.lengths import U32_BYTES, length_at, pack_length
 from dynamo.core.ids import ACTOR_BYTES, Actor
 from dynamo.core.versioning.siblings import (
     EMPTY,
+    Context,
     DottedVersionVector,
     Encoded,
     Entry,
@@ -152,9 +153,15 @@ def decode_clock(clock: bytes) -> DottedVersionVector:
     return DottedVersionVector(entries=entries)
 
 
-def merge_clocks(clocks: Iterable[bytes]) -> DottedVersionVector:
-    """Decode and merge one or more clocks, which are usually equal. Raises as `decode_clock`."""
-    return reduce(DottedVersionVector.merge, map(decode_clock, set(clocks)))
+def context_of_clocks(clocks: Set[bytes]) -> Context:
+    """The causal context of the merged states that have these clocks. Raises as `decode_clock`."""
+    if len(clocks) == 1:
+        [clock] = clocks
+        if len(clock) == ENTRY_BYTES:  # nearly always, all replicas know the same single actor
+            actor, counter, _ = _entry_at(clock)
+            if 0 < counter <= COUNTER_MAX:
+                return {actor: counter}
+    return reduce(DottedVersionVector.merge, map(decode_clock, sorted(clocks) or [b""])).context()
 
 
 def supersedes(newer: bytes, held: bytes) -> bool:

@@ -142,7 +142,7 @@ class Reader:
                 await self._senders.epochs.wait_for_newer_placement(read.route, until_s)
             finally:
                 if type(request) is ClockRead:  # it uses the answers even if they are too few
-                    request.clock = request.clock.merge(read.merged_clock())
+                    request.found = read.context()
                     request.primaries = read.answered_primary_count()
                 read.reserve_for_value = None
                 ctx.deadlines.remove(read)

@@ -20,7 +20,7 @@ from functools import partial
 from msgspec import Struct
 
 from dynamo.core.cluster.route_rules import COMPLETE, QuorumRules
-from dynamo.core.encoding.codec import clock_of, decode_clock, decode_siblings, merge_clocks
+from dynamo.core.encoding.codec import clock_of, context_of_clocks, decode_clock, decode_siblings
 from dynamo.core.hints.waits import hint_wait_ms
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.timing import PROBE_FRACTION, TIMER_SLACK_S
@@ -315,7 +315,7 @@ class ReadBatches:
             assert read.state is not None, "a source has answered"
             try:
                 if type(request) is ClockRead:
-                    request.clock = merge_clocks([clock for clock, _ in answers.values()])
+                    request.found = context_of_clocks({clock for clock, _ in answers.values()})
                 else:
                     request.state = decode_siblings(read.state)
             except CodecError:

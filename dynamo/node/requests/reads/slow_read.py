@@ -20,14 +20,14 @@ from functools import partial
 from typing import Any
 
 from dynamo.core.cluster.preference_list import Route
-from dynamo.core.encoding.codec import clock_of, encode_siblings, merge_clocks
+from dynamo.core.encoding.codec import clock_of, context_of_clocks, encode_siblings
 from dynamo.core.hints.waits import limit_without_grace_ms
 from dynamo.core.ids import NodeId
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.quorums.quorum import ReadQuorum
 from dynamo.core.quorums.tally import QuorumVerdict
 from dynamo.core.receipts import QuorumTrace
-from dynamo.core.versioning.siblings import EMPTY, DottedVersionVector, Siblings
+from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
 from dynamo.errors import (
     BallotTooLow,
     CodecError,
@@ -124,7 +124,7 @@ class SlowPathRead:
             trace_recorder: the record for the receipt, if the client wants one.
             ballot: the Paxos ballot to send with the read; empty if there is none.
             has_session: the result goes into a session token, which may name only durable writes.
-            needs_values: if False, only `merged_clock` has a result, and nothing is repaired.
+            needs_values: if False, only `context` has a result, and nothing is repaired.
             hint_wait_ms: how long a replica may wait for the key's hints before it answers.
             primary_wait: applies the majority rule, if the request could lose data. The holders
                 of the key's hints then get the same grace period.
@@ -470,9 +470,9 @@ class SlowPathRead:
                 trace_recorder=self._trace_recorder,
             )
 
-    def merged_clock(self) -> DottedVersionVector:
-        """The merge of the clocks of all nodes that have answered."""
-        return merge_clocks([MISSING, *self._copies.clocks.values()])
+    def context(self) -> Context:
+        """The causal context of all that the nodes have reported so far."""
+        return context_of_clocks(set(self._copies.clocks.values()))
 
     def answered_primary_count(self) -> int:
         """The number of primaries that have answered from a complete copy of the partition."""

@@ -21,7 +21,7 @@ from dynamo.node.requests.key_request import AnyKeyRequest, ClockRead
 from dynamo.node.requests.phases import ENDED
 from dynamo.node.requests.writes.put import PutRequest
 
-_CLOCK: Final = attrgetter("clock")
+_FOUND: Final = attrgetter("found")
 
 
 class Overwriter:
@@ -42,7 +42,7 @@ class Overwriter:
             r = max(r, min(quorum.n - quorum.awaited_acks + 1, reachable))
         reading = ClockRead(
             self._begin,
-            _CLOCK,
+            _FOUND,
             request.key,
             request.encoded,
             (self._clock_s() + request.deadline_s) / 2,  # the write keeps half of the time
@@ -68,7 +68,7 @@ class Overwriter:
             on_done(put)
             return
         if is_wanted:
-            found = reading.make_result(reading).context()
+            found = reading.make_result(reading)
             if put.session is not None:
                 found = put.session.context_with_session_dots(put.encoded, found)
             put.change.context = found
