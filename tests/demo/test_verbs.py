@@ -73,8 +73,10 @@ async def test_subcommands_take_effect_before_they_return(demo):
     await cluster.inject(Fault.parse("pause n3"))
     assert "0 hints were delivered." in await cluster.start()
     async with cluster.client() as client:
-        for bucket in 2 * ["demo-load", "demo-shop"]:
-            await client.bucket(bucket).put("k", b"blind")
+        for bucket in map(client.bucket, ["demo-load", "demo-shop"]):
+            missing = await bucket.get("k")
+            for value in (b"milk", b"tea"):
+                await bucket.put("k", value, context=missing.context)
     assert "1 key is in conflict: demo-shop/k." in await cluster.heal()
 
     await cluster.add()
