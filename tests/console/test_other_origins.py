@@ -67,9 +67,11 @@ async def test_watch_example_shows_another_clients_changes(browser, tmp_path):
     ):
         code = (resolve["js"] + watch["js"]).replace("http://127.0.0.1:8098", one.urls[0])
         await page.goto(f"http://localhost:{site.port}")
-        page.on("console", lambda message: printed.put_nowait(message.text))
+        page.on("console", lambda event: event.type == "log" and printed.put_nowait(event.text))
+        trolleys = client.bucket("trolleys", codec=JSON)
+        missing = await trolleys.get("ann")
         await page.evaluate(f"async () => {{ {code} }}")
         for line in [*resolve["text"].splitlines(), "milk, tea"]:
             assert await printed.get() == line
-        await client.bucket("trolleys", codec=JSON).put("ann", ["eggs"])
+        await trolleys.put("ann", ["eggs"], context=missing.context)
         assert await printed.get() == "eggs, milk, tea"
