@@ -26,6 +26,7 @@ class Access(enum.Flag):
     READ = enum.auto()
     WRITE = enum.auto()
     DELETE = enum.auto()  # `rw` applies
+    NO_CONTEXT = enum.auto()  # a delete that must find the values to delete
     CONDITION = enum.auto()
     TOUCH = enum.auto()  # only a primary can change a TTL
     QUERY = enum.auto()  # only primaries count
@@ -58,6 +59,8 @@ def weaker_quorums(
     # See `ObjectView.refuse_if_absence_unconfirmed`.
     needs_primary = Access.CONDITION in access and properties.conflicts is not Conflicts.SIBLINGS
     needs_primary = needs_primary or Access.TOUCH in access
+    if Access.NO_CONTEXT in access and properties.conflicts is Conflicts.CAUSAL:
+        needs_primary = True  # see `DeleteSteps.read`
     if not bounds.replicas or (needs_primary and not bounds.primaries):
         return {}
     # Lower one at a time, because setting `r` or `w` changes the effect of `rw` and of `dw`.

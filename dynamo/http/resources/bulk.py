@@ -154,9 +154,10 @@ class BulkHandlers:
         allowed, refusal = self._api.logins.charge_keys_up_to_rate_limit(
             request.derived[credentials_in], len(items)
         )
-        failures: list[tuple[BulkResult, DynamoError]] = []
+        failures: list[tuple[BulkResult, DynamoError, Access]] = []
+        access = _ACCESS[kind.method]
         if refusal is not None:
-            failures += [(result, refusal) for result in results[allowed:]]
+            failures += [(result, refusal, access) for result in results[allowed:]]
         await share.spend(len(items) * _KEY_STEPS)
         arguments = []
         begun = []
@@ -168,7 +169,7 @@ class BulkHandlers:
                 if isinstance(item, PutItem) and has_charset_mismatch(item):
                     result.warning = CHARSET_MISMATCH
             except BadRequest as error:
-                failures.append((result, error.with_traceback(None)))
+                failures.append((result, error.with_traceback(None), access))
         bucket = Bucket(target.bucket_type, target.bucket)
         left_s = deadline_s - self._clock_s()
         outcomes = await kind.run(bucket, arguments, parameters.options, left_s)
@@ -183,16 +184,16 @@ class BulkHandlers:
             ):
                 _add_warning(result, FOREIGN_CONTEXT)
             if isinstance(done, DynamoError):
-                failures.append((result, done))
+                is_blind = isinstance(argument, ObjectDelete) and argument.context is None
+                failures.append((result, done, access | Access.NO_CONTEXT if is_blind else access))
             else:
                 kind.show(result, done)
-        for result, failure in failures:
+        for result, failure, access in failures:
             await share.spend(_FAILURE_STEPS)
             weaker = None
             if isinstance(failure, QuorumError):
                 request.has_missed_quorum = True
                 key = Key(*bucket, KeyItem(key=result.key, key_base64=result.key_base64).name())
-                access = _ACCESS[kind.method]
                 weaker = self._api.cluster.weaker_quorums(failure, key, parameters.options, access)
             render_failure(
                 self._api, target, result, failure, is_read=kind.method == "GET", weaker=weaker

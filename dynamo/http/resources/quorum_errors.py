@@ -13,7 +13,7 @@ from dynamo.http.parameters import parse_parameters, parse_query, parse_r
 from dynamo.http.paths import PathNames, split_query
 from dynamo.http.quorum_texts import quorum_explanation
 from dynamo.http.request import HttpRequest
-from dynamo.http.value_headers import IF_NOT_MODIFIED, SESSION
+from dynamo.http.value_headers import IF_NOT_MODIFIED, SESSION, VCLOCK
 
 
 def explain_quorum_error(
@@ -80,6 +80,8 @@ def access_of(request: HttpRequest, path: str, parameters: Container[str]) -> Ac
     access = Access.WRITE
     if "rw" in parameters:
         access |= Access.READ | Access.DELETE
+        if VCLOCK in parameters and not request.headers.get(VCLOCK):
+            access |= Access.NO_CONTEXT
     if path.endswith("/touch"):
         access |= Access.READ | Access.TOUCH
     elif "/datatypes" in path or "/counters" in path:

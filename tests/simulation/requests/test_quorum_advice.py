@@ -54,7 +54,7 @@ COUNTER_REQUESTS = [
     ("POST", "datatypes/KEY", "returnbody=true&r=3", {}, "1"),
 ]
 CASES = [
-    *product([*BUCKETS, "consistent"], OBJECT_REQUESTS),
+    *product([*BUCKETS, "consistent", "default"], OBJECT_REQUESTS),
     *product(COUNTERS, COUNTER_REQUESTS),
 ]
 WEAKEST = "r=1&w=1&dw=1&pr=0&pw=0&node_confirms=0"
