@@ -72,7 +72,7 @@ class _Connection:
         except (OSError, asyncio.IncompleteReadError) as error:
             self.close()
             return type(error).__name__
-        if status not in (200, 204):
+        if status not in (200, 204, 300):  # an overwrite whose read times out becomes a sibling
             return f"status {status}"
         if method == "POST" and not reply.startswith(b'{"failed":0,'):
             return "some keys failed"

@@ -37,7 +37,7 @@ _COMPACT_S_MAX = 900
 
 
 class HttpStore:
-    """Uses a bucket with the default properties: N=3, R=W=2, and no siblings."""
+    """Uses a bucket with the default properties (N=3, R=W=2), and overwrites without a context."""
 
     def __init__(self, ports):
         self.ports = ports

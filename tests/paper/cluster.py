@@ -34,9 +34,16 @@ FORWARDS = (replicas.ForwardPut,)
 RELAYS = (replicas.RelayPut,)
 
 SIBLINGS = "siblings/k"
-"""A key whose bucket keeps siblings. For the default key, `k`, the last write wins."""
+"""A key whose bucket has `allow_mult`. The default key, `k`, has the default policy."""
 
-BUCKET_TYPES = {"siblings": {"allow_mult": True}, "consistent": {"consistent": True}}
+LATEST = "latest/k"
+"""A key whose bucket shows only the newest value."""
+
+BUCKET_TYPES = {
+    "siblings": {"allow_mult": True},
+    "latest": {"allow_mult": False},
+    "consistent": {"consistent": True},
+}
 OPTIONS = WorldOptions(
     nodes=5,
     seeds=5,

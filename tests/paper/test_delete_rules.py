@@ -3,7 +3,7 @@
 import asyncio
 
 from dynamo.errors import NotReady
-from tests.paper.cluster import READS, SIBLINGS, WRITES, context_of, on_cluster
+from tests.paper.cluster import LATEST, READS, SIBLINGS, WRITES, context_of, on_cluster
 from tests.simulation.support.checks import Outcome
 
 
@@ -45,8 +45,17 @@ async def test_missing_key_gets_a_tombstone_only_if_absent_nodes_could_hold_a_va
 
 
 @on_cluster
-async def test_delete_that_misses_most_primaries_removes_the_value_it_could_not_read(cluster):
+async def test_delete_that_misses_most_primaries_conflicts_with_the_value_it_missed(cluster):
     await cluster.store_only_on("BC", "v")
     cluster.reject("BC", READS, NotReady)
     assert (await cluster.delete("A", w=3)).status == 404
-    assert (await cluster.get("B", r=1)).status == 404
+    assert (await cluster.get("B", r=1)).status == 300
+    assert cluster.stored()["B"] == {"v"}
+
+
+@on_cluster
+async def test_delete_removes_the_value_it_could_not_read_if_the_newest_write_wins(cluster):
+    await cluster.store_only_on("BC", "v", LATEST)
+    cluster.reject("BC", READS, NotReady)
+    assert (await cluster.delete("A", LATEST, w=3)).status == 404
+    assert (await cluster.get("B", LATEST, r=1)).status == 404

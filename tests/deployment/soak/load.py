@@ -211,6 +211,8 @@ class Load:
     """All clients. Their reads must be fresh from `healthy_since_s`."""
 
     def __init__(self, front):
+        # The load begins on the previous release, so neither bucket can rely on the default policy.
+        front.do("""dynamo bucket update files '{"allow_mult": false}'""")
         front.do("""dynamo bucket update baskets '{"allow_mult": true}'""")
         authority = front.do("cat shop/ca.pem")
         login = front.do("cat shop/logins/app.login").strip()

@@ -84,7 +84,7 @@ class HttpConnection(Connection):
 
 
 class HttpRegister(HttpConnection):
-    """A default bucket."""
+    """A bucket that shows only the newest value. A write sends no context."""
 
     bucket = "files"
     content_type = "application/octet-stream"

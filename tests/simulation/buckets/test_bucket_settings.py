@@ -117,6 +117,8 @@ def test_type_update_reaches_a_stopped_node_and_survives_restarts(bucket_type):
 def test_type_update_preserves_the_conflict_policy_of_a_replicated_bucket():
     async def scenario(globe):
         await globe.link("eu", "us")
+        for world in globe.worlds.values():  # a bucket can pin only an explicit policy
+            await update(world, DEFAULT, allow_mult=False)
         await globe.share("eu", "us", bucket_type="default", bucket="b")
         us, shared = globe.worlds["us"], Bucket(b"default", b"b")
         with pytest.raises(BadRequest, match="default/b is shared"):

@@ -119,9 +119,11 @@ def test_query_page_costs_one_message_per_node_and_no_reads():
         await world.start_all()
         for number in range(30):
             await store(world, f"k{number:02}", f"u{number % 10}", w=3)
+        await asyncio.sleep(1)
+        reads = world.sum_counters()["vnode_gets"]  # of the overwrites
         assert await found(world, "u3") == ["k03", "k13", "k23"]
         assert await begun_with(world, b"k1") == [b"k1%d" % number for number in range(10)]
-        assert (len(asked), world.sum_counters()["vnode_gets"]) == (4, 0)
+        assert (len(asked), world.sum_counters()["vnode_gets"]) == (4, reads)
 
     asked = []
     with replaced(
@@ -283,6 +285,8 @@ def test_overwriting_damaged_record_does_not_block_loop_on_index_read():
         await store(world, "k", "bob", w=3)
         assert stalls == []
         assert (await found(world, "ann"), await found(world, "bob")) == ([], ["k"])
+        await until(lambda: not stores.objects.unverified.keys, within_s=5)
+        assert await found(world, "ann") == []  # removes the entry that the write has left
         await asyncio.sleep(1)
         assert entries(world, "n1") == entries(world, "n2")
 

@@ -15,7 +15,7 @@ from dynamo.core.rebalancing.transitions import with_members
 from dynamo.node.membership import cluster_joiner
 from dynamo.node.node import Node
 from dynamo.node.requests.fallbacks import FallbackReason
-from dynamo.node.requests.key_request import WriteRequest
+from dynamo.node.requests.key_request import ClockRead, WriteRequest
 from dynamo.settings.schema import ClusterConfig, NodeConfig, Seed
 from dynamo.storage.disk.lineage import MemoryLineageStore
 from dynamo.storage.level_lock import MemoryFeatureLevelLock
@@ -23,10 +23,10 @@ from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 
 STARTED_AT_MS = 1_795_000_000_000
 
-PROPERTIES = {**DEFAULTS, "n_val": 1}
+PROPERTIES = {**DEFAULTS, "n_val": 1, "conflict_policy": "causal"}
 """Of buckets without a type; a node that is alone can hold one replica."""
 
-TYPE_PROPERTIES = {**TYPE_DEFAULTS, "n_val": 1, "claimant": "n1"}
+TYPE_PROPERTIES = {**TYPE_DEFAULTS, "n_val": 1, "claimant": "n1", "conflict_policy": "siblings"}
 
 BUCKET_TYPES = {
     "multi": {},
@@ -171,8 +171,10 @@ class HeldKeyRequests:
 
 
 class HeldReads(HeldKeyRequests):
+    """Holds reads of values. Puts go on, and so does the read of clocks before an overwrite."""
+
     def __init__(self, node):
-        super().__init__(node, lambda key_request: not isinstance(key_request, WriteRequest))
+        super().__init__(node, lambda request: not isinstance(request, WriteRequest | ClockRead))
 
 
 async def until(condition):

@@ -23,8 +23,12 @@ from dynamo.core.objects.views import object_view_of
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Siblings
+from dynamo.errors import BadRequest
 
-SIBLINGS, LATEST, LAST_WRITE_WINS = Conflicts
+SIBLINGS, LATEST, LAST_WRITE_WINS, CAUSAL = Conflicts
+RECORDED = [SIBLINGS, LATEST, LAST_WRITE_WINS]
+"""The policies that a value can record. `CAUSAL` stores each value with one of the first two."""
+
 DELETED, EXPIRES = {"deleted": True}, {"expires_at_ms": 50}
 
 
@@ -64,7 +68,7 @@ def test_value_written_under_siblings_policy_is_not_hidden_by_timestamp(older, t
 
 def test_bucket_policy_applies_if_none_is_recorded():
     state = concurrent((None, {}), (None, DELETED))
-    assert (shown(state, LATEST), shown(state, SIBLINGS)) == ([], [0])
+    assert (shown(state, LATEST), shown(state, CAUSAL), shown(state, SIBLINGS)) == ([], [], [0])
     assert death_ms(encode_siblings(state)) is None
     assert context_of_hidden_values(state, SIBLINGS, 60) == {}
     assert (
@@ -78,6 +82,11 @@ def test_siblings_policy_shows_live_conflicts_and_write_after_delete():
     assert shown(concurrent((LATEST, {}), (LATEST, DELETED), (LATEST, {})), SIBLINGS) == [2]
 
 
+def test_causal_policy_shows_all_siblings_and_the_newest_overwrite():
+    state = concurrent((SIBLINGS, {}), (None, {}), (LATEST, {}), (LATEST, {}), (SIBLINGS, {}))
+    assert shown(state, CAUSAL) == [0, 3, 4]
+
+
 def test_late_older_value_stays_hidden_after_touch_or_eviction():
     both = concurrent((LATEST, {}), (LATEST, {}))
     newer = Siblings({b"actor__8": both.entries[b"actor__8"]})
@@ -87,11 +96,13 @@ def test_late_older_value_stays_hidden_after_touch_or_eviction():
     assert shown(touched.merge(both), SIBLINGS) == shown(evicted.merge(both), SIBLINGS) == []
 
 
-@pytest.mark.parametrize("policy", Conflicts)
+@pytest.mark.parametrize(
+    ("policy", "now"), [*zip(RECORDED, RECORDED, strict=True), (SIBLINGS, CAUSAL), (LATEST, CAUSAL)]
+)
 @pytest.mark.parametrize("ends", [[EXPIRES], [EXPIRES, EXPIRES], [EXPIRES, DELETED]])
-def test_reclaiming_expired_values_does_not_change_reads(policy, ends):
+def test_reclaiming_expired_values_does_not_change_reads(policy, now, ends):
     def read(state):
-        view = object_view_of(state, policy, lambda: 60)
+        view = object_view_of(state, now, lambda: 60)
         return view.exists and sorted(value.deleted for _, value in view.values)
 
     expired = concurrent(*((policy, end) for end in ends))
@@ -106,21 +117,25 @@ def test_reclaiming_expired_values_does_not_change_reads(policy, ends):
 ENDS = st.sampled_from([{}, DELETED, EXPIRES, {"expires_at_ms": 70}])
 
 
-@given(st.lists(st.tuples(st.sampled_from(Conflicts), ENDS), min_size=1, max_size=5))
+@given(st.lists(st.tuples(st.sampled_from(RECORDED), ENDS), min_size=1, max_size=5))
 def test_conflict_policies_agree_on_whether_key_exists(writes):
     state = concurrent(*writes)
     for now_ms in (40, 60, 80):
         is_gone = is_collectable(encode_siblings(state), now_ms)
         assert {not shown(state, policy, now_ms) for policy in Conflicts} == {is_gone}
-        assert {*shown(state, SIBLINGS, now_ms)} >= {
-            at
-            for at, (policy, end) in enumerate(writes)
-            if policy is SIBLINGS and Value(body=b"", **end).is_alive(now_ms)
-        }
+        assert (
+            {*shown(state, SIBLINGS, now_ms)}
+            >= {*shown(state, CAUSAL, now_ms)}
+            >= {
+                at
+                for at, (policy, end) in enumerate(writes)
+                if policy is SIBLINGS and Value(body=b"", **end).is_alive(now_ms)
+            }
+        )
 
 
 @pytest.mark.parametrize("policy", [SIBLINGS, LATEST, None])
-@pytest.mark.parametrize("size", [0, 31, 32, 255, 256, 70_000])
+@pytest.mark.parametrize("size", [0, 31, 32, 255, 256, 65_535])
 def test_policy_encoding_is_backward_compatible(policy, size):
     value = Value(body=b"", content_type="t" * size, expires_at_ms=5)
     encoded = encode_value(value, policy=policy)
@@ -130,4 +145,12 @@ def test_policy_encoding_is_backward_compatible(policy, size):
         with_write_and_expiry_times(encoded, 1, None),
         encode_value(decode_value(encoded)),
     ):
-        assert decode_value(one).policy is (policy if size < 256 else None)
+        # A value without a recorded policy competes by time too.
+        assert decode_value(one).policy is (None if policy is LATEST and size > 255 else policy)
+
+
+def test_content_type_must_leave_room_for_a_policy():
+    value = Value(body=b"", content_type="t" * 65_536)
+    assert decode_value(encode_value(value)) == value
+    with pytest.raises(BadRequest, match="at most 65535 bytes, got 65536"):
+        encode_value(value, policy=SIBLINGS)

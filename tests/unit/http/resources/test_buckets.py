@@ -78,8 +78,12 @@ async def test_property_changes_apply_immediately(node, client):
     await client.put("/buckets/b/keys/k", b"1")
     await client.put("/buckets/b/keys/k", b"2")
     assert (await client.get("/buckets/b/keys/k")).status == 300
-    assert (await client.ask("DELETE", B)).status == 204
+    await change(client, B, {"props": {"allow_mult": "false"}})
     assert (await client.get("/buckets/b/keys/k")).status == 200
+    assert (await client.ask("DELETE", B)).status == 204
+    assert (await client.get("/buckets/b/keys/k")).status == 300
+    await client.put("/buckets/b/keys/k", b"3")
+    assert (await client.get("/buckets/b/keys/k")).text == "3"
     assert json.loads((await client.get(B)).body)["props"] == {"name": "b", **PROPERTIES}
     assert (await client.ask("DELETE", B)).status == 204
 

@@ -15,6 +15,7 @@ from tests.unit.http.nodes import HeldReads, add_members, running, until
 
 B = "/buckets/b"
 M = "/types/multi/buckets/b"
+LWW = "/types/lww/buckets/b"
 
 
 async def send(client, path, keys, headers=()):
@@ -48,7 +49,9 @@ async def test_bulk_put_get_and_delete(client):
     ]
     a, missing, b = await bulk(client, f"{B}/bulk/get", ["a", "x", {"key": "b"}])
     alone = await client.get(f"{B}/keys/a")
-    assert (texts(a), texts(b), missing) == (["é"], [""], {"key": "x", "status": 404})
+    absent = (await client.get(f"{B}/keys/x")).headers["x-dynamo-context"]
+    assert (texts(a), texts(b)) == (["é"], [""])
+    assert missing == {"key": "x", "status": 404, "context": absent}
     assert (alone.text, alone.headers["x-riak-vclock"]) == ("é", a["context"])
     assert statuses(await bulk(client, f"{B}/bulk/delete", ["a", "x"])) == [204, 404]
     [deleted] = await bulk(client, f"{B}/bulk/get", ["a"])
@@ -173,9 +176,18 @@ async def test_each_result_reports_unreachable_primaries(node, client):
     alone = [await client.get(f"{B}/keys/{key}") for key in keys]
     primaries = [0 if "x-dynamo-primaries" in response.headers else None for response in alone]
     assert set(primaries) == {0, None}
-    for request in ("get", "delete"):
-        results = await bulk(client, f"{B}/bulk/{request}", keys)
-        assert [(r["status"], r.get("primaries")) for r in results] == [(404, p) for p in primaries]
+    results = await bulk(client, f"{B}/bulk/get", keys)
+    assert [(r["status"], r.get("primaries")) for r in results] == [(404, p) for p in primaries]
+    deleted = await bulk(client, f"{B}/bulk/delete", keys)
+    assert [(result["status"], result.get("definite")) for result in deleted] == [
+        (503, True) if none == 0 else (404, None) for none in primaries
+    ]
+    deleted = await bulk(client, f"{LWW}/bulk/delete", keys)
+    results = await bulk(client, f"{LWW}/bulk/get", keys)
+    assert {result.get("primaries") for result in results} == {0, None}
+    assert [(r["status"], r.get("primaries")) for r in deleted] == [
+        (404, result.get("primaries")) for result in results
+    ]
     stored = await bulk(client, f"{B}/bulk/put?pw=1", [{"key": key, "value": ""} for key in keys])
     assert [(result["status"], result.get("definite")) for result in stored] == [
         (503, True) if none == 0 else (204, None) for none in primaries

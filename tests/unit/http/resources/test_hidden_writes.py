@@ -21,7 +21,10 @@ PATH = "/buckets/b/keys/secret%FF"
 async def test_example_key_requires_list_keys_grant(grants, is_shown):
     async with front_end() as opened:
         ask = opened.client.ask
-        writer = await opened.user(("riak_kv.put",), ("riak_kv.get",))
+        writer = await opened.user(("riak_kv.put",), ("riak_kv.get",), ("riak_core.set_bucket",))
+        as_json = {**writer, "Content-Type": "application/json"}
+        changed = await ask("PUT", "/buckets/b/props", as_json, b'{"props":{"allow_mult":false}}')
+        assert changed.status == 204
         writer = {**writer, "Content-Type": "text/plain"}
         await ask("PUT", PATH, writer, b"first")
         context = (await ask("GET", PATH, writer, b"")).headers["x-riak-vclock"]

@@ -10,6 +10,7 @@ from dynamo.core.ids import Actor, Key
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.receipts import decode_receipt
 from dynamo.http.render import http_date
+from dynamo.node.extensions.updates.object_requests import ObjectRequests
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.tracing import Trace
 from tests.support.http_client import PLAIN
@@ -408,7 +409,8 @@ async def test_response_from_stand_ins_only_has_primaries_header(node, client, p
     await client.put(gone)
     tag = (await client.get(K)).headers["etag"]
     context = (await client.get(K)).headers["x-riak-vclock"]
-    await client.ask("DELETE", gone)
+    seen = {"X-Riak-Vclock": (await client.get(gone)).headers["x-riak-vclock"]}
+    await client.ask("DELETE", gone, seen)
     for method, path, headers, status in (
         ("GET", K, {}, 200),
         ("HEAD", K, {}, 200),
@@ -424,7 +426,7 @@ async def test_response_from_stand_ins_only_has_primaries_header(node, client, p
         ("PUT", K, {"If-None-Match": "*"}, 412),
         ("PUT", other, {"X-Riak-If-Not-Modified": context}, 409),
         ("DELETE", K, {"If-Match": '"zzz"'}, 412),
-        ("DELETE", other, {}, 404),
+        ("DELETE", "/types/lww/buckets/b/keys/k", {}, 404),
     ):
         response = await client.ask(method, path, {**PLAIN, **headers}, b"x")
         assert response.status == status, (method, path, headers)
@@ -442,9 +444,11 @@ async def test_primaries_header_is_set_on_writes_but_not_errors(node, client):
         await client.get(f"{K}?r=9"),
         await client.ask("DELETE", K),
     ]
-    assert [answer.status for answer in responses] == [204, 200, 200, 404, 400, 204]
+    seen = {"X-Riak-Vclock": responses[1].headers["x-riak-vclock"]}
+    responses.append(await client.ask("DELETE", K, seen))
+    assert [answer.status for answer in responses] == [204, 200, 200, 404, 400, 503, 204]
     primaries = [answer.headers.get("x-dynamo-primaries") for answer in responses]
-    assert primaries == ["0", "0", None, None, None, "0"]
+    assert primaries == ["0", "0", None, None, None, None, "0"]
 
 
 # -- conditions ----------------------------------------------------------------------------------
@@ -558,11 +562,18 @@ async def test_request_parameters_set_quorum_and_timeout(client, asked):
     ]
 
 
-async def test_conditional_put_has_one_overall_timeout_below_feature_level_6(node, client, asked):
-    node.view.level = 5
-    await client.put(f"{K}?timeout=5000", b"x", If_None_Match="*")
-    (read, _, whole_s), (write, _, rest_s) = asked
-    assert (read, write, whole_s) == ("get", "put", 5.0)
+async def test_conditional_put_in_a_session_has_one_overall_timeout(client, asked, monkeypatch):
+    update = ObjectRequests.update
+
+    def noted_update(self, key, operation, read, write, scope, attempt):
+        asked.append(("update", write, scope.timeout_s))
+        return update(self, key, operation, read, write, scope, attempt)
+
+    monkeypatch.setattr(ObjectRequests, "update", noted_update)
+    stored = await client.put(f"{K}?timeout=5000", b"x", If_None_Match="*", X_Dynamo_Session="new")
+    assert stored.status == 204
+    (read, _, whole_s), (write, _, rest_s) = asked[:2]
+    assert (read, write, whole_s) == ("get", "update", 5.0)
     assert 0 < rest_s < 5.0
 
 

@@ -34,7 +34,7 @@ async def python_client(node):
     ("request_", "status"),
     [
         (("HEAD", "/buckets/b/keys/k"), 404),
-        (("DELETE", "/buckets/b/keys/k"), 404),
+        (("DELETE", "/types/lww/buckets/b/keys/k"), 404),
         (("DELETE", "/types/multi/buckets/b/keys/k"), 404),
         (("POST", "/buckets/b/keys/k/touch?ttl_s=9"), 404),
         (("PUT", "/buckets/b/keys/k", {**PLAIN, "If-Match": "*"}, b"x"), 412),
@@ -88,6 +88,43 @@ async def test_put_and_delete_warn_of_possible_older_value(python_client):
     for write in (bucket.put("k", "x"), bucket.put_many({"l": "x"})):
         with pytest.warns(StandInWarning, match="older value"):
             await write
+    seen = await bucket.get("k")
+    with pytest.warns(StandInWarning, match="older value"):
+        assert await bucket.delete("k", context=seen.context)
+
+
+@pytest.mark.parametrize("query", ["", "?pr=1", "?pw=1"])
+async def test_delete_without_context_is_refused_and_suggests_no_weaker_quorum(client, query):
+    await client.put("/buckets/b/keys/k", b"x")
+    response = await client.ask("DELETE", f"/buckets/b/keys/k{query}")
+    assert (response.status, response.headers["x-dynamo-definite"]) == (503, "true")
+    assert "weaker" not in response.headers["x-dynamo-explanation"]
+    bulk = await client.ask("POST", f"/buckets/b/bulk/delete{query}", JSON, b'{"keys":["k"]}')
+    [result] = json.loads(bulk.body)["results"]
+    assert (result["status"], result["definite"]) == (503, True)
+    assert "weaker" not in result["explanation"]
+    assert (await client.get("/buckets/b/keys/k")).text == "x"
+
+
+async def test_delete_with_context_suggests_a_weaker_quorum(client):
+    stored = await client.put("/buckets/b/keys/k?returnbody=true", b"x")
+    context = stored.headers["x-riak-vclock"]
+    for path, headers, document in (
+        ("keys/k", {"X-Riak-Vclock": context}, {}),
+        ("keys/k/versions", JSON, {"context": context}),
+    ):
+        body = json.dumps(document).encode()
+        response = await client.ask("DELETE", f"/buckets/b/{path}?pw=1", headers, body)
+        assert response.headers["x-dynamo-explanation"].endswith("pw=0")
+    body = json.dumps({"keys": [{"key": "k", "context": context}]}).encode()
+    bulk = await client.ask("POST", "/buckets/b/bulk/delete?pw=1", JSON, body)
+    assert json.loads(bulk.body)["results"][0]["explanation"].endswith("pw=0")
+
+
+async def test_delete_without_context_warns_if_last_write_wins(python_client):
+    bucket = python_client.bucket("b", bucket_type="lww", codec=TEXT)
+    with pytest.warns(StandInWarning, match="older value"):
+        await bucket.put_many({"k": "x", "l": "x"})
     with pytest.warns(StandInWarning, match="older value"):
         assert await bucket.delete("k")
     with pytest.warns(StandInWarning, match="older value"):
@@ -95,7 +132,7 @@ async def test_put_and_delete_warn_of_possible_older_value(python_client):
 
 
 async def test_precautionary_delete_does_not_report_a_value(python_client):
-    bucket = python_client.bucket("b", codec=TEXT)
+    bucket = python_client.bucket("b", bucket_type="lww", codec=TEXT)
     with pytest.warns(StandInWarning, match="older value"):
         assert await bucket.delete("k") is False
     with pytest.warns(StandInWarning, match="older value"):

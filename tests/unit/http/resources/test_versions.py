@@ -93,7 +93,8 @@ async def read_by_riak_route(client, path):
     if response.status == 300:
         reads = [await client.get(f"{path}?vtag={tag}") for tag in response.text.split()[1:]]
     live = [read for read in reads if read.status == 200 and "x-riak-deleted" not in read.headers]
-    return sorted(read.body for read in live), response.headers.get("x-riak-vclock")
+    context = response.headers.get("x-riak-vclock", response.headers.get("x-dynamo-context"))
+    return sorted(read.body for read in live), context
 
 
 def random_value(rng):

@@ -109,9 +109,10 @@ async def test_watch_of_keys_sends_initial_and_later_states(store, media_type):
     async with store.watch("key=ann&key=bob&key=ann", {"Accept": media_type}) as stream:
         assert stream.headers["Content-Type"] == media_type
         assert "X-Dynamo-Warning" not in stream.headers
+        absent = (await store.client.get(f"{B}/keys/bob")).headers["x-dynamo-context"]
         assert sorted(await stream.initial(), key=lambda event: event["key"]) == [
             {"key": "ann", **await store.read(f"{B}/keys/ann/versions")},
-            {"key": "bob", "values": [], "clock": {}},
+            {"key": "bob", "values": [], "context": absent, "clock": {}},
         ]
         for path in (f"{B}/keys/anna", f"{MULTI}/keys/bob", "/buckets/c/keys/bob", f"{B}/keys/bob"):
             await store.client.put(path, path.encode())
