@@ -2,8 +2,7 @@
 
 from dynamo.api.quorum_advice import Access, weaker_quorums
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.cluster.features import Feature
-from dynamo.core.cluster.levels import UpgradeStatus
+from dynamo.core.cluster.levels import CAUSAL_DEFAULT_LEVEL, UpgradeStatus
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import BadRequest, DeadlineExceeded, QuorumError, QuorumTooLarge
 from dynamo.node.node import Node
@@ -96,9 +95,7 @@ class ClusterService:
             level=level,
             level_max=level_max,
             obstacles=named,
-            warnings=[*_KEPT_WRITES_WARNINGS]
-            if level < Feature.KEPT_WRITES.level <= level_max
-            else [],
+            warnings=[*_KEPT_WRITES_WARNINGS] if level < CAUSAL_DEFAULT_LEVEL <= level_max else [],
         )
 
     async def upgrade(self) -> UpgradeStatus:

@@ -57,8 +57,8 @@ class Value:
         links: Links to other objects.
         indexes: Secondary index entries, as pairs of a lowercase field name (including its suffix)
             and a term.
-        modified_at_ms: The coordinator's wall-clock time at the write. It orders only concurrent
-            values that are not kept as siblings.
+        modified_at_ms: The wall-clock time at the write. It orders only concurrent values that
+            are not kept as siblings.
         expires_at_ms: The cluster time at which the value expires, or None if it does not expire.
         datatype_state: The encoded state of a data type, or empty for a plain object. Clients
             cannot write it.

@@ -5,6 +5,7 @@ from dynamo.core.encoding.codec import is_tombstone
 from dynamo.core.objects import views
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import QuorumError
+from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.requests import coordinator
 from dynamo.node.requests.writes import overwriter
 from dynamo.node.requests.writes.delete import DeleteSteps
@@ -109,3 +110,7 @@ def delete_without_primary_is_acknowledged():
         return read
 
     return replaced(DeleteSteps, "read", wrong)
+
+
+def overwrite_uses_its_own_clock():
+    return replaced(ClusterTime, "correction_ms", lambda _: lambda _: 0)

@@ -25,6 +25,9 @@ LEVEL_MAX: Final = 13
 STOP_ALL_NODES: Final = "stop all nodes, then start the new release on each of them"
 """The way forward for a cluster below `LEVEL_MIN`."""
 
+CAUSAL_DEFAULT_LEVEL: Final = 13
+"""From this level, a bucket without an explicit conflict policy keeps every write."""
+
 _NAMED_MAX: Final = 10
 _Name = TypeVar("_Name", bound=str)
 

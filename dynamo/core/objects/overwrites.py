@@ -16,6 +16,9 @@ Therefore, whatever its `r` and `w`:
 3. So is an overwrite in a shared bucket, since a majority in one region says nothing about another.
    It goes to the key's first primary, so that overwrites within a region replace each other.
 
+One overwrite can still be cut off between its read and its write, and then competes with those on
+the other side. So overwrites carry the cluster time, in which a wrong clock is outvoted.
+
 Each write has one dot. Writing first, and again with a better context, would save the read, but a
 delete between the two writes would be undone.
 

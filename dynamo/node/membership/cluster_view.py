@@ -25,8 +25,7 @@ from dynamo.core.cluster.facts import (
     Fact,
     FactRegistry,
 )
-from dynamo.core.cluster.features import Feature
-from dynamo.core.cluster.levels import LEVEL_MIN, decode_level
+from dynamo.core.cluster.levels import CAUSAL_DEFAULT_LEVEL, LEVEL_MIN, decode_level
 from dynamo.core.cluster.membership import (
     MemberRecord,
     Membership,
@@ -194,21 +193,13 @@ class ClusterView:
             self.facts.replace(fact := self.generations.apply(fact))
         elif kind == LEVEL:
             self.level = max(decode_level(fact), LEVEL_MIN)
-            if self.level >= Feature.KEPT_WRITES.level:
+            if self.level >= CAUSAL_DEFAULT_LEVEL:
                 self.properties.enable_causal_default()
             self.facts.replace(fact)
         else:
             # Facts of unknown kinds come from newer releases. Pass them on, for rolling upgrades.
             self.facts.replace(fact)
         return fact
-
-    def require_feature(self, feature: Feature, title: str = "") -> None:
-        """Raise `LevelTooLow` unless the cluster's feature level allows `feature`.
-
-        `title` replaces the feature's name in the error.
-        """
-        if self.level < feature.level:
-            self.require_level(feature.level, title or feature.title)
 
     def require_level(self, level: int, feature: str) -> None:
         """Check that the cluster has the feature level that `feature`, such as "this dump", needs.

@@ -97,11 +97,10 @@ class DataTypeCoordinator(Coordinator):
         observers: RequestObservers,
         stragglers: StragglerDetector,
     ) -> None:
-        super().__init__(ctx, view, batcher, puts, observers, self._encode_if_served)
+        super().__init__(ctx, view, time, batcher, puts, observers, self._encode_if_served)
         self.groups = groups
         self._ctx = ctx
         self._regions = view.regions
-        self._time = time
         self.late_attempts = LateAttemptGuard(ctx, view, time)
         self._modes = modes
         self._update_steps = updates

@@ -7,7 +7,9 @@ import pytest
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo.core.ids import Key
+from dynamo.node.requests.writes.overwriter import Overwriter
 from tests.planted import causal_bugs as bugs
+from tests.planted.replacing import replaced
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.one_object import split
 from tests.simulation.support.scenario import in_world
@@ -57,7 +59,26 @@ async def overwrite_replaces_one_that_was_written_with_w_1(key):
     key.world.set_clock(first, FAST_CLOCK_MS)
     for other in (second, third):
         key.world.network.link(first, other).base_s = 0.2
-    await key.put(first, 1, "w=1&dw=1")
+    with bugs.overwrite_uses_its_own_clock():  # as it does until its peers have outvoted it
+        await key.put(first, 1, "w=1&dw=1")
+    await key.put(second, 2)
+    return await key.final_values() == {2}
+
+
+async def overwrite_cut_off_after_its_read_loses_to_a_later_one(key):
+    first, second, _ = key.primaries
+    key.world.set_clock(first, FAST_CLOCK_MS)
+    await asyncio.sleep(NOTICED_S)
+
+    def cut_after_read(settle):
+        def cut_and_settle(*arguments):
+            split(key.world, [first, key.stand_ins[0]], Cut.DROP)
+            settle(*arguments)
+
+        return cut_and_settle
+
+    with replaced(Overwriter, "settle", cut_after_read):
+        await key.put(first, 1)
     await key.put(second, 2)
     return await key.final_values() == {2}
 
@@ -87,6 +108,7 @@ BUGS = {
     delete_without_majority_spares_write_on_other_side: (
         bugs.delete_without_majority_competes_by_time
     ),
+    overwrite_cut_off_after_its_read_loses_to_a_later_one: bugs.overwrite_uses_its_own_clock,
     delete_without_primary_fails_definitely: bugs.delete_without_primary_is_acknowledged,
 }
 
