@@ -156,7 +156,8 @@ def test_frozen_replica_holds_memory_only_briefly():
         world.pause("n3")
         began_s = world.loop.time()
         await asyncio.gather(*(put(world, "n1", key) for key in KEYS))
-        assert world.loop.time() - began_s < 0.2, "all writes share one round trip"
+        # The read of clocks goes to n3, and is hedged after one round trip.
+        assert world.loop.time() - began_s < 0.4, "all share a hedged read, and then one write"
         assert reserved(world) > 0
         await asyncio.sleep(0.2)
         assert reserved(world) == 0

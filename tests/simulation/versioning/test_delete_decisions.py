@@ -54,6 +54,11 @@ DECISIONS = [
     (Case("value", context=True), "tombstone+dots: deleted"),
     (Case("value", context=True, conflicts=NEWEST), "tombstone: deleted"),
     (Case("nothing", context=True), "tombstone: deleted"),
+    # The default policy
+    (Case("nothing", conflicts=Conflicts.CAUSAL), "read: absent"),
+    (Case("value", conflicts=Conflicts.CAUSAL), "read, tombstone: deleted"),
+    (Case("value", context=True, conflicts=Conflicts.CAUSAL), "tombstone: deleted"),
+    (Case("nothing", down=1, w=1, conflicts=Conflicts.CAUSAL), "read, tombstone: precautionary"),
     # Unreachable nodes
     (Case("nothing", down=1, conflicts=NEWEST), "read: absent"),
     (Case("nothing", down=1, w=1, conflicts=NEWEST), "read, tombstone: precautionary"),
@@ -93,11 +98,11 @@ def recording_coordinator(real, key, case, steps):
         steps.append("read")
         return real.get(*arguments, **options)
 
-    def put(key, value, *arguments, **options):
+    def put(key, value, context, *arguments, **options):
         assert value.deleted
-        assert options["is_blind"] == (not case.context)
+        assert (context is None) == (not case.context)
         steps.append("tombstone+dots" if value.datatype_state else "tombstone")
-        return real.put(key, value, *arguments, **options)
+        return real.put(key, value, context, *arguments, **options)
 
     def update(*arguments, **options):
         steps.append("update")
