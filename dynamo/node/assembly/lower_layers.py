@@ -232,6 +232,7 @@ class LowerLayers:
             links.instances,
             level_max=level_max,
         )
+        self.upgrade.on_prepared.append(links.disconnect_refused_peers)
         self.bucket_properties = BucketPropertyEditor(view, publisher)
         self.bucket_types = BucketTypeManager(
             ctx, view, self._facts, links.peers, links.gossip, publisher

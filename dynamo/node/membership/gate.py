@@ -271,7 +271,14 @@ class MembershipGate(Part):
         """Whether to close an open connection, given what the peer stated in its handshake."""
         if self.why_must_stop or theirs is None or self._view.is_removed(peer):
             return True
-        return theirs.born_ms is not None and self._born_ms() not in (None, theirs.born_ms)
+        if theirs.born_ms is None:
+            return False
+        born_ms = self._born_ms()
+        if born_ms is None:
+            # Another empty node may have raised this node's level since the handshake. Gossip must
+            # not carry that level into the peer's cluster.
+            return self._level_lock.level > theirs.level
+        return born_ms != theirs.born_ms
 
     def may_have_moved(self, peer: NodeId) -> bool:
         """Whether a peer has probably left the address in its member record to another cluster.

@@ -84,11 +84,8 @@ class PeerLinks(Part):
             requires_tls=ctx.config.requires_peer_tls,
         )
         self.instances = PeerProcessRegistry(silence_s=self._silence_s(1))
-        gate.on_change.append(
-            lambda: self.instances.disconnect_unwanted(
-                lambda peer: gate.must_disconnect(peer.node, peer.process.statement)
-            )
-        )
+        self._gate = gate
+        gate.on_change.append(self.disconnect_refused_peers)
         self.peers = Peers(
             wire,
             identity,
@@ -204,6 +201,12 @@ class PeerLinks(Part):
     def have_peers_connected_back(self) -> bool:
         """Whether every reachable peer has also connected back and sent this node a request."""
         return self._view.reachable - {self._view.me} <= self.server.callers
+
+    def disconnect_refused_peers(self) -> None:
+        """End the connections that the gate would no longer accept."""
+        self.instances.disconnect_unwanted(
+            lambda peer: self._gate.must_disconnect(peer.node, peer.process.statement)
+        )
 
     def update_connections(self) -> None:
         """Connect to all wanted nodes, and close the connections to others."""

@@ -17,6 +17,7 @@ from dynamo.node.membership.fact_store import fact_row
 from dynamo.rpc.messages.membership import PrepareLevel
 from tests.simulation.support.asking import get, put, seen_in
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sides import split
 from tests.simulation.support.upgrades import KEY, at_previous_level, install, levels, upgrade
 
 pytestmark = pytest.mark.simulation
@@ -225,6 +226,24 @@ def test_isolated_wiped_founder_does_not_upgrade_its_former_cluster(seeds):
         assert (levels(world), locks(world)) == ({LEVEL_MIN}, [LEVEL_MIN] * 3)
 
     in_world(1, replace(THREE, seeds=seeds), scenario)
+
+
+@pytest.mark.parametrize("seed", range(4))
+def test_empty_node_does_not_carry_the_level_of_a_wiped_founder_into_its_cluster(seed):
+    async def scenario(world):
+        await at_previous_level(world, old=["n4"])
+        for name in "n1", "n2":
+            world.crash(name)
+            world.wipe(name)
+        split(world, ["n1"], ["n3", "n4"])
+        await world.start("n1")
+        await until(lambda: world.machines["n1"].is_serving, within_s=10)
+        await world.start("n2")
+        await asyncio.sleep(15)
+        assert locks(world)[2:] == [LEVEL_MIN, LEVEL_MIN]
+        assert all(world.machines[name].is_serving for name in ("n3", "n4"))
+
+    in_world(seed, replace(THREE, nodes=4, seeds=3), scenario)
 
 
 def test_late_member_below_lowest_level_is_refused_and_keeps_its_format():
