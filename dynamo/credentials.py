@@ -219,6 +219,10 @@ def write_login_file(path: File, user: str, password: str, *, may_replace: bool 
 
 def _tls_context_for(ca_file: File) -> ssl.SSLContext:
     try:
+        # Only `cafile` accepts `TRUSTED CERTIFICATE` blocks and comments in any 8-bit encoding. It
+        # cannot read UTF-16, so if it fails, decode the file here and pass the text as `cadata`.
+        with suppress(ssl.SSLError):
+            return ssl.create_default_context(cafile=ca_file)
         with open(ca_file, "rb") as file:
             # `cadata` must be ASCII, but the comments in a CA bundle often are not.
             pem = read_text(file).encode("ascii", "ignore").decode()

@@ -17,7 +17,8 @@ class NotTextError(ValueError):
 def decode_text(content: bytes) -> str:
     """The text of a whole file, with the line ends that it has. Raises `NotTextError`."""
     try:
-        return content.decode(json.detect_encoding(content))
+        # A tool that keeps a file's mark and adds its own leaves two.
+        return content.decode(json.detect_encoding(content)).lstrip("\ufeff")
     except UnicodeDecodeError as error:
         encoding = error.encoding
         line = error.object[: error.start].decode(encoding).count("\n") + 1

@@ -20,10 +20,13 @@ from tests.unit.commands.running import run
 CARD = {"name": "us", "identity": "a" * 16, "cluster": "us", "partitions": 8, "addresses": ["h:1"]}
 
 
-@pytest.fixture(params=["utf-8-sig", "utf-16", "utf-16-be", "utf-32"])
+@pytest.fixture(params=["utf-8-sig", "utf-16", "utf-16-be", "utf-32", "marked twice"])
 def saved(request, tmp_path):
     def save(text, path=tmp_path / "file"):
-        path.write_text(text, request.param, newline="\r\n")
+        if request.param == "marked twice":
+            path.write_text(f"\ufeff{text}", "utf-8-sig", newline="\r\n")
+        else:
+            path.write_text(text, request.param, newline="\r\n")
         path.chmod(0o600)
         return path
 
@@ -56,6 +59,19 @@ def test_prepared_json_and_ca_file_accept_editor_encodings(saved, tmp_path, monk
     saved(record.read_text(), record)
     assert "n1, n2, n3, n4" in CliRunner().invoke(main, [*prepare, "d"]).output
     authority = saved("# Főtanúsítvány\n" + (tmp_path / "shop/ca.pem").read_text())
+    assert len(find_credentials(user="", ca_file=authority).tls.get_ca_certs()) == 1
+
+
+@pytest.mark.parametrize(
+    ("comment", "label"),
+    [(b"# Autorit\xe9\n", b"CERTIFICATE"), (b"", b"TRUSTED CERTIFICATE")],
+    ids=["Latin-1", "trusted"],
+)
+def test_ca_file_accepts_what_openssl_accepts(tmp_path, monkeypatch, comment, label):
+    monkeypatch.setattr(os, "fsync", lambda descriptor: None)
+    CliRunner().invoke(main, ["prepare", str(tmp_path / "shop"), *"abc", "--partitions", "64"])
+    authority = tmp_path / "shop/ca.pem"
+    authority.write_bytes(comment + authority.read_bytes().replace(b"CERTIFICATE", label))
     assert len(find_credentials(user="", ca_file=authority).tls.get_ca_certs()) == 1
 
 
