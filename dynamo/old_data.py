@@ -35,6 +35,7 @@ from dynamo.core.buckets.bucket_changes import (
     encode_changes,
 )
 from dynamo.core.buckets.bucket_types import decode_type, encode_type
+from dynamo.core.buckets.dormant_properties import dormant_property_names
 from dynamo.core.buckets.eviction import EvictionPolicy, eviction_of
 from dynamo.core.cluster import levels, placement
 from dynamo.core.cluster.fact_json import to_json_text
@@ -115,8 +116,6 @@ transactions later, so this much fits into the disk space that is reserved for a
 (`reserve.py`)."""
 
 _FORMAT_WITHOUT_LINEAGE: Final = 2
-_LEVEL_OF_EXPIRY: Final = 2
-_LEVEL_OF_EVICTION: Final = 4
 
 
 async def convert_old_data(
@@ -426,13 +425,14 @@ def _dormant_properties(properties: Mapping[str, object], level: int) -> dict[st
     """The properties that were dormant at `level`, each with the value that disables it."""
     disabling: dict[str, object] = {}
     lifetime = lifetime_of(properties)
-    if level < _LEVEL_OF_EXPIRY and lifetime.ttl_s:
+    if lifetime.ttl_s:
         disabling["ttl_s"] = 0
-    if level < _LEVEL_OF_EXPIRY and lifetime.jitter:
+    if lifetime.jitter:
         disabling["ttl_jitter"] = 0
-    if level < _LEVEL_OF_EVICTION and eviction_of(properties) is not EvictionPolicy.NONE:
+    if eviction_of(properties) is not EvictionPolicy.NONE:
         disabling["eviction"] = EvictionPolicy.NONE.value
-    return disabling
+    dormant = dormant_property_names(level)
+    return {name: value for name, value in disabling.items() if name in dormant}
 
 
 def _dormant_settings(cluster: ClusterConfig, level: int) -> list[str]:

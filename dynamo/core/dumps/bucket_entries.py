@@ -7,6 +7,7 @@ from msgspec import UNSET
 from msgspec.structs import replace
 
 from dynamo.core.buckets.bucket_changes import JOINED_BYTES_MAX
+from dynamo.core.buckets.dormant_properties import dormant_property_names
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_audit import describe_bucket
 from dynamo.core.buckets.property_registry import PropertyRegistry
@@ -24,9 +25,6 @@ from dynamo.errors import BadRequest, CodecError
 Given = Mapping[str, object]
 
 CLUSTER_SPECIFIC: Final = ("active", "claimant")
-
-_EFFECTIVE_FROM_LEVEL: Final = {"ttl_s": 2, "ttl_jitter": 2, "eviction": 4}
-"""The properties that delete data. Below these feature levels, they were stored but ignored."""
 
 
 def selected_bucket_properties(
@@ -91,7 +89,7 @@ def without_dormant_properties(header: DumpHeader) -> tuple[DumpHeader, list[str
 
     Returns the header without them, and a note for each type or bucket that had any.
     """
-    dormant = {name for name, level in _EFFECTIVE_FROM_LEVEL.items() if header.level < level}
+    dormant = dormant_property_names(header.level)
     if not dormant:
         return header, []
     entries = []
