@@ -51,7 +51,7 @@ async def test_terminal_page_and_json_show_the_same_summary(report, run_director
     [table] = summary["tables"]
     rows = " ".join(cell for row in table["displayed_rows"] for cell in row)
     # The JSON keeps the label of earlier releases, for the programs that read it.
-    rows = rows.replace("default (last write wins)", "sloppy, last write wins")
+    rows = rows.replace("sloppy, with siblings", "sloppy (default bucket)")
     terminal = (run_directory / "terminal.txt").read_text().replace("*", "")
     for shown in (terminal, await report.locator("header").inner_text()):
         for expected in (summary["conclusion"], rows, table["periods"], *summary["notes"]):
