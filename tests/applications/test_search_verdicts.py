@@ -142,7 +142,10 @@ def test_callers_that_share_a_client_race_only_under_faults():
             bucket = client.bucket("b", codec=JSON)
 
             def increments(key):
-                return [bucket.update(key, lambda count: (count or 0) + 1) for _ in range(2)]
+                return [
+                    bucket.update(key, lambda count: (count or 0) + 1, conditional=False)
+                    for _ in range(2)
+                ]
 
             assert await simulation.under_faults(*increments("a")) == [1, 1]
             assert await asyncio.gather(*increments("b")) == [1, 2]
