@@ -6,7 +6,7 @@ import json
 import pytest
 
 from chaos.simulation.links import BandwidthLimit, Cut
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from tests.planted import transfer_bugs
 from tests.simulation.support.copies import convergence_problems, copies_by_node
@@ -58,11 +58,29 @@ def test_stand_in_for_a_dead_primary_does_not_replace_a_stalled_one():
 def test_write_is_relayed_if_only_its_coordinator_cannot_reach_the_primaries():
     async def scenario(key):
         first, *others = key.primaries
+        context = (await key.ask(first, "GET")).headers["x-dynamo-context"]
         for name in others:
             key.world.network.cut(first, name, Cut.STALL)
-        assert (await key.ask(first, "PUT", b"v")).status == 204
+        stored = await key.ask(first, "PUT", b"v", headers={**PLAIN, "X-Riak-Vclock": context})
+        assert stored.status == 204
         assert key.took_s < SLA_S
         assert (await key.ask(others[0], "GET")).body == b"v"
+
+    with_key(scenario)
+
+
+def test_overwrite_waits_one_grace_period_if_only_its_coordinator_cannot_reach_the_primaries():
+    """Its read cannot be relayed."""
+
+    async def scenario(key):
+        first, *others = key.primaries
+        assert (await key.ask(others[0], "PUT", b"old", "?w=3")).status == 204
+        for name in others:
+            key.world.network.cut(first, name, Cut.STALL)
+        assert (await key.ask(first, "PUT", b"new")).status == 204
+        assert key.took_s < GRACE_S + SLA_S
+        await asyncio.sleep(SLA_S)
+        assert (await key.ask(others[0], "GET")).body == b"new"
 
     with_key(scenario)
 
@@ -92,10 +110,11 @@ def test_wait_ends_before_the_request_times_out(reachable_primaries):
     async def scenario(key):
         for method, body, status in [("PUT", b"v", 204), ("GET", b"", 200), ("DELETE", b"", 204)]:
             key.isolate(key.primaries[reachable_primaries:], STALL_S)
-            assert (await key.ask(key.others[0], method, body, "?timeout=500")).status in (
-                status,
-                404,
-            )
+            reply = await key.ask(key.others[0], method, body, "?timeout=500")
+            if method == "DELETE" and not reachable_primaries:
+                assert (reply.status, reply.headers["x-dynamo-error"]) == (503, "quorum-not-met")
+            else:
+                assert reply.status in (status, 404)
             await asyncio.sleep(1)
 
     with_key(scenario)
@@ -150,14 +169,20 @@ def test_probe_that_overtakes_the_pieces_of_a_write_does_not_prove_its_arrival()
         assert count_copies_of_write_over_slow_links() == 1
 
 
-def test_delete_that_misses_most_primaries_removes_the_value_that_it_could_not_read():
+@pytest.mark.parametrize(("properties", "status"), [({"allow_mult": False}, 404), ({}, 300)])
+def test_delete_that_misses_most_primaries_beats_or_conflicts_with_the_unread_value(
+    properties, status
+):
     async def scenario(key):
+        bucket = Bucket(*key.key[:2])
+        await key.world.call("n1", lambda node: node.bucket_properties.change(bucket, properties))
+        await asyncio.sleep(2)
         key.isolate([key.primaries[0], key.others[0]], 3)
         assert (await key.ask(key.primaries[1], "PUT", b"v")).status == 204
         assert (await key.ask(key.primaries[0], "DELETE")).status == 404
         assert key.took_s < GRACE_S + SLA_S
         await asyncio.sleep(6)
-        assert (await key.ask(key.others[1], "GET", query="?r=3&pr=3")).status == 404
+        assert (await key.ask(key.others[1], "GET", query="?r=3&pr=3")).status == status
 
     with_key(scenario)
 

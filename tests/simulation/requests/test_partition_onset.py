@@ -11,6 +11,7 @@ from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.rpc.messages.replicas import Probe
 from tests.simulation.support.key_under_test import GRACE_S, with_key
 from tests.simulation.support.wakeups import WakeupAuditor
+from tests.support.http_client import PLAIN
 
 pytestmark = [pytest.mark.simulation]
 
@@ -90,10 +91,13 @@ def test_requests_that_await_a_straggler_are_counted_until_they_end():
 def test_write_stays_in_its_batch_once_the_grace_period_is_over():
     async def scenario(key):
         node = await use_up_grace_period(key)
+        context = (await key.ask(node.ctx.me, "GET")).headers["x-riak-vclock"]
         declined = declined_count(node)
-        assert (await key.ask(node.ctx.me, "PUT", b"new")).status == 204
-        assert key.took_s < 0.05
-        assert declined_count(node) == declined
+        # Like any read that needs a stand-in, that of an overwrite leaves its batch.
+        for headers, reads in (({**PLAIN, "X-Riak-Vclock": context}, 0), (PLAIN, 1)):
+            assert (await key.ask(node.ctx.me, "PUT", b"new", headers=headers)).status == 204
+            assert key.took_s < 0.05
+            assert declined_count(node) == declined + reads
 
     with_key(scenario, suspect_phi=16)
 
@@ -137,13 +141,16 @@ def audit_requests_during_a_partition():
     async def scenario(key):
         rng = random.Random(1)
 
-        async def ask_later(method, body):
+        context = (await key.ask("n1", "GET")).headers["x-dynamo-context"]
+
+        async def ask_later(method, body, headers=PLAIN):
             await asyncio.sleep(rng.random())
-            await key.ask(rng.choice(key.world.names), method, body)
+            await key.ask(rng.choice(key.world.names), method, body, headers=headers)
 
         key.isolate(key.primaries[1:], for_s=2)
         requests = [("GET", b""), ("PUT", b"v"), ("DELETE", b"")] * 8
-        await asyncio.gather(*[ask_later(method, body) for method, body in requests])
+        requests += [("PUT", b"v", {**PLAIN, "X-Riak-Vclock": context})] * 8
+        await asyncio.gather(*[ask_later(*request) for request in requests])
 
     with WakeupAuditor().watching() as auditor:
         with_key(scenario)

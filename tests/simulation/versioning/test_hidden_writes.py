@@ -1,4 +1,4 @@
-"""Nodes count exactly those concurrent writes that a bucket without siblings hides."""
+"""Nodes count exactly those concurrent writes that a bucket with `allow_mult=false` hides."""
 
 import asyncio
 from dataclasses import replace
@@ -25,7 +25,10 @@ BUCKET = Bucket(b"default", b"b")
 KEY = Key(*BUCKET, b"k")
 ONE, ALL = RequestOptions(r=1, w=1, dw=1), RequestOptions(r=3, w=3)
 REPAIRS = ("hinted_handoff", "read_repair", "anti_entropy")
-FIVE = WorldOptions(nodes=5, partitions=8)
+THREE = WorldOptions(
+    partitions=8, cluster=replace(WorldOptions().cluster, bucket_defaults={"allow_mult": False})
+)
+FIVE = replace(THREE, nodes=5)
 
 
 async def put(world, node, context=None, *, key=KEY, asked=ALL, session=None):
@@ -198,7 +201,7 @@ def test_write_with_session_token_but_no_context_is_not_counted():
 
 
 @pytest.mark.parametrize("remedy", ["allow_mult", "last_write_wins"])
-def test_hidden_writes_are_not_counted_with_explicit_conflict_policy(remedy):
+def test_hidden_writes_are_not_counted_with_another_conflict_policy(remedy):
     async def scenario(world):
         await world.start_all()
         await lose_an_update(world, "n2")
@@ -209,6 +212,19 @@ def test_hidden_writes_are_not_counted_with_explicit_conflict_policy(remedy):
         await put(world, "n2", asked=ONE)
         await heal_and_read(world, [KEY])
         assert (counted(world), await reported(world)) == (1, [])
+
+    in_world(1, THREE, scenario)
+
+
+def test_default_policy_hides_no_write():
+    async def scenario(world):
+        await world.start_all()
+        await lose_an_update(world, "n2")
+        await cut(world, ["n1"], ["n2", "n3"])
+        await put(world, "n1", asked=ONE)
+        await put(world, "n2", asked=ONE)
+        await heal_and_read(world, [KEY])
+        assert (counted(world), await reported(world)) == (0, [])
 
     in_world(1, WorldOptions(partitions=8), scenario)
 
@@ -234,7 +250,7 @@ def test_report_keeps_only_most_recent_buckets():
         assert sorted(map(int, kept)) == [*range(2, BUCKETS_MAX + 2)]
         assert counted(world) == BUCKETS_MAX + 2
 
-    in_world(1, WorldOptions(partitions=8), scenario)
+    in_world(1, THREE, scenario)
 
 
 def test_first_primary_counts_conflicts_that_occurred_while_it_was_cut_off():
@@ -252,4 +268,4 @@ def test_first_primary_counts_conflicts_that_occurred_while_it_was_cut_off():
         assert counted(world) == 1
 
     settings = replace(FIVE.settings, hinted_handoff=False)  # hints would deliver them one by one
-    in_world(1, WorldOptions(partitions=8, settings=settings), scenario)
+    in_world(1, replace(THREE, settings=settings), scenario)

@@ -35,7 +35,10 @@ async def delete(world, key, **options):
 
 
 @pytest.mark.parametrize(("cut", "w"), [(Cut.REFUSE, 3), (Cut.STALL, 2)])
-def test_delete_on_majority_side_removes_value_from_minority_side(cut, w):
+@pytest.mark.parametrize(("properties", "is_kept"), [({"allow_mult": False}, False), ({}, True)])
+def test_delete_on_majority_side_removes_unseen_value_only_if_the_newest_write_wins(
+    cut, w, properties, is_kept
+):
     async def create_and_delete(world, key):
         await put(world, key)
         await asyncio.sleep(0.01)
@@ -44,6 +47,7 @@ def test_delete_on_majority_side_removes_value_from_minority_side(cut, w):
 
     async def scenario(world):
         await world.start_all()
+        await world.call("n3", lambda node: node.bucket_properties.change(BUCKET, properties))
         await asyncio.sleep(2)
         for one, other in product(world.names[:2], world.names[2:]):
             world.network.cut(one, other, cut)
@@ -57,7 +61,7 @@ def test_delete_on_majority_side_removes_value_from_minority_side(cut, w):
             view = await world.ask(
                 "n4", lambda api, key=key: api.objects.get(key, everyone, RequestScope(5.0))
             )
-            assert not view.exists
+            assert view.exists == is_kept
 
     in_world(1, FIVE, scenario)
 
