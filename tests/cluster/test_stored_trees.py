@@ -16,7 +16,7 @@ from dynamo.local.cluster import LocalCluster
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from tests.search import sized
 from tests.simulation.swarm.cluster.stored_trees import restored, wrong_partitions
-from tests.support.processes import dynamo, eventually, free_base_port, unpack
+from tests.support.processes import eventually, free_base_port, unpack
 
 CRASHES = sized(4, thorough=60)
 
@@ -85,7 +85,7 @@ async def test_stored_trees_match_rebuild_after_crashes_during_checkpoints(tmp_p
             assert await judge(node, tmp_path / "copy", n=1) == []
 
 
-async def test_upgrade_stores_trees_for_old_format_data(tmp_path):
+async def test_first_start_stores_trees_for_old_format_data(tmp_path):
     unpack(Path(__file__).with_name("archives") / "format-2.tar.xz", tmp_path)
     port, copy = free_base_port(3), tmp_path / "copy"
     async with LocalCluster(tmp_path / "data", base_port=port, command=COMMAND) as cluster:
@@ -96,12 +96,5 @@ async def test_upgrade_stores_trees_for_old_format_data(tmp_path):
                 return not (await client.stats())["trees_unloaded"]
 
         await eventually(has_trees, within_s=60, what="the trees are built")
-        await node.stop()
-        assert len(await judge(node, copy, n=3)) == node.settings.cluster.partitions
-        await node.restart()
-        await cluster.wait_until_connected()
-        await eventually(has_trees, within_s=60, what="the trees are built again")
-        async with dynamo("cluster", "upgrade", "--yes", "--node", node.url) as command:
-            assert await command.ends() == 0
         await node.stop()
         assert await judge(node, copy, n=3) == []

@@ -137,10 +137,12 @@ def test_recovered_peer_has_the_writes_and_is_used_again():
     with_key(scenario, suspect_phi=16)
 
 
-def audit_requests_during_a_partition():
-    async def scenario(key):
-        rng = random.Random(1)
+AUDITED_SEEDS = [1, 2, 3, 4]
 
+
+def audit_requests_during_a_partition(seed):
+    async def scenario(key):
+        rng = random.Random(seed)
         context = (await key.ask("n1", "GET")).headers["x-dynamo-context"]
 
         async def ask_later(method, body, headers=PLAIN):
@@ -157,14 +159,15 @@ def audit_requests_during_a_partition():
     return auditor.violations()
 
 
-def test_no_request_misses_its_wakeup():
-    assert audit_requests_during_a_partition() == []
+@pytest.mark.parametrize("seed", AUDITED_SEEDS)
+def test_no_request_misses_its_wakeup(seed):
+    assert audit_requests_during_a_partition(seed) == []
 
 
 @pytest.mark.parametrize("ignored", ["notify", "wake_at", "_wake"])
 def test_auditor_detects_a_lost_wakeup(monkeypatch, ignored):
     monkeypatch.setattr(RequestWatcher, ignored, lambda _watcher, _argument: None)
-    assert audit_requests_during_a_partition()
+    assert any(map(audit_requests_during_a_partition, AUDITED_SEEDS))
 
 
 def test_stopped_node_rejects_its_own_disk_probe():
