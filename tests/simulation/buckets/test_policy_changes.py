@@ -65,6 +65,7 @@ async def cut_off_n1(world):
 def test_superseded_value_is_not_resurrected_by_policy_change(end):
     @story
     async def _(world):
+        await allow_mult(world, "n1", False)
         await cut_off_n1(world)
         await put(world, "n1", b"beaten")
         world.crash("n1")
@@ -83,9 +84,12 @@ def test_superseded_value_is_not_resurrected_by_policy_change(end):
         await until(lambda: not holders(world, KEY), within_s=300, every_s=1)
 
 
-def test_sibling_survives_delete_by_node_with_stale_policy():
+@pytest.mark.parametrize("is_default", [True, False])
+def test_sibling_survives_delete_by_node_with_stale_policy(is_default):
     @story
     async def _(world):
+        if not is_default:
+            await allow_mult(world, "n1", False)
         await cut_off_n1(world)
         await allow_mult(world, "n2", True)
         await put(world, "n2", b"kept")
