@@ -62,6 +62,9 @@ KEYS_MAX = 10_000
 EXCHANGE_S_MAX = 60.0
 """Time limit for an anti-entropy exchange, so that a slow one does not keep other peers waiting."""
 
+LATE_STEP_S = 1.0
+"""A step of a comparison that takes this long has probably waited behind another node's repair."""
+
 RECONNECT_S = 1.5
 RESUMPTIONS_MAX = 3
 """How often in a row a step is repeated on a slow link, each time after waiting `RECONNECT_S`."""
@@ -223,7 +226,11 @@ class AntiEntropy(Part):
     def _request_functions(self, peer: NodeId) -> Ask:
         async def ask(request: ReadTrees | ListTreeKeys) -> Reply:
             step = partial(call, self._send, peer, request, self._call_timeout_s)
+            clock_s = asyncio.get_running_loop().time
+            began_s = clock_s()
             reply: Reply = await self._resuming(peer, step)
+            if clock_s() - began_s > LATE_STEP_S:  # a value sent whole would block the link again
+                self._slow_links.begin_measuring(peer)
             if isinstance(reply, TreeDigests):
                 self._counters.exchange_hashes_in += len(reply.digests)
             return reply

@@ -30,6 +30,7 @@ class SlowLinks(Part):
         by_peer: the measured links. `rpc/peers.py` diverts the requests to these peers.
         staging: the memory of the transfers in pieces.
         writes_in_pieces: for each peer, the clients' writes that later messages can overtake.
+        begin_measuring: measures the link to a peer, even if it has carried no bulk data.
         on_piece_fetched: called whenever a repair has fetched a piece of a large reply.
     """
 
@@ -37,6 +38,7 @@ class SlowLinks(Part):
         self.by_peer: dict[NodeId, MeasuredLink] = {}
         self.staging = staging
         self.writes_in_pieces = Counter[NodeId]()
+        self.begin_measuring: Callable[[NodeId], None] = lambda _node: None
         self.on_piece_fetched: list[Callable[[], None]] = []
         self._arriving: dict[bytes, Hashable] = {}
 

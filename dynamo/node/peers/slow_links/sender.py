@@ -58,6 +58,7 @@ class SlowLinkSender:
         self._usual_round_trip_s = usual_round_trip_s
         self._transfer_ids = count(holder.process // 2)  # so a restarted node reuses none
         peers.on_bulk_delayed = self.suspect_link
+        self._links.begin_measuring = self.suspect_link
         peers.divert(self._links.by_peer, self.send)
 
     def suspect_link(self, node: NodeId, is_reset: bool = False) -> None:
