@@ -11,7 +11,8 @@ _NAMED_LINKS_MAX = 3
 
 _KEPT_WRITES_WARNINGS = (
     "buckets without a type, on which allow_mult was never set, will keep concurrent writes as"
-    " siblings instead of showing only the newest. Existing data reads as before. After"
+    " siblings instead of showing only the newest. Existing data reads as before, except that"
+    " siblings from an earlier allow_mult=true are shown again. After"
     " concurrent updates or a network partition, a read can return status 300 with all values;"
     " applications must then merge them, and write the result with the context of that read.",
     "in those buckets, a write without a context will first read the key's version. For a cache,"

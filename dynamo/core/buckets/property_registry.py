@@ -209,17 +209,6 @@ class PropertyRegistry:
                 now[encode_bucket(Bucket(bucket_type, name))] = properties.n_val
         return NVals(now, initial)
 
-    def ttls_s(self) -> dict[tuple[bytes, bytes], float]:
-        """The TTLs of active types, and of buckets that differ from their type."""
-        types = {
-            name: properties.default_lifetime.ttl_s for name, properties in self._types.items()
-        }
-        found = {(name, b""): ttl_s for name, ttl_s in types.items() if ttl_s}
-        for bucket, properties in self._buckets.items():
-            if properties.default_lifetime.ttl_s not in (0, types[bucket[0]]):
-                found[bucket] = properties.default_lifetime.ttl_s
-        return found
-
     def active_flag_by_type(self) -> dict[bytes, bool]:
         """Whether each type is active, by name; the default type comes first."""
         active = dict.fromkeys(self._visible_types(), True) | dict.fromkeys(

@@ -28,6 +28,11 @@ NAMES = {f"k{number}" for number in range(12)}
 DUMP, PARTIAL = Path("a.dump"), Path("a.dump.partial")
 
 
+def ttls_s_of(node):
+    in_use = node.properties.properties_in_use()
+    return {name: ttl_s for name, own in in_use.items() if (ttl_s := own.default_lifetime.ttl_s)}
+
+
 @pytest.fixture(autouse=True)
 def small_and_quick(monkeypatch, tmp_path):
     monkeypatch.setattr(scans, "PAGE_KEYS", 2)
@@ -188,12 +193,12 @@ async def test_restore_changes_properties_of_existing_keys_only_on_request():
         await source.bucket.set_properties({"ttl_s": 900})
         await source.run("dump", str(DUMP))
         done = await target.run("restore", str(DUMP))
-        assert (done.exit_code, target.node.properties.ttls_s()) == (0, {})
+        assert (done.exit_code, ttls_s_of(target.node)) == (0, {})
         assert "--apply-properties" in done.stderr
         applying = "restore", "--apply-properties", str(DUMP)
         assert (await target.run(*applying, "--keep-properties")).exit_code == 2
         await target.run(*applying)
-        assert target.node.properties.ttls_s() == {(b"default", b"b"): 900}
+        assert ttls_s_of(target.node) == {(b"default", b"b"): 900}
 
 
 @pytest.mark.parametrize("file", [str(DUMP), "-"])
@@ -204,7 +209,7 @@ async def test_restore_reproduces_defaults_without_changing_another_bucket(file)
         await target.run("put", "health", "probe", "ok")
         assert (await target.run("restore", file, input=DUMP.read_bytes())).exit_code == 0
         assert await target.bucket.properties() == await source.bucket.properties()
-        assert target.node.properties.ttls_s() == {(b"default", b"b"): 900}
+        assert ttls_s_of(target.node) == {(b"default", b"b"): 900}
 
 
 async def test_restore_applies_same_validation_to_pipe_and_file():
@@ -298,7 +303,7 @@ async def test_only_empty_buckets_get_the_dumped_default_ttl(is_piped):
         pipe = Pipe(DUMP.read_bytes()) if is_piped else None
         done = await target.run("restore", "-" if is_piped else str(DUMP), input=pipe)
         assert done.exit_code == 0, done.stderr
-        assert target.node.properties.ttls_s() == {(b"default", b"sessions"): 900}
+        assert ttls_s_of(target.node) == {(b"default", b"sessions"): 900}
 
 
 async def test_gaps_are_stored_in_the_file_and_reported():
