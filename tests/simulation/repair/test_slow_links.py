@@ -17,7 +17,6 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import RequestError
-from dynamo.node.anti_entropy.anti_entropy import AntiEntropy
 from dynamo.node.repair.handoff import Handoff
 from dynamo.rpc.messages import transfers
 from dynamo.rpc.messages.replicas import ReplicaPut
@@ -223,14 +222,13 @@ LONG_KEYS = [key_of(f"{number:04}".ljust(1000, "k")) for number in range(400)]
 
 def test_anti_entropy_measures_a_link_on_which_its_comparison_was_late():
     async def scenario(world):
-        node = world.node("n1")
-        await world.call("n1", lambda _: part_of(world, "n1", AntiEntropy).compare_and_repair("n3"))
-        assert node.ctx.slow_links.link_to("n3") is None
+        slow_links = world.node("n1").ctx.slow_links
+        await asyncio.sleep(10)
+        assert slow_links.link_to("n3") is None
         world.network.link("n1", "n3").base_s = 1.1
-        await world.call("n1", lambda _: part_of(world, "n1", AntiEntropy).compare_and_repair("n3"))
-        assert node.ctx.slow_links.link_to("n3") is not None
+        await until(lambda: slow_links.link_to("n3"), within_s=10)
 
-    with_repairs("anti_entropy", scenario)
+    with_repairs("anti_entropy", scenario, anti_entropy_interval_s=1.0)
 
 
 def test_anti_entropy_compares_long_key_lists():
