@@ -313,9 +313,14 @@ def _can_merge(
     # The dumped value is not the newer one, so it may have been deleted before the live write.
     if is_own and old.written_ms <= live.written_ms:
         return False
-    # In a bucket that keeps no siblings, merge only if each live write that the dump has not seen
-    # has the counter 1. That marks a value to which an earlier restore gave a new dot, as the only
-    # write of a new actor.
+    # The merge below relies on the dumped value hiding the live one, which it may have replaced.
+    if conflicts is Conflicts.CAUSAL and any(
+        value.is_kept_as_sibling for value in old.values + live.values
+    ):
+        return False
+    # Without `allow_mult`, merge only if each live write that the dump has not seen has the
+    # counter 1. That marks a value to which an earlier restore gave a new dot, as the only write of
+    # a new actor.
     unseen = [at for actor, at in live.seen.items() if at > old.seen.get(actor, 0)]
     return conflicts is Conflicts.SIBLINGS or (is_own and bool(common) and set(unseen) == {1})
 

@@ -171,6 +171,23 @@ def test_newer_dump_replaces_restored_values_but_not_client_writes():
     assert restore_own(tuesday, put(held, B, 20, b"of a client")) == ("conflict", None)
 
 
+@pytest.mark.parametrize("first", [Conflicts.SIBLINGS, Conflicts.LATEST])
+@pytest.mark.parametrize("second", [Conflicts.SIBLINGS, Conflicts.LATEST])
+def test_default_bucket_shows_no_replaced_value_beside_a_newer_dump(first, second):
+    def restore_own(dumped, held, **how):
+        return restore(dumped, held, Conflicts.CAUSAL, is_own=True, undelete=False, **how)
+
+    monday = put(EMPTY, A, 10, b"monday", policy=first)
+    tuesday = put(monday, A, 30, b"tuesday", policy=second)
+    _, held = restore_own(monday, EMPTY)
+    are_overwrites = first is second is Conflicts.LATEST
+    assert restore_own(tuesday, held)[0] == ("restored" if are_overwrites else "conflict")
+    _, after = restore_own(tuesday, held, replace=True)
+    assert [value.body for _, value in visible_values(after, Conflicts.CAUSAL)] == [b"tuesday"]
+    for dumped in (monday, tuesday):
+        assert restore_own(dumped, after, replace=True) == ("kept", after)
+
+
 def test_restore_conflicts_with_newer_expiring_value():
     held = put(EMPTY, B, 20, b"new", expires_at_ms=99, policy=Conflicts.LATEST)
     assert restore(put(EMPTY, A, 10, b"old"), held) == ("conflict", None)
