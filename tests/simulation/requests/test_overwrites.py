@@ -7,7 +7,7 @@ import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Conflicts
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.one_object import bodies, read, remove, split, write
@@ -62,6 +62,37 @@ def test_isolated_node_stays_writable_and_replaces_its_own_overwrites(cut):
         await world.heal_all()
         await asyncio.sleep(10)
         assert bodies(await read(world, other, KEY, r=3)) == [b"majority", b"minority"]
+
+
+async def set_n_val(world, node, n_val):
+    bucket = Bucket(*KEY[:2])
+    await world.call(node, lambda at: at.bucket_properties.change(bucket, {"n_val": n_val}))
+
+
+def test_lowering_n_val_in_a_partition_gives_the_minority_no_majority():
+    @story(nodes=5)
+    async def _(world, first, second, other, *_):
+        await set_n_val(world, first, 5)
+        await world.wait_until_healthy()
+        split(world, [first, second], Cut.REFUSE)
+        await asyncio.sleep(10)
+        await set_n_val(world, first, 3)
+        await write(world, first, KEY, b"minority", **ONES)
+        await write(world, other, KEY, b"majority")
+        await world.heal_all()
+        await asyncio.sleep(10)
+        assert bodies(await read(world, other, KEY, r=3)) == [b"majority", b"minority"]
+
+
+def test_overwrites_compete_while_n_val_is_lowered():
+    @story(nodes=5)
+    async def _(world, first, second, *_):
+        await set_n_val(world, first, 5)
+        await world.wait_until_healthy()
+        await set_n_val(world, first, 3)
+        assert world.node(first).view.replica_count_overrides.is_changing
+        await asyncio.gather(*(write(world, node, KEY, b"v") for node in (first, second)))
+        assert bodies(await read(world, first, KEY, r=3)) == [b"v"]
 
 
 def test_delete_with_a_low_r_reads_most_primaries():

@@ -87,10 +87,13 @@ class Overwriter:
         """
         view = self._view
         properties = view.properties.properties_of(put.key[:2])
-        replicas = put.write.n if properties is None else properties.n_val
-        replicas = min(replicas, len(view.ring.nodes))
+        n_val = put.write.n if properties is None else properties.n_val
+        replicas = min(n_val, len(view.ring.nodes))
+        voters = replicas
+        if view.replica_count_overrides.is_changing:  # other nodes may still use a higher `n_val`
+            voters = max(voters, *map(len, view.preference_list(put.encoded, n_val).replica_sets))
         is_shared = put.encoded.startswith(view.regions.region_config.prefixes)
-        if competes_by_time(primaries, replicas, is_shared=is_shared):
+        if competes_by_time(primaries, voters, is_shared=is_shared):
             put.write = quorum_of_competing_overwrite(put.write, replicas)
         else:
             put.change.value = with_policy(put.change.value, Conflicts.SIBLINGS)
