@@ -89,10 +89,10 @@ class ObjectWrites(ObjectReads):
         self, key: Key, options: RequestOptions, scope: RequestScope
     ) -> Seen:
         def make_result(request: KeyRequest[Any]) -> Seen:
-            return Seen(self.view_of_finished_read(request), request.primaries)
+            return Seen(self.view_of_finished_read(request), request.majority_votes)
 
         async def make_result_in_steps(request: KeyRequest[Any]) -> Seen:
-            return Seen(await self._read_uncounted(request), request.primaries)
+            return Seen(await self._read_uncounted(request), request.majority_votes)
 
         return await self.read(
             key, options, scope, make_result, make_result_in_steps, returns_value=False

@@ -7,8 +7,9 @@ import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
 from chaos.simulation.world import WorldOptions
-from dynamo.core.ids import Bucket, Key
+from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Conflicts
+from tests.simulation.support import lasting_faults
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.one_object import bodies, read, remove, split, write
 from tests.simulation.support.scenario import in_world
@@ -112,3 +113,25 @@ def test_read_of_an_overwrite_is_not_counted_as_a_get():
         await write(world, node, KEY, b"v")
         counters = world.node(node).stats.counters
         assert (counters.node_gets, counters.node_puts) == (0, 1)
+
+
+@pytest.mark.parametrize("deletes", [False, True])
+def test_overwrite_that_misses_most_new_replicas_of_a_move_is_a_sibling(deletes):
+    async def scenario(world):
+        await world.start_all()
+        await lasting_faults.moving(world)
+        view = world.node("n1").view
+        keys = (Key(b"default", b"b", b"%d" % number) for number in range(1000))
+        key, (old, new) = next(
+            (key, sets) for key in keys if (sets := view.preference_list(encode_key(key), 3).sets)
+        )
+        [leaving] = old - new
+        side = [leaving, min(old & new)]
+        await write(world, leaving, key, b"before")
+        split(world, side, Cut.REFUSE)
+        await asyncio.sleep(5)
+        await (remove(world, leaving, key) if deletes else write(world, leaving, key, b"after"))
+        [(_, value)] = (await read(world, leaving, key)).values
+        assert (value.deleted, value.policy) == (deletes, Conflicts.SIBLINGS)
+
+    in_world(1, WorldOptions(nodes=4, weather=LatencyProfile(spike_share=0)), scenario)

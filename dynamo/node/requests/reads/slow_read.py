@@ -482,6 +482,11 @@ class SlowPathRead:
             for node in self._copies.clocks
         )
 
+    def misses_new_replicas(self) -> bool:
+        """Whether the partition is moving, and no majority of its new replicas has answered."""
+        primaries = {node for node in self.answered_nodes() if self._stands_in_for[node] is None}
+        return self.route.preference.misses_new_replicas(primaries)
+
     def awaited_nodes(self) -> dict[NodeId, float]:
         """The nodes whose replies are outstanding, with the times at which they were asked."""
         asked_s = {node: self._asked_s.get(node, self.began_s) for node in self._tally.awaited}

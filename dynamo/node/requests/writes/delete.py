@@ -179,7 +179,7 @@ class DeleteSteps:
         )
         found.has_target = has_non_tombstone_value(reading.state)
         deletion.state = reading.state
-        deletion.primaries = reading.primaries
+        deletion.primaries = reading.majority_votes
         deletion.is_read_from_stand_ins = not reading.primaries
         deletion.was_there = found.has_target and not is_dead(
             encode_siblings(reading.state), self._time.now_ms()

@@ -72,7 +72,7 @@ class Overwriter:
             if put.session is not None:
                 found = put.session.context_with_session_dots(put.encoded, found)
             put.change.context = found
-            self.settle(put, reading.primaries)
+            self.settle(put, reading.majority_votes)
         else:  # the read may have found what its client wrote after giving up on this write
             put.change.is_blind = False
             self.settle(put, primaries=0)
