@@ -142,15 +142,15 @@ async def put_json(client, path, document):
 
 
 @pytest.mark.parametrize("path", PROPERTY_PATHS)
-async def test_properties_are_accepted_with_zero_one_or_two_wrappers(client, path):
+async def test_properties_are_accepted_with_at_most_one_wrapper(client, path):
     for r, document in [
         (1, {"r": 1}),
         ("all", {"props": {"r": "all"}}),
-        ("one", {"props": {"props": {"r": "one"}}}),
     ]:
         response = await put_json(client, path, document)
         assert (response.status, response.headers.get("x-dynamo-warning")) == (204, None)
         assert json.loads((await client.get(path)).body)["props"]["r"] == r
+    assert (await put_json(client, path, {"props": {"props": {"r": "one"}}})).status == 400
 
 
 @pytest.mark.parametrize("path", PROPERTY_PATHS)

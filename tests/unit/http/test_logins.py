@@ -246,7 +246,7 @@ async def test_realistic_requests_use_batched_path():
             assert (await bucket.get("k")).value.body == b"one"
         assert await at.status("GET", OBJECT, {**login, "X-Request-Id": "of a proxy"}) == 200
         stats = json.loads((await at.client.ask("GET", "/stats", ADMIN)).body)
-        assert stats["keys_paged_total"] == 3
+        assert stats["keys_paged_total"] == 4  # the put reads its key first
         assert {count for name, count in stats.items() if "keys_declined" in name} == {0}
 
 
