@@ -14,7 +14,6 @@ from typing import Generic, cast
 from dynamo.client.codecs import NO_CODEC, Codec, T, decode_with
 from dynamo.client.errors import Conflict
 from dynamo.client.paths import Name
-from dynamo.core.encoding.codec import decode_context
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, CodecError
 
@@ -165,6 +164,9 @@ def has_conflict(found: Found[T]) -> bool:
 
 def covers_no_write(context: Context | None) -> bool:
     """Whether a context comes from a read that found neither a value nor a tombstone."""
+    # The codec takes long to import, and most programs never need it.
+    from dynamo.core.encoding.codec import decode_context
+
     try:
         return context is None or not decode_context(context.token)
     except CodecError:

@@ -36,6 +36,9 @@ async def test_every_view_meets_wcag_in_both_themes_and_fits_narrow_screen(tab, 
             "hot": [name | {"gets_s": 3, "puts_s": 1}],
             "notable": [name | failed | {"receipt": receipt}],
             "silent": ["n17"],
+            "period_s": 600,
+            **{name: [] for name in ("clients", "buckets", "keys", "listings", "failures")},
+            **{name: [] for name in ("workloads", "large_values", "siblings")},
         },
     )
     await tab.open("overview")
