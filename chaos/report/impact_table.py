@@ -31,7 +31,7 @@ def render_impact(summary: RunSummary, *, is_brief: bool = False) -> Iterator[Re
     footer += summary.notes
     rows = (row for table in summary.tables for row in table.displayed_rows)
     if any(is_nonzero_count(cell) for row in rows for cell in row):
-        footer.append(f"{_MARK} marks nonzero counts.")
+        footer.append(f"{_MARK} means nonzero.")
     separator = " " if is_brief else "\n"
     yield Text(separator.join(footer), style="dim")
 

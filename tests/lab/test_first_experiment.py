@@ -43,7 +43,7 @@ def test_result_fits_one_screen_and_agrees_with_json(tmp_path):
     path = simulate(tmp_path, status=0)
     judgement = msgspec.json.decode(path.read_bytes(), type=RunJudgement)
     lines = printed(load_recording(path.parent), judgement, terminal=True)
-    assert len(lines) + NOTICE_LINES <= SCREEN_LINES
+    assert len(lines) + NOTICE_LINES <= SCREEN_LINES, "\n".join(lines)
     screen = " ".join(" ".join(lines).replace("│", "").replace("*", "").split())
     [table] = judgement.summary.tables
     assert len(table.displayed_rows) == 8
@@ -121,4 +121,4 @@ def test_rows_labelled_sloppy_add_up_to_the_conclusion_and_json_keeps_its_wordin
     assert f"served all {requests} requests" in shown.summary.conclusion
     lines = printed(recording, shown, terminal=True)
     assert "PASS What a partition costs" in lines[0]
-    assert len(lines) + NOTICE_LINES <= SCREEN_LINES
+    assert len(lines) + NOTICE_LINES <= SCREEN_LINES, "\n".join(lines)
