@@ -88,7 +88,7 @@ class BucketService:
         if warnings is None or before not in _SHOW_SIBLINGS or after.conflicts in _SHOW_SIBLINGS:
             return
         empty = set[Bucket]()
-        with suppress(TimeoutError, DynamoError):  # the change has succeeded, so warn in doubt
+        with suppress(TimeoutError, DynamoError):  # if the check fails, warn anyway
             async with asyncio.timeout(_EMPTY_CHECK_S_MAX):
                 empty = await self._dump_reader.find_empty({bucket})
         if not empty:

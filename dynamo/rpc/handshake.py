@@ -335,8 +335,8 @@ def _is_duplicate_proven(me: ClusterHandshakeParty, its_start: bytes, extras: li
 def _admit(
     me: ClusterHandshakeParty, node: NodeId, process: PeerProcess, theirs: MembershipStatement
 ) -> HelloVerdict:
-    if doubt := me.gate.why_unverified(node, theirs, process.address, is_answer=False):
-        return HelloVerdict(node, doubt)
+    if reason := me.gate.why_unverified(node, theirs, process.address, is_answer=False):
+        return HelloVerdict(node, reason)
     mine = me.gate.membership_statement(node)
     refusal = me.gate.why_refused(node, theirs, is_answer=False)
     if is_outdated_member(mine, theirs):

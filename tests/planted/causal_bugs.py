@@ -37,7 +37,9 @@ def conditional_write_competes_by_time():
 def missing_key_has_no_context():
     """Clients that create the same key send no context, so they overwrite each other."""
 
-    return replaced(views.ObjectView, "has_context", lambda _: property(lambda it: bool(it.values)))
+    return replaced(
+        views.ObjectView, "has_context", lambda _: property(lambda view: bool(view.values))
+    )
 
 
 # -- overwrites whose read reaches most primaries --------------------------------------------------

@@ -281,10 +281,10 @@ def require_write_is_wanted_after_read(client: WaitingClient, read_s: float) -> 
 
 
 def is_overwrite_wanted_after_read(client: WaitingClient, read_s: float) -> bool:
-    """Whether a client surely still waits for an overwrite whose read took this long.
+    """Whether a client is known to be waiting for an overwrite whose read took this long.
 
-    In doubt the overwrite is stored beside the key's values instead of being refused, so that a
-    half-closed connection is served.
+    If that is unknown, the overwrite is stored beside the key's values instead of being refused,
+    so that a half-closed connection is served.
 
     Raises:
         RequestError: the client has certainly left, or its request has expired.

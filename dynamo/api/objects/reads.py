@@ -37,7 +37,7 @@ class ObjectReads:
         self._node = node
         self._counters = node.stats.counters
         self._cluster_ms = node.cluster_ms
-        self._sure_ms = node.time.synchronised_now_ms
+        self._synchronised_now_ms = node.time.synchronised_now_ms
         self._coordinator = node.coordinator
         self._object_requests = node.object_requests
         self._properties = buckets.properties
@@ -164,7 +164,7 @@ class ObjectReads:
             view = object_view_of(
                 request.state,
                 request.conflicts,
-                self._sure_ms,
+                self._synchronised_now_ms,
                 not request.primaries,
                 request.query_results,
                 key_hash_for(request.key),
@@ -194,7 +194,7 @@ class ObjectReads:
         return self.view_of_finished_read(request, await self._read_uncounted(request))
 
     async def _read_uncounted(self, request: KeyRequest[Any]) -> ObjectView:
-        seen = request.state, request.conflicts, self._sure_ms, not request.primaries
+        seen = request.state, request.conflicts, self._synchronised_now_ms, not request.primaries
         if request.query_results is not None or request.size_bytes <= VALUE_BYTES:
             return object_view_of(*seen, request.query_results, key_hash_for(request.key))
         lease = self._memory.work.charge(group_of(request.key), request.size_bytes // 2)
@@ -207,7 +207,7 @@ class ObjectReads:
         """The data type content that a finished `read` found, or None. Counts a hit or a miss."""
         values = decoded_siblings_of(request.state)
         content = (
-            content_at_current_time(values, self._sure_ms)
+            content_at_current_time(values, self._synchronised_now_ms)
             if request.query_results is None
             else request.query_results.found
         )

@@ -13,7 +13,7 @@ from dynamo.core.encoding.codec import encode_value
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.objects.write_plan import (
     PriorRead,
-    Seen,
+    PriorReadResult,
     Write,
     WritePlan,
     plan_write,
@@ -87,12 +87,12 @@ class ObjectWrites(ObjectReads):
 
     async def _read_before_write(
         self, key: Key, options: RequestOptions, scope: RequestScope
-    ) -> Seen:
-        def make_result(request: KeyRequest[Any]) -> Seen:
-            return Seen(self.view_of_finished_read(request), request.majority_votes)
+    ) -> PriorReadResult:
+        def make_result(request: KeyRequest[Any]) -> PriorReadResult:
+            return PriorReadResult(self.view_of_finished_read(request), request.majority_votes)
 
-        async def make_result_in_steps(request: KeyRequest[Any]) -> Seen:
-            return Seen(await self._read_uncounted(request), request.majority_votes)
+        async def make_result_in_steps(request: KeyRequest[Any]) -> PriorReadResult:
+            return PriorReadResult(await self._read_uncounted(request), request.majority_votes)
 
         return await self.read(
             key, options, scope, make_result, make_result_in_steps, returns_value=False

@@ -35,7 +35,7 @@ from dynamo.core.retries.cancellations import uncancelled_siblings
 from dynamo.core.versioning.siblings import Context, Siblings
 
 
-class Found(NamedTuple):
+class OverwriteRead(NamedTuple):
     """What the read for an overwrite has found, and how many primaries answered it."""
 
     context: Context
@@ -63,11 +63,13 @@ def context_of_beaten_overwrites(held: Siblings, context: Context) -> Context:
         CodecError: a stored value is malformed.
     """
     values = [(dot, decode_value(encoded)) for dot, encoded in uncancelled_siblings(held)]
-    rivals = [entry for entry in values if not (entry[1].is_kept_as_sibling or entry[1].is_touch)]
-    seen = [entry for entry in rivals if entry[0].counter <= context.get(entry[0].actor, 0)]
+    competing = [
+        entry for entry in values if not (entry[1].is_kept_as_sibling or entry[1].is_touch)
+    ]
+    seen = [entry for entry in competing if entry[0].counter <= context.get(entry[0].actor, 0)]
     if not seen:
         return {}
     winner = max(map(newest_value_sort_key, seen))
     return context_covering_dots(
-        held, {entry[0] for entry in rivals if newest_value_sort_key(entry) <= winner}
+        held, {entry[0] for entry in competing if newest_value_sort_key(entry) <= winner}
     )

@@ -16,7 +16,7 @@ from msgspec import Struct, structs
 
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.ids import Key
-from dynamo.core.objects.overwrites import Found
+from dynamo.core.objects.overwrites import OverwriteRead
 from dynamo.core.objects.rendered_datatypes import (
     RENDERED_TYPES,
     may_be_redis_string,
@@ -73,7 +73,7 @@ class PriorRead(NamedTuple):
     checks_condition: bool
 
 
-class Seen(NamedTuple):
+class PriorReadResult(NamedTuple):
     """What the read before a write found, and how many primaries answered it."""
 
     view: ObjectView
@@ -85,7 +85,7 @@ class WritePlan(Struct, gc=False):
 
     options: RequestOptions
     attempt: Attempt | None
-    found: Found | None = None
+    found: OverwriteRead | None = None
 
 
 def read_needed(write: Write, properties: Properties) -> PriorRead | None:
@@ -111,7 +111,7 @@ def read_needed(write: Write, properties: Properties) -> PriorRead | None:
 
 
 def plan_write(
-    write: Write, properties: Properties, need: PriorRead, seen: Seen | None
+    write: Write, properties: Properties, need: PriorRead, seen: PriorReadResult | None
 ) -> WritePlan:
     """Check a write against its read. `seen` is None if an optional read has failed.
 
@@ -124,7 +124,9 @@ def plan_write(
     plan = WritePlan(write.options, write.attempt)
     if properties.conflicts is Conflicts.CAUSAL:
         plan.found = (
-            Found({}, 0) if seen is None else Found(seen.view.state.context(), seen.primaries)
+            OverwriteRead({}, 0)
+            if seen is None
+            else OverwriteRead(seen.view.state.context(), seen.primaries)
         )
     if need.judges_ttl and not _renews_ttl(write, properties, need, seen):
         plan.options = structs.replace(write.options, ttl_s=0)
@@ -157,8 +159,10 @@ def require_condition_holds(
     view.refuse_if_absence_unconfirmed(properties.conflicts)
 
 
-def _renews_ttl(write: Write, properties: Properties, need: PriorRead, seen: Seen | None) -> bool:
-    """Whether a sent-back entry gets the default TTL. In doubt it stays, which loses nothing."""
+def _renews_ttl(
+    write: Write, properties: Properties, need: PriorRead, seen: PriorReadResult | None
+) -> bool:
+    """Whether a sent-back entry gets the default TTL. If that is unknown, it does not expire."""
     if seen is None:
         return False
     # Without a context, only most primaries are up to date. An optional read has required them.

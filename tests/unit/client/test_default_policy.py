@@ -96,7 +96,7 @@ async def test_update_without_resolver_rejects_siblings(bucket, values):
     await create_siblings(bucket, *values)
     with pytest.raises(Conflict):
         await bucket.update("k", increment)
-    assert sorted((await bucket.get("k")).values) == [*values]
+    assert sorted((await bucket.get("k")).values) == list(values)
 
 
 async def test_update_merges_equal_siblings_with_allow_mult(bucket):

@@ -19,7 +19,7 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.core.objects.conflicts import has_non_tombstone_value
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.objects.deletes import DeleteFindings
-from dynamo.core.objects.overwrites import Found
+from dynamo.core.objects.overwrites import OverwriteRead
 from dynamo.core.quorums.grace import primaries_needed
 from dynamo.core.quorums.quorum import (
     Conflicts,
@@ -192,7 +192,7 @@ class DeleteSteps:
         if tombstone is None:
             now_ms = self._ctx.wall_ms()
             tombstone = Value(body=b"", content_type="", modified_at_ms=now_ms, deleted=True)
-        found = Found(deletion.state.context(), deletion.primaries)
+        found = OverwriteRead(deletion.state.context(), deletion.primaries)
         alias = None if deletion.attempt is None else deletion.attempt.alias
         scope = deletion.scope.with_timeout(deletion.deadline_s - self._ctx.clock_s())
         return coordinator.put(

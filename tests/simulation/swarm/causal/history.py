@@ -143,7 +143,7 @@ class KeyHistory:
             *(("conflict", text) for text in self._conflicts(writes, final)),
             *(("invented", text) for text in self._invented(writes, final)),
         ]
-        requests = sorted([*self.writes, *self.reads, final], key=lambda one: one.began_s)
+        requests = sorted([*self.writes, *self.reads, final], key=lambda event: event.began_s)
         history = "".join(f"\n    {request}" for request in requests) if found else ""
         return [Violation(rule=rule, key=self.name, text=text + history) for rule, text in found]
 
@@ -153,7 +153,7 @@ class KeyHistory:
                 continue
             if write.expires and not self.is_touched:
                 yield f"{write.value} has outlived its TTL"
-            elif later := next((one for one in writes if one.must_replace(write)), None):
+            elif later := next((other for other in writes if other.must_replace(write)), None):
                 yield f"{write.value} is present after {later}"
 
     def _conflicts(self, writes, final):

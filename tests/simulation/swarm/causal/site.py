@@ -50,14 +50,14 @@ class Site:
             await asyncio.gather(self.globe.found("eu", start), self.globe.found("us", start))
             await self.globe.link("eu", "us")
             self.worlds = self.globe.worlds
-        for region, one in self.worlds.items():
-            self._ports[region] = HttpPorts(one)
+        for region, world in self.worlds.items():
+            self._ports[region] = HttpPorts(world)
             if self._plan.n_val != 3:
-                await self._set_n_val(one)
+                await self._set_n_val(world)
         if self.globe is not None:
             await self.globe.share("eu", "us", bucket_type="default", bucket=BUCKET)
-        for one in self.worlds.values():
-            self._skew_clocks(one)
+        for world in self.worlds.values():
+            self._skew_clocks(world)
         await self.settle()
 
     def _skew_clocks(self, world):
@@ -93,7 +93,7 @@ class Site:
 
     async def settle(self):
         """Wait until every write has reached all its replicas, in every region."""
-        for _ in range(2):  # a write may be under way until the nodes have reconnected
+        for _ in range(2):  # a write may be in progress until the nodes have reconnected
             await asyncio.sleep(1)
             for world in self.worlds.values():
                 await wait_for_recovery(world)

@@ -85,7 +85,7 @@ class _Trial:
 
     def _new_client(self, key):
         """Half of the keys are written in both regions, if there are two."""
-        regions = [*self._site.worlds]
+        regions = list(self._site.worlds)
         if int(key.name[1:]) % 2:
             regions = regions[:1]
         rng = self._world.rng(f"client {self._rng.random()}")
