@@ -278,7 +278,7 @@ class AdminReports:
             siblings=siblings,
             hidden=hidden,
             clock=clock,
-            context=read.context if clock else None,
+            context=read.context,
             values=len(read.values) if read.exists else 0,
             reached_primary=not read.is_from_stand_ins,
         )

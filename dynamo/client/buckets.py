@@ -45,7 +45,7 @@ from dynamo.client.single_keys import SingleKeyRequests
 from dynamo.client.update_groups import SharedRead, WriteResult, as_if_read, contains_only
 from dynamo.client.update_queue import UpdateTurn
 from dynamo.client.usage_warnings import warn_at_caller, warn_of_stand_ins, why_no_siblings
-from dynamo.client.values import Context, Found, covers_no_write, has_conflict
+from dynamo.client.values import Context, Found, has_conflict
 from dynamo.client.watches.status import WatchStatus
 from dynamo.client.watches.watch import ReconnectingWatch
 from dynamo.core.values import Value
@@ -182,10 +182,6 @@ class BucketClient(SingleKeyRequests[T]):
         **options: Unpack[DeleteOptions],
     ) -> list[bool]:
         """Delete any number of keys. Each item is a key, or a pair of a key and a context.
-
-        A context of None also deletes a value that was written after the read. In a bucket with an
-        explicit conflict policy, a read of a missing key can return None, so skip such keys:
-        `[(key, found.context) for ... if found]`.
 
         Returns:
             For each key in order, the result that `delete` would return.
@@ -490,8 +486,9 @@ class BucketClient(SingleKeyRequests[T]):
         timeout_s = options.get("timeout_s")
         if self._resolve is None:
             return not await self._has_siblings_policy(timeout_s)
-        if seen.context is not None and covers_no_write(seen.context):
-            return False  # only the default policy gives a context to a key without a version
+        await self._check_resolver(timeout_s)
+        if self._requests.bucket in self._client_parts.with_siblings:
+            return False
         return why_no_siblings(await self._properties_if_permitted(timeout_s)) is not None
 
 

@@ -29,7 +29,7 @@ from dynamo.client.options import (
 from dynamo.client.paths import Name, key_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.usage_warnings import UNDELETED, UNREPLACED, warn_of_stand_ins
-from dynamo.client.values import Context, Found, Resolver, covers_no_write
+from dynamo.client.values import Context, Found, Resolver, is_from_miss
 from dynamo.core.values import Value
 
 # Asks for all siblings in one answer.
@@ -133,11 +133,8 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         """Delete the values that `context` covers or, without a context, all current values.
 
         `if_match` is a condition, as for `put`. So is `context` in a consistent bucket. In any
-        other bucket without siblings, a delete with a context also removes newer values.
-
-        In a bucket with an explicit conflict policy, `found.context` can be None for a missing key,
-        and `context=None` also deletes a value that was written after the read. Use
-        `delete(key, if_match=found)` to prevent that.
+        other bucket without siblings, a delete with a context also removes newer values. In every
+        bucket, a delete with the context of a missing key removes nothing.
 
         Returns:
             False if no value was found, or if the context is that of a missing key or another key.
@@ -162,7 +159,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
             warn_of_stand_ins(UNDELETED)
         # A delete with a context is never answered with 404, even if it can remove nothing.
         sent = parse_context(headers)
-        return was_there and (sent is None or not covers_no_write(sent))
+        return was_there and (sent is None or not is_from_miss(sent))
 
     async def touch(self, key: Name, **options: Unpack[UpdateOptions]) -> bool:
         """Make the value expire `ttl_s` seconds from now, or never if `ttl_s` is 0.

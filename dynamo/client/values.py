@@ -70,10 +70,8 @@ class Found(Generic[T]):
     Attributes:
         siblings: The stored siblings, including tombstones. There is normally one, and none if the
             key was never written or only a tombstone remains.
-        context: The causal context of these siblings. In a bucket with the default conflict
-            policy, a missing key has one too, so use `exists` to test for a value. In other
-            buckets it can be None for a missing key. A delete with `context=None` removes even a
-            value written after this read, so pass `if_match=found` instead.
+        context: The causal context of these siblings. A missing key has one too, with which a
+            delete removes nothing, so use `exists` to test for a value.
         etag: The version to pass as `if_match`. For a missing key it is empty, and requires that
             the key is still missing.
         reached_primary: False if only stand-ins responded. They store only what was written while
@@ -169,6 +167,16 @@ def covers_no_write(context: Context | None) -> bool:
 
     try:
         return context is None or not decode_context(context.token)
+    except CodecError:
+        return False
+
+
+def is_from_miss(context: Context) -> bool:
+    """Whether a context shows that its read found no value, so that a delete removes nothing."""
+    from dynamo.core.encoding.codec import decode_context, is_context_of_miss
+
+    try:
+        return is_context_of_miss(decode_context(context.token))
     except CodecError:
         return False
 

@@ -1,8 +1,8 @@
 """Planted bugs in the default conflict policy (`dynamo/core/objects/overwrites.py`)."""
 
 from dynamo.api.objects import writes
+from dynamo.api.objects.puts import ObjectPuts
 from dynamo.core.encoding.codec import is_tombstone
-from dynamo.core.objects import views
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.errors import QuorumError
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -37,9 +37,13 @@ def conditional_write_competes_by_time():
 def missing_key_has_no_context():
     """Clients that create the same key send no context, so they overwrite each other."""
 
-    return replaced(
-        views.ObjectView, "has_context", lambda _: property(lambda view: bool(view.values))
-    )
+    def wrong(right):
+        def put(objects, key, value, context, *others, **options):
+            return right(objects, key, value, context or None, *others, **options)
+
+        return put
+
+    return replaced(ObjectPuts, "put", wrong)
 
 
 # -- overwrites whose read reaches most primaries --------------------------------------------------

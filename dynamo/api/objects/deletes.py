@@ -8,14 +8,15 @@ from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects.writes import ObjectWrites
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.datatypes.operations import TouchObject
+from dynamo.core.encoding.codec import is_context_of_miss
 from dynamo.core.ids import Key
 from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.objects.write_plan import Write, read_needed
-from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import (
     ALWAYS,
+    ANY_TAG,
     Condition,
 )
 from dynamo.core.versioning.siblings import Context
@@ -60,10 +61,11 @@ class ObjectDeletes(ObjectWrites):
         )
         # The client has read nothing of this key, so delete nothing. A tombstone would still win
         # against the key's value, or conflict with it.
-        has_read_nothing = is_context_of_other_key(context, key) or (
-            write.context == {} and properties.conflicts is Conflicts.CAUSAL
-        )
-        if has_read_nothing and not properties.consistent:
+        has_read_nothing = context is not None and is_context_of_miss(context)
+        is_foreign = is_context_of_other_key(context, key) and not properties.consistent
+        if has_read_nothing or is_foreign:
+            if properties.consistent:  # the context is also a condition
+                condition = structs.replace(condition or ALWAYS, if_none_match=(ANY_TAG,))
             if condition is not None:
                 await self.require_condition(key, condition, options, scope)
             return DeleteResult(was_there=False)

@@ -3,6 +3,8 @@
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, TypeVar
 
+from msgspec import structs
+
 from dynamo.api.buckets import BucketService
 from dynamo.api.client_source import current_client
 from dynamo.api.contexts import key_hash_for
@@ -15,10 +17,12 @@ from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.join import content_at_current_time, decoded_siblings_of
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
+from dynamo.core.encoding.codec import mark_as_miss
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.objects.views import ObjectView, object_view_of
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
 from dynamo.errors import (
     DynamoError,
@@ -28,6 +32,8 @@ from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.tracing import Trace
 
 _T = TypeVar("_T")
+
+_WITHOUT_SIBLINGS = (Conflicts.LATEST, Conflicts.LAST_WRITE_WINS)
 
 
 class ObjectReads:
@@ -178,6 +184,10 @@ class ObjectReads:
             view = object_view_of(
                 request.state, request.conflicts, lambda: last_ms, key_hash=key_hash
             )
+        if not view.exists and view.values and request.conflicts in _WITHOUT_SIBLINGS:
+            properties = self._properties(*request.key[:2])
+            if properties.has_causal_default and not properties.consistent:
+                view = structs.replace(view, context=mark_as_miss(view.context))
         if request.size_bytes >= SLOW_PATH_BYTES_MIN or request.key in self._sizes.seen:
             self._sizes.record(request.key, request.encoded, request.size_bytes)
         if not is_counted:

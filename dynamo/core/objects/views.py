@@ -25,7 +25,8 @@ class ObjectView(msgspec.Struct, frozen=True):
     Attributes:
         values: with their dots, tombstones included. Expired values are left out; if no
             value is alive, they are shown as tombstones.
-        context: encoded. It covers all siblings, even if only one of them is shown.
+        context: encoded. It covers all siblings, even if only one of them is shown. A key that was
+            never written has one too, so that a write after this read is never an overwrite.
         exists: whether any of the values is not a tombstone.
         state: the merged siblings from the replicas, including those that are not shown.
         is_from_stand_ins: no primary has answered, so older values may be missing.
@@ -46,15 +47,6 @@ class ObjectView(msgspec.Struct, frozen=True):
     now_ms: int = 0
     content: Content | None = None
     selected: MemberQueryResult | None = None
-
-    @property
-    def has_context(self) -> bool:
-        """Whether clients get `context`.
-
-        By default even a key that was never written has one, so that two clients that create it do
-        not overwrite each other.
-        """
-        return self.is_causal or bool(self.values)
 
     def as_resource_state(self) -> ResourceState:
         """What conditions are checked against: the single value, or all siblings together."""

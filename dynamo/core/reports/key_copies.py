@@ -324,7 +324,7 @@ def compare_copies(
         siblings=[replace(known[dot], named_dot=names.name_dot(dot)) for dot in dots],
         clock=names.name_clock(merged.version_vector()),
         allow_mult=is_causal or conflicts is Conflicts.SIBLINGS,
-        context=None if merged.is_empty and not is_causal else encode_context(merged.context()),
+        context=encode_context(merged.context()),
     )
 
 

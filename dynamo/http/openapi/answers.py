@@ -21,9 +21,8 @@ _HEADERS: Final[Mapping[str, tuple[str, Json]]] = {
         {"type": "string"},
     ),
     "X-Dynamo-Context": (
-        "The causal context of a key that has no value or tombstone, in a bucket with the default"
-        " conflict policy. Send it as `X-Riak-Vclock` to create the key without overwriting a"
-        " concurrent write.",
+        "The causal context of a key that has no value or tombstone. Send it as `X-Riak-Vclock`. A"
+        " delete with it removes nothing, and in a bucket with siblings, a put replaces nothing.",
         BASE64,
     ),
     "ETag": (

@@ -299,8 +299,7 @@ def _rendering_steps(view: ObjectView) -> int:
 
 def _render_found(result: BulkResult, view: ObjectView) -> None:
     result.status = 404
-    if view.has_context:
-        result.context = view.context
+    result.context = view.context
     if view.exists:
         values = with_datatype_rendered(view).values
         now_ms = view.now_ms

@@ -101,7 +101,7 @@ class ObjectReadHandlers:
         view: ObjectView,
     ) -> HttpReply:
         if not view.values:
-            return _missing_reply(view) if view.has_context else NOT_FOUND
+            return _missing_reply(view)
         if not view.exists:
             return _deleted_reply(view)
         if view.content is not None:

@@ -260,8 +260,7 @@ class VersionHandlers:
             document["values"] = [
                 bulk_sibling_of(value, value.left_ms(view.now_ms)) for _, value in view.values
             ]
-        if view.has_context:
-            document["context"] = view.context
+        document["context"] = view.context
         document["clock"] = self._api.admin.named_clock(view)
         return HttpReply(200, head, to_json(document | extra_fields) + b"\n")
 

@@ -35,7 +35,7 @@ class JsonEventRenderer:
         if view.is_from_stand_ins:
             rest["primaries"] = 0
         if not view.exists:
-            context = {"context": view.context} if view.has_context else {}
+            context = {"context": view.context}
             expired = {"expired": True} if view.expired else {}
             return to_json(name | {"values": []} | expired | context | rest)
         if not _is_large(view):

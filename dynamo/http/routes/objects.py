@@ -229,7 +229,8 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         f"delete{style}Object",
         "Delete an object. If the request includes a context, the values that the"
         " context covers are deleted. With the conflict policies `latest` and `last_write_wins`,"
-        " newer values are deleted too; use `If-Match` to prevent this.",
+        " newer values are deleted too; use `If-Match` to prevent this. The context of a missing"
+        " key never deletes anything.",
         _DELETED,
         (*READING, *WRITING, "rw", *ANY_OBJECT, VCLOCK, *PRECONDITIONS, *RETRYING),
         needs=(Permission.DELETE,),

@@ -8,6 +8,7 @@ clock can be read without the values (Dynamo §4.4, §4.7):
     context    version (1 byte) | per actor, sorted: actor (8 bytes) | counter (u64) | CRC-32
                version 1 names all actors, version 2 only the actors of live values (`ShortContext`)
                version 3: a hash of the key (8 bytes), then version 1 or 2
+               version 4: like version 3, from a read that found the key deleted or expired
     value      u32 length of the head (its header) | head (msgpack) | state of a data type | body
     head       content type, encoding, metadata, links, indexes, time, deleted; a value that expires
                or has a state has its expiry time and the state's length before `deleted`
@@ -42,6 +43,8 @@ from dynamo.core.encoding.codec.contexts import (
     decode_context,
     encode_context,
     encoded_context_of,
+    is_context_of_miss,
+    mark_as_miss,
 )
 from dynamo.core.encoding.codec.heads import alias_of
 from dynamo.core.encoding.codec.inspection import (
@@ -122,10 +125,12 @@ __all__ = [
     "has_one_sibling",
     "highest_counter",
     "index_entries",
+    "is_context_of_miss",
     "is_single_plain_value",
     "is_tombstone",
     "latest_stored_expiry_ms",
     "ledger_of",
+    "mark_as_miss",
     "siblings_bytes",
     "single_value_death_ms",
     "single_value_header",

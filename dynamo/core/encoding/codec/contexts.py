@@ -33,6 +33,7 @@ Real contexts have fewer, because a large one lists only the actors of live valu
 KEY_HASH_BYTES: Final = 8
 _WHOLE, _HEADS = b"\x01", b"\x02"  # a context's version byte: all actors, or only live ones
 _BOUND_CONTEXT_VERSION = b"\x03"
+_MISS_CONTEXT_VERSION = b"\x04"  # bound, and from a read that found only tombstones
 _CHECKSUM_BYTES = 4
 _CONTEXT_ENTRY = struct.Struct(f">{ACTOR_BYTES}sQ")
 
@@ -46,6 +47,27 @@ class BoundContext(dict[Actor, int]):
         super().__init__(unbound)
         self.unbound = unbound
         self.key_hash = key_hash
+
+
+class MissContext(BoundContext):
+    """The context of a read that found its key deleted or expired. See `mark_as_miss`."""
+
+    __slots__ = ()
+
+
+def is_context_of_miss(context: Context) -> bool:
+    """Whether a client's context is known to come from a read that found no value."""
+    return not context or isinstance(context, MissContext)
+
+
+def mark_as_miss(bound: bytes) -> bytes:
+    """Record in an encoded, bound context that its read found no value. Requires feature level 13.
+
+    In a bucket without siblings, a tombstone also beats the values that its context does not cover.
+    The mark tells a delete that its client has seen no value, so that it stores no tombstone.
+    """
+    payload = _MISS_CONTEXT_VERSION + bound[1:-_CHECKSUM_BYTES]
+    return payload + zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES)
 
 
 def encode_context(context: Context) -> bytes:
@@ -89,7 +111,9 @@ def decode_context(data: bytes) -> dict[Actor, int]:
     if not payload or zlib.crc32(payload) != int.from_bytes(data[-_CHECKSUM_BYTES:]):
         raise CodecError(f"not a valid context for this store ({len(data)} bytes)")
     key_hash = b""
-    if payload[:1] == _BOUND_CONTEXT_VERSION and len(payload) > (start := 1 + KEY_HASH_BYTES):
+    is_miss = payload[:1] == _MISS_CONTEXT_VERSION
+    is_bound = is_miss or payload[:1] == _BOUND_CONTEXT_VERSION
+    if is_bound and len(payload) > (start := 1 + KEY_HASH_BYTES):
         key_hash = payload[1:start]
         payload = payload[start:]
     version = payload[:1]
@@ -114,4 +138,6 @@ def decode_context(data: bytes) -> dict[Actor, int]:
         before = actor
     if version == _HEADS:
         context = ShortContext(context)
+    if is_miss:
+        return MissContext(context, key_hash)
     return BoundContext(context, key_hash) if key_hash else context

@@ -120,7 +120,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     ),
     "NoVersions": {
         **_ERROR,
-        "description": "An error. A missing key also has empty `values`, and may have a context.",
+        "description": "An error. A missing key also has empty `values`, and a context.",
         "properties": _fields_of(_ERROR) | _VERSIONS_FIELDS,
     },
     "NewVersion": object_schema(

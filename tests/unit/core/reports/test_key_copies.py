@@ -36,10 +36,6 @@ def test_default_policy_shows_siblings_and_only_the_newest_overwrite():
     assert len(report_of(state, Conflicts.SIBLINGS).siblings) == 4
 
 
-def test_missing_key_has_a_context_with_default_policy():
-    assert decode_context(report_of(EMPTY, Conflicts.CAUSAL).context) == {}
-
-
-@pytest.mark.parametrize("conflicts", [Conflicts.LATEST, Conflicts.SIBLINGS])
-def test_missing_key_has_no_context_with_explicit_policy(conflicts):
-    assert report_of(EMPTY, conflicts).context is None
+@pytest.mark.parametrize("conflicts", Conflicts)
+def test_missing_key_has_a_context(conflicts):
+    assert decode_context(report_of(EMPTY, conflicts).context) == {}

@@ -57,7 +57,7 @@ async def test_missing_key_has_its_context_outside_the_riak_header(client):
     bulk = await client.ask("POST", f"{BUCKET}/bulk/get", JSON, b'{"keys":["k"]}')
     assert json.loads(bulk.body)["results"][0]["context"] == context
     assert json.loads((await client.get(f"{K}/versions")).body)["context"] == context
-    assert "x-dynamo-context" not in (await client.get("/types/multi/buckets/b/keys/k")).headers
+    assert "x-dynamo-context" in (await client.get("/types/multi/buckets/b/keys/k")).headers
 
 
 async def test_delete_removes_only_what_its_context_covers(client):

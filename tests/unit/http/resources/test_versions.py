@@ -75,14 +75,14 @@ async def test_write_with_context_merges_concurrent_values(client):
     assert list(document_of(merged)) == ["values", "context", "clock"]
 
 
-async def test_missing_key_has_no_values_and_only_a_deleted_key_has_a_context(client):
+async def test_missing_key_has_a_context_and_no_values(client):
     missing = await client.get(VERSIONS)
     await put(client, value="milk")
     await client.ask("DELETE", KEY)
     deleted = await client.get(VERSIONS)
     assert error_of(missing) == error_of(deleted) == (404, "not-found")
     assert document_of(missing)["values"] == document_of(deleted)["values"] == []
-    assert "context" not in document_of(missing)
+    assert document_of(missing)["context"] != document_of(deleted)["context"]
     assert document_of(deleted)["context"] == (await client.get(KEY)).headers["x-riak-vclock"]
 
 

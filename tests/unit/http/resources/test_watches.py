@@ -193,7 +193,10 @@ async def test_expiry_is_reported(store, monkeypatch):
 async def test_data_type_has_the_form_of_a_read(store, kind, update):
     bucket = await store.datatype_bucket(kind)
     async with store.watch("key=k", bucket=bucket) as stream:
-        assert await stream.initial() == [{"key": "k", "values": [], "clock": {}}]
+        absent = (await store.client.get(f"{bucket}/keys/k")).headers["x-dynamo-context"]
+        assert await stream.initial() == [
+            {"key": "k", "values": [], "context": absent, "clock": {}}
+        ]
         await store.send("POST", f"{bucket}/datatypes/k", update)
         event = await stream.next()
         assert event == {
