@@ -3,7 +3,7 @@
 A front end calls `check` before each request, with the client's credentials and the permissions the
 request needs. Nothing is remembered for a connection, so a revocation holds from the next request.
 
-    logins = "off"        only requests that manage users are checked
+    logins = "off"        requests with credentials are checked, as are those that manage users
              "trial"      all are checked; what would be refused is counted and logged, and served
              "required"   all are checked
 """
@@ -76,18 +76,23 @@ class LoginCredentials(NamedTuple):
         return f"LoginCredentials({self.user!r}, ...)"
 
 
+MALFORMED_CREDENTIALS: Final = LoginCredentials("", b"")
+"""Stands for credentials that were sent in a form that the node cannot read."""
+
+
 class LoginChecker:
     """Checks requests against the users of the cluster.
 
     Attributes:
-        is_required: whether requests for data are refused if they fail the check.
+        is_required: whether requests without credentials are refused.
+        checks_anonymous: whether such requests are checked, if only to count them.
     """
 
     def __init__(
         self, mode: Mode, registry: UserRegistry, passwords: PasswordChecker, local_password: bytes
     ) -> None:
         """`local_password` is this node's password for `LOCAL_ADMIN`; empty if there is none."""
-        self._is_on = mode != "off"
+        self.checks_anonymous = mode != "off"
         self.is_required = mode == "required"
         self._users = registry.users
         self._passwords = passwords
@@ -118,9 +123,20 @@ class LoginChecker:
             ),
         ]
 
-    def applies_to(self, needs: Sequence[Permission]) -> bool:
+    @property
+    def has_users(self) -> bool:
+        """Whether this node knows of any user."""
+        return bool(self._users)
+
+    def applies_to(
+        self, needs: Sequence[Permission], credentials: LoginCredentials | None = None
+    ) -> bool:
         """Whether a request that needs these permissions is checked at all."""
-        return self._is_on or Permission.ADMIN in needs
+        return self.checks_anonymous or credentials is not None or Permission.ADMIN in needs
+
+    def is_enforced_for(self, credentials: LoginCredentials | None) -> bool:
+        """Whether a caller's requests for data are refused if they fail the check."""
+        return self.is_required if self.checks_anonymous else credentials is not None
 
     def check(
         self,
@@ -142,9 +158,9 @@ class LoginChecker:
             AccessRefused: it may not go ahead, now or when the result is awaited.
             Overloaded: too many passwords are being checked.
         """
-        if not self.applies_to(needs):
+        if not self.applies_to(needs, credentials):
             return None
-        is_enforced = self.is_required or Permission.ADMIN in needs
+        is_enforced = self.is_enforced_for(credentials) or Permission.ADMIN in needs
         try:
             if not (origin.is_encrypted or origin.is_local):
                 raise InsecureConnection(
@@ -152,6 +168,11 @@ class LoginChecker:
                 )
             if credentials is None:
                 raise NotLoggedIn("this request requires a username and password")
+            if credentials is MALFORMED_CREDENTIALS:
+                raise NotLoggedIn(
+                    "the Authorization header must contain a username and password in the Basic"
+                    " scheme; correct or remove the header"
+                )
             if (user := self._recognised_user(credentials)) is not None:
                 self._authorize(user, needs, scope, keys)
             elif not self._is_local_admin(credentials, origin):
@@ -173,7 +194,7 @@ class LoginChecker:
         if (user := self._rate_limited_user(credentials)) and (
             refusal := self._charge_keys(user, keys)
         ):
-            self._refuse(refusal, credentials, origin, self.is_required)
+            self._refuse(refusal, credentials, origin, self.is_enforced_for(credentials))
 
     def charge_finished_request(self, credentials: LoginCredentials | None) -> None:
         """Charge the user's rate limit for one request that has run, such as a script's PUBLISH.
@@ -197,12 +218,12 @@ class LoginChecker:
         for allowed in range(1, keys):
             if refusal := self._charge_keys(user, 1):
                 self._refusal_counts[TooManyRequests] += keys - allowed
-                return (allowed, refusal) if self.is_required else (keys, None)
+                return (allowed, refusal) if self.is_enforced_for(credentials) else (keys, None)
         return keys, None
 
     def has_permission(self, credentials: LoginCredentials | None, permission: Permission) -> bool:
         """Whether a logged-in caller has this permission on at least one scope."""
-        if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
+        if self._is_unrestricted(credentials):
             return True
         user = credentials and self._recognised_user(credentials)
         return bool(user and any(grant.permission is permission for grant in user.info.grants))
@@ -211,7 +232,7 @@ class LoginChecker:
         self, credentials: LoginCredentials | None, permission: Permission
     ) -> bool:
         """Whether the caller is a user without this permission on all buckets, even in a trial."""
-        user = self._recognised_user(credentials) if credentials and self._is_on else None
+        user = self._recognised_user(credentials) if credentials else None
         return user is not None and not user.has_permission(permission, ANY)
 
     def granted_permissions(
@@ -221,7 +242,7 @@ class LoginChecker:
         scope: Scope,
     ) -> tuple[Permission, ...]:
         """Those of `permissions` that a logged-in caller has on a scope."""
-        if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
+        if self._is_unrestricted(credentials):
             return permissions
         user = credentials and self._recognised_user(credentials)
         return tuple(
@@ -232,7 +253,7 @@ class LoginChecker:
 
     def allowed_channels(self, credentials: LoginCredentials | None) -> ChannelGrants:
         """The channels that a caller whose login was checked may use."""
-        if not self.is_required or (credentials and credentials.user == LOCAL_ADMIN):
+        if self._is_unrestricted(credentials):
             return ALL_CHANNELS
         user = credentials and self._recognised_user(credentials)
         return user.channels if user else NO_CHANNELS
@@ -247,7 +268,7 @@ class LoginChecker:
         is_prefix: bool = False,
     ) -> None:
         """Check a logged-in caller's grant on a channel, or on all channels with this prefix."""
-        if not self._is_on:
+        if not self.applies_to((), credentials):
             return
         user = credentials and self._recognised_user(credentials)
         grants = user.channels if user else self.allowed_channels(credentials)
@@ -259,7 +280,7 @@ class LoginChecker:
                 f"Permission denied: User '{self.known_user_name(credentials)}' does not have"
                 f" '{permission}' on redis '{on}'"
             )
-            self._refuse(denied, credentials, origin, self.is_required)
+            self._refuse(denied, credentials, origin, self.is_enforced_for(credentials))
 
     def known_user_name(self, credentials: LoginCredentials | None) -> str | None:
         """The login name if such a user exists, else None.
@@ -274,9 +295,13 @@ class LoginChecker:
         """Whether the password is already known to be correct for a user of the cluster."""
         return self._recognised_user(credentials) is not None
 
+    def _is_unrestricted(self, credentials: LoginCredentials | None) -> bool:
+        is_local_admin = credentials is not None and credentials.user == LOCAL_ADMIN
+        return is_local_admin or not self.is_enforced_for(credentials)
+
     def _rate_limited_user(self, credentials: LoginCredentials | None) -> User | None:
         """The logged-in user if that user has a rate limit, else None."""
-        if credentials is None or not self._is_on:
+        if credentials is None:
             return None
         user = self._users.get(credentials.user)
         return self._recognised_user(credentials) if user and user.info.requests_per_s else None

@@ -92,7 +92,7 @@ class PubSub:
         self, credentials: LoginCredentials | None, origin: ConnectionOrigin, to: Topic
     ) -> None:
         """Raise `PermissionDenied` unless the grants cover all channels that a topic matches."""
-        if self._logins.applies_to(()):
+        if self._logins.applies_to((), credentials):
             self._logins.check_channel(
                 credentials,
                 origin,
@@ -143,7 +143,7 @@ class PubSub:
 
         Grants are otherwise checked at each command, and a subscriber may never send another.
         """
-        if fact.name[:1] != USER or not self._logins.is_required:
+        if fact.name[:1] != USER:
             return
         user = fact.name[1:].decode()
         for recipient, held in list(self._subscriptions.items()):

@@ -2,18 +2,21 @@
 
 import binascii
 
-from dynamo.api.logins import LoginCredentials
+from dynamo.api.logins import MALFORMED_CREDENTIALS, LoginCredentials
 from dynamo.http.request import Headers
 
 
 def credentials_in(headers: Headers) -> LoginCredentials | None:
-    """The Basic credentials; None if missing or malformed. The password may contain colons."""
-    scheme, _, encoded = headers.get("Authorization", "").partition(" ")
+    """The Basic credentials; None without the header. The password may contain colons."""
+    if not (header := headers.get("Authorization")):
+        return None
+    scheme, _, encoded = header.partition(" ")
     try:
         user, colon, password = binascii.a2b_base64(encoded.strip(), strict_mode=True).partition(
             b":"
         )
     except ValueError:
-        return None
-    is_basic = scheme.lower() == "basic" and colon
-    return LoginCredentials(user.decode("utf-8", "replace"), password) if is_basic else None
+        return MALFORMED_CREDENTIALS
+    if scheme.lower() != "basic" or not colon:
+        return MALFORMED_CREDENTIALS
+    return LoginCredentials(user.decode("utf-8", "replace"), password)

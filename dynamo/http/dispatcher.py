@@ -74,7 +74,7 @@ class Dispatcher:
         self.http_admission = HttpAdmission(api)
         self.freezes = api.freezes
         self.new_client_source = api.new_client_source
-        self.has_logins = api.logins.applies_to(())
+        self.has_logins = api.logins.checks_anonymous
         self._api = api
         self._refused_count = 0
         self._failures = 0

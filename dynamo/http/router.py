@@ -141,14 +141,13 @@ class Router:
                 request.deadline.check()
             else:
                 request.warnings += (IGNORED_DEADLINE,)
-        if self._logins.applies_to(route.needs or ()):
-            credentials = request.derived[credentials_in]
-            if route.needs is not None or credentials is not None:
-                scope = (target.bucket_type, target.bucket) if route.names_bucket_type else ANY
-                needs = route.required_permissions(query)
-                if check := self._logins.check(credentials, request.origin, needs, scope):
-                    handle = partial(handler, request, target, query)
-                    return _handle_after_check(check, request.deadline, handle)
+        credentials = request.derived[credentials_in]
+        if credentials or (route.needs is not None and self._logins.applies_to(route.needs)):
+            scope = (target.bucket_type, target.bucket) if route.names_bucket_type else ANY
+            needs = route.required_permissions(query)
+            if check := self._logins.check(credentials, request.origin, needs, scope):
+                handle = partial(handler, request, target, query)
+                return _handle_after_check(check, request.deadline, handle)
         return handler(request, target, query)
 
     def explain(self, request: HttpRequest, error: QuorumError) -> None:

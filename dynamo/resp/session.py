@@ -81,7 +81,7 @@ class RedisSession:
         self.source = client.api.new_client_source("redis", client.origin.host)
         self._client = client
         self._logins = client.api.logins
-        self._checks_logins = self._logins.applies_to(())
+        self._checks_anonymous = self._logins.checks_anonymous
         self._parser = Parser()
         self.feed = self._parser.feed
         self._limits = CommandLimits(WORDS_MAX, client.api.config.object_bytes_max, _LINE_BYTES_MAX)
@@ -298,8 +298,7 @@ class RedisSession:
         """Plan the commands that have arrived, stopping at the first that must be awaited."""
         client = self._client
         self._began_s = self._stopwatch_s()
-        if self._checks_logins:
-            self.source.credentials = client.credentials
+        self.source.credentials = client.credentials
         work_counter = client.work_counter
         steps_max = work_counter.steps + _BATCH_STEPS_MAX
         for _ in range(BATCH_MAX):
@@ -325,7 +324,7 @@ class RedisSession:
     def _add(self, command: Command, words: Words) -> None:
         transaction = self._transaction
         plan = self._plan(command, words)
-        if self._checks_logins:
+        if self._checks_anonymous or self._client.credentials:
             run = [(command, words)] if transaction is None else []
             if transaction is not None and command.name == "exec":
                 run = transaction.queued
@@ -381,7 +380,7 @@ class RedisSession:
         if needs and not self.awaits_login:
             client.api.databases.require_usable()
         check = None
-        if self._checks_logins:
+        if self._checks_anonymous or self._client.credentials:
             scope: Scope = client.database
             if command.is_for_all:
                 scope = ANY if OF_CLUSTER.issuperset(needs) else _ALL_DATABASES
@@ -389,7 +388,7 @@ class RedisSession:
         return check if command.waits_for is None else command.waits_for(client, words, check)
 
     def _count(self, keys: int) -> None:
-        if self._checks_logins:
+        if self._checks_anonymous or self._client.credentials:
             self._logins.charge_for_keys(self._client.credentials, self._client.origin, keys)
 
     async def _run_unbatched(self, command: Command, words: Words) -> Reply:

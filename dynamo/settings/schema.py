@@ -323,7 +323,8 @@ class NodeConfig:
         join: How a new node joins the cluster. With "auto", it is admitted automatically. With
             "ask", it waits for `dynamo cluster change`, for example so that it can replace another
             node.
-        logins: Client authentication mode. With "off", credentials are needed only to manage users.
+        logins: Client authentication mode. With "off", requests without credentials may do anything
+            except manage users, and credentials that are sent are checked and their grants apply.
             With "trial", unauthorized requests are counted and logged, but still served. With
             "required", they are rejected.
         certs_dir: This node's directory from `dynamo cert create`. A relative path is resolved

@@ -224,7 +224,7 @@ class WatchService:
 
     def _on_fact(self, fact: Fact) -> None:
         kind = fact.name[:1]
-        if kind == USER and self._logins.is_required:
+        if kind == USER:
             user = fact.name[1:].decode()
             for watch in list(self._slots_by_watch):
                 if watch.credentials is not None and watch.credentials.user == user:

@@ -29,7 +29,7 @@ class UserHandlers:
         """GET of what the caller may do."""
         credentials = request.derived[credentials_in]
         may_list = not self._logins.lacks_global_grant(credentials, Permission.LIST_KEYS)
-        if not self._logins.is_required:
+        if not self._logins.is_enforced_for(credentials):
             return _reply(CallerRights(may_list_all_keys=may_list))
         may = self._logins.has_permission
         return _reply(

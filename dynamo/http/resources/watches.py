@@ -48,7 +48,7 @@ class WatchHandlers:
         # The other keys delay later requests. Checking them would always fail at a limit of one.
         for _ in interests[1:]:
             self._logins.charge_finished_request(credentials)
-        if not self._logins.is_required:
+        if not self._logins.is_enforced_for(credentials):
             credentials = None  # they may be unverified, and of any size
         events = self.service.events(bucket, interests, credentials)
         if EVENT_STREAM in request.headers.get("Accept", "").lower():

@@ -90,7 +90,7 @@ async def auth(client: RedisClient, words: Words) -> Reply:
     """AUTH [user] password."""
     if len(words) > 3:
         raise Failure(SYNTAX)
-    if len(words) == 2 and not client.api.logins.applies_to(()):
+    if len(words) == 2 and _has_no_passwords(client):
         raise Failure(
             "ERR AUTH <password> called without any password configured for the default user."
             " Are you sure your configuration is correct?"
@@ -99,11 +99,15 @@ async def auth(client: RedisClient, words: Words) -> Reply:
     return OK
 
 
+def _has_no_passwords(client: RedisClient) -> bool:
+    """Whether the node behaves like a Redis without passwords."""
+    logins = client.api.logins
+    return not (logins.checks_anonymous or logins.has_users)
+
+
 async def _log_in(client: RedisClient, user: bytes, password: bytes) -> None:
     logins = client.api.logins
-    if not logins.applies_to(()):  # behave like a Redis without passwords
-        if user != _DEFAULT_USER:
-            raise Failure(f'{_WRONG_PASSWORD} This node has logins = "off".')
+    if user == _DEFAULT_USER and _has_no_passwords(client):
         return
     credentials = LoginCredentials(quote_argument(user), password)
     try:

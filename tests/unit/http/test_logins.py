@@ -165,15 +165,19 @@ async def test_remote_clients_need_tls_and_cannot_be_local_admin(
         assert [await at.status("GET", OBJECT, who) for who in (login, ADMIN)] == statuses
 
 
-@pytest.mark.parametrize("logins", ["off", "trial"])
-async def test_only_user_management_is_protected_when_authentication_is_optional(logins, caplog):
+@pytest.mark.parametrize(
+    ("logins", "statuses", "counts"),
+    [("off", [404, 403, 401, 401], [2, 1]), ("trial", [404] * 4, [3, 1])],
+)
+async def test_optional_authentication_checks_the_credentials_that_are_sent(
+    logins, statuses, counts, caplog
+):
     async with front_end(logins) as at:
         nobody = await at.user()
-        for login in ({}, nobody, basic("app", "wrong")):
-            assert await at.status("GET", OBJECT, login) == 404
+        sent = ({}, nobody, basic("app", "wrong"), {"Authorization": "Bearer x"})
+        assert [await at.status("GET", OBJECT, login) for login in sent] == statuses
         stats = json.loads((await at.client.ask("GET", "/stats", ADMIN)).body)
-        counted = [stats["logins_refused_total"], stats["permissions_denied_total"]]
-        assert counted == ([2, 1] if logins == "trial" else [0, 0])
+        assert [stats["logins_refused_total"], stats["permissions_denied_total"]] == counts
         assert ("would be rejected" in caplog.text) == (logins == "trial")
         assert [await at.status("PUT", "/admin/users/x", who) for who in ({}, nobody)] == [401, 403]
 

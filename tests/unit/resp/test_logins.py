@@ -127,6 +127,17 @@ async def test_remote_auth_requires_tls(monkeypatch):
         assert code(await at.client.ask("GET", "k")) == "NOAUTH"
 
 
+async def test_credentials_are_checked_although_authentication_is_optional():
+    async with front_end(logins="off") as at:
+        login = await user(at, "web", [GET])
+        for wrong in (("web", "wrong"), ("default", "wrong"), ("wrong",)):
+            assert code(await at.client.ask("AUTH", *wrong)) == "WRONGPASS"
+        assert await at.client.pipeline(("AUTH", *login), ("GET", "k")) == ["OK", None]
+        for command in (("SET", "k", 1), ("FLUSHALL",), ("PUBLISH", "c", 1), ("SUBSCRIBE", "c")):
+            assert code(await at.client.ask(*command)) == "NOPERM"
+        assert await at.client.pipeline(("RESET",), ("SET", "k", 1)) == ["RESET", "OK"]
+
+
 async def test_trial_mode_serves_unauthenticated_commands():
     async with front_end(logins="trial") as at:
         assert await at.client.pipeline(("AUTH", "wrong"), ("SET", "k", 1)) == ["OK", "OK"]
