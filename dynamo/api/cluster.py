@@ -2,8 +2,9 @@
 
 from dynamo.api.quorum_advice import Access, weaker_quorums
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.cluster.levels import CAUSAL_DEFAULT_LEVEL, UpgradeStatus
+from dynamo.core.cluster.levels import CAUSAL_DEFAULT_LEVEL, MACHINE_DEFAULT_LEVEL, UpgradeStatus
 from dynamo.core.ids import Key, encode_key
+from dynamo.core.rebalancing.quorum_unit import changeover_warnings
 from dynamo.errors import BadRequest, DeadlineExceeded, QuorumError, QuorumTooLarge
 from dynamo.node.node import Node
 
@@ -92,12 +93,10 @@ class ClusterService:
         level_max = self._upgrade.level_max
         obstacles = await self._upgrade.upgrade_blockers() if level < level_max else {}
         named = {str(node): reason for node, reason in obstacles.items()}
-        return UpgradeStatus(
-            level=level,
-            level_max=level_max,
-            obstacles=named,
-            warnings=[*_KEPT_WRITES_WARNINGS] if level < CAUSAL_DEFAULT_LEVEL <= level_max else [],
-        )
+        warnings = [*_KEPT_WRITES_WARNINGS] if level < CAUSAL_DEFAULT_LEVEL <= level_max else []
+        if level < MACHINE_DEFAULT_LEVEL <= level_max and self._view.ring.placement:
+            warnings += changeover_warnings(self._view.ring.placement)
+        return UpgradeStatus(level=level, level_max=level_max, obstacles=named, warnings=warnings)
 
     async def upgrade(self) -> UpgradeStatus:
         """Raise the cluster's feature level; for errors see `LevelUpgrader.raise_cluster_level`."""

@@ -60,12 +60,12 @@ _UNKNOWN: Final = "?"
 _TEXT_WIDTH: Final = 80
 _FAILURES_SHOWN_MAX: Final = 3
 _QUORUM_UNIT_NOTES: Final = {
+    "node": "quorums count nodes, so one machine can acknowledge a write alone; run `dynamo cluster"
+    " change --quorum-unit machine`",
     "machine": "quorums count machines",
     "machine_pending": "quorums count machines (pending): dumps and flushes count nodes until"
     " earlier writes have reached their primaries",
 }
-_MACHINES_TO_RECOMMEND: Final = 3
-"""With fewer machines, default quorums that count them would tolerate no machine's failure."""
 
 
 class _StatusReports(NamedTuple):
@@ -327,7 +327,7 @@ def _print_json(first: _StatusReports, seen: _StatusReports, judged: Health | No
     }
     if first.members.startup_wait is not None:
         report["startup_wait"] = first.members.startup_wait
-    if health is not None and health.quorum_unit in _QUORUM_UNIT_NOTES:
+    if health is not None and health.quorum_unit != "node":
         report["quorum_unit"] = health.quorum_unit
     if (reachability := seen.reachability) is not None:
         report["reachability"] = {
@@ -467,16 +467,10 @@ def _notes(seen: _StatusReports) -> Iterator[str]:
 
 
 def _quorum_unit_notes(health: Health) -> Iterator[str]:
-    """The quorum unit if it is not the default, or else the advice to change it."""
+    """The quorum unit, if it matters: there are several machines, and some run several nodes."""
     machines = [node.machine or node.node for node in health.nodes if node.partitions]
-    is_advisable = _MACHINES_TO_RECOMMEND <= len(set(machines)) < len(machines)
-    if health.quorum_unit in _QUORUM_UNIT_NOTES:
+    if 1 < len(set(machines)) < len(machines) and health.quorum_unit in _QUORUM_UNIT_NOTES:
         yield _QUORUM_UNIT_NOTES[health.quorum_unit]
-    elif health.quorum_unit == "node" and is_advisable:
-        yield (
-            "quorums count nodes, so one machine can acknowledge a write alone; run `dynamo cluster"
-            " change --quorum-unit machine`"
-        )
 
 
 def _verdict_lines(health: Health | None, members: MemberList) -> Iterator[str]:

@@ -210,9 +210,9 @@ class ClusterConfig:
             no hint is stored. Tombstones are kept for at least six times this long.
             Despite its name, this setting is unrelated to the slow nodes (stragglers) that hedging
             routes around.
-        quorum_unit: What R, W and DW count in a new cluster: `node`, or `machine` for distinct
-            machines. Use `machine` if a machine runs several nodes. In a running cluster, use
-            `dynamo cluster change --quorum-unit`, which takes precedence.
+        quorum_unit: What R, W and DW count: distinct machines, or with `node`, nodes even if they
+            share a machine. `node` takes effect if any node has it when the cluster is created or
+            upgraded. Later, use `dynamo cluster change --quorum-unit`, which takes precedence.
     """
 
     name: _Name = "dynamo"
@@ -221,7 +221,7 @@ class ClusterConfig:
     bucket_defaults: _Properties = field(default_factory=dict)
     type_defaults: _Properties = field(default_factory=dict)
     stragglers_s_max: _Seconds = 10.0
-    quorum_unit: _QuorumUnit = "node"
+    quorum_unit: _QuorumUnit = "machine"
 
     def __post_init__(self) -> None:
         if self.partitions & (self.partitions - 1):

@@ -180,7 +180,6 @@ async def test_upgrade_alignment_and_more_processes_keep_reads_correct(old, mach
             await eventually(is_routed_by_key, within_s=60, what="HAProxy routes by key")
             await operator.restart_in_turn(witnesses, processes=2)
             await operator.run("cluster", "upgrade", "--yes")
-            await operator.run("cluster", "change", "--quorum-unit", "machine")
             await eventually(operator.counts_machines, within_s=WAIT_S_MAX, what="the switch ends")
             await operator.wait_until_settled()
             assert await operator.replicas() == original

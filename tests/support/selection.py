@@ -58,6 +58,7 @@ LEFT_TO_CI = (
     "simulation/membership/test_seed_discovery.py::test_sides_reconnect_after_all_addresses_change_during_partition",
     "simulation/membership/test_upgrade.py::test_new_cluster_is_not_healthy_until_feature_level_is_raised",
     "simulation/rebalancing/test_alignment.py",
+    "simulation/rebalancing/test_default_unit.py",
     "simulation/rebalancing/test_quorum_unit.py",
     "simulation/rebalancing/test_stuck_moves.py",
     "simulation/repair/test_hint_holders.py",

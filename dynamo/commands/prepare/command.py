@@ -102,8 +102,7 @@ Examples:
     type=click.IntRange(1, PROCESSES_MAX),
     metavar="N",
     help="Run N nodes, ideally one per CPU core, on each HOST, or on all machines if none is"
-    " listed. In a new cluster, quorums then count machines. By default, an added machine runs as"
-    " many as the previous one.",
+    " listed. By default, an added machine runs as many as the previous one.",
 )
 @click.option(
     "--reduce",

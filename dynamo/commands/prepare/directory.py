@@ -71,7 +71,6 @@ class WrittenFiles:
         reseeded: the existing machines whose seeds were updated.
         outdated_seeds: by machine, the seeds that it needs, if its file could not be edited.
         existing_settings: the settings of the existing machines, as they were read.
-        counts_machines: whether the settings files have `quorum_unit = "machine"`.
     """
 
     nodes: list[str]
@@ -83,7 +82,6 @@ class WrittenFiles:
     reseeded: list[str] = field(default_factory=list)
     outdated_seeds: dict[str, list[Seed]] = field(default_factory=dict)
     existing_settings: dict[str, Settings] = field(default_factory=dict)
-    counts_machines: bool = False
 
 
 @contextmanager
@@ -140,11 +138,7 @@ def _read_site(directory: Path) -> PreparedCluster:
 
 def create_cluster_directory(directory: Path, site: PreparedCluster) -> WrittenFiles:
     """Make the directory of a new cluster. Raises `ConfigError` and `OSError`."""
-    cluster = ClusterConfig(
-        name=site.name,
-        partitions=site.fixed["partitions"],
-        quorum_unit="machine" if site.processes else "node",
-    )
+    cluster = ClusterConfig(name=site.name, partitions=site.fixed["partitions"])
     # An existing directory is filled, not replaced: it may be a mount point, a symlink or the
     # shell's working directory.
     is_there = directory.exists()
@@ -337,7 +331,7 @@ def _fill_draft(
     seeds: list[str],
 ) -> WrittenFiles:
     """Write the new and changed files to the draft directory."""
-    written = WrittenFiles(new, counts_machines=cluster.quorum_unit == "machine")
+    written = WrittenFiles(new)
     try:
         authority = CertificateAuthority(draft, site.name, datetime.now(UTC))
     except ConfigError as error:  # name the user's files, not their copies in the draft

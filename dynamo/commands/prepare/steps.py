@@ -98,10 +98,6 @@ class ChangeSteps:
     def _start_new_nodes(self) -> Iterator[str]:
         added = self._written.nodes
         expanded = self._written.expanded
-        has_cores = any(self._site.process_count(machine) > 1 for machine in (*added, *expanded))
-        if has_cores and not self._written.counts_machines:
-            # This comes first, so that no machine ever forms a quorum alone.
-            yield "dynamo cluster change --quorum-unit machine"
         if added and self._dropped:
             yield from self._admit_by_plan(added, self._replacement_options())
             if expanded:  # restarts require a healthy cluster, and the old machine may be dead

@@ -28,6 +28,9 @@ STOP_ALL_NODES: Final = "stop all nodes, then start the new release on each of t
 CAUSAL_DEFAULT_LEVEL: Final = 13
 """From this level, a bucket without an explicit conflict policy keeps every write."""
 
+MACHINE_DEFAULT_LEVEL: Final = 13
+"""From this level, a cluster that counts nodes changes to machines, unless told not to."""
+
 _NAMED_MAX: Final = 10
 _Name = TypeVar("_Name", bound=str)
 

@@ -153,6 +153,8 @@ class Placement:
             (`token_ring.py`).
         has_grown: whether the cluster has ever had a second member.
         quorum_unit: whether quorums count nodes or machines.
+        is_unit_chosen: an operator's command set `quorum_unit`, at `MACHINE_DEFAULT_LEVEL` or
+            later.
     """
 
     epoch: int
@@ -167,6 +169,7 @@ class Placement:
     born_ms: int = 1
     has_grown: bool = True
     quorum_unit: QuorumUnit = QuorumUnit.NODE
+    is_unit_chosen: bool = False
 
     @cached_property
     def joint_replicas(self) -> Mapping[int, Replicas]:
@@ -309,6 +312,7 @@ class Placement:
             copies_done=self.copies_done,
             queued=sorted(self.queued),
             quorum_unit=self.quorum_unit,
+            is_unit_chosen=self.is_unit_chosen,
         )
         version = _VERSION.pack(self.has_grown, _BORN_MS_MAX - self.born_ms, self.epoch)
         # Omit trailing defaults: older formats lack them, and facts are compared by their bytes.
@@ -351,6 +355,7 @@ class _PackedPlacement(msgspec.Struct, array_like=True, kw_only=True):
     copies_done: _Number
     queued: Annotated[list[_Number], COUNTED] = []
     quorum_unit: QuorumUnit = QuorumUnit.NODE
+    is_unit_chosen: bool = False
 
 
 _REQUIRED_FIELDS: Final = _PackedPlacement.__struct_fields__.index("copies_done")
@@ -381,6 +386,7 @@ def decode_placement(fact: Fact) -> Placement:
             born_ms=_BORN_MS_MAX - age,
             has_grown=has_grown,
             quorum_unit=body.quorum_unit,
+            is_unit_chosen=body.is_unit_chosen,
         )
     except (struct.error, msgspec.DecodeError, IndexError, RecursionError, UnicodeError) as error:
         raise CodecError(f"invalid placement: {error}") from error

@@ -3,7 +3,12 @@
     NODE <--> MACHINE_PENDING <--> MACHINE
 
 Requests count machines in both machine states. Dumps and flushes rely on where acknowledged writes
-are, so they count machines only in MACHINE. Neither direction skips the middle state.
+are, so they count machines only in MACHINE. The middle state is skipped only where the
+units are equivalent: no two members share a machine, or one machine holds all the data.
+
+An upgraded cluster that counts nodes changes over by itself (`is_due_to_count_machines`), but only
+at `MACHINE_DEFAULT_LEVEL`. The rolling restart is over by then, so it needs no more machines to be
+up than it did before.
 
 Why every acknowledged write spans enough machines in MACHINE
 =============================================================
@@ -17,7 +22,8 @@ without moves, all nodes pass three stages together (`node/placement/spread_veri
    of such a partition fetches what it lacks from the replicas that share a machine.
 
 The cluster returns to MACHINE_PENDING when a quorum can span more machines than before, or when a
-node turns out to be on another machine (`with_justified_unit`).
+node turns out to be on another machine (`with_justified_unit`). Growth needs no verification if
+every member had its own machine before, since W nodes were then W machines.
 
 Why the way back is safe
 ========================
@@ -57,17 +63,45 @@ def fencing_placement(placement: Placement) -> Placement:
 
 
 def with_justified_unit(now: Placement, after: Placement) -> Placement:
-    """`after`, in MACHINE_PENDING if writes made under `now` may span too few of its machines."""
-    if after.quorum_unit is not QuorumUnit.MACHINE:
+    """`after`, in MACHINE_PENDING only if earlier writes may span too few of its machines."""
+    if after.quorum_unit is QuorumUnit.NODE:
         return after
+    if after.quorum_machines_max <= 1:
+        return replace(after, quorum_unit=QuorumUnit.MACHINE)
     has_grown = now.data_machine_count < min(after.data_machine_count, after.n_max)
     is_renamed = any(
         now.failure_domains[node].machine != after.failure_domains[node].machine
         for node in now.members.keys() & after.members.keys()
     )
-    if has_grown or is_renamed:
+    if (has_grown and now.machines) or is_renamed:
         return replace(after, quorum_unit=QuorumUnit.MACHINE_PENDING)
     return after
+
+
+def is_due_to_count_machines(survey: ClusterMoveProgress) -> bool:
+    """Whether quorums count nodes although neither a command nor any member's setting asks for it.
+
+    Every member must respond, because the setting of a silent one is unknown.
+    """
+    placement = survey.placement
+    if placement.quorum_unit is not QuorumUnit.NODE or placement.is_unit_chosen:
+        return False
+    reports = survey.progress_by_node
+    return all(
+        node in reports and reports[node].wants_machine_quorums for node in _live_members(survey)
+    )
+
+
+def changeover_warnings(placement: Placement) -> list[str]:
+    """What an operator must know before the upgrade that makes quorums count machines."""
+    machines = placement.data_machine_count
+    if placement.quorum_unit is not QuorumUnit.NODE or not placement.machines or machines < 2:
+        return []
+    return [
+        "quorums will count machines instead of nodes, so requests with R or W of 2 will need 2 of"
+        f" the {machines} machines. To keep counting nodes, first set [cluster] quorum_unit ="
+        ' "node" on any node and restart it'
+    ]
 
 
 def have_all_reached(
@@ -119,19 +153,6 @@ def nodes_blocking_node_quorums(
     if len(spanned) >= min(copies_max, placement.quorum_machines_max):
         return set()
     return uninformed
-
-
-def overridden_setting_notes(survey: ClusterMoveProgress) -> list[str]:
-    """A note if quorums count nodes although a node's configuration asks for machines."""
-    reports = survey.progress_by_node
-    nodes = {node for node, progress in reports.items() if progress.wants_machine_quorums}
-    if not nodes or survey.placement.quorum_unit is not QuorumUnit.NODE:
-        return []
-    names = min(nodes) if len(nodes) == 1 else f"{min(nodes)} and {len(nodes) - 1} more"
-    return [
-        f"quorums count nodes: the quorum_unit setting of {names} applies only to a"
-        " new cluster. Run `dynamo cluster change --quorum-unit machine`, or remove the setting"
-    ]
 
 
 def _live_members(survey: ClusterMoveProgress) -> set[NodeId]:

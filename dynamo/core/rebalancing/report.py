@@ -22,7 +22,6 @@ from dynamo.core.rebalancing.move_progress import (
     estimate_replica_bytes,
     median_copy_bytes_per_s,
 )
-from dynamo.core.rebalancing.quorum_unit import overridden_setting_notes
 from dynamo.core.rebalancing.votes import voters_needed
 
 ASSUMED_BYTES_PER_S: Final = 5_000_000
@@ -120,7 +119,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
         zones_shared: The partitions that have two replicas in one zone and none in another.
         resize_due: Whether the placement has yet to be adjusted for a changed `n_val` or a new
             bucket type.
-        quorum_unit_pending: Whether the switch to quorums that count machines has yet to finish.
+        quorum_unit_pending: Whether a requested switch to machine quorums has yet to finish.
         notes: Warnings, such as that the new nodes take load from only some zones or machines.
     """
 
@@ -172,7 +171,9 @@ class PlanPreview(msgspec.Struct, frozen=True, kw_only=True):
     is_pace_measured: bool = False
 
 
-def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> MoveStatus:
+def move_status_of(
+    survey: ClusterMoveProgress, *, resize_due: bool = False, has_default_unit: bool = False
+) -> MoveStatus:
     """Summarize the progress of the current move."""
     placement = survey.placement
     told = survey.progress_by_node
@@ -214,8 +215,9 @@ def move_status_of(survey: ClusterMoveProgress, *, resize_due: bool = False) -> 
         ],
         nodes=_expected_loads(survey),
         resize_due=resize_due,
-        quorum_unit_pending=placement.quorum_unit is QuorumUnit.MACHINE_PENDING,
-        notes=[*_notes(placement), *overridden_setting_notes(survey)],
+        quorum_unit_pending=placement.quorum_unit is QuorumUnit.MACHINE_PENDING
+        and not has_default_unit,
+        notes=_notes(placement),
     )
 
 

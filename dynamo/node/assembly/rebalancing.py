@@ -156,12 +156,13 @@ class RebalancingParts:
         )
 
     def _warn_if_setting_is_overridden(self) -> None:
-        counts_nodes = self._view.placement.quorum_unit is QuorumUnit.NODE
-        is_overridden = self._wants_machine_quorums and counts_nodes
+        counts_machines = self._view.placement.quorum_machines_max > 1
+        is_overridden = counts_machines and not self._wants_machine_quorums
         if is_overridden and not self._is_setting_overridden:
             log.warning(
-                "quorums count nodes, because [cluster] quorum_unit applies only when a cluster is"
-                " created; run `dynamo cluster change --quorum-unit machine`, or remove the setting"
+                'quorums count machines, because [cluster] quorum_unit = "node" does not switch a'
+                " cluster back; run `dynamo cluster change --quorum-unit node`, or remove the"
+                " setting"
             )
         self._is_setting_overridden = is_overridden
 
@@ -199,7 +200,7 @@ class RebalancingParts:
         if self.progress_poller.has_no_seed_answered(ready):
             ready = {view.me: ready[view.me]}
         born_ms = max(self._wall_ms(), 1)
-        counts_machines = any(progress.wants_machine_quorums for progress in ready.values())
+        counts_machines = all(progress.wants_machine_quorums for progress in ready.values())
         members = {
             node: progress.seat._replace(state=PlacementRole.STAYS)
             for node, progress in ready.items()

@@ -11,6 +11,7 @@ from typing import Final
 
 import msgspec
 
+from dynamo.core.cluster.levels import MACHINE_DEFAULT_LEVEL
 from dynamo.core.cluster.placement import Placement, PlacementRole
 from dynamo.core.rebalancing import transitions
 from dynamo.core.rebalancing.changes import MembershipChanges, check_voter_quorum, planned_placement
@@ -74,8 +75,12 @@ class MembershipPlanner(Part):
     async def status(self) -> MoveStatus:
         """The progress of the current rebalancing, polled from all reachable nodes."""
         survey = await self._progress_poller.poll_cluster()
+        placement = survey.placement
+        is_default_in_force = self._view.level >= MACHINE_DEFAULT_LEVEL
         return move_status_of(
-            survey, resize_due=lacks_replica_counts(survey.placement, self._view.n_vals)
+            survey,
+            resize_due=lacks_replica_counts(placement, self._view.n_vals),
+            has_default_unit=is_default_in_force and not placement.is_unit_chosen,
         )
 
     async def plan(self, changes: MembershipChanges) -> PlanPreview:

@@ -2,9 +2,11 @@
 
 import asyncio
 from contextlib import suppress
+from dataclasses import replace
 from typing import Final
 
-from dynamo.core.cluster.placement import QuorumUnit
+from dynamo.core.cluster.levels import MACHINE_DEFAULT_LEVEL
+from dynamo.core.cluster.placement import Placement, QuorumUnit
 from dynamo.core.dumps.absences import absence_limits
 from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.quorum_unit import (
@@ -46,13 +48,14 @@ class QuorumUnitSwitch:
             with suppress(StaleEpoch):
                 now = self._view.placement
                 if name == "machine" or now.quorum_unit is QuorumUnit.NODE:
-                    await self._proposer.run_placement_vote(now, switched_placement(now, name))
+                    await self._decide(now, name)
                     return
                 # Checked before the first vote too, so that a refusal normally changes nothing.
                 blocking = await self._blocking_nodes(fenced_epoch)
                 if not blocking:
-                    if fenced_epoch and now.quorum_unit is QuorumUnit.MACHINE_PENDING:
-                        await self._proposer.run_placement_vote(now, switched_placement(now, name))
+                    is_pending = now.quorum_unit is QuorumUnit.MACHINE_PENDING
+                    if fenced_epoch and (is_pending or now.quorum_machines_max <= 1):
+                        await self._decide(now, name)
                         return
                     await self._proposer.run_placement_vote(now, fencing_placement(now))
                     fenced_epoch = now.epoch + 1
@@ -64,6 +67,12 @@ class QuorumUnitSwitch:
                 " up, or run `dynamo remove` for nodes that are permanently gone"
             )
         raise BadRequest("other changes were committed concurrently; try again")
+
+    async def _decide(self, now: Placement, name: UnitName) -> None:
+        # The previous release cannot decode a placement that records the choice.
+        is_recorded = now.is_unit_chosen or self._view.level >= MACHINE_DEFAULT_LEVEL
+        after = replace(switched_placement(now, name), is_unit_chosen=is_recorded)
+        await self._proposer.run_placement_vote(now, after)
 
     async def _blocking_nodes(self, since_epoch: int) -> set[NodeId]:
         return nodes_blocking_node_quorums(

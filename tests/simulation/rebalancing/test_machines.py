@@ -47,7 +47,8 @@ def test_keys_stay_available_when_one_of_three_machines_fails():
             assert seen.values == {"before"}
             await put(world, at, key, "after", replace(WRITE, pw=2), context=seen.context)
             assert seen_in(await get(world, "n1", key, READ)).values == {"after"}
-        await put(world, "n1", KEYS[0], "three nodes", WriteQuorum(n=3, w=3))
+        with pytest.raises(QuorumError, match="W-value"):
+            await put(world, "n1", KEYS[0], "three machines", WriteQuorum(n=3, w=3))
         with pytest.raises(QuorumError, match="node_confirms"):
             await put(world, "n1", KEYS[0], "three machines", replace(WRITE, node_confirms=3))
         with pytest.raises(QuorumError, match="node_confirms"):

@@ -24,8 +24,10 @@ pytestmark = pytest.mark.simulation
 KEYS = [key_of(f"k{number}") for number in range(8)]
 READ = ReadQuorum(n=3, r=2)
 WRITE = WriteQuorum(n=3, w=2)
-BY_NODE = WorldOptions(nodes=6, shared=3, partitions=8, cluster=ClusterConfig(stragglers_s_max=2))
-BY_MACHINE = replace(BY_NODE, cluster=replace(BY_NODE.cluster, quorum_unit="machine"))
+BY_MACHINE = WorldOptions(
+    nodes=6, shared=3, partitions=8, cluster=ClusterConfig(stragglers_s_max=2)
+)
+BY_NODE = replace(BY_MACHINE, cluster=replace(BY_MACHINE.cluster, quorum_unit="node"))
 THIRD_MACHINE = ["n3", "n6"]
 SWITCH_S = 40
 
@@ -66,26 +68,38 @@ def test_setting_applies_when_nodes_start_one_by_one(shared, first):
     in_world(1, replace(BY_MACHINE, nodes=3, seeds=3, shared=shared), scenario)
 
 
-def test_setting_applies_if_only_another_founding_node_has_it():
+def test_one_founding_node_can_make_quorums_count_nodes():
     async def scenario(world):
         await world.start("n2")
-        world.cluster = replace(world.cluster, quorum_unit="node")
+        world.cluster = replace(world.cluster, quorum_unit="machine")
         await world.start_all()
-        await reach(world, QuorumUnit.MACHINE)
+        await asyncio.sleep(SWITCH_S)
+        assert units(world) == {QuorumUnit.NODE}
 
-    in_world(1, replace(BY_MACHINE, nodes=3), scenario)
+    in_world(1, replace(BY_NODE, nodes=3), scenario)
 
 
-def test_setting_in_existing_cluster_is_reported_and_allows_restart(caplog):
+def test_setting_that_does_not_switch_back_is_reported_and_allows_restart(caplog):
     async def scenario(world):
         await world.start_all()
         await world.stop("n2")
-        world.cluster = replace(world.cluster, quorum_unit="machine")
+        world.cluster = replace(world.cluster, quorum_unit="node")
         await world.start_all()
-        assert units(world) == {QuorumUnit.NODE}
-        assert "--quorum-unit machine" in caplog.text
+        assert units(world) == {QuorumUnit.MACHINE}
+        assert "--quorum-unit node" in caplog.text
 
-    in_world(1, replace(BY_NODE, nodes=3), scenario)
+    in_world(1, replace(BY_MACHINE, nodes=4), scenario)
+
+
+@pytest.mark.parametrize("shared", [0, 1, 2])
+def test_command_takes_precedence_over_the_default(shared):
+    async def scenario(world):
+        await world.start_all()
+        await switch(world, "node")
+        await asyncio.sleep(SWITCH_S)
+        assert units(world) == {QuorumUnit.NODE}
+
+    in_world(1, replace(BY_MACHINE, nodes=3, shared=shared), scenario)
 
 
 @pytest.mark.slow
@@ -199,6 +213,8 @@ def test_growth_from_one_machine_passes_through_pending():
         view = world.node("n1").view
         await until(lambda: "n4" in view.placement.voters, within_s=30)
         assert view.placement.quorum_unit is QuorumUnit.MACHINE_PENDING
+        status = await world.call("n1", lambda node: node.rebalancing.plans.status())
+        assert not status.quorum_unit_pending, "only a requested switch delays --wait-s"
         await reach(world, QuorumUnit.MACHINE)
 
     in_world(1, replace(BY_MACHINE, nodes=3, shared=1), scenario)

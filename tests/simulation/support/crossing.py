@@ -53,7 +53,7 @@ VALUES = {
     "write_once": (True,),
     # Cluster settings
     "partitions": (8, 16, 32),
-    "quorum_unit": ("machine",),
+    "quorum_unit": ("node",),
     "stragglers_s_max": (3.0, 30.0),
     # Node settings
     "anti_entropy": (False,),

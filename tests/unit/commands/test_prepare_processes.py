@@ -95,7 +95,7 @@ def test_adding_cores_preserves_settings_certificates_and_edits(shop):
         changed = {path for path in before if before[path] != after[path]}
         assert changed - {"logins/install"} == {*LISTS, *units, "prepared.json"}
         assert_deployment(shop, n1=count, n2=count, n3=count)
-        assert output.index("--quorum-unit machine") < output.index("systemctl restart")
+        assert "--quorum-unit" not in output
         assert "Warning: 64 partitions" in output
     assert unit.read_text().endswith("# edited\n")
 

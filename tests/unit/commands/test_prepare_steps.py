@@ -162,5 +162,6 @@ def test_zones_that_differ_only_in_case_cause_a_warning():
 
 @pytest.mark.parametrize("machine", ["n1", "n2"])
 def test_quorum_unit_may_differ_between_machines(shop, machine):
-    edit(shop / machine / "node.toml", 'quorum_unit = "machine"', "")
-    assert "--quorum-unit machine" in prepare("10.0.0.4").stdout
+    edit(shop / machine / "node.toml", "\npartitions", '\nquorum_unit = "node"\npartitions')
+    prepare("10.0.0.4")
+    assert 'quorum_unit = "node"' in (shop / "n4/node.toml").read_text()

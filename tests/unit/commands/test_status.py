@@ -246,7 +246,7 @@ async def test_hidden_writes_are_counted_even_if_report_fails(node):
     ("layout", "unit", "is_recommended"),
     [
         ("abcabc", "node", True),
-        ("abab", "node", False),
+        ("abab", "node", True),
         ("abc", "node", False),
         ("abcabc", "machine", False),
         ("abcabc", "machine_pending", False),

@@ -148,7 +148,9 @@ class TransferredKey:
         if not self._properties:
             return []
         count = max(self._plan.n_val - 1, 1)
-        if "consistent" not in self._properties and "quorum_unit" in self._plan.combination.values:
+        values = self._plan.combination.values
+        counts_machines = "machine" in values and "quorum_unit" not in values
+        if "consistent" not in self._properties and counts_machines:
             count = 1
         quorums = [f"w={count}", f"dw={count}", f"r={count}", "pw=0", "pr=0", "node_confirms=0"]
         return quorums if "consistent" in self._properties else [*quorums, "sloppy_quorum=true"]

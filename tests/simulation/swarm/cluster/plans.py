@@ -237,6 +237,8 @@ def draw_for(seed: int, feature: type) -> Plan:
 def _with_machines(rng: random.Random, options: WorldOptions) -> WorldOptions:
     """In some worlds nodes say that they share machines, and in some planning takes time."""
     shared = rng.randint(1, 4) if rng.random() < 0.2 else 0
+    if shared:  # these checks count nodes; `swarm/machines/` has those that count machines
+        options = replace(options, cluster=replace(options.cluster, quorum_unit="node"))
     return replace(options, shared=shared, planning_s=rng.choice([0.0, 0.0, 0.0, 0.0, 0.3]))
 
 

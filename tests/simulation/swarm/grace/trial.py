@@ -38,7 +38,7 @@ def run_plan(seed, plan, *, keep_all=False):
         shared=plan.machines,
         partitions=16,
         weather=LatencyProfile(spike_s=0.02),
-        cluster=ClusterConfig(bucket_types=bucket_types),
+        cluster=ClusterConfig(bucket_types=bucket_types, quorum_unit="node"),
         keep_all=keep_all,
     )
     if not plan.has_grace:

@@ -8,8 +8,12 @@ import pytest
 from dynamo.core.cluster.placement import PlacementMember, QuorumUnit
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, MoveProgress, SpreadStage
-from dynamo.core.rebalancing.quorum_unit import have_all_reached, with_justified_unit
-from dynamo.core.rebalancing.report import move_status_of
+from dynamo.core.rebalancing.quorum_unit import (
+    changeover_warnings,
+    have_all_reached,
+    is_due_to_count_machines,
+    with_justified_unit,
+)
 from dynamo.core.rebalancing.transitions import founding_placement
 
 
@@ -49,6 +53,10 @@ def test_largest_quorum_counts_machines_only_as_far_as_writes_do(machines, absen
         ("aabb", "aabbc", QuorumUnit.MACHINE_PENDING),
         ("abcd", "abca", QuorumUnit.MACHINE_PENDING),
         ("abc", "abcabc", QuorumUnit.MACHINE),
+        ("aaa", "aaab", QuorumUnit.MACHINE_PENDING),
+        ("a", "abc", QuorumUnit.MACHINE),
+        ("ab", "abcc", QuorumUnit.MACHINE),
+        ("abc", "aaa", QuorumUnit.MACHINE),
         ("aabc", "aabcd", QuorumUnit.MACHINE),
         ("aabbc", "aabb", QuorumUnit.MACHINE),
     ],
@@ -75,9 +83,18 @@ def test_plan_omits_unset_quorum_unit_for_older_nodes():
     assert b"quorum_unit" not in msgspec.json.encode(MembershipChanges(leave=["n1"]))
 
 
-@pytest.mark.parametrize("unit", QuorumUnit)
-def test_status_notes_a_setting_that_has_no_effect(unit):
-    placement = replace(placement_on("aabc"), quorum_unit=unit)
-    reports = {"n2": MoveProgress(epoch=1, seat=PlacementMember(), wants_machine_quorums=True)}
-    notes = move_status_of(ClusterMoveProgress(placement, reports)).notes
-    assert any("n2" in note for note in notes) == (unit is QuorumUnit.NODE)
+@pytest.mark.parametrize("last", ["machine", "node", "silent"])
+def test_changeover_needs_the_setting_of_every_member(last):
+    placement = replace(placement_on("aabc"), quorum_unit=QuorumUnit.NODE)
+    default = MoveProgress(epoch=1, seat=PlacementMember(), wants_machine_quorums=True)
+    reports = dict.fromkeys(["n0", "n1", "n2"], default)
+    if last != "silent":
+        reports["n3"] = replace(default, wants_machine_quorums=last == "machine")
+    assert is_due_to_count_machines(ClusterMoveProgress(placement, reports)) == (last == "machine")
+
+
+@pytest.mark.parametrize(("layout", "is_warned"), [("aabb", True), ("aaa", False), ("abc", False)])
+def test_upgrade_announces_the_changeover_only_where_it_matters(layout, is_warned):
+    placement = placement_on(layout)
+    assert not changeover_warnings(placement)
+    assert bool(changeover_warnings(replace(placement, quorum_unit=QuorumUnit.NODE))) == is_warned
