@@ -14,6 +14,7 @@ from dynamo.api.keys import KeyRequest, MultiKeyRunner, Work
 from dynamo.api.objects import DeleteResult, ObjectService, PutResult
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.bulk.bulk import BYTES_MAX
+from dynamo.core.cluster.levels import EXPLICIT_PERMANENCE_LEVEL
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER
 from dynamo.core.expiry.ttl import JITTERED_TTL_S_MAX, TTL_S_MAX, lifetime_errors
 from dynamo.core.ids import Bucket, Key, encode_bucket
@@ -33,29 +34,49 @@ class ObjectPut(NamedTuple):
 
     Attributes:
         ttl_s: if given, it overrides the request's.
-        sent_back_ms: the `modified_at_ms` of an entry from an earlier read, whose `ttl_s` is the
-            time that it had left. 0 for a new entry.
+        is_sent_back: the entry is from an earlier read, so `ttl_s` is the time that it had left.
     """
 
     key: bytes
     value: Value
     context: Context | None = None
     ttl_s: float | None = None
-    sent_back_ms: float = 0
+    is_sent_back: bool = False
 
-    def options_with_ttl(self, options: RequestOptions) -> RequestOptions:
-        """The request's options with this write's TTL. Raises `BadRequest` if that is invalid.
+    def options_with_ttl(
+        self, options: RequestOptions, properties: Properties, level: int
+    ) -> RequestOptions:
+        """The request's options with this write's TTL.
 
         An entry that is sent back keeps its expiry, so the bucket's jitter does not apply to it.
+
+        Raises:
+            BadRequest: the TTL is invalid or ambiguous.
         """
         if self.ttl_s is None:
+            if self.is_sent_back and options.ttl_s is None and level < EXPLICIT_PERMANENCE_LEVEL:
+                _require_no_default_ttl(properties)
             return options
-        is_lengthened_by_jitter = self.sent_back_ms and TTL_S_MAX < self.ttl_s <= JITTERED_TTL_S_MAX
+        if self.is_sent_back and self.ttl_s == 0 and options.ttl_s:
+            raise BadRequest(
+                "the entry's ttl_s is 0, so it never expires, but the query sets ttl_s: remove one"
+                " of the two"
+            )
+        is_lengthened_by_jitter = self.is_sent_back and TTL_S_MAX < self.ttl_s <= JITTERED_TTL_S_MAX
         if not is_lengthened_by_jitter and (wrong := lifetime_errors({"ttl_s": self.ttl_s})):
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
-        if self.sent_back_ms and options.ttl_jitter is None:
+        if self.is_sent_back and options.ttl_jitter is None:
             return structs.replace(options, ttl_s=self.ttl_s, ttl_jitter=0)
         return structs.replace(options, ttl_s=self.ttl_s)
+
+
+def _require_no_default_ttl(properties: Properties) -> None:
+    if properties.default_lifetime.ttl_s:
+        raise BadRequest(
+            "the entry has no ttl_s, which is ambiguous until `dynamo cluster upgrade` has run,"
+            " because release 0.13.0 omits it for a permanent value: add ttl_s (0 for no expiry),"
+            " or remove modified_at_ms to apply the bucket's default TTL"
+        )
 
 
 class ObjectDelete(NamedTuple):
@@ -125,19 +146,13 @@ class BulkRequests:
         self, bucket: Bucket, puts: Sequence[ObjectPut], options: RequestOptions, timeout_s: float
     ) -> list[PutResult | DynamoError]:
         """Store values, each of which replaces what its context covers."""
-        self._checked_properties(bucket).write_quorum(options)
+        properties = self._checked_properties(bucket)
+        properties.write_quorum(options)
 
         def put(at: int, left_s: float) -> Work[PutResult]:
-            name, value, context, _, sent_back_ms = puts[at]
-            own = puts[at].options_with_ttl(options)
-            return self._objects.put(
-                Key(*bucket, name),
-                value,
-                context,
-                own,
-                RequestScope(left_s),
-                sent_back_ms=sent_back_ms,
-            )
+            name, value, context, *_ = puts[at]
+            own = puts[at].options_with_ttl(options, properties, self._objects.level)
+            return self._objects.put(Key(*bucket, name), value, context, own, RequestScope(left_s))
 
         names = [object_put.key for object_put in puts]
         return await self._keys.run_requests(names, put, timeout_s, at_once=BATCH_KEYS_MAX)

@@ -78,10 +78,13 @@ class PutOptions(WriteOptions, total=False):
         ttl_s: The number of seconds until the value expires, or 0 for no expiry.
         ttl_jitter: The fraction by which to randomize `ttl_s`. For example, 0.1 turns 60 seconds
             into a TTL between 54 and 66 seconds.
+        as_object: Whether a put may store a plain object in a Redis database, where Redis clients
+            cannot read it.
     """
 
     ttl_s: float | None
     ttl_jitter: float | None
+    as_object: bool | None
 
 
 class UpdateOptions(ReadOptions, PutOptions, total=False):

@@ -1,22 +1,25 @@
 """Planted bugs that change the expiry of an entry that was read and sent back."""
 
-from unittest.mock import patch
-
 from msgspec.structs import replace
 
 from dynamo.api.bulk import ObjectPut
-from dynamo.core.objects import write_plan
 from tests.planted.replacing import replaced
 
 
 def applies_the_default_ttl():
-    return patch.object(write_plan, "gets_default_ttl", lambda *_: True)
+    def wrong(options_with_ttl):
+        def without_zero(put, options, *rest):
+            return options_with_ttl(put._replace(ttl_s=put.ttl_s or None), options, *rest)
+
+        return without_zero
+
+    return replaced(ObjectPut, "options_with_ttl", wrong)
 
 
 def applies_jitter_again():
     def wrong(options_with_ttl):
-        def with_jitter(put, options):
-            kept = options_with_ttl(put, options)
+        def with_jitter(put, options, *rest):
+            kept = options_with_ttl(put, options, *rest)
             return replace(kept, ttl_jitter=options.ttl_jitter)
 
         return with_jitter

@@ -1,6 +1,7 @@
 """Random JSON entries for `/versions`, and an update for each data type."""
 
 from base64 import b64encode
+from unittest.mock import patch
 
 from dynamo.core.expiry.ttl import TTL_S_MAX
 
@@ -32,3 +33,8 @@ def random_entry(rng):
 
 def random_ttl_s(rng):
     return rng.choice([rng.randrange(10**4, 10**6), TTL_S_MAX])
+
+
+def as_in_earlier_releases():
+    """Within this context, puts can store plain objects in buckets of data types."""
+    return patch("dynamo.api.objects.puts.require_plain_writes_allowed")

@@ -16,6 +16,7 @@ from dynamo.api.objects.writes import ObjectWrites
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Bucket, Key
+from dynamo.core.objects.plain_writes import require_plain_writes_allowed
 from dynamo.core.objects.views import object_view_of
 from dynamo.core.objects.write_plan import PriorRead, Write, WritePlan, read_needed
 from dynamo.core.retries.attempts import Attempt
@@ -51,7 +52,6 @@ class ObjectPuts(ObjectWrites):
         may_omit_object: bool = False,
         condition: Condition | None = None,
         attempt: Attempt | None = None,
-        sent_back_ms: float = 0,
     ) -> Work[PutResult]:
         """Store a value, which replaces what `context` covers. `Write` describes the arguments.
 
@@ -61,10 +61,11 @@ class ObjectPuts(ObjectWrites):
             ConditionFailed: `condition` does not hold. In a consistent bucket also if `context` is
                 not the current one, or the key exists and neither `context` nor `condition` names
                 its version.
-            BadRequest: as for `expires_at_ms` and `plan_write`.
+            BadRequest: as for `require_plain_writes_allowed`, `expires_at_ms` and `plan_write`.
             ObjectTooLarge: the value with its metadata exceeds `object_bytes_max`.
         """
         properties = self._properties(key.bucket_type, key.bucket)
+        require_plain_writes_allowed(key.bucket_type, properties, options)
         if (size_bytes := value_bytes(value)) > self._bytes_max:
             raise ObjectTooLarge(
                 f"object size must be at most {self._bytes_max} bytes, got {size_bytes}"
@@ -78,12 +79,11 @@ class ObjectPuts(ObjectWrites):
             attempt,
             attempt is not None and self._is_late_retry(attempt, properties),
             scope.session is not None,
-            sent_back_ms,
             return_object,
             may_omit_object,
         )
         if (need := read_needed(write, properties)) is None:
-            return self._send(write, WritePlan(options, attempt), properties, scope)
+            return self._send(write, WritePlan(attempt), properties, scope)
         properties.write_quorum(options)  # refuses an invalid quorum before the read
         return self._read_then_send(write, properties, need, scope)
 
@@ -96,9 +96,9 @@ class ObjectPuts(ObjectWrites):
     def _send(
         self, write: Write, plan: WritePlan, properties: Properties, scope: RequestScope
     ) -> Work[PutResult]:
-        quorum = properties.write_quorum(plan.options)
+        quorum = properties.write_quorum(write.options)
         value = write.value
-        if (at_ms := expires_at_ms(self._node, properties, plan.options)) is not None:
+        if (at_ms := expires_at_ms(self._node, properties, write.options)) is not None:
             value = replace(value, expires_at_ms=at_ms)
         if write.condition is not None or properties.consistent:
             return self._send_conditional(write, value, plan.attempt, properties, scope)

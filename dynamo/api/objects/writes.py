@@ -25,10 +25,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import (
     Condition,
 )
-from dynamo.errors import (
-    DeadlineExceeded,
-    DynamoError,
-)
+from dynamo.errors import DeadlineExceeded
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.scope import RequestScope
 
@@ -67,13 +64,7 @@ class ObjectWrites(ObjectReads):
         clock_s = asyncio.get_running_loop().time
         began_s = clock_s()
         scope = scope.with_grace_started(self._stopwatch_s())
-        read_scope = RequestScope(scope.timeout_s / 2) if need.is_optional else scope
-        try:
-            seen = await self._read_before_write(write.key, need.options, read_scope)
-        except DynamoError:
-            if not need.is_optional:
-                raise
-            seen = None
+        seen = await self._read_before_write(write.key, write.options, scope)
         read_s = clock_s() - began_s
         if read_s >= scope.timeout_s:
             raise DeadlineExceeded(definite=True)

@@ -40,7 +40,7 @@ def make_bulk_read_call(
         siblings = result.values or ()
         return Found(
             siblings=tuple(map(value_of_sibling, siblings)),
-            ttls_s=tuple([sibling.ttl_s for sibling in siblings]),
+            ttls_s=tuple([sibling.ttl_s or None for sibling in siblings]),
             context=None if result.context is None else Context(result.context),
             etag=result.etag,
             reached_primary=result.primaries != 0,

@@ -67,7 +67,7 @@ class WatchEvent(Struct, gc=False):
             raise BadAnswer(f"invalid value in a watch: {error}", definite=True) from error
         return Found(
             siblings=values,
-            ttls_s=tuple(sibling.ttl_s for sibling in siblings),
+            ttls_s=tuple(sibling.ttl_s or None for sibling in siblings),
             context=None if self.context is None else Context(self.context),
             accepts_equal_siblings=self.conflict_policy is None,
             reached_primary=reached_primary,

@@ -27,6 +27,7 @@ from dynamo.commands.transfer.records import ImportedValue, ImportEntry
 from dynamo.commands.transfer.redis_values import as_http_body
 from dynamo.commands.transfer.requests import TransferClient
 from dynamo.commands.transfer.retries import retry_failed_items, with_item_results
+from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.bulk.bulk import check_metadata
 from dynamo.core.bulk.transfers import ListElements, RedisWrite
 from dynamo.core.encoding.codec import encode_context
@@ -73,6 +74,8 @@ class Importer:
         retry_s: float,
         pacer: ImportPacer = UNLIMITED,
     ) -> None:
+        if requests.bucket.bucket_type == REDIS_TYPE:  # only the file's plain objects are put
+            options = options | PutOptions(as_object=True)
         # `pr=1`, because stand-in (fallback) nodes alone cannot tell whether a key exists.
         self._get = partial(bucket.get_each, pr=1)
         self._put = partial(_put_each, bucket, options)

@@ -34,6 +34,7 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, cache_hash=True)
         n_val: use only this many of the key's replicas; ignored if above the bucket's own.
         rw: for the read and the write of a delete, if neither `r` nor `w` is given.
         ttl_s: for writes; 0 if the value must not expire.
+        as_object: a put may store a plain object in a Redis database.
     """
 
     n_val: int | None = None
@@ -49,6 +50,7 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, cache_hash=True)
     sloppy_quorum: bool | None = None
     ttl_s: float | None = None
     ttl_jitter: float | None = None
+    as_object: bool | None = None
 
 
 NO_OPTIONS = RequestOptions()

@@ -172,11 +172,12 @@ def encode_text_or_binary(data: bytes) -> tuple[str | None, bytes | None]:
         return None, data
 
 
-def bulk_sibling_of(value: Value, left_ms: int | None = None) -> BulkSibling:
-    """Convert a value to its JSON form."""
+def bulk_sibling_of(value: Value, now_ms: int) -> BulkSibling:
+    """Convert a value to its JSON form, in which `ttl_s` is 0 only if the value never expires."""
     if value.deleted:
         return BulkSibling(modified_at_ms=value.modified_at_ms, deleted=True)
-    ttl_s = None if left_ms is None else left_ms / 1000
+    left_ms = value.left_ms(now_ms)
+    ttl_s = 0 if left_ms is None else max(left_ms, 1) / 1000
     return BulkSibling(*json_fields_of(value), ttl_s, value.modified_at_ms)
 
 

@@ -31,6 +31,12 @@ CAUSAL_DEFAULT_LEVEL: Final = 13
 MACHINE_DEFAULT_LEVEL: Final = 13
 """From this level, a cluster that counts nodes changes to machines, unless told not to."""
 
+EXPLICIT_PERMANENCE_LEVEL: Final = 13
+"""From this level, every node shows a permanent value with `ttl_s: 0`."""
+
+FENCED_CONDITIONS_LEVEL: Final = 13
+"""From this level, a strict conditional write in an ordinary bucket runs in a Paxos term."""
+
 _NAMED_MAX: Final = 10
 _Name = TypeVar("_Name", bound=str)
 

@@ -1,9 +1,8 @@
 """Decides whether a put or delete must first read its key, and what follows from that read.
 
-Most writes need no values from their key. Four kinds do, and any combination shares one read:
+Most writes need no values from their key. Three kinds do, and any combination shares one read:
 
-    a value that looks like a rendered data type    is refused if the key holds a data type
-    an entry that is sent back without `ttl_s`      stays permanent if it was permanent
+    a value that looks like a rendered counter      is refused if the key holds a data type
     a retry after its window has ended              needs an earlier attempt to be visible
     a condition with a session token                is checked against the session's writes
 
@@ -12,19 +11,14 @@ An overwrite (`overwrites.py`) uses the same read. If it has no other, it reads 
 
 from typing import NamedTuple
 
-from msgspec import Struct, structs
+from msgspec import Struct
 
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.ids import Key
 from dynamo.core.objects.overwrites import OverwriteRead
-from dynamo.core.objects.rendered_datatypes import (
-    RENDERED_TYPES,
-    may_be_redis_string,
-    require_no_datatype,
-)
-from dynamo.core.objects.sent_back_entries import gets_default_ttl, read_options_for
+from dynamo.core.objects.plain_writes import RENDERED_COUNTER, require_no_datatype
 from dynamo.core.objects.views import ObjectView
-from dynamo.core.quorums.quorum import Conflicts, majority
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.retries.attempts import Attempt, RecordedAttempt
 from dynamo.core.retries.cancellations import earlier_attempts, may_have_taken_effect
 from dynamo.core.values import Value
@@ -41,7 +35,6 @@ class Write(Struct, gc=False):
         context: the dots of this key that the client has seen; None if it sent no context.
         attempt: set if the write is retryable.
         is_late_retry: it is a retry, and its idempotency key is outside the retry window.
-        sent_back_ms: the `modified_at_ms` of an entry from an earlier read; 0 for a new value.
         return_object: the client wants the object as it is after the write.
         may_omit_object: the write succeeds even if the object is too large to return.
     """
@@ -54,22 +47,14 @@ class Write(Struct, gc=False):
     attempt: Attempt | None = None
     is_late_retry: bool = False
     has_session: bool = False
-    sent_back_ms: float = 0
     return_object: bool = False
     may_omit_object: bool = False
 
 
 class PriorRead(NamedTuple):
-    """The read that a write needs, and the reasons for it.
+    """The reasons why a write needs a read, besides being a late retry."""
 
-    Attributes:
-        is_optional: the write goes ahead if the read fails, so the read gets only half the time.
-    """
-
-    options: RequestOptions
-    is_optional: bool
     checks_datatype: bool
-    judges_ttl: bool
     checks_condition: bool
 
 
@@ -83,37 +68,28 @@ class PriorReadResult(NamedTuple):
 class WritePlan(Struct, gc=False):
     """The parts of a write that its read can change. `found` is None if there was no read."""
 
-    options: RequestOptions
     attempt: Attempt | None
     found: OverwriteRead | None = None
 
 
 def read_needed(write: Write, properties: Properties) -> PriorRead | None:
     """The read that must precede a write; None if it can be sent at once."""
-    checks_datatype = (
-        write.value.content_type in RENDERED_TYPES
-        or (write.sent_back_ms != 0 and may_be_redis_string(write.key, write.value))
-    ) and (write.context is not None or write.condition not in (None, ONLY_CREATES))
-    judges_ttl = (
-        write.sent_back_ms != 0
-        and write.options.ttl_s is None
-        and properties.default_lifetime.ttl_s > 0
+    checks_datatype = write.value.content_type == RENDERED_COUNTER and (
+        write.context is not None or write.condition not in (None, ONLY_CREATES)
     )
     # Only a read searches for a session's writes. A consistent bucket needs no session.
     checks_condition = (
         write.has_session and write.condition is not None and not properties.consistent
     )
-    is_required = checks_datatype or write.is_late_retry or checks_condition
-    if not (is_required or judges_ttl):
-        return None
-    options = write.options if is_required else read_options_for(write.options, write.context or {})
-    return PriorRead(options, not is_required, checks_datatype, judges_ttl, checks_condition)
+    if checks_datatype or write.is_late_retry or checks_condition:
+        return PriorRead(checks_datatype, checks_condition)
+    return None
 
 
 def plan_write(
-    write: Write, properties: Properties, need: PriorRead, seen: PriorReadResult | None
+    write: Write, properties: Properties, need: PriorRead, seen: PriorReadResult
 ) -> WritePlan:
-    """Check a write against its read. `seen` is None if an optional read has failed.
+    """Check a write against its read.
 
     Raises:
         BadRequest: the write would replace a data type with its rendered form.
@@ -121,20 +97,12 @@ def plan_write(
         ConditionFailed: its condition does not hold.
         QuorumError: a check needs a primary, and only stand-ins say that the key is absent.
     """
-    plan = WritePlan(write.options, write.attempt)
-    if properties.conflicts is Conflicts.CAUSAL:
-        plan.found = (
-            OverwriteRead({}, 0)
-            if seen is None
-            else OverwriteRead(seen.view.state.context(), seen.primaries)
-        )
-    if need.judges_ttl and not _renews_ttl(write, properties, need, seen):
-        plan.options = structs.replace(write.options, ttl_s=0)
-    if seen is None:
-        return plan
     view = seen.view
+    plan = WritePlan(write.attempt)
+    if properties.conflicts is Conflicts.CAUSAL:
+        plan.found = OverwriteRead(view.state.context(), seen.primaries)
     if need.checks_datatype:
-        require_no_datatype(write.key, view)
+        require_no_datatype(view)
     if write.attempt is not None and write.is_late_retry:
         if earlier_attempts(view.state, write.attempt.alias).isdisjoint(dict(view.values)):
             raise AttemptRejected(
@@ -157,15 +125,3 @@ def require_condition_holds(
         mismatch, is_from_stand_ins=view.is_from_stand_ins, is_consistent=properties.consistent
     )
     view.refuse_if_absence_unconfirmed(properties.conflicts)
-
-
-def _renews_ttl(
-    write: Write, properties: Properties, need: PriorRead, seen: PriorReadResult | None
-) -> bool:
-    """Whether a sent-back entry gets the default TTL. If that is unknown, it does not expire."""
-    if seen is None:
-        return False
-    # Without a context, only most primaries are up to date. An optional read has required them.
-    if not (write.context or need.is_optional or seen.primaries >= majority(properties.n_val)):
-        return False
-    return gets_default_ttl(seen.view, write.context or {}, write.sent_back_ms)

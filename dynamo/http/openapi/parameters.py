@@ -58,6 +58,9 @@ _USES: Final = {
         " reply 'not found'."
     ),
     "notfound_ok": ("Whether a replica's 'not found' reply counts towards the read quorum."),
+    "as_object": (
+        "Whether to store a plain object in a Redis database, where Redis clients cannot read it."
+    ),
     "asis": "Accepted for compatibility with Riak. It has no effect.",
 }
 

@@ -273,8 +273,8 @@ def object_put_of(item: PutItem, now_ms: int) -> ObjectPut:
     value = value_from_bulk_item(item, now_ms)
     check_metadata(value)
     context = decode_json_context(item.context or None)  # if it is empty, nothing was read
-    sent_back_ms = item.modified_at_ms or 0  # a typed client may send 0 for a new entry
-    return ObjectPut(check_key(item.name()), value, context, item.ttl_s, sent_back_ms)
+    is_sent_back = bool(item.modified_at_ms)  # a typed client may send 0 for a new entry
+    return ObjectPut(check_key(item.name()), value, context, item.ttl_s, is_sent_back)
 
 
 def _delete_of(item: DeleteItem, _now_ms: int) -> ObjectDelete:
@@ -307,7 +307,7 @@ def _render_found(result: BulkResult, view: ObjectView) -> None:
         if len(values) > 1 and view.is_causal:
             result.conflict_policy = "causal"
         result.etag = view.etag()
-        result.values = [bulk_sibling_of(value, value.left_ms(now_ms)) for _, value in values]
+        result.values = [bulk_sibling_of(value, now_ms) for _, value in values]
     if view.is_from_stand_ins:
         result.primaries = 0
 

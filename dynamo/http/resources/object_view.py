@@ -71,7 +71,7 @@ def siblings_reply(view: ObjectView, target: PathNames, form: str, boundary: str
                 f"siblings exceed the limit of {BYTES_MAX} bytes for JSON responses;"
                 " use Accept: multipart/mixed\n",
             )
-        values = [bulk_sibling_of(value, value.left_ms(view.now_ms)) for _, value in view.values]
+        values = [bulk_sibling_of(value, view.now_ms) for _, value in view.values]
         return HttpReply(300, JSON + lines, to_json({"values": values, "context": view.context}))
     return HttpReply(
         300,

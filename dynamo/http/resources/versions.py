@@ -166,13 +166,12 @@ class VersionHandlers:
             key,
             put.value,
             put.context,
-            put.options_with_ttl(parameters.options),
+            put.options_with_ttl(parameters.options, properties, api.level),
             RequestScope(left_s, trace, parameters.session),
             return_object=True,
             may_omit_object=True,
             condition=condition,
             attempt=attempt,
-            sent_back_ms=put.sent_back_ms,
         )
         return self._stored_reply(request, stored.view, stored.replication)
 
@@ -257,9 +256,7 @@ class VersionHandlers:
         if view.exists:
             state = view.as_resource_state()
             head += f'ETag: "{state.tag}"\r\nLast-Modified: {http_date(state.modified_at_ms)}\r\n'
-            document["values"] = [
-                bulk_sibling_of(value, value.left_ms(view.now_ms)) for _, value in view.values
-            ]
+            document["values"] = [bulk_sibling_of(value, view.now_ms) for _, value in view.values]
         document["context"] = view.context
         document["clock"] = self._api.admin.named_clock(view)
         return HttpReply(200, head, to_json(document | extra_fields) + b"\n")

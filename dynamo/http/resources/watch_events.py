@@ -50,7 +50,7 @@ class JsonEventRenderer:
         content = view.content
         if content is None or content.kind != properties.everything.get("datatype"):
             view = with_datatype_rendered(view)
-            values = [bulk_sibling_of(one, one.left_ms(view.now_ms)) for _, one in view.values]
+            values = [bulk_sibling_of(one, view.now_ms) for _, one in view.values]
             policy = {"conflict_policy": "causal"} if len(values) > 1 and view.is_causal else {}
             return {"values": values, "context": view.context, **policy}
         value = datatype_to_json(as_json_value(content.root.visible_value(content.kind)))

@@ -91,6 +91,7 @@ _STORING: Final = (
     *READING,
     *ANY_OBJECT,
     *EXPIRING,
+    "as_object",
     "returnbody",
     VCLOCK,
     *PRECONDITIONS,

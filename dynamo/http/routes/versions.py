@@ -98,7 +98,7 @@ def routes() -> Iterator[HttpRoute]:
             f"store{style}Version",
             "Store a value with its context as JSON. Returns the same document as a read.",
             _STORED,
-            (*WRITING, *READING, *ANY_OBJECT, *EXPIRING, *PRECONDITIONS, *RETRYING),
+            (*WRITING, *READING, *ANY_OBJECT, *EXPIRING, "as_object", *PRECONDITIONS, *RETRYING),
             needs=(Permission.PUT, Permission.GET),  # the response shows other clients' values
             tag=OBJECTS,
             body={

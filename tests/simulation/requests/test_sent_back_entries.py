@@ -1,4 +1,4 @@
-"""The read that precedes a sent-back entry loses no data, even if it is outdated or slow."""
+"""A sent-back entry keeps its expiry on any replica, and loses no data if its write is slow."""
 
 import asyncio
 import json
@@ -46,10 +46,10 @@ def test_entry_stays_permanent_on_a_side_that_has_only_its_expiring_predecessor(
         else:
             assert (await key.ask(current, "POST", query="/touch?ttl_s=0")).status < 300
         entry = await read_entry(key, current)
-        assert "ttl_s" not in entry
+        assert entry["ttl_s"] == 0
         await send_back(key, outdated, entry)
         await asyncio.sleep(10)
-        assert "ttl_s" not in await read_entry(key, current)
+        assert (await read_entry(key, current))["ttl_s"] == 0
 
     in_world(1, replace(OPTIONS, cluster=CLUSTER), run)
 
@@ -66,14 +66,29 @@ def test_entry_without_a_context_stays_permanent_on_a_side_that_lacks_its_key():
         entry = await read_entry(key, current)
         del entry["context"]
         await send_back(key, outdated, entry)
-        assert "ttl_s" not in await read_entry(key, outdated)
+        assert (await read_entry(key, outdated))["ttl_s"] == 0
+
+    in_world(1, replace(OPTIONS, cluster=CLUSTER), run)
+
+
+def test_late_renewal_gets_the_default_ttl_after_its_key_was_collected():
+    async def run(world):
+        await world.start_all()
+        key = KeyUnderTest(world, b"carts")
+        node = key.primaries[0]
+        assert (await key.ask(node, "PUT", b"session", "?ttl_s=1")).status == 204
+        entry = await read_entry(key, node)
+        del entry["ttl_s"]
+        await asyncio.sleep(100)
+        await send_back(key, node, entry)
+        assert 990 < (await read_entry(key, node))["ttl_s"] <= 1000
 
     in_world(1, replace(OPTIONS, cluster=CLUSTER), run)
 
 
 @pytest.mark.parametrize(
     "fields",
-    [{}, {"modified_at_ms": 1}, {"content_type": "application/riak_set"}],
+    [{}, {"modified_at_ms": 1}, {"content_type": "application/riak_counter"}],
     ids=["new entry", "sent back", "like a data type"],
 )
 def test_write_that_stalls_past_its_deadline_does_not_replace_a_newer_value(fields):

@@ -183,10 +183,10 @@ class _BucketTrial:
         [found] = after.entries
         assert _content_of(found) == _content_of(sent), ("content changed", *details)
         # The TTL counts from the write, so only the time since then, and clock skew, can change it.
-        sent_s = sent.get("ttl_s", math.inf)
+        sent_s = sent["ttl_s"] or math.inf
         slack_s = self._skew_s + 0.002
         shortest_s = sent_s - (after.ended_s - before.began_s) - slack_s
-        is_kept = shortest_s <= found.get("ttl_s", math.inf) <= sent_s + slack_s
+        is_kept = shortest_s <= (found["ttl_s"] or math.inf) <= sent_s + slack_s
         assert is_kept, ("expiry changed", *details)
 
 

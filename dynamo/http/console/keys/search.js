@@ -187,7 +187,7 @@ async function factsOf(bucket, pairs) {
   return (await response.json()).results.map(({ status, values = [] }) => {
     const live = values.filter((value) => !value.deleted);
     if (!live.length) return { kind: { 404: "not found", 413: "too large to list" }[status] };
-    const endsMs = Date.now() + 1000 * Math.max(...live.map((value) => value.ttl_s ?? Infinity));
+    const endsMs = Date.now() + 1000 * Math.max(...live.map((value) => value.ttl_s || Infinity));
     if (live[0].content_type === "application/riak_summary") {
       const [, type, count] = /^\{"type":"(\w+)","count":(\d+)\}$/.exec(live[0].value) ?? [];
       if (type) return { kind: `${KIND_NAMES[type] ?? type} of ${many(+count, "member")}`, endsMs };

@@ -32,7 +32,10 @@ _MEANINGS: Final = {
     "context": (
         "The causal context. A write that includes it replaces the values that the read returned."
     ),
-    "ttl_s": ("The number of seconds until the value expires. Omitted if it does not expire."),
+    "ttl_s": (
+        "The number of seconds until the value expires, or 0 if it never does. If a write omits it,"
+        " the bucket's default TTL applies. The result of a write omits it instead of reporting 0."
+    ),
     "modified_at_ms": "When the value was written, in milliseconds since the Unix epoch.",
     "status": ("The HTTP status that a request for this key alone would have returned."),
     "values": "The value if the status is 200, or all siblings if it is 300.",
@@ -99,8 +102,7 @@ _RESULT: Final = _struct_schema(
 _PUT: Final = _struct_schema(
     bulk.PutItem,
     "A key and its value. An entry with a `modified_at_ms` other than 0 was read, so the bucket's"
-    " default TTL and jitter do not apply to it, except that a copy in a missing key gets the"
-    " default TTL. `deleted` must not be true.",
+    " jitter does not apply to its `ttl_s`. `deleted` must not be true.",
     ttl_s=TTL_S,
     deleted={"type": "boolean", "enum": [False]},
 )

@@ -15,6 +15,7 @@ from dynamo.core.datatypes.versions import DEPTH_MAX
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest
 from dynamo.http.datatype_json import parse_update
+from tests.support.entries import as_in_earlier_releases
 from tests.support.http_client import serving_client
 from tests.unit.http.nodes import running
 
@@ -177,7 +178,8 @@ async def test_bucket_without_siblings_rejects_updates():
 async def test_datatype_is_readable_as_object_and_never_overwrites_one():
     path = "/types/set/buckets/b/keys/k"
     async with typed() as keys:
-        await keys.client.put(path, b"plain", Content_Type="application/riak_set")
+        with as_in_earlier_releases():
+            await keys.client.put(path, b"plain", Content_Type="application/riak_set")
         assert (await keys.post("set", {"add": "a"})).status == 400
         assert (await keys.client.get(path)).body == b"plain"
         await keys.client.ask("DELETE", path)
@@ -188,7 +190,8 @@ async def test_datatype_is_readable_as_object_and_never_overwrites_one():
             "application/riak_set",
             b'["a"]',
         )
-        await keys.client.put(path, b"beside it")
+        with as_in_earlier_releases():
+            await keys.client.put(path, b"beside it")
         assert (await keys.client.get(path)).status == 300
         assert (await keys.read("set"))["value"] == ["a"]
 

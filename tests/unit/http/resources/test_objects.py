@@ -726,12 +726,10 @@ async def test_update_that_is_concurrent_with_a_delete_keeps_the_tombstone(clien
     assert b"updated" in siblings
 
 
-async def test_put_keeps_the_tombstone_in_a_bucket_of_data_types(client):
+async def test_put_is_rejected_in_a_bucket_of_data_types(client):
     path = "/types/counters/buckets/b/keys/k"
-    await client.put(path)
-    await client.ask("DELETE", path)
-    await client.put(path)
-    assert (await client.get(path)).status == 300
+    assert (await client.put(path)).status == 400
+    assert (await client.get(path)).status == 404
 
 
 @pytest.mark.parametrize(("stored", "shown"), [("image/svg+xml",) * 2, ("a/é", "a/%C3%A9")])

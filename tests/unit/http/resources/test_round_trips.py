@@ -11,8 +11,14 @@ from uuid import UUID
 import pytest
 from msgspec import Raw
 
+from dynamo.api.bulk import ObjectPut
+from dynamo.core.buckets.properties import NO_OPTIONS, Properties
+from dynamo.core.buckets.property_rules import DEFAULTS
 from dynamo.core.bulk.transfers import RedisWrite, RedisWriteBatch
+from dynamo.core.cluster.levels import LEVEL_MIN
 from dynamo.core.dumps.contents import encode
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest
 from tests.search import sized
 from tests.simulation.round_trips.crossed import FEATURE
 from tests.simulation.support.crossing import PROPERTIES
@@ -87,7 +93,7 @@ async def observe(client, bucket, clock):
     """What reads of the key return, with the instant of expiry instead of the time that is left."""
     entry, _ = await read(client, bucket)
     del entry["modified_at_ms"]
-    if "ttl_s" in entry:
+    if entry["ttl_s"]:
         entry["expires_at_ms"] = clock.now_ms + round(1000 * entry.pop("ttl_s"))
     as_datatype = await client.get(f"{bucket}/datatypes/k")
     if as_datatype.status == 200:
@@ -142,17 +148,18 @@ async def cache(client):
         ({}, "", 1000, True),
         ({"modified_at_ms": 0}, "", 1000, True),  # the zero value of a typed client
         ({"ttl_s": 60}, "", 60, True),
-        ({"modified_at_ms": 1}, "", None, False),
-        ({"modified_at_ms": 1}, "?ttl_jitter=0", None, False),
+        ({"modified_at_ms": 1}, "", 1000, True),
+        ({"modified_at_ms": 1}, "?ttl_jitter=0", 1000, False),
+        ({"modified_at_ms": 1, "ttl_s": 0}, "", 0, False),
         ({"modified_at_ms": 1}, "?ttl_s=60", 60, True),
         ({"modified_at_ms": 1, "ttl_s": 60}, "", 60, False),
         ({"modified_at_ms": 1, "ttl_s": 60}, "?ttl_s=9000", 60, False),
         ({"modified_at_ms": 1, "ttl_s": 60}, "?ttl_jitter=0.5", 60, True),
-        ({"modified_at_ms": 1.795e21}, "", None, False),
-        ({"modified_at_ms": 1795000000000.0}, "", None, False),
+        ({"modified_at_ms": 1.795e21, "ttl_s": 60}, "", 60, False),
+        ({"modified_at_ms": 1795000000000.0, "ttl_s": 60}, "", 60, False),
     ],
 )
-async def test_bucket_defaults_apply_only_to_new_entries(
+async def test_bucket_defaults_apply_only_to_entries_without_a_ttl(
     client, write, fields, query, expected_s, has_jitter
 ):
     assert await write(client, CACHE, {"value": "permanent", "ttl_s": 0}) is None
@@ -178,66 +185,33 @@ async def test_removing_the_ttl_of_an_entry_that_expires_renews_the_default(clie
 
 @pytest.mark.usefixtures("cache")
 @pytest.mark.parametrize("write", WRITERS)
-@pytest.mark.parametrize("copies_context", [False, True])
-async def test_entry_that_is_copied_to_a_missing_key_gets_the_default_ttl(
-    client, write, copies_context
-):
+async def test_permanent_entry_stays_permanent_in_another_bucket(client, write):
     origin = "/types/multi/buckets/origin"
     assert await write(client, origin, {"value": "x"}) is None
-    entry, context = await read(client, origin)
-    if copies_context:
-        entry["context"] = context
-    for _ in ("never written", "deleted"):
-        assert await write(client, CACHE, entry) is None
-        copy, _ = await read(client, CACHE)
-        assert 500 <= copy["ttl_s"] <= 1500
-        assert (await client.ask("DELETE", f"{CACHE}/keys/k", {}, b"")).status == 204
-
-
-@pytest.mark.usefixtures("cache")
-@pytest.mark.parametrize("write", WRITERS)
-@pytest.mark.parametrize("has_read_the_delete", [False, True])
-async def test_entry_for_a_deleted_key_is_new_only_if_its_context_covers_the_delete(
-    client, write, has_read_the_delete
-):
-    assert await write(client, CACHE, {"value": "permanent", "ttl_s": 0}) is None
-    entry, context = await read(client, CACHE)
-    assert (await client.ask("DELETE", f"{CACHE}/keys/k", {}, b"")).status == 204
-    if has_read_the_delete:
-        context = json.loads((await client.get(f"{CACHE}/keys/k/versions")).body)["context"]
-    assert await write(client, CACHE, entry | {"context": context}) is None
-    values = json.loads((await client.get(f"{CACHE}/keys/k/versions")).body)["values"]
-    [stored] = [value for value in values if not value.get("deleted")]
-    assert ("ttl_s" in stored) == has_read_the_delete
+    entry, _ = await read(client, origin)
+    assert await write(client, CACHE, entry) is None
+    copy, _ = await read(client, CACHE)
+    assert copy["ttl_s"] == 0
 
 
 @pytest.mark.parametrize("write", WRITERS)
-async def test_entry_that_is_copied_to_a_consistent_bucket_gets_the_default_ttl(
-    node, client, write
-):
-    await node.bucket_types.create(b"one", {"consistent": True, "n_val": 1, "ttl_s": 1000})
-    await node.bucket_types.activate(b"one")
-    bucket = "/types/one/buckets/b"
-    assert await write(client, bucket, {"value": "x", "modified_at_ms": 1}) is None
-    copy, _ = await read(client, bucket)
-    assert 500 <= copy["ttl_s"] <= 1000
+async def test_permanent_entry_is_rejected_with_a_ttl_in_the_query(client, write):
+    entry = {"value": "x", "ttl_s": 0, "modified_at_ms": 1}
+    assert "remove one" in await write(client, CACHE, entry, "?ttl_s=60")
+
+
+def test_entry_without_a_ttl_is_rejected_while_the_previous_release_may_have_sent_it():
+    properties = Properties.from_checked({**DEFAULTS, "ttl_s": 1000}, rw_is_set=False)
+    put = ObjectPut(b"k", Value(body=b"x"), is_sent_back=True)
+    with pytest.raises(BadRequest, match="ambiguous"):
+        put.options_with_ttl(NO_OPTIONS, properties, LEVEL_MIN)
+    assert put._replace(ttl_s=0).options_with_ttl(NO_OPTIONS, properties, LEVEL_MIN).ttl_s == 0
 
 
 @pytest.mark.parametrize("write", WRITERS)
 @pytest.mark.parametrize("ttl_s", [-1, 0.0001, STARTED_AT_MS // 1000])
 async def test_entry_that_is_sent_back_needs_a_valid_ttl(client, write, ttl_s):
     assert "ttl_s" in await write(client, CACHE, {"value": "", "modified_at_ms": 1, "ttl_s": ttl_s})
-
-
-async def test_entry_keeps_its_retry_fingerprint_without_a_default_ttl(node, client):
-    """A retry can reach a node of 0.12.0, for which `modified_at_ms` means nothing."""
-    await node.bucket_types.create(b"one", {"consistent": True, "n_val": 1})
-    await node.bucket_types.activate(b"one")
-    key = str(UUID(int=node.cluster_ms() << 80 | 7 << 76 | 2 << 62))
-    for attempt, fields in (("1", {}), ("2", {"modified_at_ms": 1})):
-        headers = {"Idempotency-Key": key, "X-Dynamo-Attempt": attempt}
-        path = "/types/one/buckets/b/keys/k/versions"
-        assert (await send(client, "PUT", path, {"value": "x"} | fields, headers)).status == 200
 
 
 async def test_retry_of_a_permanent_entry_succeeds_after_a_write_with_the_default_ttl(node, client):
@@ -255,7 +229,7 @@ async def test_retry_of_a_permanent_entry_succeeds_after_a_write_with_the_defaul
 
     assert await attempt(1) == 200
     stored, later_context = await read(client, bucket)
-    assert "ttl_s" not in stored
+    assert stored["ttl_s"] == 0
     assert await put_version(client, bucket, {"value": "later", "context": later_context}) is None
     later = await read(client, bucket)
     assert await attempt(2) == 200
@@ -274,48 +248,37 @@ async def test_redis_value_is_not_replaced_by_its_entry(client, write, value):
 
 
 @pytest.mark.parametrize("write", WRITERS)
-async def test_redis_string_is_not_replaced_by_an_entry_that_renews_the_default_ttl(client, write):
-    assert (await send(client, "PUT", f"{REDIS}/props", {"props": {"ttl_s": 1000}})).status == 204
-    batch = RedisWriteBatch([(b"k", Raw(encode(RedisWrite(b"text"))))])
-    await client.ask("POST", f"{REDIS}/redis", {}, encode(batch))
-    assert (await client.ask("POST", f"{REDIS}/keys/k/touch?ttl_s=60", {}, b"")).status < 300
-    entry, context = await read(client, REDIS)
-    del entry["ttl_s"]
-    assert "Redis" in (await write(client, REDIS, entry | {"context": context}) or "")
+async def test_redis_database_stores_a_plain_object_only_on_request(client, write):
+    assert "as_object" in await write(client, REDIS, {"value": "x"})
+    assert await write(client, REDIS, {"value": "x"}, "?as_object=true") is None
 
 
-async def test_object_in_a_redis_database_can_be_sent_back(client):
-    assert await put_version(client, REDIS, {"value_base64": "/w=="}) is None
-    entry, context = await read(client, REDIS)
-    assert await put_version(client, REDIS, entry | {"context": context}) is None
+@pytest.fixture(params=["/types/counters/buckets/b/datatypes/k", "/buckets/old/counters/k"])
+async def counter(client, request):
+    """The path of a counter with the value 5, and its path as an object."""
+    await send(client, "PUT", "/buckets/old/props", {"props": {"allow_mult": True}})
+    assert (await send(client, "POST", request.param, 5)).status == 204
+    return request.param, request.param.rsplit("/", 2)[0] + "/keys/k"
 
 
-@pytest.fixture
-async def counter(client):
-    """The path of a counter with the value 5, and the response to reading it as an object."""
-    await send(client, "POST", "/types/counters/buckets/b/datatypes/k", 5)
-    path = "/types/counters/buckets/b/keys/k"
-    return path, await client.get(path)
-
-
-async def counter_value(client):
-    return json.loads((await client.get("/types/counters/buckets/b/datatypes/k")).body)["value"]
-
-
-@pytest.mark.parametrize(
-    ("sent", "received"), [("X-Riak-Vclock", "x-riak-vclock"), ("If-Match", "etag")]
-)
-async def test_plain_put_does_not_store_a_rendered_datatype(client, counter, sent, received):
-    path, found = counter
-    headers = {"Content-Type": found.headers["content-type"], sent: found.headers[received]}
-    response = await client.ask("PUT", path, headers, found.body)
-    assert await counter_value(client) == 5
+@pytest.mark.parametrize("is_sent_back", [False, True])
+@pytest.mark.parametrize("header", ["", "X-Riak-Vclock", "If-Match"])
+async def test_put_never_changes_a_counter(client, counter, header, is_sent_back):
+    typed, plain = counter
+    before = await client.get(typed)
+    found = await client.get(plain)
+    headers = {"Content-Type": found.headers["content-type"] if is_sent_back else "text/plain"}
+    if header:
+        headers[header] = found.headers["etag" if header == "If-Match" else "x-riak-vclock"]
+    response = await client.ask("PUT", plain, headers, found.body)
     assert response.status == 400
-    assert "/datatypes" in response.text
+    assert "/" + typed.split("/")[-2] in response.text
+    assert (await client.get(typed)).body == before.body
+    assert (await send(client, "POST", typed, 1)).status == 204
 
 
-async def test_other_value_can_still_replace_a_datatype(client, counter):
-    path, found = counter
-    headers = {"Content-Type": "text/plain", "X-Riak-Vclock": found.headers["x-riak-vclock"]}
-    assert (await client.ask("PUT", path, headers, b"plain")).status == 204
-    assert (await client.get(path)).body == b"plain"
+async def test_put_can_follow_the_delete_of_a_counter(client):
+    await send(client, "PUT", "/buckets/old/props", {"props": {"allow_mult": True}})
+    assert (await send(client, "POST", "/buckets/old/counters/k", 5)).status == 204
+    assert (await client.ask("DELETE", "/buckets/old/keys/k", {}, b"")).status == 204
+    assert (await send(client, "PUT", "/buckets/old/keys/k", "plain")).status == 204

@@ -53,10 +53,9 @@ async def test_response_reports_zero_primaries(client, request_, status):
 
 
 async def test_rendered_datatype_is_not_stored_unless_a_primary_can_be_asked(client):
-    other = await client.ask("PUT", "/buckets/b/keys/other/versions", JSON, b'{"value":""}')
-    context = json.loads(other.body)["context"]
-    entry = {"value": '["a"]', "content_type": "application/riak_set", "context": context}
-    path = "/types/sets/buckets/b/keys/k/versions"
+    path = "/buckets/b/keys/k/versions"
+    context = json.loads((await client.get(path)).body)["context"]
+    entry = {"value": "5", "content_type": "application/riak_counter", "context": context}
     assert (await client.ask("PUT", path, JSON, json.dumps(entry).encode())).status == 503
     assert (await client.get(path)).status == 404
 
