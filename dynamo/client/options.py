@@ -4,7 +4,6 @@ from typing import TypedDict, TypeVar, cast
 
 from dynamo.client.paths import Option, Quorum
 from dynamo.client.sessions import Session
-from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.core.support.typos import suggested_name
 from dynamo.errors import BadRequest
 
@@ -131,9 +130,9 @@ def query_parameters_of(options: KeyOptions, kind: type[KeyOptions]) -> list[Opt
 
 
 def _sloppy_quorum(value: object) -> object:
-    """Warn of an invalid `sloppy_quorum`, the one option that the server would silently ignore."""
+    """Validate `sloppy_quorum`, because a node of an earlier release ignores an invalid value."""
     if isinstance(value, int):
         return bool(value)
     if str(value).lower() not in ("true", "false", "default"):
-        warn_at_caller(f"sloppy_quorum={value!r:.80} has no effect: it must be True or False")
+        raise BadRequest(f"sloppy_quorum must be True or False, got {value!r:.80}")
     return value

@@ -1,19 +1,21 @@
 """Shares the results of header parsing between requests. Pure.
 
-Only the headers that are declared here belong to the cache's key, so tracing headers and other
-unknown ones cannot cause a miss. A cached function receives nothing but that key, and therefore
+Only the headers that are declared here, and misspellings of them, belong to the cache's key, so
+tracing headers cannot cause a miss. A cached function receives nothing but that key, and therefore
 cannot return another request's data. Handlers can read every header from `HttpRequest.headers`.
 """
 
 from collections.abc import Callable, Iterator, Mapping
 from typing import TYPE_CHECKING, Final, TypeVar
 
+from dynamo.http.misspelled_headers import is_mistaken_header
+
 T = TypeVar("T")
 
 Headers = Mapping[str, str]
 
 CHECKED_PREFIXES: Final = ("if-", "x-dynamo-", "x-riak-", "range", "link", "idempotency-key")
-"""The prefixes of the headers that produce a warning if a route does not use them."""
+"""The prefixes of the headers that produce an error or a warning if a route does not use them."""
 
 DECLARED_PREFIXES: Final = tuple(prefix.encode() for prefix in CHECKED_PREFIXES)
 
@@ -53,7 +55,9 @@ VARYING: Final = frozenset(
 def is_in_cache_key(name: bytes) -> bool:
     """Whether requests must agree on this header in order to share a `HeaderCache`."""
     name = name.lower()
-    return name not in VARYING and (name in DECLARED_NAMES or name.startswith(DECLARED_PREFIXES))
+    return name not in VARYING and (
+        name in DECLARED_NAMES or name.startswith(DECLARED_PREFIXES) or is_mistaken_header(name)
+    )
 
 
 class CacheKeyHeaders(Mapping[str, str]):

@@ -45,6 +45,11 @@ def format_error_for_path(reply: HttpReply, method: str, raw_path: str) -> HttpR
     """Convert an error to JSON if its path requires that. Other responses are unchanged."""
     if reply.status < 400 or not has_json_errors(raw_path) or JSON in reply.head:
         return reply
+    return as_json_error(reply, method)
+
+
+def as_json_error(reply: HttpReply, method: str) -> HttpReply:
+    """Convert an error in plain text or HTML to JSON."""
     head = JSON + reply.head.replace(PLAIN, "").replace(HTML, "")
     body = msgspec.json.encode(_describe_error(reply, method)) + b"\n"
     return reply._replace(head=head, body=body)

@@ -23,6 +23,7 @@ FAILED = 412
 
 _CACHED_CHARS_MAX = 256  # longer headers are not cached
 _TAG = re.compile(r'(W/)?"([^"]*)"')
+_OWN_TAG = re.compile(r"\*|[0-9a-f]{16}")
 _BARE_TAG = re.compile(r'(W/)?([^\s,"]+)')
 _RANGE = re.compile(r"bytes=([0-9]{0,18})-([0-9]{0,18})")
 _QUALITY = re.compile(r"q=(0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?)", re.IGNORECASE)
@@ -240,6 +241,13 @@ def _plain_tags(
 def has_quoted_etag(header: str) -> bool:
     """Whether a header is `*` or lists an ETag in the standard form."""
     return header.strip() == "*" or _TAG.search(header) is not None
+
+
+def is_etag_list(header: str) -> bool:
+    """Whether a header is `*` or lists ETags. One without quotes must have this store's form."""
+    bare = [tag for _, tag in _BARE_TAG.findall(_TAG.sub(",", header))]
+    is_listed = bool(bare) or _TAG.search(header) is not None
+    return is_listed and all(_OWN_TAG.fullmatch(tag.removesuffix(GZIP_TAG)) for tag in bare)
 
 
 def matching_etag(headers: Headers, tag: str) -> str | None:

@@ -28,7 +28,6 @@ QUORUM_PARAMETERS = ("r", "w", "dw", "rw", "pw", "pr", "node_confirms")
 BOOLEAN_PARAMETERS = ("basic_quorum", "notfound_ok", "asis", "as_object")
 SYNC_WORDS = frozenset({"default", "backend", "one", "all"})
 _SLOPPY = {"true": True, "false": False}
-"""The values of `sloppy_quorum`. Others are ignored, since Riak ignores this parameter."""
 
 _BAD_SYNC = (
     "sync_on_write query parameter must be one of the following words: [default,\n"
@@ -155,10 +154,10 @@ def _parameters(query: str) -> ObjectParameters:
         options=NO_OPTIONS if options == NO_OPTIONS else options,
         timeout_ms=timeout_ms,
         vtag=given.get("vtag"),
-        return_body=given.get("returnbody") == "true",
-        trace=given.get("trace") == "true",
-        return_value=given.get("returnvalue") == "true",
-        include_context=given.get("include_context") != "false",
+        return_body=given.get("returnbody", "").lower() == "true",
+        trace=given.get("trace", "").lower() == "true",
+        return_value=given.get("returnvalue", "").lower() == "true",
+        include_context=given.get("include_context", "").lower() != "false",
     )
 
 
@@ -231,7 +230,7 @@ def _parse_lifetime(given: Mapping[str, str], wrong: list[str]) -> dict[str, flo
 
 
 def parse_n_val(given: Mapping[str, str]) -> int | None:
-    """The `n_val` parameter. Riak has none and ignores it, so an invalid value is ignored."""
+    """The `n_val` parameter, None if it is not given or not valid."""
     value = given.get("n_val", "")
     if WHOLE_NUMBER.fullmatch(value) and 1 <= int(value) <= COUNT_MAX:
         return int(value)

@@ -1,9 +1,10 @@
 """Matches the path of a request with templates, and decodes the names in it. Pure.
 
 A path is split at slashes, empty parts are dropped, and then each part is decoded. So `%2F` is a
-slash within a name, and doubled or trailing slashes are ignored. Names are bytes.
+slash within a name. Names are bytes.
 
-In `/keys//versions`, that would make `versions` the key, so the router checks `has_empty_key`.
+These rules of Riak's give some names several spellings, which the router rejects
+(`ambiguous_paths.py`). In `/keys//versions`, they would make `versions` the key (`has_empty_key`).
 """
 
 import enum
@@ -83,7 +84,7 @@ class PathTable(Generic[_T]):
             path: as it was sent, without the query.
         """
         if not path.startswith("/"):
-            path = _without_authority(path)
+            path = without_authority(path)
         parent, _, last = path.rstrip("/").rpartition("/")
         below = (
             self._cached_child_templates
@@ -147,7 +148,7 @@ def split_query(raw_path: str) -> tuple[str, str]:
 
 def is_data_path(raw_path: str) -> bool:
     """Whether a request is for data, in any spelling that `PathTable` accepts."""
-    path = raw_path if raw_path.startswith("/") else _without_authority(raw_path)
+    path = raw_path if raw_path.startswith("/") else without_authority(raw_path)
     return f"/{path.lstrip('/')}".startswith(DATA_PATHS)
 
 
@@ -160,7 +161,7 @@ def decode_path_part(part: str) -> bytes:
     return part.encode("utf-8", "surrogateescape")
 
 
-def _without_authority(path: str) -> str:
+def without_authority(path: str) -> str:
     """The path of a full URL, without its scheme and host. Proxies send such URLs."""
     scheme, separator, rest = path.partition("://")
     if separator and scheme.lower() in ("http", "https"):

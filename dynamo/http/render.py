@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from email.utils import formatdate
 from functools import lru_cache
 from typing import Final
-from urllib.parse import quote_plus
+from urllib.parse import quote
 
 from dynamo.core.ids import Dot
 from dynamo.core.values import Link, Value
@@ -58,7 +58,7 @@ def _date_and_hour(hours: int) -> str | None:
 
 def quote_path_part(name: bytes) -> str:
     """A bucket, key or other name, percent-encoded for a path in `Link` or `Location`."""
-    return quote_plus(name)
+    return quote(name, safe="")
 
 
 def object_path(target: PathNames) -> str:

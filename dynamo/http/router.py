@@ -7,9 +7,9 @@ from typing import Final, NamedTuple
 from dynamo.api.api import Api
 from dynamo.api.fairness.workloads import RequestKind
 from dynamo.core.support.metrics import Metric
-from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import AttemptRejected, BadRequest, DeadlineExceeded, NotReady, QuorumError
+from dynamo.http.ambiguous_paths import why_path_is_ambiguous
 from dynamo.http.cors import CorsPolicy
 from dynamo.http.credentials import credentials_in
 from dynamo.http.deadlines import IGNORED_DEADLINE, WriteDeadline
@@ -38,10 +38,6 @@ _NO_STORE: Final = "Cache-Control: no-store\r\n"
 """For cross-origin pages, whose scripts must not see a cached context or session token."""
 
 _EMPTY_KEY: Final = "the key in the path is empty: put a key between the two slashes\n"
-_PLUS_IN_PATH: Final = (
-    f"{WarningCode.PLUS_IN_PATH}: + in the path was decoded as a space"
-    " (write %2B for a plus sign, or %20 for a space)"
-)
 
 
 class _BoundRoute(NamedTuple):
@@ -80,7 +76,9 @@ class Router:
                 tuple(route.parameters),
                 writes=route.writes,
                 deletes=route.deletes,
+                lists=route.lists,
                 always_exists=route.always_exists,
+                takes_body=route.body is not None,
             )
             handler = route.handler(resources)
             bound = _BoundRoute(
@@ -125,12 +123,12 @@ class Router:
             is_about_host = refused == request.derived[self._host_guard]
             return as_awaitable(cross_site_reply(request, refused, is_about_host=is_about_host))
         rejection = checker.check(request, query)
-        if "+" in request.raw_path or "//" in request.raw_path:
-            path = split_query(request.raw_path)[0]
-            if "+" in path:
-                request.warnings += (_PLUS_IN_PATH,)
-            if target.key and self.paths.has_empty_key(path):
+        raw = request.raw_path
+        if "+" in raw or "//" in raw or "/?" in raw or "#" in raw or raw[-1] == "/":
+            if target.key and self.paths.has_empty_key(split_query(raw)[0]):
                 rejection = _EMPTY_KEY
+            else:
+                rejection = why_path_is_ambiguous(raw, route.path, request.headers) or rejection
         if rejection:
             handler = partial(_reject, rejection)  # after the checks for readiness and grants
         if not (self._api.is_serving or route.before_join):

@@ -23,7 +23,7 @@ def attempt_of(
     """The attempt that a write's headers describe. If they cannot be honoured, adds a warning.
 
     Raises:
-        BadRequest: a header is malformed.
+        BadRequest: a header is missing or malformed.
         AttemptRejected: the request is a retry, and its idempotency key cannot be honoured.
         NotReady: the cluster is switching to a feature level that supports retries.
     """
@@ -31,11 +31,14 @@ def attempt_of(
     if IDEMPOTENCY_KEY not in headers and ATTEMPT not in headers:
         return None
     number = request.derived[_attempt_number]
-    if not number:  # applications and HTTP libraries send their own keys, under other rules
-        reason = f"{IDEMPOTENCY_KEY} has no effect without {ATTEMPT}"
-    elif not (key := _idempotency_key(headers)):
+    if not number:  # a client that relies on the key alone would have its write applied twice
+        raise BadRequest(
+            f"{IDEMPOTENCY_KEY} requires {ATTEMPT}, which numbers the attempts from 1: send both"
+            " headers, or neither"
+        )
+    if not (key := _idempotency_key(headers)):
         raise BadRequest(f"{IDEMPOTENCY_KEY} must be a version 7 UUID")
-    elif not (reason := _why_unsupported(api, target, is_touch=is_touch)):
+    if not (reason := _why_unsupported(api, target, is_touch=is_touch)):
         return Attempt(key, number)
     if number > 1:
         raise AttemptRejected(reason)

@@ -61,7 +61,7 @@ class HttpRoute:
         description: for OpenAPI. The first sentence is the summary.
         answers: the OpenAPI responses, by status.
         parameters: names from `openapi/parameters.py`, for the query and the headers that the
-            handler uses. Any others produce a warning or an error (`http/ignored_input.py`).
+            handler uses. Any others produce an error or a warning (`http/ignored_input.py`).
         needs: the permissions required on the bucket or type in the path; if the path has neither,
             on all buckets. Empty if any login is enough, and None if the route is public.
         tag: the section of the OpenAPI document that lists the route.
@@ -92,6 +92,13 @@ class HttpRoute:
     def writes(self) -> bool:
         """Whether the route can change anything. A bulk read is a POST, but only reads."""
         return self.method != "GET" and not self.path.endswith("/bulk/get")
+
+    @property
+    def lists(self) -> bool:
+        """Whether the route is a listing or a query, whose input selects the keys to return."""
+        if self.writes or self.path.endswith(("/props", "/retries", "/limits")):
+            return False
+        return self.kind in (RequestKind.BUCKET_WIDE, RequestKind.MULTI_KEY)
 
     @property
     def kind(self) -> RequestKind:

@@ -24,7 +24,7 @@ from dynamo.errors import DeadlineExceeded, NotReady, OutcomeUnknown, RequestErr
 from dynamo.http.credentials import credentials_in
 from dynamo.http.dispatcher import Dispatcher
 from dynamo.http.failures import WRITING, reply_for_error
-from dynamo.http.json_errors import format_error_for_path
+from dynamo.http.json_errors import as_json_error, format_error_for_path
 from dynamo.http.paths import is_data_path, split_query
 from dynamo.http.pending import PendingReply
 from dynamo.http.reply import NOT_IMPLEMENTED, HttpReply, StreamedReply, as_awaitable, text_reply
@@ -64,7 +64,10 @@ _CLOSE: Final = "Connection: close\r\n"
 _KEEP_ALIVE: Final = "Connection: keep-alive\r\n"
 # The method assumed for a request that was not parsed, since it may have been a write.
 _ANY_METHOD: Final = "PUT"
-_STOPPING: Final = reply_for_error(NotReady("this node is stopping"), _ANY_METHOD)
+_STOPPING: Final = as_json_error(
+    reply_for_error(NotReady("this node is stopping"), _ANY_METHOD), _ANY_METHOD
+)
+"""This is JSON, because an idle connection gets it before the path of its next request is known."""
 
 
 class HttpConnection(asyncio.Protocol):

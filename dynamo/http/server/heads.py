@@ -17,6 +17,7 @@ from dynamo.http.header_cache import (
     CacheKeyHeaders,
     HeaderCache,
 )
+from dynamo.http.misspelled_headers import is_mistaken_header
 
 HEADER_LINE_BYTES_MAX: Final = 64 * 1024
 """The longest header line.
@@ -110,7 +111,9 @@ def decode_header_fields(lines: tuple[Line, ...]) -> HeaderFields:
     for line in lines:
         name = line[0].lower()
         # This is `is_in_cache_key`, without a call for each line.
-        if name not in VARYING and (name in DECLARED_NAMES or name.startswith(DECLARED_PREFIXES)):
+        if name not in VARYING and (
+            name in DECLARED_NAMES or name.startswith(DECLARED_PREFIXES) or is_mistaken_header(name)
+        ):
             steady.append(line)
             steady_bytes += len(name) + len(line[1])
         else:
@@ -148,7 +151,7 @@ def decode_with_undeclared_lines(lines: list[Line]) -> HeaderFields:
     undeclared: list[Line] = []
     for line in lines:
         name = line[0].lower()
-        if name in DECLARED_NAMES or name.startswith(DECLARED_PREFIXES):
+        if name in DECLARED_NAMES or name.startswith(DECLARED_PREFIXES) or is_mistaken_header(name):
             declared.append(line)
         else:
             undeclared.append(line)

@@ -57,7 +57,7 @@ def test_query_without_quorum_options_returns_shared_defaults(query):
         ("timeout=-5", ObjectParameters(timeout_ms=0)),
         ("vtag=abc", ObjectParameters(vtag="abc")),
         ("returnbody=true", ObjectParameters(return_body=True)),
-        ("returnbody=True", NO_PARAMETERS),
+        ("returnbody=True", ObjectParameters(return_body=True)),
         ("trace=true", ObjectParameters(trace=True)),
         ("trace=1", NO_PARAMETERS),
         ("x=" + "y" * 500, NO_PARAMETERS),

@@ -64,11 +64,11 @@ def test_http_date_uses_whole_seconds(at_ms, date):
 def test_link_header_follows_path_style():
     links = ((b"b", b"k 1", b"t"), (b"x,y", b"\xff", b"u/v"))
     assert link_line(HERE, links) == (
-        'Link: </buckets/b>; rel="up", </buckets/b/keys/k+1>; riaktag="t",'
+        'Link: </buckets/b>; rel="up", </buckets/b/keys/k%201>; riaktag="t",'
         ' </buckets/x%2Cy/keys/%FF>; riaktag="u%2Fv"'
     )
     old = link_line(replace(HERE, style=PathStyle.OLD), links[:1])
-    assert old == 'Link: </riak/b>; rel="up", </riak/b/k+1>; riaktag="t"'
+    assert old == 'Link: </riak/b>; rel="up", </riak/b/k%201>; riaktag="t"'
     typed = replace(HERE, style=PathStyle.TYPES, bucket_type=b"t")
     assert link_line(typed, links) == link_line(HERE, links)
 

@@ -113,12 +113,11 @@ async def test_replay_reports_remaining_ttl_of_its_version(client, send, suffix)
 
 
 @pytest.mark.parametrize("ahead_ms", [0, -(10**7)])
-async def test_key_without_attempt_number_does_not_affect_writes(client, send, ahead_ms):
-    for body in b"first", b"first", b"second":
-        response = await send("PUT", ONE, None, body, ahead_ms=ahead_ms)
-        assert (await client.get(ONE)).body == body
-        assert response.headers["x-dynamo-warning"].startswith("not-retryable")
-        await client.ask("DELETE", ONE)
+async def test_key_without_attempt_number_is_rejected(client, send, ahead_ms):
+    for path in ONE, MANY:
+        response = await send("PUT", path, None, b"value", ahead_ms=ahead_ms)
+        assert (response.status, "X-Dynamo-Attempt" in response.text) == (400, True)
+        assert (await client.get(path)).status == 404
 
 
 async def test_key_reused_for_different_request_returns_422(send):
@@ -191,7 +190,8 @@ async def test_malformed_headers_return_400(client, send):
 
 
 async def test_unusable_key_warns_and_its_retry_is_rejected(client, send):
-    warned = [await send("PUT", MANY, None), await client.put(ONE, Idempotency_Key="x")]
+    await client.put(MANY)
+    warned = []
     for path in ONE.removesuffix("/k"), f"{MANY}/touch?ttl_s=500":
         warned.append(await send("POST", path, 1))
         assert outcome(await send("POST", path, 2)) == (409, "false")

@@ -426,16 +426,14 @@ async def test_path_with_an_empty_key_changes_no_other_key(client, method, actio
         response = await client.ask(method, path, CURL_HEADERS, b'{"value":"x"}')
         assert response.status == 400
         assert "key in the path is empty" in response.text
-    assert (await client.get(f"/buckets//b/keys/{action}")).body == b"kept"
-    assert values_of(await client.get(f"/buckets/b/keys//{action}//versions")) == [b"kept"]
+    assert (await client.get(f"//buckets/b/keys/{action}")).body == b"kept"
+    assert values_of(await client.get(f"/buckets/b/keys/{action}/versions/")) == [b"kept"]
 
 
 @pytest.mark.parametrize(
     ("path", "fields", "warning"),
     [
-        ("a+b/versions", {}, "%2B"),
         ("a%2Bb/versions", {}, None),
-        ("k/versions?strict=true", {}, "sloppy_quorum=false"),
         ("k/versions", {"content_type": "text/plain; charset=ISO-8859-1"}, None),
         ("k/versions", {"content_type": "text/plain; charset=UTF-16"}, "value_base64"),
         (

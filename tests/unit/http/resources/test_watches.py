@@ -337,7 +337,7 @@ async def test_invalid_request_is_rejected(store, method):
 
 
 async def test_unused_parameter_gets_a_warning(store):
-    async with store.watch("key=k&r=1") as stream:
+    async with store.watch("key=k&timeout=1") as stream:
         assert "ignored-parameter" in stream.headers["X-Dynamo-Warning"]
 
 
@@ -477,7 +477,7 @@ async def test_idle_watch_keeps_neither_its_request_nor_its_last_event(store):
         stack.callback(tracemalloc.stop)
         for client in clients:
             headers = f"Cookie: {padding}\r\nAccept: {padding}\r\n"
-            client.writer.write(request_for(f"key=k&unused={padding}", headers=headers))
+            client.writer.write(request_for(f"key=k&_={padding}", headers=headers))
             await client.reader.readuntil(b"synced")
         gc.collect()
         assert tracemalloc.get_traced_memory()[0] / count < len(padding) / 2
