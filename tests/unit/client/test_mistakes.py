@@ -75,7 +75,7 @@ async def test_misspelled_parameter_raises_with_suggestion():
 async def test_parameter_values_are_escaped_and_validated():
     async with node(shows()) as one, Client([one.url]) as client:
         await client.bucket("b").get("k", sloppy_quorum=0, r="1&pr=2")
-        with pytest.warns(UserWarning, match="sloppy_quorum"):
+        with pytest.raises(BadRequest, match="sloppy_quorum"):
             await client.bucket("b").get("k", sloppy_quorum="flase")
         with pytest.raises(BadRequest):
             await client.bucket("b").get("k", timeout_s="1")

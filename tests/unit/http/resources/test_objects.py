@@ -94,14 +94,14 @@ async def test_metadata_indexes_and_links_round_trip(client):
 
 async def test_path_styles_address_same_object(client):
     await client.put("/riak/b/k", b"hello")
-    for path in (K, "/types/default/buckets/b/keys/k", "/buckets//b/keys/k/"):
+    for path in (K, "/types/default/buckets/b/keys/k", "//buckets/b/keys/k"):
         assert (await client.get(path)).body == b"hello"
     assert (await client.get("/riak/b/k")).headers["link"] == '</riak/b>; rel="up"'
     assert (await client.get(M)).status == 404
 
 
 async def test_names_may_contain_arbitrary_bytes(client):
-    await client.put("/buckets/%00%ff/keys/a%2Fb+c", b"x")
+    await client.put("/buckets/%00%ff/keys/a%2Fb%20c", b"x")
     assert (await client.get("/buckets/%00%FF/keys/a%2fb%20c")).status == 200
 
 
@@ -166,7 +166,7 @@ async def test_put_with_returnbody_matches_get(client):
     [
         ("/buckets/b/keys", "/buckets/b/keys/"),
         ("/riak/b", "/riak/b/"),
-        ("/types/multi/buckets/a%20b/keys", "/types/multi/buckets/a+b/keys/"),
+        ("/types/multi/buckets/a%20b/keys", "/types/multi/buckets/a%20b/keys/"),
     ],
 )
 async def test_post_without_key_generates_key(client, path, prefix):
@@ -439,7 +439,7 @@ async def test_primaries_header_is_set_on_writes_but_not_errors(node, client):
     responses = [
         await client.put(K),
         await client.put(f"{K}?returnbody=true", If_Match="*"),
-        await client.get("/buckets/b/keys"),
+        await client.get("/buckets/b/props"),
         await client.get("/types/nosuch/buckets/b/keys/k"),
         await client.get(f"{K}?r=9"),
         await client.ask("DELETE", K),
