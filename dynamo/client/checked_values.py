@@ -8,7 +8,6 @@ from dataclasses import replace
 from typing import Any
 
 from dynamo.client.paths import name_bytes
-from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.core.values import Link, Value
 from dynamo.errors import BadRequest
 
@@ -17,12 +16,12 @@ def checked_value(value: Value) -> Value:
     """Return `value` with a bytes body, and with tuples for its metadata, links and indexes.
 
     Raises:
-        BadRequest: an attribute has a type that cannot be stored.
+        BadRequest: an attribute cannot be stored as it is.
     """
     if value.expires_at_ms is not None:
-        warn_at_caller("Value.expires_at_ms has no effect on a write; pass ttl_s instead")
+        raise BadRequest("a write cannot set Value.expires_at_ms; pass ttl_s instead")
     if value.deleted:
-        warn_at_caller("Value.deleted has no effect on a write; call delete() instead")
+        raise BadRequest("a write cannot set Value.deleted; call delete() instead")
     _text(value.content_type, "content_type")
     _text(value.content_encoding or "", "content_encoding")
     if type(value.body) is bytes and (value.meta, value.indexes, value.links) == ((), (), ()):
@@ -42,7 +41,7 @@ def checked_value(value: Value) -> Value:
         links=tuple(_link(*entry) for entry in _entries(value.links, "links", 3)),
     )
     if len({name.lower() for name, _ in checked.meta}) < len(checked.meta):
-        warn_at_caller("Value.meta repeats a name; each name can have only one entry")
+        raise BadRequest("Value.meta repeats a name, ignoring case; give each name only one entry")
     return checked
 
 

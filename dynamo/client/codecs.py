@@ -7,11 +7,13 @@ from dataclasses import dataclass, replace
 from email.message import Message
 from typing import TYPE_CHECKING, Any, Generic, cast, get_origin, overload
 
+import msgspec
+
 from dynamo.client.checked_values import checked_value
 from dynamo.client.errors import Undecodable
+from dynamo.client.models.documents import JsonPath, field_path
 from dynamo.client.models.formats import ModelFormat
 from dynamo.client.paths import Name
-from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
 
@@ -25,6 +27,7 @@ else:
 
     T = TypeVar("T")
 
+_UTF8_TEXT = "text/plain; charset=utf-8"
 _DECODE_ERRORS = (ValueError, LookupError, RecursionError, TypeError, AttributeError)
 
 
@@ -84,17 +87,17 @@ def codec_for(given: Codec[T] | type[T]) -> Codec[T]:
 def encode_with(
     given: T | Value | bytes, codec: Codec[T], content_type: str | None = None
 ) -> Value:
-    """Return the value to store. A `Value` bypasses the codec and keeps its content type.
+    """Return the value to store. A `Value` bypasses the codec.
 
     Raises:
         BadRequest: the codec cannot encode the object, or the value is malformed.
     """
     if isinstance(given, Value):
-        if content_type and content_type != given.content_type:
-            warn_at_caller("content_type has no effect on a Value; set Value.content_type instead")
-        return checked_value(given)
+        return checked_value(replace(given, content_type=content_type) if content_type else given)
     try:
         value = _as_value(codec.encode(cast("T", given)), codec)
+        if content_type and value.content_type == _UTF8_TEXT:
+            _require_same_text(value, content_type)
     except (TypeError, ValueError, OverflowError, RecursionError) as error:
         raise BadRequest(f"the value cannot be stored: {error}") from error
     return checked_value(replace(value, content_type=content_type) if content_type else value)
@@ -175,7 +178,7 @@ def _as_stored(value: Value) -> Value:
 def _from_text(text: object) -> Value:
     if not isinstance(text, str):
         raise TypeError(f"the bucket's codec expects str, got {type(text).__name__}")
-    return Value(body=text.encode(), content_type="text/plain; charset=utf-8")
+    return Value(body=text.encode(), content_type=_UTF8_TEXT)
 
 
 def _to_text(value: Value) -> str:
@@ -184,9 +187,47 @@ def _to_text(value: Value) -> str:
     return value.body.decode(header.get_content_charset("utf-8"))
 
 
+def _require_same_text(value: Value, content_type: str) -> None:
+    with suppress(ValueError, LookupError):
+        if _to_text(replace(value, content_type=content_type)) == value.body.decode():
+            return
+    raise ValueError(
+        f"text is written as UTF-8, and would not be read back as {content_type!r:.80}; omit the"
+        " charset, or pass a Value with the encoded body"
+    )
+
+
 def _from_json(data: object) -> Value:
-    text = json.dumps(data, separators=(",", ":"), allow_nan=False)
-    return Value(body=text.encode(), content_type="application/json")
+    body = json.dumps(data, separators=(",", ":"), allow_nan=False).encode()
+    if not _is_read_back_equal(data, body):
+        raise ValueError(
+            next(_json_conversions(data, ()), "it would not be read back equal from JSON")
+        )
+    return Value(body=body, content_type="application/json")
+
+
+def _is_read_back_equal(data: object, body: bytes) -> bool:
+    """Decode and compare, which runs in C and is much faster than inspecting `data` in Python."""
+    with suppress(msgspec.DecodeError):  # the faster decoder rejects lone surrogates
+        if msgspec.json.decode(body) == data:
+            return True
+    return bool(json.loads(body) == data)
+
+
+def _json_conversions(data: object, path: JsonPath) -> Iterator[str]:
+    """Describe each part of `data` that `json.dumps` silently converts to another type."""
+    if not isinstance(data, dict | list | tuple):
+        return
+    where = f" at {field_path(path)!r:.200}" if path else ""
+    if isinstance(data, tuple):
+        yield f"the tuple{where} would be read back as a list; convert it with list()"
+    for step, item in data.items() if isinstance(data, dict) else enumerate(data):
+        if isinstance(data, dict) and not isinstance(step, str):
+            yield (
+                f"the dict key {step!r:.80}{where} would be read back as a string; convert it with"
+                " str(), or use a typed codec such as dict[int, int]"
+            )
+        yield from _json_conversions(item, (*path, step))
 
 
 def _to_json(value: Value) -> object:
@@ -203,4 +244,8 @@ TEXT: Codec[str] = Codec(_from_text, _to_text)
 """The codec for strings. It writes UTF-8, and reads the charset that the content type declares."""
 
 JSON: Codec[Any] = Codec(_from_json, _to_json)
-"""The codec for dicts, lists, strings, numbers, booleans and None."""
+"""The codec for dicts, lists, strings, numbers, booleans and None.
+
+It rejects what would not be read back equal, such as a tuple, NaN, or a dict key that is not a
+string.
+"""

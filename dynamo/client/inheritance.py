@@ -14,6 +14,7 @@ from dynamo.client.models.updates import UnknownFields
 from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.client.values import Found
 from dynamo.core.values import Value
+from dynamo.errors import BadRequest
 
 _Entries = tuple[tuple[str, str], ...]
 
@@ -61,7 +62,7 @@ class Inheritance(Generic[T]):
         """Encode the result of the application's function. A `Value` inherits nothing.
 
         Raises:
-            BadRequest: the codec cannot encode it, or unknown fields cannot be preserved.
+            BadRequest: the codec cannot encode it, or stored data cannot be preserved.
         """
         if self._stores_defaults:
             assign_defaults(changed)
@@ -122,8 +123,12 @@ class Inheritance(Generic[T]):
         links = [link for source in sources for link in source.links if link not in owned_links]
         return replace(
             self._with_format_of(sources[-1], value, derived[-1]),
-            meta=_merge(
-                value.meta, _sendable(meta), sum((metadata.meta for metadata in derived), ())
+            meta=_sendable(
+                _merge(
+                    value.meta,
+                    tuple(meta.items()),
+                    sum((metadata.meta for metadata in derived), ()),
+                )
             ),
             indexes=_merge(
                 value.indexes, indexes, sum((metadata.indexes for metadata in derived), ())
@@ -174,17 +179,17 @@ def _without_stale_labels(
     return value
 
 
-def _sendable(meta: dict[str, str]) -> _Entries:
-    """Return the entries that this client can send. Other clients can store any bytes."""
-    entries = []
-    for name, text in meta.items():
+def _sendable(meta: _Entries) -> _Entries:
+    """Check that this client can send the entries. Other clients can store any bytes."""
+    for name, text in meta:
         try:
             text.encode()
         except UnicodeEncodeError:
-            warn_at_caller(f"update() cannot preserve the metadata {name!r}, which is not UTF-8")
-        else:
-            entries.append((name, text))
-    return tuple(entries)
+            raise BadRequest(
+                f"the metadata {name!r} cannot be preserved, because it is not UTF-8. Nothing was"
+                " written. Write a Value with the metadata that it should have"
+            ) from None
+    return meta
 
 
 def _merge(written: _Entries, stored: _Entries, derived: _Entries) -> _Entries:

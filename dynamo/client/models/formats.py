@@ -13,7 +13,14 @@ from dynamo.client.errors import FieldError
 from dynamo.client.models import pydantic_adapter
 from dynamo.client.models.documents import Json, Part, field_path, parse, serialize
 from dynamo.client.models.parts import children, class_layout, layout_of, parts_by_path
-from dynamo.client.models.round_trips import Cause, Difference, differences, loss_in, lost_zones
+from dynamo.client.models.round_trips import (
+    DECLARED_BY_CLASS,
+    Cause,
+    Difference,
+    differences,
+    loss_in,
+    lost_zones,
+)
 from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
@@ -54,7 +61,7 @@ class ModelFormat:
         return str(self.model) if get_origin(self.model) else self.model.__name__
 
     def encode(self, instance: object) -> Value:
-        """Serialize an instance, and warn if it will be read back differently.
+        """Serialize an instance, and check that it will be read back as its class intends.
 
         Raises:
             ValueError: the instance is invalid, or cannot be stored without loss.
@@ -122,13 +129,39 @@ class ModelFormat:
         return messages
 
     def review(self, found: list[Difference], body: bytes, read: object) -> bytes | None:
-        """Warn with the results of `explain`. Return the validated JSON, if it should be stored."""
+        """Warn with the results of `explain`. Return the validated JSON, if it should be stored.
+
+        Raises:
+            ValueError: the class does not ask for one of the differences.
+        """
         messages = self.explain(found, body, read)
+        for cause, message in messages.items():
+            if cause not in DECLARED_BY_CLASS:
+                raise ValueError(message)
+        validated = None
+        # The JSON of `read` would lack the fields of a subclass.
+        if Cause.VALIDATED in messages and Cause.BASE_CLASS not in messages:
+            validated = self.dump(read)
+            self._require_stable(found, body, read, validated)
         for message in messages.values():
             warn_at_caller(message)
-        # If a type has changed, `read` may lack the fields of a subclass.
-        is_complete = Cause.RETYPED not in messages and Cause.CONVERTED not in messages
-        return self.dump(read) if is_complete and Cause.VALIDATED in messages else None
+        return validated
+
+    def _require_stable(
+        self, found: list[Difference], body: bytes, read: object, validated: bytes
+    ) -> None:
+        """Reject a validator that changes its own result, unless it varies like a clock does."""
+        try:
+            again = self.decode(json_value(validated))
+        except ValueError:
+            return
+        changed = {difference.path for difference in found}
+        if unstable := [one.path for one in differences(read, again) if one.path in changed]:
+            repeated = self.decode(json_value(body))
+            varying = {difference.path for difference in differences(read, repeated)}
+            if paths := [path for path in unstable if path not in varying]:
+                name = field_path(paths[0])
+                raise ValueError(f"field {name!r:.200} of {self._name} {Cause.UNSTABLE.value}")
 
     def if_read_as(self, expected: object, body: bytes) -> Value | None:
         """Return a value with `body` if it decodes to `expected`. Validators may change it."""

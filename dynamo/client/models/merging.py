@@ -21,6 +21,7 @@ from dynamo.client.models.pydantic_adapter import with_computed_fields
 from dynamo.errors import BadRequest
 
 REPLACED = "its object was replaced instead of being modified in place"
+MOVED = "its object was moved to another field"
 
 
 class Unchanged(Enum):
@@ -173,7 +174,7 @@ class Merge:
         removed = sorted(sources.keys() - origins.values())
         for index in removed if added else ():
             item = stored[sources[index]]
-            if found := self._undeclared_in(item, original[index], (*path, index)):
+            if found := self.undeclared_in(item, original[index], (*path, index)):
                 self.orphans[path, serialize(item)] = found[0]
         if len(added) == len(removed) and not self.orphans:  # probably modified copies
             origins.update(zip(added, removed, strict=True))
@@ -219,7 +220,8 @@ class Merge:
             if len(stored) > len(original):
                 self.shortened.append(path)
 
-    def _undeclared_in(self, stored: Json, original: Json, path: JsonPath) -> list[JsonPath]:
+    def undeclared_in(self, stored: Json, original: Json, path: JsonPath) -> list[JsonPath]:
+        """Return the undeclared fields of the object at `path`, given its two documents."""
         trial = Merge(self.parts, {}, Unchanged.REENCODED, self.drop_undeclared)
         trial.merge(stored, original, original, self.parts.get(path), path)
         return trial.undeclared

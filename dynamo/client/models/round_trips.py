@@ -7,6 +7,7 @@ import math
 import pickle
 from collections import deque
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import time
 from enum import Enum
@@ -25,10 +26,12 @@ class Cause(Enum):
     """Why a field is not read back as it was written. Each value completes a message."""
 
     VALIDATED = "will be read back with a different value, because the class changes it on reading"
-    RETYPED = "will be read back as {read} instead of {written}; declare its exact type"
-    CONVERTED = "will be read back with different contents; check its declared type and aliases"
-    NO_ZONE = "will be read back without its time zone; store the zone in a separate field"
-    INEXACT = "will be read back with a different value, because its serializer is not exact"
+    BASE_CLASS = "is stored with all its fields, but will be read back as its declared base class"
+    RETYPED = "would be read back as {read} instead of {written}; declare its exact type"
+    CONVERTED = "would be read back with different contents; check its declared type and aliases"
+    NO_ZONE = "would be read back without its time zone; store the zone in a separate field"
+    INEXACT = "would be read back with a different value; make its serializer exact"
+    UNSTABLE = "would change again on every read; make its validator idempotent"
     EXCLUDED = "is not stored, because the class excludes it from its JSON"
     NOT_FINITE = "is NaN or infinity, which JSON cannot represent; use None instead"
     WRONG_CLASS = (
@@ -36,6 +39,10 @@ class Cause(Enum):
         " tag field"
     )
     LOST = "would lose its value; give it a type, alias or serializer that preserves it in JSON"
+
+
+DECLARED_BY_CLASS = frozenset({Cause.VALIDATED, Cause.BASE_CLASS, Cause.EXCLUDED})
+"""The differences that a class asks for. Any other is an error."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,7 +71,7 @@ class Difference:
                 base for value in written if layout_of(value) for base in type(value).__mro__[1:]
             }
             if not bases.isdisjoint(map(type, read)):
-                return Cause.CONVERTED  # the validated form would lack the fields of a subclass
+                return Cause.BASE_CLASS
         if type(written) is type(read) or read is None or written is None:
             if content is msgspec.UNSET and written_document != read_document:
                 return Cause.VALIDATED  # a custom serializer has changed the document's structure
@@ -74,8 +81,8 @@ class Difference:
                 return Cause.LOST
             return Cause.CONVERTED if isinstance(written, dict | set | frozenset) else Cause.INEXACT
         origin = pydantic_adapter.generic_origin(read)
-        if layout_of(written) and layout_of(read) and not isinstance(written, origin):
-            return Cause.WRONG_CLASS
+        if layout_of(written) and layout_of(read):
+            return Cause.BASE_CLASS if isinstance(written, origin) else Cause.WRONG_CLASS
         return Cause.RETYPED
 
 
@@ -165,10 +172,13 @@ def _have_same_keys(first: Part, second: Part) -> bool:
 
 def _have_same_state(first: Part, second: Part) -> bool:
     """Compare objects for which `==` is useless, such as NaN, arrays and plain instances."""
-    try:
-        return pickle.dumps(first) == pickle.dumps(second)
-    except Exception:  # an application's `__reduce__` can raise anything
-        return hasattr(first, "__dict__") and are_equal(vars(first), vars(second))
+    with suppress(Exception):  # an application's `__reduce__` can raise anything
+        if pickle.dumps(first) == pickle.dumps(second):
+            return True
+        if type(first).__eq__ is not object.__eq__:
+            return False
+    # Pickles also differ if equal attributes are one object in only one of the instances.
+    return hasattr(first, "__dict__") and are_equal(vars(first), vars(second))
 
 
 def are_equal(first: Part, second: Part) -> bool:

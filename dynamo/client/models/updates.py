@@ -73,7 +73,7 @@ class UnknownFields(Generic[T]):
         """Encode the result of the application's function.
 
         Raises:
-            BadRequest: an undeclared field cannot be preserved.
+            BadRequest: stored data that the function has not changed cannot be preserved.
             ValueError: the instance is invalid, or cannot be stored without loss.
         """
         if self._failure is not None and not self._drop_undeclared:
@@ -84,7 +84,7 @@ class UnknownFields(Generic[T]):
         errors: list[Exception] = []
         for removal, unchanged in product(Removal, Unchanged):
             try:
-                return self._merge_and_verify(instance, modified, unchanged, removal)
+                value, merge = self._merge_and_verify(instance, modified, unchanged, removal)
             except msgspec.DecodeError as error:
                 if self._drop_undeclared:
                     return self._format.encode(instance)
@@ -93,9 +93,39 @@ class UnknownFields(Generic[T]):
                 raise
             except Exception as error:  # a validator may fail on a part of an old format
                 errors.append(error)
+            else:
+                if not self._drop_undeclared:
+                    self._reject_losses(instance, merge)
+                return value
         raise errors[0]
 
-    def _merge_and_verify(self, instance: T, body: bytes, mode: Unchanged, old: Removal) -> Value:
+    def _reject_losses(self, instance: T, merge: Merge) -> None:
+        """Raise `BadRequest` if `merge` lacks stored data that the function has not removed."""
+        if merge.lost:
+            raise _loss_error(merge.lost, "the class reads them differently than they are stored")
+        if merge.shortened:
+            raise _loss_error(merge.shortened, "the class discards some of their items on reading")
+        new_paths = {id(part): path for path, part in parts_by_path(instance).items()}
+        for sibling in self._siblings:
+            moved = [
+                path
+                for path, part in sibling.parts.items()
+                if _names_in(new_paths.get(id(part), path)) != _names_in(path)
+            ]
+            if not moved:
+                continue
+            stored = parse(sibling.stored)
+            original = parse(sibling.original)
+            for path in moved:
+                documents = content_at(stored, path), content_at(original, path)
+                if msgspec.UNSET in documents:
+                    continue
+                if found := Merge(sibling.parts, {}).undeclared_in(*documents, path):
+                    raise cannot_preserve(found[0], merging.MOVED)
+
+    def _merge_and_verify(
+        self, instance: T, body: bytes, mode: Unchanged, old: Removal
+    ) -> tuple[Value, Merge]:
         value, merge = self._merge(instance, body, mode, old)
         if old is Removal.OLD_NAME and len(merge.removed) != 1:
             raise ValueError("no single old name explains the failure")
@@ -119,13 +149,8 @@ class UnknownFields(Generic[T]):
             merge.lost += merge.divergent
         elif [sibling.original for sibling in self._siblings] == [body]:
             _warn(merge.divergent, "changed nothing; pass rewrite=True to encode {} again")
-        _warn(merge.lost, "cannot keep the stored JSON of {}, which the function did not change")
         _warn(list(merge.removed.values()), "removes the old field {}, which would undo the change")
-        _warn(
-            merge.shortened,
-            "removes the stored items of {} that the codec's class discards on reading",
-        )
-        return value
+        return value, merge
 
     def _apply_validation(
         self, value: Value, modified: bytes, validated: bytes, read: T
@@ -171,9 +196,24 @@ class UnknownFields(Generic[T]):
         return found
 
 
+def _names_in(path: JsonPath) -> JsonPath:
+    return tuple(step for step in path if isinstance(step, str))
+
+
+def _listed(paths: list[JsonPath]) -> str:
+    return ", ".join(sorted({repr(field_path(path) or "value") for path in paths}))[:200]
+
+
 def _warn(paths: list[JsonPath], message: str) -> None:
-    if names := ", ".join(sorted({repr(field_path(path) or "value") for path in paths})):
-        warn_at_caller(f"update() {message.format(names[:200])}")
+    if paths:
+        warn_at_caller(f"update() {message.format(_listed(paths))}")
+
+
+def _loss_error(paths: list[JsonPath], reason: str) -> BadRequest:
+    return BadRequest(
+        f"update() cannot preserve the stored fields {_listed(paths)}: {reason}. Nothing was"
+        " written. Pass rewrite=True to store exactly what the function returns"
+    )
 
 
 def _reject_changes_to_excluded_fields(found: list[Difference], merged: Value) -> None:

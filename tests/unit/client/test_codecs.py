@@ -2,11 +2,14 @@
 
 import json
 import pickle
+from contextlib import suppress
 from datetime import date
 
 import pytest
+from hypothesis import given
+from hypothesis import strategies as st
 
-from dynamo import JSON, TEXT, Client, Codec, UsageWarning, Value
+from dynamo import JSON, TEXT, Client, Codec, Value
 from dynamo.client.codecs import decode_with, encode_with
 from dynamo.client.errors import Undecodable
 from dynamo.errors import BadRequest
@@ -14,7 +17,8 @@ from tests.unit.client.scripted import STORED, node, says, shows
 
 
 @pytest.mark.parametrize(
-    ("codec", "data"), [(JSON, {"é": [1.5, None, "\udcff"]}), (JSON, "1"), (TEXT, ""), (TEXT, "🍎")]
+    ("codec", "data"),
+    [(JSON, {"é": [1.5, None, "\udcff"]}), (JSON, "1"), (JSON, 2**80), (TEXT, ""), (TEXT, "🍎")],
 )
 def test_codec_round_trips(codec, data):
     assert decode_with(encode_with(data, codec), codec) == data
@@ -71,28 +75,60 @@ def test_value_attributes_are_normalized():
         {"links": ("abc",)},
         {"content_type": None},
         {"content_encoding": 1},
+        {"expires_at_ms": 1},
+        {"deleted": True},
+        {"meta": {"a": "1", "A": "2"}},
     ],
     ids=ascii,
 )
 def test_malformed_value_from_caller_or_codec_is_rejected(attributes):
     value = Value(**{"body": b""} | attributes)
-    for given, codec in ((value, JSON), (1, Codec(lambda _: value, id))):
+    for data, codec in ((value, JSON), (1, Codec(lambda _: value, id))):
         with pytest.raises(BadRequest, match=next(iter(attributes))):
-            encode_with(given, codec)
+            encode_with(data, codec)
+
+
+def test_content_type_argument_applies_to_a_value():
+    assert encode_with(Value(body=b""), JSON, "text/html").content_type == "text/html"
+
+
+@pytest.mark.parametrize("codec", [TEXT, Codec(str.lower, lambda text: text.lower())])
+def test_text_is_not_stored_under_a_charset_that_would_change_it(codec):
+    assert decode_with(encode_with("é", codec, "text/html"), codec) == "é"
+    with pytest.raises(BadRequest, match="charset"):
+        encode_with("é", codec, "text/html; charset=latin-1")
 
 
 @pytest.mark.parametrize(
-    ("attributes", "content_type"),
+    ("data", "cause"),
     [
-        ({"expires_at_ms": 1}, None),
-        ({"deleted": True}, None),
-        ({"meta": {"a": "1", "A": "2"}}, None),
-        ({}, "text/html"),
+        ({7: "a", "7": "b"}, "key 7"),
+        ({"a": [{None: 1}]}, r"key None at 'a\[0\]'"),
+        ({True: 1}, "key True"),
+        ({"a": (1, 2)}, "tuple at 'a'"),
+        ("\ud83c\udf4e", "read back equal"),
     ],
+    ids=ascii,
 )
-def test_write_warns_about_ignored_input(attributes, content_type):
-    with pytest.warns(UsageWarning, match="Value"):
-        encode_with(Value(body=b"", **attributes), JSON, content_type)
+def test_json_codec_names_what_would_be_read_back_differently(data, cause):
+    with pytest.raises(BadRequest, match=cause):
+        encode_with(data, JSON)
+
+
+_KEYS = st.none() | st.booleans() | st.integers() | st.floats() | st.text(st.characters())
+
+
+@given(
+    st.recursive(
+        _KEYS,
+        lambda inner: st.lists(inner) | st.tuples(inner) | st.dictionaries(_KEYS, inner),
+        max_leaves=5,
+    )
+)
+def test_json_codec_stores_what_it_was_given_or_raises(data):
+    with suppress(BadRequest):
+        value = encode_with(data, JSON)
+        assert json.loads(value.body) == data
 
 
 def test_codec_name_string_is_rejected():

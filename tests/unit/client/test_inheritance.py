@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo import JSON, TEXT, Client, Codec, Found, UsageWarning, Value
+from dynamo import JSON, TEXT, BadRequest, Client, Codec, Found, Value
 from dynamo.client.codecs import NO_CODEC
 from dynamo.client.inheritance import Inheritance
 from tests.unit.client.scripted import STORED, node, says
@@ -40,10 +40,10 @@ def test_explicit_value_object_inherits_no_attributes():
     assert updated(JSON, Value(body=b"2"), DESCRIBED) == Value(body=b"2")
 
 
-def test_metadata_that_cannot_be_sent_is_dropped_with_a_warning():
+def test_metadata_that_cannot_be_sent_is_not_dropped():
     stored = Value(body=b"1", meta=(("latin", "\udce9"), ("id", "7")))
-    with pytest.warns(UsageWarning, match="'latin'"):
-        assert updated(JSON, 2, stored).meta == (("id", "7"),)
+    with pytest.raises(BadRequest, match="'latin'"):
+        updated(JSON, 2, stored)
 
 
 def test_charset_describes_the_new_body():

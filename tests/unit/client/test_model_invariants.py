@@ -115,7 +115,10 @@ def test_write_is_read_back_equal_or_reported(library, seed):
         _, target, _ = random.choice(list(schema.objects(instance, document)))
         if hazard == "untyped":
             target.free = {"a": random.choice([Decimal(1), (1, 2), {1: 2}])}
-        elif hazard == "validator":
+            with pytest.raises(BadRequest, match="free"):
+                encode_with(instance, codec)
+            continue
+        if hazard == "validator":
             target.recent = [97, 98, 99]
         elif hazard == "subclass":
             subclass = codec_for(define(library, {"own": str}, base=schema.child.old))
@@ -137,7 +140,10 @@ def test_write_is_read_back_equal_or_reported(library, seed):
 
 
 def change_both(random, schema, instance, document):
-    """Make the same random change to an instance and to its expected document."""
+    """Make the same random change to an instance and to its expected document.
+
+    Returns whether it changes a list whose stored items the class has not all read.
+    """
     schema, target, content = random.choice(list(schema.objects(instance, document)))
     change = random.choice(
         ["count", "flag", "append", *(["reverse", "pop"] if schema.child else [])]
@@ -148,10 +154,13 @@ def change_both(random, schema, instance, document):
         target.free = content["free"] = True
     elif change == "append":
         target.recent.append(random.randrange(10, 1000))
+        has_unread_items = len(content["recent"]) > 2
         content["recent"] = target.recent[-2:]
+        return has_unread_items
     elif target.many:
         getattr(target.many, change)()
         getattr(content["many"], change)()
+    return False
 
 
 @pytest.mark.filterwarnings("ignore:.*changed nothing:dynamo.UsageWarning")
@@ -165,8 +174,14 @@ def test_update_changes_only_what_its_function_changed(library, seed):
     for _ in range(6):
         codec = codec_for(random.choice([schema.old, schema.new]))
         update = Inheritance(Found(siblings=(value,), context=None, codec=codec))
+        is_lossy = False
         for _ in range(random.randrange(4)):
-            change_both(random, schema, update.current, expected)
-        value = update.encode(update.current)
+            is_lossy |= change_both(random, schema, update.current, expected)
+        try:
+            value = update.encode(update.current)
+        except BadRequest as error:
+            if not (is_lossy and "discards" in str(error)):
+                raise
+            expected = json.loads(value.body)
         written = json.loads(value.body)
         assert json.dumps(written, sort_keys=True) == json.dumps(expected, sort_keys=True)

@@ -380,10 +380,7 @@ def test_update_does_not_mix_the_formats_of_a_migrating_class():
     stored = {"unit": "dollars", "amount": 5, "x": 1}
     with pytest.warns(UsageWarning, match="rewrite=True"):
         assert updated(Price, id, stored) == stored
-    with pytest.warns(UsageWarning, match="'unit'"):
-        written = updated(Price, lambda price: setattr(price, "amount", 501), stored)
-    assert written == {"unit": "cents", "amount": 501, "x": 1}
-    with pytest.raises(UsageWarning, match="'unit'"):  # warnings are errors in this suite
+    with pytest.raises(BadRequest, match=r"'unit'.*rewrite=True"):
         updated(Price, lambda price: setattr(price, "amount", 501), stored)
 
 
@@ -396,8 +393,36 @@ def test_update_stores_the_validated_form():
             self.pages = self.pages[-2:]
 
     with pytest.warns(UsageWarning, match="'pages'"):
-        written = updated(History, lambda one: one.pages.append(4), {"pages": [1, 2, 3], "x": 1})
+        written = updated(History, lambda one: one.pages.append(4), {"pages": [2, 3], "x": 1})
     assert written == {"pages": [3, 4], "x": 1}
+    with pytest.raises(UsageWarning, match="'pages'"):  # warnings are errors in this suite
+        updated(History, lambda one: one.pages.append(4), {"pages": [2, 3], "x": 1})
+    with pytest.raises(BadRequest, match=r"'pages'.*discards"):
+        updated(History, lambda one: one.pages.reverse(), {"pages": [1, 2, 3]})
+
+
+@for_each_library
+def test_update_fails_if_it_moves_an_object_with_undeclared_fields(model):
+    def move(order):
+        order.extras["gift"] = order.lines.pop()
+
+    with pytest.raises(BadRequest, match=r"lines\[0\].tax.*moved"):
+        updated(model, move, {"item": "a", "lines": [{"price": 1, "tax": 5}]})
+    written = updated(model, move, {"item": "a", "lines": [{"price": 1}], "x": 1})
+    assert written == {"item": "a", "lines": [], "extras": {"gift": {"price": 1}}, "x": 1}
+
+
+def test_field_that_every_read_sets_anew_is_stored():
+    @dataclass
+    class Stamped:
+        read_at: int
+
+        def __post_init__(self):
+            self.read_at = next(clock)
+
+    clock = itertools.count()
+    with pytest.warns(UsageWarning, match="'read_at'"):
+        encode_with(Stamped(0), codec_for(Stamped))
 
 
 def test_update_never_stores_a_masked_secret():
@@ -430,11 +455,10 @@ def test_union_member_that_is_read_as_another_class_is_rejected():
         (Annotated[int, pydantic.AfterValidator(lambda number: number * 100)], 1),
     ],
 )
-def test_harmless_difference_only_causes_a_warning(kind, content):
+def test_field_that_would_be_read_back_differently_is_rejected(kind, content):
     model = pydantic.create_model("Model", part=(kind, ...))
-    with pytest.warns(UsageWarning, match="'part"):
-        value = encode_with(model(part=content), codec_for(model))
-    assert value.body.decode() == model(part=content).model_dump_json()
+    with pytest.raises(BadRequest, match="'part"):
+        encode_with(model(part=content), codec_for(model))
 
 
 def test_dict_key_keeps_its_stored_spelling():
@@ -465,8 +489,8 @@ def test_converted_dict_key_is_not_duplicated():
     assert written == stored | {UUID(int=1).hex: 3}
 
 
-def test_warning_about_converted_dict_keys_does_not_blame_the_type():
-    with pytest.warns(UsageWarning, match="different contents"):
+def test_error_about_converted_dict_keys_does_not_blame_the_type():
+    with pytest.raises(BadRequest, match="different contents"):
         encode_with(Page({1: 2}), codec_for(Page[Any]))
 
 
@@ -516,8 +540,8 @@ def test_untouched_field_keeps_the_json_of_the_sibling_that_supplied_it():
     assert updated(model, id, {"tea": "unknown"}, first) == {"tea": "unknown"}
 
 
-def test_update_warns_if_either_sibling_could_have_supplied_a_field():
-    with pytest.warns(UsageWarning, match="cannot keep"):
+def test_update_fails_if_either_sibling_could_have_supplied_a_field():
+    with pytest.raises(BadRequest, match="cannot preserve"):
         updated(list[Status], id, ["refunded"], ["disputed"], resolve=lambda xs: xs[0] + xs[1])
 
 
@@ -539,15 +563,15 @@ class NamedZone(tzinfo):
 
 
 @pytest.mark.parametrize("base", [msgspec.Struct, pydantic.BaseModel])
-def test_time_that_loses_its_zone_causes_a_warning(base):
+def test_time_that_loses_its_zone_is_rejected(base):
     class Shop(base):
         opens: list[time]
 
     encode_with(Shop(opens=[time(9), time(9, tzinfo=UTC)]), codec_for(Shop))
     zoned = time(9, tzinfo=NamedZone())
-    with pytest.warns(UsageWarning, match="opens.*zone"):
+    with pytest.raises(BadRequest, match=r"opens.*zone"):
         encode_with(Shop(opens=[zoned]), codec_for(Shop))
-    with pytest.warns(UsageWarning, match="opens.*zone"):
+    with pytest.raises(BadRequest, match=r"opens.*zone"):
         updated(Shop, lambda shop: shop.opens.append(zoned), {"opens": [], "x": 1})
 
 
@@ -611,7 +635,6 @@ def test_update_does_not_remove_other_data_with_an_old_name(stored):
         updated(User, lambda user: setattr(user, "name", "b"), stored)
 
 
-@pytest.mark.filterwarnings("ignore::dynamo.UsageWarning")
 @pytest.mark.parametrize("error", [ValueError, RuntimeError])
 def test_field_whose_comparison_raises_is_stored(error):
     class Array:
@@ -628,7 +651,7 @@ def test_field_whose_comparison_raises_is_stored(error):
             pydantic.PlainSerializer(lambda array: list(array.items)),
         ]
 
-    assert encode_with(Embedding(vector=(1, 2)), codec_for(Embedding)).body == b'{"vector":[1,2]}'
+    assert encode_with(Embedding(vector=[1, 2]), codec_for(Embedding)).body == b'{"vector":[1,2]}'
     stored = {"vector": [1], "other": 1}
-    result = updated(Embedding, lambda model: setattr(model, "vector", Array((2, 3))), stored)
+    result = updated(Embedding, lambda model: setattr(model, "vector", Array([2, 3])), stored)
     assert result == {"vector": [2, 3], "other": 1}
