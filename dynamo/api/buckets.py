@@ -8,6 +8,7 @@ from typing import Final
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.buckets.quorum_checks import quorum_warnings
 from dynamo.core.ids import Bucket, NodeId, encode_bucket
+from dynamo.core.queries.query import Completeness
 from dynamo.core.reports.wording import list_nodes
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import Conflicts
@@ -21,8 +22,8 @@ _EMPTY_CHECK_S_MAX: Final = 1.0
 class BucketService:
     """Requests about buckets. A bucket with an empty name stands for its type.
 
-    The methods that list or count keys take a set `unsure`. To that set they add each partition for
-    which no primary has answered, since keys of that partition may be missing from the result.
+    The methods that list or count keys fail if the result could be incomplete, unless they are
+    given a `Completeness`.
 
     Attributes:
         types: lists, creates and activates bucket types.
@@ -104,12 +105,12 @@ class BucketService:
         await self._flusher.flush([bucket])
 
     async def count_keys(
-        self, bucket: Bucket, timeout_s: float, unsure: set[int] | None = None
+        self, bucket: Bucket, timeout_s: float, completeness: Completeness | None = None
     ) -> int:
         """The number of keys of a bucket. `timeout_s` applies to each page, not the whole count."""
         self._regions.check_bucket_is_served(encode_bucket(bucket))
         self._traffic.record_listing(bucket)
-        return await self._counter.count(bucket, self.properties(*bucket), timeout_s, unsure)
+        return await self._counter.count(bucket, self.properties(*bucket), timeout_s, completeness)
 
     def list_keys(
         self,
@@ -117,7 +118,7 @@ class BucketService:
         timeout_s: float,
         options: RequestOptions = NO_OPTIONS,
         prefix: bytes | None = None,
-        unsure: set[int] | None = None,
+        completeness: Completeness | None = None,
     ) -> AsyncIterator[list[bytes]]:
         """The keys of a bucket in pages: all, or those that begin with a prefix.
 
@@ -130,18 +131,27 @@ class BucketService:
         quorum = properties.read_quorum(options)
         self._traffic.record_listing(bucket)
         return self._key_lister.list_keys(
-            bucket, quorum, properties.conflicts, timeout_s=timeout_s, prefix=prefix, unsure=unsure
+            bucket,
+            quorum,
+            properties.conflicts,
+            timeout_s=timeout_s,
+            prefix=prefix,
+            completeness=completeness,
         )
 
     def list_buckets(
-        self, bucket_type: bytes, timeout_s: float, unsure: set[int] | None = None
+        self, bucket_type: bytes, timeout_s: float, completeness: Completeness | None = None
     ) -> AsyncIterator[list[bytes]]:
         """The buckets of a type that have keys, in pages."""
         properties = self.properties(bucket_type, b"")
         quorum = properties.read_quorum()
         self._traffic.record_listing(Bucket(bucket_type, b""))
         return self._key_lister.list_buckets(
-            bucket_type, quorum, properties.conflicts, timeout_s=timeout_s, unsure=unsure
+            bucket_type,
+            quorum,
+            properties.conflicts,
+            timeout_s=timeout_s,
+            completeness=completeness,
         )
 
 

@@ -12,13 +12,13 @@ from dynamo.client.answers import (
 from dynamo.client.bucket_requests import LISTING_S, BucketRequestSender
 from dynamo.client.errors import BadAnswer, Denied
 from dynamo.client.indexes import IndexQuery, Page, Term
+from dynamo.client.listing import is_marked_partial, report_partial
 from dynamo.client.options import ReadOptions
 from dynamo.client.paths import Name, Quorum, bucket_path, key_report_path, name_bytes
 from dynamo.client.properties import put_properties
 from dynamo.client.requests import ClientRequest
 from dynamo.client.usage_warnings import (
     warn_of_dropped_expiry,
-    warn_of_stand_ins,
     warn_of_unused_resolver,
     why_no_siblings,
 )
@@ -46,21 +46,29 @@ class BucketAdmin:
         prefix: Name | None = None,
         timeout_s: float = LISTING_S,
         sloppy_quorum: bool | None = None,
+        allow_partial: bool = False,
     ) -> AsyncIterator[str]:
-        """Iterate over the keys that start with `prefix`, or scan the whole bucket for all keys."""
+        """Iterate over the keys that start with `prefix`, or scan the whole bucket for all keys.
+
+        If keys could be missing, this raises an exception. With `allow_partial`, it issues a
+        `PartialResultWarning` instead, and also asks stand-ins unless `sloppy_quorum` is false.
+        """
         start = None if prefix is None else name_bytes(prefix)
         options = ("sloppy_quorum", sloppy_quorum), ("prefix", start)
-        async for key in self._client_parts.stream_listing(self._path, "keys", timeout_s, *options):
+        async for key in self._client_parts.stream_listing(
+            self._path, "keys", timeout_s, *options, allow_partial=allow_partial
+        ):
             yield key
 
-    async def count_keys(self, *, timeout_s: float = LISTING_S) -> int:
-        """Return the number of keys. This scans the whole bucket."""
-        request = ClientRequest(method="GET", path=f"{self._path}/count")
+    async def count_keys(self, *, timeout_s: float = LISTING_S, allow_partial: bool = False) -> int:
+        """Return the number of keys that `list_keys` would yield. This scans the whole bucket."""
+        options = [("allow_partial", allow_partial or None)]
+        request = ClientRequest(method="GET", path=f"{self._path}/count", options=options)
         document = parse_json_object(await self._client_parts.exchange(request, timeout_s))
         if not isinstance(count := document.get("count"), int):
             raise BadAnswer("key count response is missing 'count'", definite=True)
-        if document.get("primaries") == 0:
-            warn_of_stand_ins("some keys may be missing from the count")
+        if is_marked_partial(document):
+            report_partial("count", is_allowed=allow_partial)
         return count
 
     async def flush(self, *, timeout_s: float | None = None) -> None:
@@ -88,7 +96,8 @@ class BucketAdmin:
             first: The term to match, or the start of a range.
             last: The inclusive end of the range, or None to match only `first`.
             r: The number of primaries that must respond for each ring partition.
-            allow_partial: Whether to continue with a `PartialResultWarning` if fewer respond.
+            allow_partial: Whether to issue a `PartialResultWarning` instead of raising an
+                exception if keys could be missing.
             timeout_s: The time limit for each page of results.
         """
         query = IndexQuery(

@@ -7,14 +7,14 @@ from dataclasses import dataclass, field, replace
 from dynamo.client.answers import HttpAnswer, was_carried_out
 from dynamo.client.errors import BadAnswer, Unsupported
 from dynamo.client.headers import RECEIPT, SESSION, TTL, request_id_header
-from dynamo.client.listing import ListingParser
+from dynamo.client.listing import ListingParser, report_partial
 from dynamo.client.loading import SingleFlightLoads
 from dynamo.client.network.connections import Connections
 from dynamo.client.options import KeyOptions, query_parameters_of
 from dynamo.client.paths import Name, Option, name_bytes
 from dynamo.client.requests import ClientRequest
 from dynamo.client.update_queue import UpdateQueues
-from dynamo.client.usage_warnings import warn_of_server_warnings, warn_of_stand_ins
+from dynamo.client.usage_warnings import warn_of_server_warnings
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.receipts import Receipt, decode_receipt
 from dynamo.errors import CodecError, DynamoError
@@ -58,12 +58,14 @@ class SharedClientState:
         return answer
 
     async def stream_listing(
-        self, path: str, what: str, timeout_s: float, *options: Option
+        self, path: str, what: str, timeout_s: float, *options: Option, allow_partial: bool
     ) -> AsyncIterator[str]:
         """Yield the names in a streamed listing below `path`. `what` is "keys" or "buckets"."""
         listing = ListingParser(what)
         request = ClientRequest(
-            method="GET", path=f"{path}/{what}", options=[(what, "stream"), *options]
+            method="GET",
+            path=f"{path}/{what}",
+            options=[(what, "stream"), *options, ("allow_partial", allow_partial or None)],
         )
         is_first = True
         async for chunk in self.connections.stream(request, timeout_s):
@@ -74,8 +76,8 @@ class SharedClientState:
                 yield name
         if not listing.finished:
             raise BadAnswer("listing ended unexpectedly", definite=True)
-        if not listing.reached_primaries:
-            warn_of_stand_ins(f"some {what} may be missing from the list")
+        if listing.is_partial:
+            report_partial(f"list of {what}", is_allowed=allow_partial)
 
 
 @dataclass(frozen=True, slots=True)

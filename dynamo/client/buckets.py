@@ -24,7 +24,7 @@ from dynamo.client.bulk.reads import make_bulk_read_call
 from dynamo.client.bulk.writes import Put, delete_many, put_many
 from dynamo.client.codecs import NO_CODEC, T, decode_with, encode_with
 from dynamo.client.conditions import can_be_condition, condition_headers
-from dynamo.client.conflicts import select_conflicts, warn_if_writes_may_be_missed, why_no_conflicts
+from dynamo.client.conflicts import select_conflicts, why_no_conflicts
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.errors import ConditionFailed, Conflict, Denied, Undecodable
 from dynamo.client.headers import TTL, VCLOCK
@@ -96,6 +96,7 @@ class BucketClient(SingleKeyRequests[T]):
         *,
         prefix: Name | None = None,
         r: Quorum | None = None,
+        allow_partial: bool = False,
         timeout_s: float = LISTING_S,
         on_progress: Callable[[int], None] | None = None,
     ) -> AsyncIterator[tuple[str, Found[T] | DynamoError]]:
@@ -103,15 +104,14 @@ class BucketClient(SingleKeyRequests[T]):
 
         This reads every listed key, and its memory use does not depend on their number. Identical
         siblings count, and so does a delete that is concurrent with a write. A key that cannot be
-        read, or for which only stand-ins respond, is yielded with an error instead of a result.
+        read is yielded with an error instead of a result.
 
-        If the bucket cannot have siblings, a `UsageWarning` says why. If a node is unreachable or
-        hints are pending, conflicts may be missed, and the client issues a `PartialResultWarning`.
-        That check requires permission to monitor the cluster.
+        If the bucket cannot have siblings, a `UsageWarning` says why.
 
         Args:
             prefix: Check only the keys that start with this prefix.
-            r: The number of replicas that must respond to each read.
+            r: The number of primaries that must respond to each read; a majority by default.
+            allow_partial: As in `list_keys`.
             timeout_s: The time limit for the listing, including the time spent on its keys so far.
             on_progress: Called after each key with the number of keys checked so far.
         """
@@ -119,12 +119,10 @@ class BucketClient(SingleKeyRequests[T]):
             if reason := why_no_conflicts(await self.properties()):
                 warn_at_caller(f"this bucket cannot have conflicts: {reason}")
                 return
-        has_warned = await warn_if_writes_may_be_missed(self._client_parts)
-        reads = self.get_each(self.list_keys(prefix=prefix, timeout_s=timeout_s), r=r)
+        keys = self.list_keys(prefix=prefix, timeout_s=timeout_s, allow_partial=allow_partial)
+        reads = self.get_each(keys, r=r, pr=r or "quorum")
         async for conflict in select_conflicts(reads, on_progress):
             yield conflict
-        if not has_warned:
-            await warn_if_writes_may_be_missed(self._client_parts)
 
     async def watch(
         self,

@@ -196,11 +196,21 @@ class Client:
         )
 
     def list_buckets(
-        self, *, bucket_type: Name = DEFAULT_BUCKET_TYPE, timeout_s: float = LISTING_S
+        self,
+        *,
+        bucket_type: Name = DEFAULT_BUCKET_TYPE,
+        timeout_s: float = LISTING_S,
+        allow_partial: bool = False,
     ) -> AsyncIterator[str]:
-        """Iterate over a type's non-empty buckets, in no particular order. This scans all nodes."""
+        """Iterate over a type's non-empty buckets, in no particular order. This scans all nodes.
+
+        `allow_partial` has the same meaning as in `BucketClient.list_keys`.
+        """
         return self._client_parts.stream_listing(
-            bucket_type_path(name_bytes(bucket_type)), "buckets", timeout_s
+            bucket_type_path(name_bytes(bucket_type)),
+            "buckets",
+            timeout_s,
+            allow_partial=allow_partial,
         )
 
     async def ping(self) -> None:

@@ -10,9 +10,9 @@ from typing import NamedTuple
 from dynamo.client.answers import parse_json_object
 from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.errors import BadAnswer
+from dynamo.client.listing import report_partial
 from dynamo.client.paths import Option, Quorum, index_query_path, name_bytes
 from dynamo.client.requests import ClientRequest
-from dynamo.client.usage_warnings import PartialResultWarning, warn_at_caller
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DynamoError
 
@@ -175,11 +175,7 @@ class IndexQuery:
         while True:
             page = await self.page(PAGE_RESULTS, continuation, timeout_s)
             if page.is_partial:
-                warn_at_caller(
-                    "the query results are partial: too few primaries responded, so keys may be"
-                    " missing or outdated",
-                    PartialResultWarning,
-                )
+                report_partial("query result", is_allowed=self._allows_partial)
             for key in page.keys:
                 yield key
             if (continuation := page.continuation) is None:

@@ -1,13 +1,27 @@
-"""Decodes a streamed listing: JSON objects one after the other, in chunks of any size. Pure."""
+"""Decodes a streamed listing: JSON objects one after the other, in chunks of any size."""
 
 import codecs
 import json
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 
 from dynamo.client.errors import BadAnswer, Unavailable
+from dynamo.client.usage_warnings import PartialResultWarning, warn_at_caller
 
 _OBJECT_CHARACTERS_MAX = 64 * 1024 * 1024
 """The longest object accepted; servers send about 100 keys in one."""
+
+
+def is_marked_partial(document: Mapping[str, object]) -> bool:
+    """Whether a listing or count may be incomplete. Nodes of release 0.13.0 use `primaries`."""
+    return bool(document.get("partial")) or document.get("primaries") == 0
+
+
+def report_partial(what: str, *, is_allowed: bool) -> None:
+    """Warn of a partial result, or raise `Unavailable` if the caller has not asked for one."""
+    text = f"the {what} may be incomplete, because nodes are unreachable or hints are pending"
+    if not is_allowed:
+        raise Unavailable(200, f"{text}; retry, or set allow_partial", acks=None, definite=True)
+    warn_at_caller(text, PartialResultWarning)
 
 
 class ListingParser:
@@ -15,12 +29,12 @@ class ListingParser:
 
     Attributes:
         finished: the listing's last object, which has an empty list of names, has arrived.
-        reached_primaries: False if only stand-ins answered for some keys.
+        is_partial: the server has marked the listing as partial.
     """
 
     def __init__(self, field: str) -> None:
         self.finished = False
-        self.reached_primaries = True
+        self.is_partial = False
         self._field = field
         self._text = ""
         self._decode = codecs.getincrementaldecoder("utf-8")().decode
@@ -55,9 +69,10 @@ class ListingParser:
 
     def _names(self, parsed: object) -> list[str]:
         if isinstance(parsed, dict) and "error" in parsed:
-            raise Unavailable(200, f"listing aborted: {parsed['error']}", acks=None, definite=True)
-        if isinstance(parsed, dict) and parsed.get("primaries") == 0:
-            self.reached_primaries = False
+            cause = ": ".join(str(parsed[name]) for name in ("error", "reason") if name in parsed)
+            raise Unavailable(200, f"listing aborted: {cause}", acks=None, definite=True)
+        if isinstance(parsed, dict) and is_marked_partial(parsed):
+            self.is_partial = True
         names = parsed.get(self._field) if isinstance(parsed, dict) else None
         if not isinstance(names, list) or not all(isinstance(name, str) for name in names):
             raise BadAnswer(f"invalid listing of {self._field}: {parsed!r:.80}", definite=True)

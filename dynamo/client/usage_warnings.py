@@ -44,8 +44,7 @@ class StandInWarning(UserWarning):
 class PartialResultWarning(UserWarning):
     """Keys may be missing from a result, or outdated.
 
-    A query with `allow_partial` missed its quorum, or `list_conflicts` ran while a node was
-    unreachable or hints were pending.
+    Only a listing, count or query with `allow_partial` issues this warning.
     """
 
 

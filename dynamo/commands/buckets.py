@@ -41,6 +41,11 @@ def _warn_of_missing_type(ctx: click.Context, _param: click.Parameter, name: str
     return name
 
 
+_allow_partial = click.option(
+    "--allow-partial",
+    is_flag=True,
+    help="If the result could be incomplete, print it with a warning instead of failing.",
+)
 _name = click.argument("name", metavar="BUCKET", callback=_warn_of_missing_type)
 
 
@@ -69,12 +74,7 @@ _name = click.argument("name", metavar="BUCKET", callback=_warn_of_missing_type)
     help="List only keys that have siblings. This reads every key, or every key with --prefix.",
 )
 @options.r
-@click.option(
-    "--allow-partial",
-    is_flag=True,
-    help="If too few replicas respond to an --index query, print a warning and the available keys"
-    " instead of failing.",
-)
+@_allow_partial
 @options.timeout_option(LISTING_S)
 @options.as_json
 @_name
@@ -98,30 +98,37 @@ def keys(
     nonzero exit status means that the list is incomplete.
 
     With --conflicts, each key that cannot be read is reported on standard error, and the exit
-    status is 1. The command warns if unreachable nodes or pending hints may hide conflicts.
+    status is 1.
     """
     entries = [(field, term) for field, terms in indexes.items() for term in terms]
     if len(entries) + (prefix is not None) > 1:
         raise click.UsageError("specify either --prefix or a single --index")
     if last is not None and not entries:
         raise click.UsageError("--to requires --index FIELD=TERM as the start of the range")
-    if conflicts and (entries or allow_partial):
-        raise click.UsageError("--conflicts cannot be combined with --index or --allow-partial")
-    if allow_partial and not entries:
-        raise click.UsageError("--allow-partial requires --index FIELD=TERM")
+    if conflicts and entries:
+        raise click.UsageError("--conflicts cannot be combined with --index")
     if r is not None and not (entries or conflicts):
         raise click.UsageError("-r requires --index FIELD=TERM or --conflicts")
     with SyncClient(urls, **given_credential_options()) as client:
         asked = client.bucket(name, bucket_type=bucket_type)
         if conflicts:
-            print_conflicts(asked, prefix=prefix, r=r, timeout_s=timeout_s, as_json=as_json)
+            print_conflicts(
+                asked,
+                prefix=prefix,
+                r=r,
+                allow_partial=allow_partial,
+                timeout_s=timeout_s,
+                as_json=as_json,
+            )
             return
         if entries:
             listed = asked.query(
                 *entries[0], last, r=r, allow_partial=allow_partial, timeout_s=timeout_s
             )
         else:
-            listed = asked.list_keys(prefix=prefix, timeout_s=timeout_s)
+            listed = asked.list_keys(
+                prefix=prefix, timeout_s=timeout_s, allow_partial=allow_partial
+            )
         _print_names(listed, as_json=as_json)
 
 
@@ -136,10 +143,16 @@ def keys(
     help="Estimate each bucket's keys and bytes, largest first. Without --type, this covers all"
     " bucket types and Redis databases.",
 )
+@_allow_partial
 @options.timeout_option(LISTING_S)
 @options.as_json
 def buckets(
-    urls: list[str], bucket_type: str, sizes: bool, timeout_s: float, as_json: bool
+    urls: list[str],
+    bucket_type: str,
+    sizes: bool,
+    allow_partial: bool,
+    timeout_s: float,
+    as_json: bool,
 ) -> None:
     """List non-empty buckets.
 
@@ -153,7 +166,9 @@ def buckets(
             show_bucket_sizes(client, only_type, as_json=as_json)
         return
     with SyncClient(urls, **given_credential_options()) as client:
-        listed = client.list_buckets(bucket_type=bucket_type, timeout_s=timeout_s)
+        listed = client.list_buckets(
+            bucket_type=bucket_type, timeout_s=timeout_s, allow_partial=allow_partial
+        )
         _print_names(listed, as_json=as_json)
 
 
@@ -238,15 +253,19 @@ def reset(urls: list[str], bucket_type: str, name: str) -> None:
 )
 @with_node_options
 @options.bucket_type
+@_allow_partial
 @options.timeout_option(LISTING_S)
 @_name
-def count(urls: list[str], bucket_type: str, timeout_s: float, name: str) -> None:
+def count(
+    urls: list[str], bucket_type: str, allow_partial: bool, timeout_s: float, name: str
+) -> None:
     """Count the keys in a bucket.
 
     This scans the whole bucket.
     """
     with SyncClient(urls, **given_credential_options()) as client:
-        click.echo(client.bucket(name, bucket_type=bucket_type).count_keys(timeout_s=timeout_s))
+        counted = client.bucket(name, bucket_type=bucket_type)
+        click.echo(counted.count_keys(timeout_s=timeout_s, allow_partial=allow_partial))
 
 
 @bucket.command(

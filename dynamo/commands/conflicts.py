@@ -66,6 +66,7 @@ def print_conflicts(
     *,
     prefix: str | None,
     r: Quorum | None,
+    allow_partial: bool,
     timeout_s: float,
     as_json: bool,
 ) -> None:
@@ -86,7 +87,11 @@ def print_conflicts(
             expected_keys = bucket.count_keys(timeout_s=timeout_s)
     printer = _ConflictPrinter(expected_keys, as_json=as_json)
     results = bucket.list_conflicts(
-        prefix=prefix, r=r, timeout_s=timeout_s, on_progress=printer.show_progress
+        prefix=prefix,
+        r=r,
+        allow_partial=allow_partial,
+        timeout_s=timeout_s,
+        on_progress=printer.show_progress,
     )
     try:
         for key, result in results:

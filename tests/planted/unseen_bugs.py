@@ -1,6 +1,7 @@
 """Planted bugs that lose a value that a client has never seen, or report it as missing."""
 
 from dynamo.api import contexts
+from dynamo.core.queries.query import Completeness
 from dynamo.node.extensions.coverage.key_lister import KeyLister
 from dynamo.node.requests.reads.slow_read import SlowPathRead
 from tests.planted.replacing import replaced
@@ -17,9 +18,9 @@ def stand_ins_pass_for_primaries():
 
 
 def lists_look_complete():
-    """Lists and counts do not say which partitions lacked a primary."""
+    """Lists and counts do not say that they are partial."""
     return replaced(
         KeyLister,
-        "list_keys",
-        lambda right: lambda *what, **how: right(*what, **how | {"unsure": None}),
+        "new_context",
+        lambda right: lambda *what, **how: right(*what[:-1], what[-1] and Completeness(), **how),
     )

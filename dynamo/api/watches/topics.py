@@ -13,6 +13,7 @@ from dynamo.api.watches.read_queue import Urgency
 from dynamo.api.watches.watch import EventRenderer, Watch
 from dynamo.core.encoding.codec import decode_clock
 from dynamo.core.ids import Bucket, encode_bucket, without_generation_tag
+from dynamo.core.queries.query import Completeness
 from dynamo.core.watches import limits
 from dynamo.core.watches.interests import Interest, InterestIndex
 from dynamo.core.watches.pending_changes import ANY_CLOCK
@@ -34,7 +35,7 @@ class _Topic:
 
     Attributes:
         is_listed: a listing has succeeded, or none is needed.
-        is_partial: the latest listing has failed, or has reached no primary of some partition.
+        is_partial: the latest listing has failed, or may have missed keys.
         error: the event about the latest listing, if it has failed.
     """
 
@@ -283,12 +284,12 @@ class WatchTopics:
             timer.cancel()
 
     async def _add_listed_keys(self, topic: _Topic) -> bool:
-        """Returns whether some partition was listed without a primary."""
+        """Returns whether keys may be missing."""
         encoded_bucket = encode_bucket(topic.bucket)
         prefix = topic.interest.name[len(encoded_bucket) :]
-        unsure: set[int] = set()
+        completeness = Completeness()
         pages = self._buckets.list_keys(
-            topic.bucket, LISTING_TIMEOUT_S, prefix=prefix, unsure=unsure
+            topic.bucket, LISTING_TIMEOUT_S, prefix=prefix, completeness=completeness
         )
         async with aclosing(cast("AsyncGenerator[list[bytes], None]", pages)):
             async for page in pages:
@@ -297,7 +298,7 @@ class WatchTopics:
                         self._add_found_key(topic, key, Urgency.NEWCOMER)
                 if not topic.watches:
                     break
-        return bool(unsure)
+        return completeness.is_partial
 
     def _on_listing_failed(self, topic: _Topic, error: DynamoError) -> None:
         topic.is_partial = True

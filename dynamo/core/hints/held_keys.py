@@ -1,10 +1,19 @@
 """The holder's side: the keys of its hints, and the nodes that must hear about them."""
 
+import zlib
 from collections.abc import Callable, Iterable
+from typing import Final
 
 from dynamo.core.cluster.placement import Placement
 from dynamo.core.hints.key_filter import KeyFilter, position_and_fingerprint
-from dynamo.core.ids import NodeId
+from dynamo.core.ids import NodeId, bucket_and_type_prefixes
+
+_PREFIX_SLOTS: Final = 4096
+"""Bounds the memory for a target's buckets. Buckets that share a slot cannot be told apart."""
+
+
+def _slot_of(prefix: bytes) -> int:
+    return zlib.crc32(prefix) % _PREFIX_SLOTS
 
 
 class TargetKeys(KeyFilter):
@@ -12,12 +21,14 @@ class TargetKeys(KeyFilter):
 
     Attributes:
         partitions: the ring partitions of those keys.
+        prefix_slots: the hashes of their buckets and bucket types.
         predates_replicas: an `n_val` has been raised since the first of these hints was stored.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.partitions: set[int] = set()
+        self.prefix_slots: set[int] = set()
         self.predates_replicas = False
 
 
@@ -27,11 +38,13 @@ class HeldKeys:
     Attributes:
         by_target: has an entry for each node that has hints.
         on_added: called with the target and the key's position when a hint is added or changed.
+        on_cleared: called when the last hint for a target is gone.
     """
 
     def __init__(self, partition_of: Callable[[bytes], int]) -> None:
         self.by_target: dict[NodeId, TargetKeys] = {}
         self.on_added: Callable[[NodeId, int], None] = lambda _target, _position: None
+        self.on_cleared: Callable[[], None] = lambda: None
         self._partition_of = partition_of
 
     def add(self, target: NodeId, key: bytes) -> None:
@@ -42,11 +55,21 @@ class HeldKeys:
         position, _ = position_and_fingerprint(key)
         keys.add(position)
         keys.partitions.add(self._partition_of(key))
+        if key:
+            keys.prefix_slots.update(map(_slot_of, bucket_and_type_prefixes(key)))
+        else:  # an unreadable hint may belong to any bucket
+            keys.prefix_slots.update(range(_PREFIX_SLOTS))
         self.on_added(target, position)
 
     def clear(self, target: NodeId) -> None:
         """Record that the last hint for a target is gone."""
         self.by_target.pop(target, None)
+        self.on_cleared()
+
+    def targets_with_prefix(self, prefix: bytes) -> list[NodeId]:
+        """The nodes for which there may be hints in an encoded bucket or bucket type."""
+        slot = _slot_of(prefix)
+        return [target for target, keys in self.by_target.items() if slot in keys.prefix_slots]
 
 
 def replicas_that_await(

@@ -61,10 +61,10 @@ class RangeQuery(NamedTuple):
 
 @dataclass(slots=True)
 class Completeness:
-    """Passed to a query to allow partial results, and to learn whether it returned any.
+    """Passed to a listing, count or query to allow a partial result, and to learn if it is one.
 
     Attributes:
-        is_partial: the query has continued without a quorum for some partition or key.
+        is_partial: it has continued where it would otherwise have failed or waited for hints.
     """
 
     is_partial: bool = False

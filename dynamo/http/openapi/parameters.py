@@ -186,7 +186,7 @@ _QUERY: Final = (
     ),
     _query_parameter(
         "allow_partial",
-        "Whether to return results marked as `partial` if too few primaries respond.",
+        "Whether a result that may be incomplete is marked as `partial` instead of failing.",
         _TRUE_OR_FALSE,
     ),
     _query_parameter("stream", "Whether to stream results as they are found.", _TRUE_OR_FALSE),

@@ -1,19 +1,22 @@
 """The handlers for buckets: properties, lists of keys, lists of buckets.
 
-A list is sent whole (`=true`) or as a stream (`=stream`) of JSON objects without separators. Its
-status is always 200; if it fails, the last object has the error. If only stand-ins answered for
-some keys, the response has `"primaries":0`.
+A list is sent whole (`=true`) or as a stream (`=stream`) of JSON objects without separators. If it
+could be incomplete, it fails with 503; a stream that has already begun ends with an error object
+instead. With `allow_partial`, such a list has `"partial":true`.
 """
 
 import json
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping, Sequence
+from contextlib import aclosing
+from typing import cast
 
 from msgspec.structs import asdict
 
 from dynamo.api.api import Api
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.ids import Bucket
-from dynamo.core.support.error_codes import ERROR_HEADER, ErrorCode
+from dynamo.core.queries.query import Completeness
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, Overloaded, QuorumError
 from dynamo.http.failures import reply_for_error
 from dynamo.http.flow.bodies import BodyReader
@@ -21,7 +24,6 @@ from dynamo.http.negotiation import negotiate_media_type
 from dynamo.http.parameters import parse_query, parse_timeout_ms, sloppy_quorum_of
 from dynamo.http.paths import PathNames, PathStyle
 from dynamo.http.property_changes import bad_properties_reply, parse_property_changes
-from dynamo.http.quorum_texts import quorum_explanation
 from dynamo.http.reply import (
     CHANGED,
     JSON,
@@ -32,8 +34,6 @@ from dynamo.http.reply import (
     VARY,
     HttpReply,
     StreamedReply,
-    explanation_line,
-    with_stand_in_header,
 )
 from dynamo.http.request import HttpRequest
 from dynamo.http.warning_texts import ignored_parameters, missing_listing_parameter
@@ -89,7 +89,6 @@ class BucketHandlers:
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
         self._buckets = api.buckets
-        self._cluster = api.cluster
         self._retries = api.retries
         self._bodies = bodies
         self.buffered_lists = ListingBuffer()
@@ -181,10 +180,9 @@ class BucketHandlers:
             return NOT_ACCEPTABLE
         if not self._buckets.is_type_active(bucket := Bucket(target.bucket_type, target.bucket)):
             return NO_BUCKET_TYPE
-        count = await self._buckets.count_keys(bucket, KEYS_TIMEOUT_MS / 1000, unsure := set[int]())
-        return with_stand_in_header(
-            json_reply({"count": count, **_stand_in_fields(unsure)}), bool(unsure)
-        )
+        completeness = parse_allow_partial(parse_query(query))
+        count = await self._buckets.count_keys(bucket, KEYS_TIMEOUT_MS / 1000, completeness)
+        return json_reply({"count": count, **partial_field(completeness)})
 
     # -- lists -----------------------------------------------------------------------------------
 
@@ -209,7 +207,7 @@ class BucketHandlers:
         if target.style is PathStyle.OLD and given.get("props") != "false":
             first = self._properties(target) or {}
         if not lists:
-            names = ("prefix", "sloppy_quorum", "timeout")
+            names = ("prefix", "sloppy_quorum", "timeout", "allow_partial")
             request.warnings += ignored_parameters(names, given, "without keys=true")
             if keys_mode is None and asks_keys:
                 request.warnings += (missing_listing_parameter("keys"),)
@@ -217,13 +215,13 @@ class BucketHandlers:
             return NO_PATH if lists_nothing else json_reply(first)
         options = RequestOptions(sloppy_quorum=sloppy_quorum_of(given))
         prefix = given["prefix"].encode("utf-8", "surrogateescape") if "prefix" in given else None
-        pages = self._buckets.list_keys(bucket, timeout_s, options, prefix, unsure := set[int]())
+        completeness = parse_allow_partial(given)
+        pages = self._buckets.list_keys(bucket, timeout_s, options, prefix, completeness)
         if keys_mode == "true":
-            return await self._buffered_reply(request, "keys", pages, unsure, first)
-        return StreamedReply(
-            JSON + VARY,
-            _stream_pages("keys", pages, unsure, first, old=target.style is PathStyle.OLD),
-        )
+            return await self._buffered_reply("keys", pages, completeness, first)
+        is_old = target.style is PathStyle.OLD
+        chunks = _stream_pages("keys", await begin_pages(pages), completeness, first, old=is_old)
+        return StreamedReply(JSON + VARY, chunks)
 
     async def read_bucket_list(
         self, request: HttpRequest, target: PathNames, query: str
@@ -237,49 +235,63 @@ class BucketHandlers:
             return NO_BUCKET_TYPE
         buckets_mode = given.get("buckets")
         if buckets_mode not in ("true", "stream"):
-            request.warnings += ignored_parameters(("timeout",), given, "without buckets=true")
+            request.warnings += ignored_parameters(
+                ("timeout", "allow_partial"), given, "without buckets=true"
+            )
             if buckets_mode is None:
                 request.warnings += (missing_listing_parameter("buckets"),)
             return json_reply({"buckets": []})
-        pages = self._buckets.list_buckets(target.bucket_type, timeout_s, unsure := set[int]())
+        completeness = parse_allow_partial(given)
+        pages = self._buckets.list_buckets(target.bucket_type, timeout_s, completeness)
         if buckets_mode == "true":
-            return await self._buffered_reply(request, "buckets", pages, unsure, {})
-        return StreamedReply(JSON + VARY, _stream_pages("buckets", pages, unsure, {}, old=False))
+            return await self._buffered_reply("buckets", pages, completeness, {})
+        chunks = _stream_pages("buckets", await begin_pages(pages), completeness, {}, old=False)
+        return StreamedReply(JSON + VARY, chunks)
 
     async def _buffered_reply(
         self,
-        request: HttpRequest,
         name: str,
         pages: AsyncIterator[list[bytes]],
-        unsure: set[int],
+        completeness: Completeness | None,
         first: Mapping[str, object],
     ) -> HttpReply:
-        try:
-            listed = await self.buffered_lists.join_pages(
-                list(map(name_as_text, page)) async for page in pages
-            )
-        except DynamoError as error:
-            request.has_missed_quorum = isinstance(error, QuorumError)
-            return self._failed_listing_reply(error)
-        head = json_bytes({**first, **_stand_in_fields(unsure), name: []}).removesuffix(b"]}")
-        reply = HttpReply(200, JSON + VARY, b"%b%b]}" % (head, listed))
-        return with_stand_in_header(reply, bool(unsure))
-
-    def _failed_listing_reply(self, error: DynamoError) -> HttpReply:
-        """Riak's status and body, with the headers that identify and explain any other error."""
-        head = f"{JSON}{VARY}{ERROR_HEADER}: {reply_for_error(error, 'GET').error_code}\r\n"
-        if isinstance(error, QuorumError):
-            counts_machines = self._cluster.has_counted_machines(error)
-            head += explanation_line(
-                quorum_explanation(
-                    error, (), is_consistent=False, is_read=True, counts_machines=counts_machines
-                )
-            )
-        return HttpReply(200, head, json_bytes(listing_error_json(error)))
+        listed = await self.buffered_lists.join_pages(
+            list(map(name_as_text, page)) async for page in pages
+        )
+        head = json_bytes({**first, **partial_field(completeness), name: []}).removesuffix(b"]}")
+        return HttpReply(200, JSON + VARY, b"%b%b]}" % (head, listed))
 
 
-def _stand_in_fields(unsure: set[int]) -> dict[str, int]:
-    return {"primaries": 0} if unsure else {}
+def parse_flag(name: str, given: Mapping[str, str]) -> bool:
+    """A boolean query parameter. Raises `BadRequest` with Riak's text if it is invalid."""
+    value = given.get(name, "false")
+    if value.lower() not in ("true", "false"):
+        raise BadRequest(f'Invalid "{name}". "{value}" is not a boolean')
+    return value.lower() == "true"
+
+
+def parse_allow_partial(given: Mapping[str, str]) -> Completeness | None:
+    """A `Completeness` if the request accepts a partial result."""
+    return Completeness() if parse_flag("allow_partial", given) else None
+
+
+def partial_field(completeness: Completeness | None) -> dict[str, object]:
+    """The `partial` field, if the result so far may be incomplete."""
+    return {"partial": True} if completeness and completeness.is_partial else {}
+
+
+async def begin_pages(pages: AsyncIterator[list[bytes]]) -> AsyncGenerator[list[bytes], None]:
+    """The same pages, after the first has been found, so that an early failure has a status."""
+    first = await anext(pages, None)
+
+    async def all_pages() -> AsyncGenerator[list[bytes], None]:
+        async with aclosing(cast("AsyncGenerator[list[bytes], None]", pages)):
+            if first is not None:
+                yield first
+            async for page in pages:
+                yield page
+
+    return all_pages()
 
 
 def name_as_text(name: bytes) -> str:
@@ -314,7 +326,7 @@ def _timeout_s(given: Mapping[str, str], otherwise_ms: int) -> float:
 async def _stream_pages(
     name: str,
     pages: AsyncIterator[list[bytes]],
-    unsure: set[int],
+    completeness: Completeness | None,
     first: Mapping[str, object],
     *,
     old: bool,
@@ -323,11 +335,11 @@ async def _stream_pages(
         yield json_bytes(first)
     try:
         async for page in pages:
-            yield json_bytes({name: [name_as_text(entry) for entry in page]})
+            yield json_bytes({name: list(map(name_as_text, page)), **partial_field(completeness)})
     except DynamoError as error:
         yield json_bytes(stream_error_json(error))
         return
-    yield json_bytes({name: [], **_stand_in_fields(unsure)})
+    yield json_bytes({name: [], **partial_field(completeness)})
 
 
 def stream_error_json(error: DynamoError) -> Mapping[str, str]:
@@ -335,17 +347,9 @@ def stream_error_json(error: DynamoError) -> Mapping[str, str]:
 
     Riak's errors are stable identifiers and stay unchanged. Any other message gets a `code`.
     """
-    document = listing_error_json(error)
-    if isinstance(error, DeadlineExceeded | QuorumError):
-        return document
-    return {**document, "code": reply_for_error(error, "GET").error_code.value}
-
-
-def listing_error_json(error: DynamoError) -> Mapping[str, str]:
-    """The JSON error of a failed listing: Riak's text if there is one, and any known reason."""
     if isinstance(error, DeadlineExceeded):
         return {"error": "timeout"}
     if isinstance(error, QuorumError):
         document = {"error": "insufficient_vnodes_available"}
         return {**document, "reason": error.reason} if error.reason else document
-    return {"error": str(error)}
+    return {"error": str(error), "code": reply_for_error(error, "GET").error_code.value}

@@ -29,8 +29,12 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.resources.buckets import (
     KEYS_TIMEOUT_MS,
     ListingBuffer,
+    begin_pages,
     json_bytes,
     name_as_text,
+    parse_allow_partial,
+    parse_flag,
+    partial_field,
     stream_error_json,
 )
 from dynamo.http.warning_texts import ignored_parameter
@@ -61,7 +65,7 @@ class _ResultRenderer:
         self.name = "results" if with_terms else "keys"
         self._query = query
         self._rows_left = max_rows
-        self._completeness = completeness
+        self.completeness = completeness
         self._last_row = b""
 
     def render(self, rows: list[bytes]) -> list[object]:
@@ -75,16 +79,12 @@ class _ResultRenderer:
             for row in rows
         ]
 
-    def partial_field(self) -> dict[str, object]:
-        """The `partial` field, if the query has missed a quorum so far."""
-        return {"partial": True} if self._completeness and self._completeness.is_partial else {}
-
     def final_fields(self) -> dict[str, object]:
         """The fields after the results, including a continuation if the page is full.
 
         It is sent even if no more rows exist, because Riak's clients rely on that.
         """
-        fields = self.partial_field()
+        fields = partial_field(self.completeness)
         if self._rows_left == 0:
             fields["continuation"] = self._query.continuation(self._last_row)
         return fields
@@ -107,9 +107,9 @@ class QueryHandlers:
             return NO_BUCKET_TYPE
         try:
             max_rows = _parse_max_results(given)
-            with_terms = _parse_flag("return_terms", given)
-            _parse_flag("pagination_sort", given)  # only validated: results are always sorted
-            completeness = Completeness() if _parse_flag("allow_partial", given) else None
+            with_terms = parse_flag("return_terms", given)
+            parse_flag("pagination_sort", given)  # only validated: results are always sorted
+            completeness = parse_allow_partial(given)
         except BadRequest as error:
             return text_reply(400, str(error))  # Riak ends these texts without a line break
         range_query = term_query(bucket, target.field, target.key, target.last or target.key)
@@ -133,7 +133,9 @@ class QueryHandlers:
             request.warnings += (ignored_parameter("return_terms", "except in range queries"),)
         results = _ResultRenderer(range_query, max_rows, completeness, with_terms=with_terms)
         if given.get("stream") == "true":
-            return StreamedReply(_MULTIPART + VARY, _stream_pages(pages, results))
+            return StreamedReply(
+                _MULTIPART + VARY, _stream_pages(await begin_pages(pages), results)
+            )
         if negotiate_media_type(request.headers, ("application/json",)) is None:
             return NOT_ACCEPTABLE
         try:
@@ -162,7 +164,7 @@ async def _stream_pages(
         async with aclosing(pages):
             async for page in pages:
                 yield _PART + json_bytes(
-                    {results.name: results.render(page), **results.partial_field()}
+                    {results.name: results.render(page), **partial_field(results.completeness)}
                 )
         last: Mapping[str, object] = results.final_fields()
     except DynamoError as error:
@@ -179,13 +181,6 @@ def _parse_max_results(given: Mapping[str, str]) -> int | None:
     elif int(value) > 0:
         return min(int(value), 2**62)
     raise BadRequest(f'Invalid "max_results". {value} is not a positive integer')
-
-
-def _parse_flag(name: str, given: Mapping[str, str]) -> bool:
-    value = given.get(name, "false")
-    if value.lower() not in ("true", "false"):
-        raise BadRequest(f'Invalid "{name}". "{value}" is not a boolean')
-    return value.lower() == "true"
 
 
 def _timeout_s(given: Mapping[str, str]) -> float:

@@ -72,7 +72,7 @@ def weaker_quorums_for(
 def access_of(request: HttpRequest, path: str, parameters: Container[str]) -> Access:
     """What a request to the route with this path template does; empty if it gets no advice."""
     if "allow_partial" in parameters:
-        return Access.READ | Access.QUERY
+        return Access.READ | Access.QUERY if "r" in parameters else Access(0)
     if "w" not in parameters:
         return Access.READ if "r" in parameters else Access(0)
     if "/redis" in path:  # Redis updates are ordered only with majority quorums

@@ -3,10 +3,8 @@
 from collections.abc import Iterator
 from typing import Final
 
-from dynamo.core.support.error_codes import ERROR_HEADER, EXPLANATION_HEADER
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
-    PRIMARIES,
     TEXT_BODY,
     WHEN_WRITING,
     WITH_BODY,
@@ -55,7 +53,7 @@ def routes() -> Iterator[HttpRoute]:
         "readOldBucket",
         "Get a bucket's properties and optionally list its keys.",
         _list_responses("KeyList"),
-        ("keys", "prefix", "props", "sloppy_quorum", "timeout"),
+        ("keys", "prefix", "props", "sloppy_quorum", "timeout", "allow_partial"),
         needs=(Permission.GET_BUCKET,),
         tag=BUCKETS,
     )
@@ -73,7 +71,7 @@ def _list_buckets(style: str, path: str) -> HttpRoute:
         f"list{style}Buckets",
         "List the buckets that contain keys. The result is empty unless `buckets` is set.",
         _list_responses("BucketList"),
-        ("buckets", "timeout"),
+        ("buckets", "timeout", "allow_partial"),
         needs=(Permission.LIST_BUCKETS,),
         tag=BUCKETS,
     )
@@ -88,7 +86,7 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
         "List the keys in a bucket. The result is an empty object unless `keys` or"
         " `prefix` is set.",
         _list_responses("KeyList"),
-        ("keys", "prefix", "sloppy_quorum", "timeout"),
+        ("keys", "prefix", "sloppy_quorum", "timeout", "allow_partial"),
         needs=(Permission.LIST_KEYS,),
         tag=BUCKETS,
     )
@@ -114,9 +112,10 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
         "Count the keys in a bucket. This scans the entire bucket.",
         {
             **WITH_FORMS,
-            "200": json_response("The number of keys.", "KeyTotal", PRIMARIES),
+            "200": json_response("The number of keys.", "KeyTotal"),
             "404": response_ref("NoPath"),
         },
+        ("allow_partial",),
         needs=(Permission.LIST_KEYS,),
         tag=BUCKETS,
     )
@@ -267,9 +266,6 @@ def _list_responses(schema: str) -> Answers:
         "200": json_response(
             "The listing. A streamed response is a sequence of these objects.",
             schema,
-            PRIMARIES,
-            ERROR_HEADER,
-            EXPLANATION_HEADER,
         ),
         "404": response_ref("NoPath"),
     }

@@ -32,6 +32,7 @@ from dynamo.node.repair.early_handoff import EarlyHandoff
 from dynamo.node.repair.handoff import Handoff
 from dynamo.node.repair.hint_announcer import HintAnnouncer
 from dynamo.node.repair.hint_expiry import HintExpiry
+from dynamo.node.repair.hint_finder import HintFinder
 from dynamo.node.repair.scrub_position import ScrubPosition
 from dynamo.node.repair.scrubber import Scrubber
 from dynamo.node.repair.summary_builder import SummaryBuilder
@@ -178,6 +179,7 @@ class MaintenanceJobs:
             self.transfer_reports,
             self.hint_announcer,
             EarlyHandoff(ctx, stores.hints, self.handoff),
+            HintFinder(ctx, stores.hints.held_keys, self.handoff),
             head_hints,
             hint_expiry,
             self.scrubber,

@@ -1,5 +1,6 @@
-"""Messages that deliver a key's hints before it is read (`node/repair/awaited_hints.py`)."""
+"""Messages with which reads (`node/repair/awaited_hints.py`) and listings wait for hints."""
 
+from dynamo.core.ids import NodeId
 from dynamo.rpc.messages.base import (
     EpochCheck,
     Items,
@@ -61,3 +62,30 @@ class DeliverHints(Request[HintsDelivered]):
     """Asks a holder to deliver the sender's hints of these keys now, by ordinary handoff."""
 
     keys: Items[bytes]
+
+
+@reply(291)
+class HintsFound(Reply):
+    """The reply to `FindHints`.
+
+    Attributes:
+        targets: the nodes for which the sender may hold such hints.
+        idle_ms: for at least this long, no node has left `targets`.
+    """
+
+    targets: Items[NodeId]
+    idle_ms: int
+
+
+@request(290, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=13)
+class FindHints(Request[HintsFound]):
+    """Asks for which nodes the peer holds hints of a bucket, on behalf of a listing.
+
+    Attributes:
+        prefix: an encoded bucket, or the prefix of a bucket type.
+        wait_ms: if positive, the peer first waits this long for handoff, and disregards the hints
+            that it stores meanwhile.
+    """
+
+    prefix: bytes
+    wait_ms: int

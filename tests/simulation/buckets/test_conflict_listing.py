@@ -97,16 +97,17 @@ def test_exactly_the_keys_changed_on_both_sides_are_listed():
     check_exact_listing(100, 12, seed=2)
 
 
-def test_listing_during_partition_warns_and_reports_keys_without_primaries():
+def test_listing_during_partition_fails_unless_it_may_be_partial():
     keys = [f"k{number}" for number in range(40)]
 
     async def program(world, left, _right):
         async with partitioned(world):
             await carts(left).put_many(dict.fromkeys(keys, "left"))
             remote = {key for key in keys if not (await carts(left).get(key)).reached_primary}
-            with pytest.warns(UserWarning) as caught:  # noqa: PT030 - checked below
-                listed = await conflicts_in(carts(left))
-            assert [one.category for one in caught].count(PartialResultWarning) == 1
+            with pytest.raises(QuorumError):
+                await conflicts_in(carts(left))
+            with pytest.warns(PartialResultWarning):
+                listed = await conflicts_in(carts(left), r=1, allow_partial=True)
             assert remote
             assert {key for key, error in listed if isinstance(error, QuorumError)} == remote
 

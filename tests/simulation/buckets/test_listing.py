@@ -10,6 +10,7 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.world import World, WorldOptions, until
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, NodeId, encode_key
+from dynamo.core.queries.query import Completeness
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.errors import QuorumError
 from dynamo.node.extensions.coverage import scans
@@ -44,22 +45,32 @@ STRICT_W2 = WriteQuorum(n=3, w=2, sloppy=False)
 NOTICED_S = 3.0
 
 
-async def listed(world: World, at: str, quorum: ReadQuorum = R2) -> list[str]:
+async def listed(
+    world: World, at: str, quorum: ReadQuorum = R2, completeness: Completeness | None = None
+) -> list[str]:
     """The keys that a node lists, in order."""
 
     async def keys(node: Node) -> list[bytes]:
-        listing = node.key_lister.list_keys(BUCKET, quorum, Conflicts.SIBLINGS, timeout_s=60.0)
+        listing = node.key_lister.list_keys(
+            BUCKET, quorum, Conflicts.SIBLINGS, timeout_s=60.0, completeness=completeness
+        )
         return [key async for page in listing for key in page]
 
     return sorted(key.decode() for key in await world.call(at, keys))
 
 
-async def buckets(world: World, at: str, quorum: ReadQuorum = R2) -> list[bytes]:
+async def buckets(
+    world: World, at: str, quorum: ReadQuorum = R2, completeness: Completeness | None = None
+) -> list[bytes]:
     """The buckets that a node lists, in order."""
 
     async def names(node: Node) -> list[bytes]:
         listing = node.key_lister.list_buckets(
-            DEFAULT_BUCKET_TYPE, quorum, Conflicts.SIBLINGS, timeout_s=60.0
+            DEFAULT_BUCKET_TYPE,
+            quorum,
+            Conflicts.SIBLINGS,
+            timeout_s=60.0,
+            completeness=completeness,
         )
         return [name async for page in listing for name in page]
 
@@ -174,9 +185,11 @@ def test_listing_includes_sloppy_writes_during_and_after_partition() -> None:
                 if not set(side).isdisjoint(primaries(world.node(side[0]), key_of(name)))
             ]
             for at in side:
-                found = await listed(world, at)
-                assert found == sorted(there + names)
-                assert len(await buckets(world, at)) == 1
+                found = await listed(world, at, R2, completeness := Completeness())
+                assert (found, completeness.is_partial) == (sorted(there + names), True)
+                assert len(await buckets(world, at, R2, Completeness())) == 1
+                with pytest.raises(QuorumError):
+                    await listed(world, at)
         assert any(hints(world, key_of(name)) for name in meanwhile)
         world.network.heal_all()
         await world.wait_until_healthy()
@@ -187,7 +200,7 @@ def test_listing_includes_sloppy_writes_during_and_after_partition() -> None:
     in_world(1, FIVE, scenario)
 
 
-def test_listing_includes_hinted_keys_when_all_primaries_are_down(
+def test_partial_listing_includes_hinted_keys_when_all_primaries_are_down(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(scans, "PAGE_KEYS", 3)
@@ -205,8 +218,8 @@ def test_listing_includes_hinted_keys_when_all_primaries_are_down(
         await delete(world, up[0], key_of("k1"), R2, W2)
         names.remove("k1")
         for at in up:
-            assert await listed(world, at) == names
-            assert await buckets(world, at) == [b"b"]
+            assert await listed(world, at, R2, Completeness()) == names
+            assert await buckets(world, at, R2, Completeness()) == [b"b"]
         with pytest.raises(QuorumError) as caught:
             await listed(world, up[0], STRICT_R2)
         assert (caught.value.what, caught.value.needed) == ("R", 2)

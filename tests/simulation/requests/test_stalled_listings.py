@@ -6,6 +6,7 @@ import json
 import pytest
 
 from dynamo.core.ids import Bucket
+from dynamo.core.queries.query import Completeness
 from dynamo.node.extensions.coverage import scans
 from tests.simulation.support.ports import run_with_ports
 
@@ -29,7 +30,7 @@ def test_listings_agree_with_reads_while_two_disks_stall(monkeypatch):
 
         async def count_keys(api):
             bucket, counter = Bucket(b"default", b"b"), world.machines["n1"].node.key_counter
-            return await counter.count(bucket, api.buckets.properties(*bucket), 5)
+            return await counter.count(bucket, api.buckets.properties(*bucket), 5, Completeness())
 
         await asyncio.gather(*(write(key, "red") for key in kept + deleted + changed))
         await asyncio.sleep(0.5)
@@ -44,14 +45,17 @@ def test_listings_agree_with_reads_while_two_disks_stall(monkeypatch):
         client = await connect("n1")
         assert await world.ask("n1", count_keys) == len(live)
         for path, expected in {
-            "/b/index/colour_bin/red": kept,
-            "/b/index/colour_bin/blue": changed + created,
+            "/b/index/colour_bin/red?r=2": kept,
+            "/b/index/colour_bin/blue?r=2": changed + created,
             "/b/keys?keys=true&prefix=k": live,
             "/b/keys?keys=true": live,
             "?buckets=true": ["b", *buckets],
         }.items():
-            [listed] = json.loads((await client.get(f"/buckets{path}")).body).values()
+            document = json.loads((await client.get(f"/buckets{path}&allow_partial=true")).body)
+            assert document.pop("partial")
+            [listed] = document.values()
             assert sorted(listed) == sorted(expected), path
+        assert (await client.get("/buckets/b/keys?keys=true")).status == 503
         assert world.loop.time() < until_s
 
     run_with_ports(story)

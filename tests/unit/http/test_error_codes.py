@@ -134,18 +134,18 @@ async def test_case_insensitive_flags_do_not_warn(client):
 
 
 @pytest.mark.parametrize(("query", "code"), [("", "quorum-not-met"), ("&timeout=0", "timeout")])
-async def test_failed_listing_has_code_despite_its_status(query, code):
+async def test_failed_listing_has_code(query, code):
     async with running(n_val=1 if query else 3) as node, serving_client(node) as client:
         for path in ("/buckets/b/keys?keys", "/riak/b?keys", "/buckets?buckets", "/riak?buckets"):
             response = await client.get(f"{path}=true{query}")
-            assert (response.status, response.headers["x-dynamo-error"]) == (200, code)
+            assert (response.status, response.headers["x-dynamo-error"]) == (503, code)
             assert ("x-dynamo-explanation" in response.headers) == (code == "quorum-not-met")
 
 
 async def test_stream_that_fails_with_a_message_ends_with_code(node, client, monkeypatch):
     async def failing(*_, **__):
+        yield [b"x\0k"]
         raise errors.Overloaded("busy")
-        yield
 
     monkeypatch.setattr(node.key_lister, "list_keys", failing)
     monkeypatch.setattr(node.key_lister, "find_rows", failing)

@@ -5,9 +5,8 @@ from typing import Final
 
 from dynamo.http.openapi.parts import TEXT, Json, array_schema, described_schema, schema_ref
 
-_PRIMARIES_FIELD_SCHEMA: Final = described_schema(
-    "Present only if no primary responded for some partitions, in which case keys may be missing.",
-    {"type": "integer", "enum": [0]},
+_PARTIAL_FIELD_SCHEMA: Final = described_schema(
+    "Present if keys may be missing or outdated. Requires `allow_partial`.", {"type": "boolean"}
 )
 
 _CODE_FIELD_SCHEMA: Final = described_schema(
@@ -25,7 +24,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "description": "The number of keys in a bucket.",
         "properties": {
             "count": {"type": "integer", "minimum": 0},
-            "primaries": _PRIMARIES_FIELD_SCHEMA,
+            "partial": _PARTIAL_FIELD_SCHEMA,
         },
         "required": ["count"],
     },
@@ -38,7 +37,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "properties": {
             "keys": schema_ref("Names"),
             "props": schema_ref("Properties"),
-            "primaries": _PRIMARIES_FIELD_SCHEMA,
+            "partial": _PARTIAL_FIELD_SCHEMA,
             "error": schema_ref("ListError"),
             "reason": schema_ref("ListReason"),
             "code": _CODE_FIELD_SCHEMA,
@@ -50,7 +49,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "description": "The buckets of a type, or an error if the listing is incomplete.",
         "properties": {
             "buckets": schema_ref("Names"),
-            "primaries": _PRIMARIES_FIELD_SCHEMA,
+            "partial": _PARTIAL_FIELD_SCHEMA,
             "error": schema_ref("ListError"),
             "reason": schema_ref("ListReason"),
             "code": _CODE_FIELD_SCHEMA,
@@ -66,11 +65,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
             "keys": schema_ref("Names"),
             "results": array_schema({"type": "object", "additionalProperties": TEXT}),
             "continuation": TEXT,
-            "partial": described_schema(
-                "Present if the query missed its quorum, so that keys may be missing or outdated."
-                " Requires `allow_partial`.",
-                {"type": "boolean"},
-            ),
+            "partial": _PARTIAL_FIELD_SCHEMA,
         },
         "additionalProperties": False,
     },
@@ -79,7 +74,5 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         " another message.",
         TEXT,
     ),
-    "ListReason": described_schema(
-        "The nodes that could not read their disks, and the reasons.", TEXT
-    ),
+    "ListReason": described_schema("The nodes that failed, and the reasons.", TEXT),
 }

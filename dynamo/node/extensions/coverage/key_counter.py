@@ -16,17 +16,19 @@ from msgspec.structs import replace
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.ids import TAG_START, Bucket, NodeId, encode_bucket, is_within_one_bucket
 from dynamo.core.objects.conflicts import Liveness, liveness_of
+from dynamo.core.queries.query import Completeness
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.quorums.requirements import (
     choose_primaries,
     first_unmet_requirement,
-    node_requirements,
 )
 from dynamo.core.quorums.timing import serve_uncommitted_after_s
 from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.node.calls import Send, call
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.coverage.hint_survey import wait_for_hints
 from dynamo.node.extensions.coverage.key_lister import KeyLister
+from dynamo.node.extensions.coverage.scans import ListingContext
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
@@ -70,36 +72,34 @@ class KeyCounter(Part):
         bucket: Bucket,
         properties: Properties,
         timeout_s: float,
-        unsure: set[int] | None = None,
+        completeness: Completeness | None = None,
     ) -> int:
         """Count the live keys. `timeout_s` is per page; other arguments are as in `KeyLister`."""
-        failed = set[NodeId]()
+        coverage = self._key_lister.new_context(
+            encode_bucket(bucket),
+            properties.read_quorum(),
+            properties.conflicts,
+            timeout_s,
+            completeness,
+        )
+        coverage.step_timeout_s = timeout_s
 
-        async def count_some(prefix: bytes, partitions: Iterator[int]) -> int:
+        async def count_some(partitions: Iterator[int]) -> int:
             keys = 0
             for partition in partitions:
-                agreed = await self._agreed_count(prefix, partition, properties, failed)
+                agreed = await self._agreed_count(coverage, partition)
                 keys += await listed(partition) if agreed is None else agreed
             return keys
 
         async def listed(partition: int) -> int:
-            single_partition = range(partition, partition + 1)
-            quorum = properties.read_quorum()
-            pages = self._key_lister.list_keys(
-                bucket,
-                quorum,
-                properties.conflicts,
-                timeout_s=timeout_s,
-                step_timeout_s=timeout_s,
-                partitions=single_partition,
-                unsure=unsure,
-            )
+            coverage.extend_deadline()
+            pages = self._key_lister.scan_keys(coverage, range(partition, partition + 1))
             async with aclosing(pages):
                 return sum([len(page) async for page in pages])
 
         with self._key_lister.limit_concurrency():
-            partitions = iter(range(self._view.ring.partitions))
-            work = partial(count_some, encode_bucket(bucket), partitions)
+            await wait_for_hints(coverage)
+            work = partial(count_some, iter(range(self._view.ring.partitions)))
             tasks = [asyncio.create_task(work()) for _ in range(PARTITIONS_AT_ONCE)]
             try:
                 return sum(await asyncio.gather(*tasks))
@@ -107,20 +107,16 @@ class KeyCounter(Part):
                 for task in tasks:
                     task.cancel()
 
-    async def _agreed_count(
-        self, bucket: bytes, partition: int, properties: Properties, failed: set[NodeId]
-    ) -> int | None:
+    async def _agreed_count(self, coverage: ListingContext, partition: int) -> int | None:
         """A partition's key count if R replicas agree on it; None if its keys must be listed."""
         view = self._view
-        quorum = properties.read_quorum()
-        prefix = view.generations.add_generation_tag(bucket)
-        replicas = view.ring.preference_list(
-            partition, quorum.n, view.replica_count_overrides.override_for(bucket, quorum.n)
-        )
-        needs = replicas.requirements_for(node_requirements(quorum), quorum.n)
-        request = CountKeys(partition, prefix, b"", properties.conflicts, view.ring.epoch)
+        failed = coverage.failed
+        prefix = view.generations.add_generation_tag(coverage.prefix)
+        replicas = coverage.preference_list(partition)
+        needs = coverage.requirements_for(replicas)
+        request = CountKeys(partition, prefix, b"", coverage.conflicts, view.ring.epoch)
         while not replicas.sets:
-            askable = view.reachable - failed
+            askable = view.reachable - failed - coverage.doubtful
             nodes = choose_primaries(
                 needs,
                 [node for node in view.sort_lagging_last(replicas.primaries) if node in askable],

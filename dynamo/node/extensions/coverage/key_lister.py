@@ -1,9 +1,11 @@
 """Lists keys and buckets: each partition is scanned by as many replicas as a read asks.
 
-R replicas list the keys of a partition in parallel, and their pages are merged (`scans.py`). So
+R primaries list the keys of a partition in parallel, and their pages are merged (`scans.py`). So
 with R + W > N every acknowledged write is listed, as it would be read. If one replica shows a value
 of a key and another only a tombstone, or has lost its record, the key is read through a quorum to
-find out. Keys that the replicas agree upon cost no read.
+find out. Keys that the replicas agree upon cost no read. `hint_survey.py` accounts for the sloppy
+writes that are not on their primaries yet. A listing that cannot be complete fails, unless it is
+given a `Completeness`.
 
 The first pages of the next few partitions are requested ahead. Everything else is requested only
 when the client has taken what came before.
@@ -13,7 +15,15 @@ A range of keys or of terms is found by asking each node once (`queries.py`).
 
 import logging
 from collections import deque
-from collections.abc import AsyncGenerator, AsyncIterator, Callable, Generator, Iterator, Sequence
+from collections.abc import (
+    AsyncGenerator,
+    AsyncIterator,
+    Callable,
+    Generator,
+    Iterator,
+    Sequence,
+    Set,
+)
 from contextlib import aclosing, contextmanager, suppress
 from dataclasses import replace
 from functools import partial
@@ -40,6 +50,11 @@ from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded, Overloaded, QuorumError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.coverage.hint_survey import (
+    TooManySilentNodes,
+    complete_pages,
+    wait_for_hints,
+)
 from dynamo.node.extensions.coverage.queries import IndexSearch
 from dynamo.node.extensions.coverage.scans import ListingContext, PartitionScan
 from dynamo.node.extensions.coverage.term_encodings import find_in_both_encodings
@@ -116,20 +131,18 @@ class KeyLister(Part):
         timeout_s: float,
         partitions: range | None = None,
         prefix: bytes | None = None,
-        step_timeout_s: float = 0.0,
-        unsure: set[int] | None = None,
+        completeness: Completeness | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         """Yield the names of all live keys of a bucket, in pages, each name once, in any order.
 
         `partitions` and `prefix` restrict the listing. Keys with a prefix are found by a range
         query, and come in order. Where that is not possible (with too few primaries, or among very
-        long keys), the remaining keys are filtered from a full scan. With `step_timeout_s`, the
-        deadline of a full scan is reset to that timeout after each page and each read. If `unsure`
-        is given, the partitions that were scanned without any primary are added to it.
+        long keys), the remaining keys are filtered from a full scan.
 
         Raises:
             BadRequest: the bucket name is invalid.
-            QuorumError: too few replicas of some partition answer.
+            QuorumError: too few nodes answer, and `completeness` is None.
+            NotReady: hints were not delivered in time, and `completeness` is None.
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
@@ -137,10 +150,11 @@ class KeyLister(Part):
 
         async def find(query: RangeQuery, coverage: ListingContext) -> _Pages:
             if prefix is not None:
+                # With too few primaries, a partial scan finds more: it also asks the stand-ins.
                 with suppress(QuorumError, BadRequest):
-                    async with aclosing(
-                        self._search(query, replace(coverage), partitions)
-                    ) as pages:
+                    doubtful = frozenset() if coverage.is_partial else coverage.doubtful
+                    strict = replace(coverage, completeness=None, doubtful=doubtful)
+                    async with aclosing(self._search(query, strict, partitions)) as pages:
                         async for page in pages:
                             query = query._replace(start=page[-1] + b"\0")
                             yield page
@@ -149,13 +163,20 @@ class KeyLister(Part):
                 async for page in pages:
                     yield list(filter(query.contains_row, page)) if prefix is not None else page
 
-        coverage = self._coverage(whole.bucket, quorum, conflicts, timeout_s)
-        coverage.step_timeout_s = step_timeout_s
-        coverage.unsure = unsure
+        coverage = self.new_context(whole.bucket, quorum, conflicts, timeout_s, completeness)
         with self.limit_concurrency():
-            async with aclosing(self._in_current_generation(whole, coverage, find)) as pages:
+            find_all = partial(self._in_current_generation, whole, coverage, find)
+            async with aclosing(complete_pages(coverage, find_all)) as pages:
                 async for page in pages:
                     yield page
+
+    def scan_keys(self, coverage: ListingContext, partitions: range | None) -> _Pages:
+        """Like `list_keys`, for a caller that has already called `wait_for_hints`."""
+        return self._in_current_generation(
+            RangeQuery(coverage.prefix),
+            coverage,
+            lambda _, context: self._scanned_keys(context, partitions),
+        )
 
     async def find_rows(
         self,
@@ -174,20 +195,16 @@ class KeyLister(Part):
 
         Raises:
             BadRequest: too many rows share a long prefix to be sorted.
-            QuorumError: too few primaries of some partition answer, and `completeness` is None.
+            QuorumError: too few nodes answer, and `completeness` is None.
+            NotReady: hints were not delivered in time, and `completeness` is None.
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
-        # Only primaries count, but a sloppy read must still see writes that wait for their disks.
-        if quorum.sloppy:
-            quorum = replace(quorum, pr=max(quorum.required_acks, quorum.pr))
-        coverage = self._coverage(query.bucket, quorum, conflicts, timeout_s)
+        coverage = self.new_context(query.bucket, quorum, conflicts, timeout_s, completeness)
 
         def find(range_query: RangeQuery, context: ListingContext) -> _Pages:
             def search(part: RangeQuery) -> _Pages:
-                return self._search(
-                    part, context, partitions=None, max_rows=max_rows, completeness=completeness
-                )
+                return self._search(part, context, partitions=None, max_rows=max_rows)
 
             return (
                 find_in_both_encodings(range_query, search, max_rows)
@@ -196,7 +213,8 @@ class KeyLister(Part):
             )
 
         with self.limit_concurrency(logs=False):
-            async with aclosing(self._in_current_generation(query, coverage, find)) as pages:
+            search_all = partial(self._in_current_generation, query, coverage, find)
+            async with aclosing(complete_pages(coverage, search_all)) as pages:
                 async for page in pages:
                     yield page
 
@@ -237,15 +255,12 @@ class KeyLister(Part):
         coverage: ListingContext,
         partitions: range | None,
         max_rows: int | None = None,
-        completeness: Completeness | None = None,
     ) -> AsyncGenerator[list[bytes], None]:
         searched_partitions = (
             range(self._view.ring.partitions) if partitions is None else partitions
         )
-        read = partial(
-            self._read_starts, coverage, query.field, query.bucket, logs=completeness is None
-        )
-        return IndexSearch(query, coverage, searched_partitions, read, completeness).pages(max_rows)
+        read = partial(self._read_starts, coverage, query.field, query.bucket)
+        return IndexSearch(query, coverage, searched_partitions, read).pages(max_rows)
 
     async def _scanned_keys(
         self, coverage: ListingContext, partitions: range | None
@@ -276,23 +291,26 @@ class KeyLister(Part):
         conflicts: Conflicts,
         *,
         timeout_s: float,
-        unsure: set[int] | None = None,
+        completeness: Completeness | None = None,
     ) -> AsyncIterator[list[bytes]]:
         """The names of all buckets of a type that hold live keys, each once, in no order.
 
         The quorum and the conflict policy are those of the bucket type, for all its buckets.
 
         Raises:
-            QuorumError: too few replicas of some partition answer.
+            QuorumError: too few nodes answer, and `completeness` is None.
+            NotReady: hints were not delivered in time, and `completeness` is None.
             DeadlineExceeded: the listing did not finish in time.
             Overloaded: too many listings are under way.
         """
         prefix = type_prefix(bucket_type)
         generations = self._view.generations
-        coverage = self._coverage(prefix, quorum, conflicts, timeout_s, buckets_only=True)
-        coverage.unsure = unsure
+        coverage = self.new_context(
+            prefix, quorum, conflicts, timeout_s, completeness, buckets_only=True
+        )
         listed: set[bytes] = set()
         with self.limit_concurrency():
+            await wait_for_hints(coverage)
             for scan in self._scans(coverage):
                 # Each replica skips to the next bucket after its first live key. If the replicas
                 # disagree on that key, their pages do not show whether the bucket has a live key.
@@ -311,12 +329,50 @@ class KeyLister(Part):
                     if await self._holds_keys(PartitionScan(scan.partition, whole)):
                         listed.add(name)
                         yield [name]
+            if coverage.doubtful or coverage.failed or self._view.peers() - self._view.reachable:
+                for name in await self._buckets_with_other_n_val(bucket_type, coverage, listed):
+                    yield [name]
+
+    async def _buckets_with_other_n_val(
+        self, bucket_type: bytes, coverage: ListingContext, listed: Set[bytes]
+    ) -> list[bytes]:
+        """The unlisted buckets that have keys, among those whose `n_val` differs from their type's.
+
+        A scan of the type finds them only if it can read the first primaries of each partition.
+        """
+        found = []
+        for bucket, properties in sorted(self._view.properties.properties_in_use().items()):
+            is_unlisted = bucket.bucket_type == bucket_type and bucket.bucket not in listed
+            if is_unlisted and bucket.bucket and properties.n_val != coverage.quorum.n:
+                own = self.new_context(
+                    encode_bucket(bucket),
+                    properties.read_quorum(),
+                    properties.conflicts,
+                    coverage.remaining_s,
+                    coverage.completeness,
+                )
+                if await self._has_any_key(own):
+                    found.append(bucket.bucket)
+        return found
+
+    async def _has_any_key(self, coverage: ListingContext) -> bool:
+        """One key is proof, so this fails only if a partial scan finds none."""
+        attempt = replace(coverage, completeness=Completeness())
+        await wait_for_hints(attempt)
+        async with aclosing(self.scan_keys(attempt, None)) as pages:
+            if await anext(pages, None):
+                return True
+        if not attempt.is_partial:
+            return False
+        await wait_for_hints(coverage)
+        async with aclosing(self.scan_keys(coverage, None)) as pages:
+            return bool(await anext(pages, None))
 
     @contextmanager
     def limit_concurrency(self, *, logs: bool = True) -> Iterator[None]:
         """Count a listing as running, or raise `Overloaded` if too many are.
 
-        With `logs`, log a quorum failure, which the listing's client may not see.
+        With `logs`, log the replicas' errors, which the listing's client may not see.
         """
         if self._running_count >= LISTINGS_MAX:
             raise Overloaded(f"too many concurrent listings (limit: {self._running_count})")
@@ -324,21 +380,23 @@ class KeyLister(Part):
         try:
             yield
         except QuorumError as error:
-            if logs and error.reason:
+            if logs and error.reason and not isinstance(error, TooManySilentNodes):
                 log.error("key listing failed", extra={"reason": error.reason})
             raise
         finally:
             self._running_count -= 1
 
-    def _coverage(
+    def new_context(
         self,
         prefix: bytes,
         quorum: ReadQuorum,
         conflicts: Conflicts,
         timeout_s: float,
+        completeness: Completeness | None,
         *,
         buckets_only: bool = False,
     ) -> ListingContext:
+        """The parameters of a listing of the keys in an encoded bucket or bucket type."""
         return ListingContext(
             self._view,
             self._send,
@@ -349,6 +407,7 @@ class KeyLister(Part):
             buckets_only=buckets_only,
             deadline_s=self._clock_s() + timeout_s,
             replica_timeout_s=self._replica_timeout_s,
+            completeness=completeness,
         )
 
     def _scans(
@@ -379,7 +438,11 @@ class KeyLister(Part):
     async def _is_live(self, key: bytes, coverage: ListingContext) -> bool:
         """Whether a client that reads the key would be shown a value."""
         bucket = generation_prefix(key)
-        return bool(await self._read_starts(coverage, KEYS, bucket, key[len(bucket) :]))
+        try:
+            return bool(await self._read_starts(coverage, KEYS, bucket, key[len(bucket) :]))
+        except QuorumError as error:
+            coverage.mark_partial_or_raise(error)
+            return False
 
     async def _read_starts(
         self,
@@ -387,15 +450,13 @@ class KeyLister(Part):
         field: bytes,
         bucket: bytes,
         name: bytes,
-        *,
-        logs: bool = True,
     ) -> set[bytes]:
         """Read a key through a quorum, and return its index terms (`visible_term_prefixes`)."""
         key = bucket + name
         timeout_s = coverage.remaining_s
         if timeout_s <= 0:
             raise DeadlineExceeded(definite=True)
-        read = partial(self._get, decode_key(key), coverage.read_quorum(), timeout_s=timeout_s)
+        read = partial(self._get, decode_key(key), coverage.read_quorum(key), timeout_s=timeout_s)
         try:
             if root_chunk_ids_in_siblings(state := await read()) and len(state) > 1:
                 # A large collection with siblings may turn out empty when they are merged. Only its
@@ -406,7 +467,7 @@ class KeyLister(Part):
                     return set()
         except QuorumError:
             # The log names the key, so that an operator need not look for it among a million.
-            if logs:
+            if coverage.completeness is None:
                 log.warning("key listing stopped at an unreadable key", extra={"key": repr(key)})
             raise
         return visible_term_prefixes(field, state, coverage.conflicts, self._cluster_ms)

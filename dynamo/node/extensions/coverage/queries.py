@@ -1,6 +1,7 @@
 """Runs a query for a range of keys or index terms, with one message to each node for a page.
 
 1. R primaries are chosen for each partition; while it moves, of its old and of its new replicas.
+   `hint_survey.py` may exclude some, and raise R.
 2. Each node returns the first rows of its partitions, and how far it has looked. All nodes have
    examined the rows before the lowest of these positions, so those rows are decided now.
 3. A row that all R show, with equal digests, is a result: a read would find the same state.
@@ -24,10 +25,9 @@ from typing import Final
 
 from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId
-from dynamo.core.queries.query import Completeness, RangeQuery
+from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import key_name_in_row
 from dynamo.core.quorums.requirements import (
-    QuorumRequirement,
     choose_primaries,
     first_unmet_requirement,
 )
@@ -56,13 +56,11 @@ class IndexSearch:
         coverage: ListingContext,
         partitions: range,
         read_starts: ReadStarts,
-        completeness: Completeness | None = None,
     ) -> None:
         self._query = query
         self._coverage = coverage
         self._partitions = partitions
         self._read_starts = read_starts
-        self._completeness = completeness
 
     async def pages(self, max_rows: int | None) -> AsyncGenerator[list[bytes], None]:
         """Yield the query's first `max_rows` rows, or all, in order and in pages.
@@ -137,21 +135,17 @@ class IndexSearch:
         """
         coverage = self._coverage
         view = self._coverage.view
-        need = QuorumRequirement("R", coverage.required_replica_count)
         primaries = preference.primaries
         usable = sorted(
             (node for node in primaries if node in view.reachable and node not in coverage.failed),
             key=lambda node: (node in preference.newcomers, node < view.me, node),
         )
-        needs = preference.requirements_for([need], coverage.quorum.n)
-        if shortfall := first_unmet_requirement(needs, set(usable)):
-            self._mark_partial_or_raise(coverage.quorum_error(*shortfall))
-        return choose_primaries(needs, view.sort_lagging_last(usable))
-
-    def _mark_partial_or_raise(self, error: QuorumError) -> None:
-        if self._completeness is None:
-            raise error
-        self._completeness.is_partial = True
+        reliable = [node for node in usable if coverage.is_reliable(node)]
+        needs = coverage.requirements_for(preference)
+        if shortfall := first_unmet_requirement(needs, set(reliable)):
+            coverage.mark_partial_or_raise(coverage.quorum_error(*shortfall))
+            return usable
+        return choose_primaries(needs, view.sort_lagging_last(reliable))
 
     def _requests(
         self, chosen: Mapping[int, list[NodeId]], limit: int
@@ -206,7 +200,7 @@ class IndexSearch:
             read = await asyncio.gather(*map(self._read_starts, some), return_exceptions=True)
             for name, shown in zip(some, read, strict=True):
                 if isinstance(shown, QuorumError):
-                    self._mark_partial_or_raise(shown)
+                    self._coverage.mark_partial_or_raise(shown)
                     continue
                 if isinstance(shown, BaseException):
                     raise shown

@@ -8,12 +8,15 @@ preference list, which begins after the keys that were merged.
     n1   a b c d|          merged: up to d; then n1 is asked to go on behind d
     n2   a b   d e f|      e and f of n2 wait for the next merge
 
+Only primaries count, and `hint_survey.py` may exclude some and raise R. If too few are left, the
+scan fails, or is marked as partial and continues with any replicas, including stand-ins.
+
 While a partition moves, R of its old replicas and R of the new ones have to scan it, as for a read.
 If its replicas change during the scan, the new ones continue after the keys that were merged.
 """
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
@@ -21,12 +24,9 @@ from typing import Final, NamedTuple
 from dynamo.core.cluster.preference_list import PreferenceList, Slot
 from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, lookup_by_bucket_or_type
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
+from dynamo.core.queries.query import Completeness
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
-from dynamo.core.quorums.requirements import (
-    QuorumRequirement,
-    Shortfall,
-    first_unmet_requirement,
-)
+from dynamo.core.quorums.requirements import QuorumRequirement, first_unmet_requirement
 from dynamo.errors import (
     CodecError,
     DeadlineExceeded,
@@ -71,7 +71,10 @@ class ListingContext:
         deadline_s: when the listing times out, by the event loop's clock.
         step_timeout_s: if not 0, the timeout for each page or read, in place of an overall
             deadline.
-        unsure: if given, collects the partitions that were scanned without any primary.
+        completeness: if given, the result may be partial.
+        doubtful: the nodes that may lack or hide sloppy writes (`hint_survey.py`).
+        has_stand_ins: false if every node is a primary of every key. Hints then count towards no
+            quorum, unless the cluster has just shrunk, so a doubtful node may replace a failed one.
         failed: nodes that failed to answer; asked again only if nobody else is left.
         reasons: the error messages of failed nodes.
     """
@@ -86,7 +89,9 @@ class ListingContext:
     deadline_s: float = field(kw_only=True)
     replica_timeout_s: float = field(kw_only=True)
     step_timeout_s: float = field(default=0.0, kw_only=True)
-    unsure: set[int] | None = field(default=None, kw_only=True)
+    completeness: Completeness | None = field(default=None, kw_only=True)
+    doubtful: frozenset[NodeId] = field(default=frozenset(), kw_only=True)
+    has_stand_ins: bool = field(default=True, kw_only=True)
     failed: set[NodeId] = field(default_factory=set, init=False)
     reasons: dict[NodeId, str] = field(default_factory=dict, init=False)
     _first_counts: Counts = field(init=False)
@@ -113,10 +118,44 @@ class ListingContext:
         coverage._first_counts = self._first_counts
         return coverage
 
-    def read_quorum(self) -> ReadQuorum:
-        """The quorum for reading one of the keys now."""
+    def read_quorum(self, key: bytes) -> ReadQuorum:
+        """The quorum for reading one of the encoded keys now: as many primaries as list it."""
         count = self._changed_count()
-        return self.quorum if count is None else replace(self.quorum, n=count.n)
+        quorum = self.quorum if count is None else replace(self.quorum, n=count.n)
+        if self.is_partial or (not quorum.sloppy and not self.doubtful):
+            return quorum
+        preference = self.preference_list(self.view.ring.partition_of(key))
+        # The read stays sloppy, so that it sees writes that are waiting for their disks.
+        return replace(quorum, pr=min(self._required_primary_count(preference), quorum.n))
+
+    @property
+    def is_partial(self) -> bool:
+        """Whether the result has been marked as partial."""
+        return self.completeness is not None and self.completeness.is_partial
+
+    def mark_partial_or_raise(self, error: QuorumError) -> None:
+        """Continue without a quorum if partial results are allowed."""
+        if self.completeness is None:
+            raise error
+        self.completeness.is_partial = True
+
+    def is_reliable(self, primary: NodeId) -> bool:
+        """Whether a primary's answers count towards R."""
+        return primary not in self.doubtful or (bool(self.failed) and not self.has_stand_ins)
+
+    def requirements_for(self, preference: PreferenceList) -> list[QuorumRequirement]:
+        """What the primaries that are reliable must meet, for a partition to be complete."""
+        need = QuorumRequirement("R", self._required_primary_count(preference))
+        # A listing's error reports a shortfall in total before one in a single replica set.
+        return [need, *preference.requirements_for([need], self.quorum.n)]
+
+    def _required_primary_count(self, preference: PreferenceList) -> int:
+        """R, plus the copies of a write that doubtful nodes other than the primaries may hide."""
+        if not self.doubtful:
+            return self.required_replica_count
+        copies_among = self.view.placement.largest_quorum_among
+        primaries = self.doubtful.intersection(preference.primaries)
+        return self.required_replica_count + copies_among(self.doubtful) - copies_among(primaries)
 
     def request_next_page(
         self,
@@ -162,7 +201,7 @@ class ListingContext:
 
     @property
     def required_replica_count(self) -> int:
-        """How many replicas have to scan a partition."""
+        """How many primaries have to scan a partition if no node is doubtful."""
         return max(self.quorum.required_acks, self.quorum.pr)
 
     def quorum_error(self, what: str, needed: int, got: int) -> QuorumError:
@@ -179,6 +218,7 @@ class ListingContext:
             (slot for slot in slots if slot.stands_in_for is None or self.quorum.sloppy),
             key=lambda slot: (
                 slot.stands_in_for is not None,
+                not self.is_reliable(slot.node),
                 slot.node in self.failed,
                 slot.node in preference.newcomers,
                 slot.node in view.lagging and not self.buckets_only,
@@ -224,6 +264,7 @@ class PartitionScan:
         self._epoch = coverage.view.ring.epoch
         self._preference = coverage.preference_list(partition)
         self._refused_epoch: int | None = None
+        self._is_exhausted = False
         self._merged_until = b""
         self._wakeup = asyncio.Event()
 
@@ -249,7 +290,8 @@ class PartitionScan:
 
     @property
     def _is_ready(self) -> bool:
-        return bool(self._replicas) and all(replica.has_page for replica in self._replicas)
+        has_replicas = bool(self._replicas) or self._is_exhausted
+        return has_replicas and all(replica.has_page for replica in self._replicas)
 
     async def read_next_keys(self) -> MergedKeys:
         """The next keys, none of which was returned before.
@@ -283,26 +325,22 @@ class PartitionScan:
             self._epoch = coverage.view.ring.epoch
             self._preference = coverage.preference_list(self.partition)
         slots = coverage.reachable_replica_slots(self._preference)
-        quorum = coverage.quorum
-        sloppy_slots = slots if quorum.sloppy and not quorum.pr else ()
         untried = [slot for slot in slots if slot.node not in self._tried_nodes]
-        while shortfall := self._shortfall(
-            QuorumRequirement("R", coverage.required_replica_count), sloppy_slots
-        ):
-            if not untried:
-                raise coverage.quorum_error(*shortfall)
+        needs = coverage.requirements_for(self._preference)
+        while shortfall := first_unmet_requirement(needs, self._reliable_nodes()):
+            if not (untried and self._is_reliable(untried[0])):
+                coverage.mark_partial_or_raise(coverage.quorum_error(*shortfall))
+                for slot in untried:
+                    self._add(slot)
+                self._is_exhausted = True
+                return
             self._add(untried.pop(0))
-        if shortfall := self._shortfall(QuorumRequirement("PR", quorum.pr, of_primaries=True)):
-            raise coverage.quorum_error(*shortfall)
 
-    def _shortfall(
-        self, need: QuorumRequirement, sloppy_slots: Sequence[Slot] = ()
-    ) -> Shortfall | None:
-        """By how much the scanning replicas miss the quorum `need`; None if they meet it."""
-        scanning = dict(replica.slot for replica in self._replicas)
-        needs = self._preference.requirements_for([need], self.coverage.quorum.n, sloppy_slots)
-        # A listing's error reports a shortfall in total before one in a single replica set.
-        return first_unmet_requirement([need, *needs], scanning.keys(), scanning)
+    def _is_reliable(self, slot: Slot) -> bool:
+        return slot.stands_in_for is None and self.coverage.is_reliable(slot.node)
+
+    def _reliable_nodes(self) -> set[NodeId]:
+        return {replica.slot.node for replica in self._replicas if self._is_reliable(replica.slot)}
 
     def _add(self, slot: Slot) -> None:
         self._tried_nodes.add(slot.node)
@@ -328,15 +366,11 @@ class PartitionScan:
         self._replicas = []
         self._refused_epoch = self._epoch
         self._tried_nodes.clear()
+        self._is_exhausted = False
         self._wakeup.set()
 
     def _merge(self) -> MergedKeys:
         """Merge the keys that all replicas have listed."""
-        primaries = {
-            replica.slot.node for replica in self._replicas if replica.slot.stands_in_for is None
-        }
-        if self.coverage.unsure is not None and primaries.issubset(self._preference.newcomers):
-            self.coverage.unsure.add(self.partition)
         ends = [replica.last for replica in self._replicas if replica.last]
         until = min(ends, key=merge_sort_key) if ends else None
         live: dict[bytes, None] = {}

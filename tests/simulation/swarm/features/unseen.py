@@ -19,6 +19,7 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add, Remove, Update
 from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Bucket, Key
+from dynamo.core.queries.query import Completeness
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ONLY_CREATES
 from dynamo.errors import DynamoError
@@ -118,13 +119,17 @@ class UnseenClients(FeatureClients):
         )
 
     async def _list(self, api, name):
-        unsure = set()
+        completeness = Completeness()
         if name == NAMES[0]:
-            count = await api.buckets.count_keys(NEWEST, 3.0, unsure)
-            self._check_presence("a count", b"*", count == len(NAMES), unsure)
+            count = await api.buckets.count_keys(NEWEST, 3.0, completeness)
+            self._check_presence("a count", b"*", count == len(NAMES), completeness.is_partial)
         elif name == NAMES[1]:
-            pages = [page async for page in api.buckets.list_keys(NEWEST, 3.0, unsure=unsure)]
-            self._check_presence("a list", b"*", sum(map(len, pages)) == len(NAMES), unsure)
+            pages = [
+                page async for page in api.buckets.list_keys(NEWEST, 3.0, completeness=completeness)
+            ]
+            self._check_presence(
+                "a list", b"*", sum(map(len, pages)) == len(NAMES), completeness.is_partial
+            )
 
     async def _create(self, api, name):
         key = Key(*NEWEST, name)

@@ -244,15 +244,14 @@ async def test_buckets_are_listed(client, path):
 
 
 @pytest.mark.parametrize(
-    ("n_val", "query", "error"),
-    [(1, "&timeout=0", "timeout"), (3, "", "insufficient_vnodes_available")],
+    ("n_val", "query", "code"), [(1, "&timeout=0", "timeout"), (3, "", "quorum-not-met")]
 )
-async def test_failed_listing_returns_200_with_error(n_val, query, error):
+async def test_listing_that_fails_before_its_first_key_returns_503(n_val, query, code):
     async with running(n_val=n_val) as node, serving_client(node) as client:
         for path in ("/buckets/b/keys?keys=", "/buckets?buckets="):
-            whole = await client.get(f"{path}true{query}")
-            assert (whole.status, json.loads(whole.body)) == (200, {"error": error})
-            assert stream(await client.get(f"{path}stream{query}")) == [{"error": error}]
+            for mode in ("true", "stream"):
+                response = await client.get(f"{path}{mode}{query}")
+                assert (response.status, response.headers["x-dynamo-error"]) == (503, code)
 
 
 async def test_listing_error_includes_disk_failure_reason(node, client, monkeypatch):
@@ -265,9 +264,10 @@ async def test_listing_error_includes_disk_failure_reason(node, client, monkeypa
 
     monkeypatch.setattr(node.key_lister, "list_keys", failing)
     response = await client.get("/buckets/b/keys?keys=true")
-    assert json.loads(response.body)["reason"] == error.reason
+    assert (response.status, response.text.splitlines()[1]) == (503, error.reason)
     first, last = stream(await client.get("/buckets/b/keys?keys=stream"))
-    assert (first, last["reason"]) == ({"keys": ["k"]}, error.reason)
+    assert first == {"keys": ["k"]}
+    assert last == {"error": "insufficient_vnodes_available", "reason": error.reason}
 
 
 async def test_listing_honors_timeout_parameter(node, client, monkeypatch):
@@ -324,7 +324,7 @@ async def test_listing_rejects_overlong_bucket_name(client):
 async def test_buffered_listing_has_size_limit(client, monkeypatch):
     monkeypatch.setattr(buckets, "LIST_BYTES_MAX", 20)
     await five_keys(client)
-    assert list(json.loads((await client.get("/buckets/b/keys?keys=true")).body)) == ["error"]
+    assert (await client.get("/buckets/b/keys?keys=true")).status == 400
     assert stream(await client.get("/buckets/b/keys?keys=stream"))[-1] == {"keys": []}
 
 
@@ -345,11 +345,7 @@ async def test_buffered_listings_share_memory_limit(node, monkeypatch):
         refused = await other.get("/buckets/b/keys?keys=true")
         may_end.set()
         answers = refused, await slow, await other.get("/buckets/b/keys?keys=true")
-    assert [list(json.loads(response.body)) for response in answers] == [
-        ["error"],
-        ["keys"],
-        ["keys"],
-    ]
+    assert [response.status for response in answers] == [503, 200, 200]
 
 
 async def test_non_ascii_keys_are_escaped_in_listing(client):

@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from dynamo import TEXT, Client, StandInWarning
+from dynamo import TEXT, Client, PartialResultWarning, StandInWarning
 from dynamo.core.encoding.codec import encode_context
 from dynamo.errors import QuorumError
 from tests.support.http_client import PLAIN, serving
@@ -42,9 +42,6 @@ async def python_client(node):
         (("POST", "/types/sets/buckets/b/datatypes/k", JSON, b'{"remove":"x"}'), 412),
         (("POST", "/types/counters/buckets/b/datatypes/k?returnbody=true", JSON, b"1"), 200),
         (("POST", "/types/counters/buckets/b/datatypes", JSON, b"1"), 201),
-        (("GET", "/buckets/b/count"), 200),
-        (("GET", "/buckets/b/keys?keys=true&prefix=k"), 200),
-        (("GET", "/buckets?buckets=true"), 200),
     ],
 )
 async def test_response_reports_zero_primaries(client, request_, status):
@@ -70,9 +67,37 @@ async def test_removal_of_an_unreachable_item_is_told_to_retry_after_healing(cli
     assert "after the partition heals" in remedy
 
 
-async def test_stream_reports_zero_primaries_at_end(client):
-    response = await client.get("/buckets/b/keys?keys=stream")
-    assert json.loads(response.body) == {"keys": [], "primaries": 0}
+@pytest.mark.parametrize(
+    ("path", "result"),
+    [
+        ("/buckets/b/count?", {"count": 0}),
+        ("/buckets/b/keys?keys=true&prefix=k&", {"keys": []}),
+        ("/buckets/b/keys?keys=stream&", {"keys": []}),
+        ("/buckets?buckets=true&", {"buckets": []}),
+        ("/buckets?buckets=stream&", {"buckets": []}),
+    ],
+)
+async def test_listing_without_primaries_fails_or_is_marked(client, path, result):
+    refused = await client.get(f"{path}allow_partial=false")
+    assert (refused.status, refused.headers["x-dynamo-error"]) == (503, "quorum-not-met")
+    assert "allow_partial=true" in refused.text
+    marked = await client.get(f"{path}allow_partial=true")
+    assert json.loads(marked.body) == {**result, "partial": True}
+
+
+@pytest.mark.parametrize(
+    "ask",
+    [
+        lambda client, **options: client.bucket("b").count_keys(**options),
+        lambda client, **options: anext(client.bucket("b").list_keys(**options), None),
+        lambda client, **options: anext(client.list_buckets(**options), None),
+    ],
+)
+async def test_client_raises_or_warns_if_listing_is_incomplete(python_client, ask):
+    with pytest.raises(QuorumError):
+        await ask(python_client)
+    with pytest.warns(PartialResultWarning):
+        await ask(python_client, allow_partial=True)
 
 
 async def test_bulk_put_reports_zero_primaries_per_key(client):
@@ -160,9 +185,6 @@ async def test_update_succeeds_if_bucket_allows_siblings_or_value_exists(python_
 @pytest.mark.parametrize(
     "ask",
     [
-        lambda client: client.bucket("b").count_keys(),
-        lambda client: anext(client.bucket("b").list_keys(), None),
-        lambda client: anext(client.list_buckets(), None),
         lambda client: client.bucket("b", bucket_type="multi").update("k", lambda _: None),
         lambda client: client.bucket("b", bucket_type="sets").set("k").contains("x"),
         lambda client: client.bucket("b", bucket_type="sets").set("k").count(),

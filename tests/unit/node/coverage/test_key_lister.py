@@ -2,10 +2,12 @@
 
 import asyncio
 import random
+from dataclasses import replace
 
 import pytest
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, Key, encode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
@@ -17,6 +19,7 @@ from dynamo.node.extensions.coverage.key_lister import LOOK_AHEAD, KeyLister
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.work_budget import WorkBudget
 from dynamo.rpc.messages.coverage import ListKeys
+from dynamo.rpc.messages.hints import FindHints, HintsFound
 from dynamo.storage.hints.hints import HintStore
 from dynamo.storage.memory_engine import MemoryEngine, SimulatedDisk
 from dynamo.storage.objects import ObjectStore
@@ -57,6 +60,7 @@ class Three:
         view = ClusterView(N1, PARTITIONS, PropertyRegistry({}, {}))
         view.ring = ring_in_order((N1, N2, N3), PARTITIONS)
         view.reachable = {N1, N2}
+        view.level = LEVEL_MAX
         self._view = view
         self.key_lister = KeyLister(
             node_context(
@@ -85,6 +89,9 @@ class Three:
                 assert await commit.error() is None
 
     def send(self, node, request, timeout_s, on_reply):
+        if isinstance(request, FindHints):
+            asyncio.get_running_loop().call_soon(on_reply, node, HintsFound([], 1000))
+            return
         assert isinstance(request, ListKeys)
         if node == N2:
             self.asked.append(request.partition)
@@ -96,7 +103,7 @@ class Three:
             asyncio.get_running_loop().call_soon(on_reply, node, reply)
 
     async def get(self, key, quorum, *, timeout_s):
-        assert (quorum, timeout_s) == (R2, 10.0)
+        assert (quorum, timeout_s) == (replace(R2, pr=2), 10.0)
         self.read.append(key.key)
         known = EMPTY
         for objects in self._objects.values():

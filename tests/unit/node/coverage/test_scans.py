@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 
 from dynamo.core.buckets.property_registry import PropertyRegistry
 from dynamo.core.ids import NodeId
+from dynamo.core.queries.query import Completeness
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.errors import (
     DeadlineExceeded,
@@ -99,6 +100,7 @@ def coverage(
     reachable=NODES,
     quorum=None,
     clock_s=lambda: 0.0,
+    completeness=None,
 ):
     view = ClusterView(N1, 8, PropertyRegistry({}, {}))
     view.ring = RING
@@ -113,6 +115,7 @@ def coverage(
         buckets_only=False,
         deadline_s=10.0,
         replica_timeout_s=1.0,
+        completeness=completeness,
     )
 
 
@@ -144,7 +147,9 @@ async def test_scan_merges_two_replicas_without_duplicates(one, other, limit, re
         patch.setattr(scans, "PAGE_KEYS", limit)
         first, second = sorted(reachable)[:2]
         others = Others({first: one, second: other})
-        found = await scan_keys(PartitionScan(0, coverage(others, reachable=reachable)))
+        context = coverage(others, reachable=reachable, completeness=Completeness())
+        found = await scan_keys(PartitionScan(0, context))
+    assert context.is_partial == (N2 not in reachable)
     both = [*one.items(), *other.items()]
     live = {name for name, is_live in both if is_live}
     dead = {name for name, is_live in both if not is_live}
@@ -168,10 +173,13 @@ async def test_scan_fails_over_to_next_replica(copy, limit, answers_left):
 
 async def test_stand_in_is_queried_only_for_missing_primary():
     others = Others({})
-    await scan_keys(PartitionScan(0, coverage(others, reachable=(N1, N4, N5))))
+    await scan_keys(
+        PartitionScan(0, coverage(others, reachable=(N1, N4, N5), completeness=Completeness()))
+    )
     assert [(node, request.stands_in_for) for node, request in others.asked] == [
         (N1, ""),
         (N4, "n2"),
+        (N5, "n3"),
     ]
 
 
@@ -179,8 +187,8 @@ async def test_stand_in_is_queried_only_for_missing_primary():
     ("quorum", "reachable", "what", "got"),
     [
         (ReadQuorum(n=3, r=2, sloppy=False), (N1, N4, N5), "R", 1),
-        (ReadQuorum(n=3, r=2), (N4,), "R", 1),
-        (ReadQuorum(n=3, r=1, pr=2), (N1, N4, N5), "PR", 1),
+        (ReadQuorum(n=3, r=2), (N4,), "R", 0),
+        (ReadQuorum(n=3, r=1, pr=2), (N1, N4, N5), "R", 1),
         (ReadQuorum(n=3, r=3), (), "R", 0),
     ],
 )
@@ -244,7 +252,7 @@ async def test_invalid_reply_counts_as_failure(reply, reachable):
         else:
             others.send(node, request, timeout_s, on_reply)
 
-    of_all = coverage(others, reachable=reachable)
+    of_all = coverage(others, reachable=reachable, completeness=Completeness())
     of_all.send = send
     assert await scan_keys(PartitionScan(0, of_all)) == ([NAMES[0]], [])
     assert of_all.failed
@@ -253,8 +261,9 @@ async def test_invalid_reply_counts_as_failure(reply, reachable):
 async def test_stand_in_fails_if_hints_exceed_limit(monkeypatch):
     monkeypatch.setattr(replica_scans, "HINTED_BYTES_MAX", 1000)
     others = Others({N4: dict.fromkeys(NAMES, True)})
-    with pytest.raises(QuorumError):
-        await scan_keys(PartitionScan(0, coverage(others, reachable=(N1, N4))))
+    context = coverage(others, reachable=(N1, N4), completeness=Completeness())
+    assert await scan_keys(PartitionScan(0, context)) == ([], [])
+    assert context.failed == {N4}
 
 
 async def test_local_hint_scan_yields_to_event_loop(monkeypatch):
@@ -275,7 +284,7 @@ async def test_local_hint_scan_yields_to_event_loop(monkeypatch):
         most = max(most, asked_in_this_turn)
         on_reply(node, _page(copy, request))
 
-    of_all = coverage(Others({}), reachable=(N1, N4))
+    of_all = coverage(Others({}), reachable=(N1, N4), completeness=Completeness())
     of_all.send = send
     turn()
     assert await scan_keys(PartitionScan(0, of_all)) == (sorted(NAMES), [])
@@ -332,12 +341,13 @@ async def test_scan_resumes_on_new_replicas_after_stale_epoch(monkeypatch):
 
 
 @pytest.mark.parametrize("reachable", [(N1, N2), (N2, N3), (N3, N4), (N4, N5)])
-async def test_only_sloppy_scan_accepts_any_two_nodes_during_rebalance(reachable):
+async def test_only_partial_scan_accepts_any_two_nodes_during_rebalance(reachable):
     of_all = while_moving(Others({reachable[1]: dict.fromkeys(NAMES, True)}))
     of_all.view.reachable = set(reachable)
+    of_all.quorum = ReadQuorum(n=3, r=2)
     with pytest.raises(QuorumError):
         await scan_keys(PartitionScan(0, of_all))
-    of_all.quorum = ReadQuorum(n=3, r=2)
+    of_all.completeness = Completeness()
     assert await scan_keys(PartitionScan(0, of_all)) == (sorted(NAMES), [])
 
 
@@ -353,7 +363,7 @@ async def test_new_replicas_alone_do_not_meet_pr():
     of_all.view.ring = moving(RING, (N2, N3, N4))
     with pytest.raises(QuorumError) as caught:
         await scan_keys(PartitionScan(0, of_all))
-    assert (caught.value.what, caught.value.got, caught.value.needed) == ("PR", 0, 1)
+    assert (caught.value.what, caught.value.got, caught.value.needed) == ("R", 0, 1)
 
 
 async def test_scan_backs_off_while_placement_is_stale():
