@@ -5,7 +5,9 @@ from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from typing import Final
 
+from dynamo.core.buckets.ignored_properties import ignored_property_errors
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
+from dynamo.core.buckets.property_registry import type_creation_refusal
 from dynamo.core.buckets.quorum_checks import quorum_warnings
 from dynamo.core.ids import Bucket, NodeId, encode_bucket
 from dynamo.core.queries.query import Completeness
@@ -56,14 +58,35 @@ class BucketService:
             raise UnknownBucketType(bucket_type)
         return properties
 
+    async def create_type(
+        self, name: bytes, given: Mapping[str, object], *, allow_unknown: bool = False
+    ) -> None:
+        """Create a type, unless a property would have no effect. See `BucketTypeManager.create`."""
+        reasons = ignored_property_errors(
+            Bucket(name, b""), given, self.types.defaults, allow_unknown=allow_unknown
+        )
+        if reasons:
+            raise type_creation_refusal(name, reasons)
+        await self.types.create(name, given)
+
     async def change_properties(
-        self, bucket: Bucket, changes: Mapping[str, object], warnings: list[str] | None = None
+        self,
+        bucket: Bucket,
+        changes: Mapping[str, object],
+        warnings: list[str] | None = None,
+        *,
+        allow_unknown: bool = False,
     ) -> Mapping[str, object]:
         """Change a bucket's properties. Returns the reason for each property that is refused.
 
         If any is refused, none is changed. Warnings are appended to `warnings`.
         """
         reasons = self._registry.validate_changes(bucket, changes)
+        if current := self._registry.properties_of(bucket):
+            ignored = ignored_property_errors(
+                bucket, changes, current.reported, allow_unknown=allow_unknown
+            )
+            reasons = ignored | reasons
         if not reasons:
             before = self.properties(*bucket).conflicts
             _warn_of_unconfirmed(await self._changes.change(bucket, changes), warnings)

@@ -142,8 +142,8 @@ class BucketAdmin:
     ) -> None:
         """Change the given properties, and keep the others.
 
-        `changes` may have a `{"props": ...}` wrapper. Unknown properties cause a warning, unless
-        `allow_unknown` is true.
+        `changes` may have a `{"props": ...}` wrapper. A property that would have no effect is
+        refused. So is an unknown one, unless its name begins with `x_` or `allow_unknown` is true.
         """
         path = f"{self._path}/props"
         await put_properties(self._client_parts, path, changes, allow_unknown=allow_unknown)

@@ -16,7 +16,6 @@ from dynamo.client.answers import Json, JsonObject
 from dynamo.client.errors import BadAnswer, BucketTypeConflict, Denied, Refused, Unreachable
 from dynamo.client.network.connections import Connections
 from dynamo.client.requests import checked_timeout_s
-from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.core.buckets.property_rules import DEFAULTS, DW_REQUIRED, coerce_properties
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.errors import DynamoError
@@ -45,7 +44,10 @@ class _BucketTypeAdmin(Protocol):
 class BucketTypeSetup:
     """One call of `Client.ensure_bucket_type`."""
 
-    def __init__(self, client: _BucketTypeAdmin, name: str, properties: JsonObject) -> None:
+    def __init__(
+        self, client: _BucketTypeAdmin, name: str, properties: JsonObject, *, allow_unknown: bool
+    ) -> None:
+        self._allow_unknown = allow_unknown
         self._client = client
         self._name = name
         self._properties = properties
@@ -89,18 +91,13 @@ class BucketTypeSetup:
             return
         if self._existing.get(DW_REQUIRED) or self._existing.get("consistent"):
             return
-        try:
-            await self._client.update_bucket_type(self._name, {"dw": dw})
-        except DynamoError as error:
-            warn_at_caller(
-                f"bucket type {self._name!r} may acknowledge a write with a low w before it meets"
-                f" dw={dw!r}, because dw could not be set: {error}. Have an administrator set it"
-                " with `dynamo bucket-type update`"
-            )
+        await self._client.update_bucket_type(self._name, {"dw": dw})
 
     async def _create(self) -> None:
         try:
-            await self._client.create_bucket_type(self._name, self._properties, allow_unknown=True)
+            await self._client.create_bucket_type(
+                self._name, self._properties, allow_unknown=self._allow_unknown
+            )
         except Refused as error:
             # Either another caller was faster, or the definition is invalid.
             if error.status != 429 and await self._check() is None:

@@ -39,7 +39,6 @@ from dynamo.client.properties import put_properties, unwrap_properties
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.requests import ClientRequest, checked_timeout_s
 from dynamo.client.update_queue import UpdateQueues
-from dynamo.client.usage_warnings import warn_of_unknown_properties
 from dynamo.client.users import Users
 from dynamo.client.values import Resolver
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
@@ -371,15 +370,15 @@ class Client:
 
         Call this at application startup. Any number of processes can call it at the same time,
         through any nodes. All nodes must be up to activate a new type, but not to check an active
-        one. Its only change to an active type is to make a requested `dw` required; it warns if
-        it cannot, for example without the grant.
+        one. Its only change to an active type is to make a requested `dw` required, which needs
+        the grant to change the type.
 
         Args:
             name: The name of the bucket type.
             properties: The required properties, with or without a `{"props": ...}` wrapper. An
                 existing type is compared on these, and on `consistent`, `datatype` and
                 `write_once`.
-            allow_unknown: Do not warn about properties that the store does not know.
+            allow_unknown: Store unknown properties even if their names do not begin with `x_`.
             retry_s: How long to keep retrying if another process interferes or a node is down.
 
         Raises:
@@ -389,17 +388,16 @@ class Client:
         """
         _quoted_type(name)
         requested = unwrap_properties(properties)
-        if not allow_unknown:
-            warn_of_unknown_properties(requested)
-        await BucketTypeSetup(self, name, requested).run(self._client_parts.connections, retry_s)
+        setup = BucketTypeSetup(self, name, requested, allow_unknown=allow_unknown)
+        await setup.run(self._client_parts.connections, retry_s)
 
     async def create_bucket_type(
         self, name: str, properties: Mapping[str, Json], *, allow_unknown: bool = False
     ) -> None:
         """Create a bucket type, or replace an inactive one. See also `ensure_bucket_type`.
 
-        `properties` may have a `{"props": ...}` wrapper. Unknown properties cause a warning, unless
-        `allow_unknown` is true.
+        `properties` may have a `{"props": ...}` wrapper. A property that would have no effect is
+        refused. So is an unknown one, unless its name begins with `x_` or `allow_unknown` is true.
 
         Raises:
             Refused: The name or a property is invalid, or the type is already active.

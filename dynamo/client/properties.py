@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from dynamo.client.answers import Json, JsonObject, expect_status
 from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.requests import ClientRequest
-from dynamo.client.usage_warnings import warn_of_unknown_properties
 from dynamo.errors import BadRequest
 
 
@@ -31,13 +30,12 @@ def unwrap_properties(given: Mapping[str, Json]) -> JsonObject:
 async def put_properties(
     shared: SharedClientState, path: str, given: Mapping[str, Json], *, allow_unknown: bool
 ) -> None:
-    """Store properties at `path`. Unless `allow_unknown`, warn about those without effect."""
+    """Store properties at `path`. The node refuses those that would have no effect."""
     properties = unwrap_properties(given)
-    if not allow_unknown:
-        warn_of_unknown_properties(properties)
     request = ClientRequest(
         method="PUT",
         path=path,
+        options=[("allow_unknown", "true")] if allow_unknown else (),
         headers={"content-type": "application/json"},
         body=json.dumps({"props": properties}).encode(),
         is_idempotent=True,

@@ -1,13 +1,11 @@
 """Warns of likely mistakes that the server accepts silently, as Riak does."""
 
 import inspect
-import re
 import warnings
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
-from dynamo.core.buckets.property_rules import CONFLICT_POLICY, READ_ONLY, known_property_names
-from dynamo.core.support.typos import probably_meant_name, suggested_name
+from dynamo.core.buckets.property_rules import CONFLICT_POLICY
 from dynamo.core.support.warning_codes import WarningCode, split_warnings
 
 UNDELETED: Final = "an older value may survive the delete"
@@ -22,7 +20,6 @@ KEEP_SIBLINGS: Final = (
 )
 """The advice for a bucket that keeps only one of several concurrent writes."""
 
-_IGNORED_PROPERTY: Final = re.compile(rf"{WarningCode.IGNORED_PROPERTY}: (\S*)")
 _SUPPRESSED_PREFIXES: Final = (
     f"{WarningCode.IGNORED_PARAMETER}: timeout ",
     f"{WarningCode.UNKNOWN_PARAMETER}: timeout ",
@@ -48,35 +45,15 @@ class PartialResultWarning(UserWarning):
     """
 
 
-def unknown_properties(names: Iterable[str]) -> dict[str, str | None]:
-    """Map each unknown property name to the known name that was probably meant, or to None."""
-    known = known_property_names() | {"name", *READ_ONLY}  # a user may write back a read
-    return {name: probably_meant_name(str(name), known) for name in names if name not in known}
-
-
-def warn_of_unknown_properties(names: Iterable[str]) -> None:
-    """Warn about each property that the store does not know, and suggest a similar name."""
-    for name, typo_of in unknown_properties(names).items():
-        suspected = typo_of or suggested_name(str(name), known_property_names())
-        advice = f"Did you mean {suspected}? If not," if suspected else "If that is intended,"
-        warn_at_caller(
-            f"the property {name!r} is stored, but has no effect. {advice} pass allow_unknown=True"
-        )
-
-
 def warn_of_server_warnings(headers: Mapping[str, str]) -> None:
     """Issue each warning in a response's `X-Dynamo-Warning` header.
 
-    Unknown properties are left to `warn_of_unknown_properties`, which the caller can disable. A
-    warning about `timeout` is dropped, because the client adds that parameter to every request,
+    A warning about `timeout` is dropped, because the client adds that parameter to every request,
     and enforces the deadline itself. A delete that has found no value reports that in its result.
     """
     if text := headers.get("x-dynamo-warning"):
         for warning in split_warnings(text):
-            if warning.startswith(_SUPPRESSED_PREFIXES):
-                continue
-            ignored = _IGNORED_PROPERTY.match(warning)
-            if not (ignored and unknown_properties([ignored[1]])):
+            if not warning.startswith(_SUPPRESSED_PREFIXES):
                 warn_at_caller(warning)
 
 

@@ -18,7 +18,6 @@ from dynamo.commands.key_options import help_examples
 from dynamo.commands.printing import ExitStatus, print_json
 from dynamo.commands.properties_option import (
     allows_unknown,
-    check_property_names,
     explain_refusal,
     parse_properties,
     print_properties,
@@ -107,9 +106,7 @@ def create(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
     read that object from a file. Until a type is activated, you can create it again with different
     properties.
     """
-    if not allow_unknown:
-        check_property_names(properties)
-    _run(_create(urls, name, properties))
+    _run(_create(urls, name, properties, allow_unknown=allow_unknown))
 
 
 @bucket_type.command(epilog=help_examples("dynamo bucket-type activate sessions"))
@@ -138,9 +135,7 @@ def update(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
     Use the type `default` for untyped buckets. You can also update types that are defined in the
     settings file. The update takes precedence over the file and does not require a restart.
     """
-    if not allow_unknown:
-        check_property_names(properties)
-    _run(_update(urls, name, properties))
+    _run(_update(urls, name, properties, allow_unknown=allow_unknown))
 
 
 @bucket_type.command(epilog=help_examples("dynamo bucket-type status sessions"))
@@ -178,9 +173,11 @@ async def _without_http_status(work: Coroutine[object, object, ExitStatus]) -> E
 # -- requests ------------------------------------------------------------------------------------
 
 
-async def _create(urls: Sequence[str], name: str, properties: JsonObject) -> ExitStatus:
+async def _create(
+    urls: Sequence[str], name: str, properties: JsonObject, *, allow_unknown: bool
+) -> ExitStatus:
     async with Client(urls, timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
-        await client.create_bucket_type(name, properties, allow_unknown=True)
+        await client.create_bucket_type(name, properties, allow_unknown=allow_unknown)
     click.echo(
         f"{name} created; activate it with"
         f" `{suggested_command_line('bucket-type', 'activate', name)}`"
@@ -195,10 +192,12 @@ async def _activate(urls: Sequence[str], name: str) -> ExitStatus:
     return ExitStatus.DONE
 
 
-async def _update(urls: Sequence[str], name: str, properties: JsonObject) -> ExitStatus:
+async def _update(
+    urls: Sequence[str], name: str, properties: JsonObject, *, allow_unknown: bool
+) -> ExitStatus:
     async with Client(urls, timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
         try:
-            await client.update_bucket_type(name, properties, allow_unknown=True)
+            await client.update_bucket_type(name, properties, allow_unknown=allow_unknown)
         except Refused as refused:
             raise BadRequest(f"cannot update {name}: {refusal_reason_of(refused)}") from refused
     click.echo(f"{name} updated")

@@ -18,7 +18,6 @@ from dynamo.commands.key_options import help_examples
 from dynamo.commands.printing import as_one_line, print_json
 from dynamo.commands.properties_option import (
     allows_unknown,
-    check_property_names,
     parse_properties,
     print_properties,
     refusal_reason_of,
@@ -221,12 +220,10 @@ def update(
     PROPERTIES is a JSON object containing the properties to change, or @FILE to read that object
     from a file. Other properties keep their values.
     """
-    if not allow_unknown:
-        check_property_names(properties)
     with SyncClient(urls, **given_credential_options()) as client:
         changed = client.bucket(name, bucket_type=bucket_type)
         try:
-            changed.set_properties(properties, allow_unknown=True)
+            changed.set_properties(properties, allow_unknown=allow_unknown)
         except Refused as refused:
             raise BadRequest(
                 f"cannot update {as_one_line(name)}: {refusal_reason_of(refused)}"

@@ -1,8 +1,4 @@
-"""Bucket properties on the command line, and explanations of a node's refusals.
-
-Riak's HTTP interface stores unknown properties for clients that use them. On the command line a
-near miss of a known name is usually a typing error, so it needs `--allow-unknown`.
-"""
+"""Bucket properties on the command line, and explanations of a node's refusals."""
 
 import json
 import re
@@ -12,10 +8,8 @@ import click
 
 from dynamo.client.answers import JsonObject
 from dynamo.client.errors import Refused
-from dynamo.client.usage_warnings import unknown_properties
 from dynamo.commands.printing import as_one_line
-from dynamo.core.buckets.property_rules import describe_allowed_values, known_property_names
-from dynamo.core.support.typos import suggested_name
+from dynamo.core.buckets.property_rules import describe_allowed_values
 from dynamo.files.text_files import NotTextError, read_text
 
 _CODE = re.compile(r"\b(\w+): not_\w+")
@@ -56,28 +50,8 @@ def _read_file(file: str) -> str:
 allows_unknown = click.option(
     "--allow-unknown",
     is_flag=True,
-    help="Store unknown properties without a warning, even if they look like misspellings of known"
-    " properties.",
+    help="Store unknown properties even if their names do not begin with x_.",
 )
-
-
-def check_property_names(properties: JsonObject) -> None:
-    """Warn of unknown property names, which the server stores but ignores.
-
-    Raises:
-        click.UsageError: a name is a near miss of a known one.
-    """
-    unknown = unknown_properties(properties)
-    for name, suspected in unknown.items():
-        if suspected is not None:
-            raise click.UsageError(
-                f"unknown property {json.dumps(name)}. Did you mean {suspected}? Pass"
-                " --allow-unknown to store it anyway, with no effect"
-            )
-    for name in unknown:
-        meant = suggested_name(name, known_property_names())
-        advice = f". Did you mean {meant}?" if meant else ""
-        click.echo(f"Warning: unknown property {json.dumps(name)} has no effect{advice}", err=True)
 
 
 def print_properties(properties: Mapping[str, object]) -> None:

@@ -18,6 +18,7 @@ from typing import Final, TypeVar, get_type_hints
 
 import msgspec
 
+from dynamo.core.buckets.ignored_properties import RIAK_ONLY, ignored_property_errors
 from dynamo.core.buckets.property_rules import (
     DEFAULTS,
     TYPE_DEFAULTS,
@@ -29,7 +30,7 @@ from dynamo.core.buckets.property_rules import (
     with_type_defaults,
 )
 from dynamo.core.buckets.property_settings import ineffective_property_errors
-from dynamo.core.ids import Address, Bucket, NodeId, is_node_id
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Address, Bucket, NodeId, is_node_id
 from dynamo.core.support.typos import probably_meant_name
 from dynamo.errors import ConfigError
 from dynamo.files.text_files import NotTextError, read_text
@@ -298,16 +299,38 @@ def _odd_character(text: str, error: tomllib.TOMLDecodeError) -> str:
 def _cluster(path: Path, table: _Raw) -> ClusterConfig:
     config = _convert(path, "cluster", table, ClusterConfig)
     _check_properties(path, "bucket_defaults", DEFAULTS, config.bucket_defaults)
+    _check_effect(path, "bucket_defaults", DEFAULT_BUCKET_TYPE, config.bucket_defaults, DEFAULTS)
     _check_properties(path, "type_defaults", TYPE_DEFAULTS, config.type_defaults)
+    # A default need not apply to every type, but a hook applies to none.
+    hooks = {name: value for name, value in config.type_defaults.items() if name in RIAK_ONLY}
+    _check_effect(path, "type_defaults", b"", hooks, TYPE_DEFAULTS)
     for name, properties in config.types.items():
-        _check_properties(path, f"bucket_types.{name}", TYPE_DEFAULTS, properties)
+        title = f"bucket_types.{name}"
+        _check_properties(path, title, TYPE_DEFAULTS, properties)
+        inherited = with_type_defaults(coerce_properties(config.type_defaults)[0])
+        _check_effect(path, title, name.encode(), config.bucket_types[name], inherited)
     return config
+
+
+def _check_effect(
+    path: Path,
+    title: str,
+    bucket_type: bytes,
+    given: Mapping[str, object],
+    inherited: Mapping[str, object],
+) -> None:
+    """Refuse a bucket property that would have no effect."""
+    for name, reason in ignored_property_errors(Bucket(bucket_type, b""), given, inherited).items():
+        raise ConfigError(
+            f"{path}: [cluster.{title}] {name} has no effect: {reason}. These settings must be"
+            " equal on all nodes, so stop all of them and change every file"
+        )
 
 
 def _check_properties(
     path: Path, title: str, defaults: Mapping[str, object], given: Mapping[str, object]
 ) -> None:
-    """Check bucket properties. Unlike over HTTP, unknown ones are errors here."""
+    """Check the names and values of bucket properties."""
     where = f"{path}: [cluster.{title}]"
     for name in given:
         if name not in known_property_names():

@@ -127,8 +127,10 @@ class _Page:
         node = msgspec.json.decode(await request.read(), type=_GossipDemoRequest).node
         news = time.time_ns() // 10**6 % 10**6
         bucket = self._poller.client(node).bucket(_GOSSIP_DEMO_BUCKET)
-        await bucket.set_properties({"news": news}, allow_unknown=True)
-        command = f"dynamo bucket update {_GOSSIP_DEMO_BUCKET} '{{\"news\":{news}}}' --node {node}"
+        await bucket.set_properties({"x_news": news})
+        command = (
+            f"dynamo bucket update {_GOSSIP_DEMO_BUCKET} '{{\"x_news\":{news}}}' --node {node}"
+        )
         return self._reply_with(
             CommandResult(command, f"{node} changed a bucket property. Gossip now spreads it.")
         )

@@ -241,7 +241,7 @@ class PropertyRegistry:
             Bucket(name, b""), given
         )
         if reasons:
-            raise BadRequest(f"{shown} cannot be created: {_format_errors(reasons)}")
+            raise type_creation_refusal(name, reasons)
         good, _ = coerce_properties(given)
         made = BucketType(name=name, given=good, active=False, claimant=by)
         return self._type_fact(made, by)
@@ -477,8 +477,14 @@ class PropertyRegistry:
             self._buckets.pop(bucket, None)
 
 
+def type_creation_refusal(name: bytes, reasons: Mapping[str, str]) -> BadRequest:
+    """The error for a new bucket type, given the error of each refused property."""
+    shown = name.decode("utf-8", "backslashreplace")
+    return BadRequest(f"{shown} cannot be created: {_format_errors(reasons)}")
+
+
 def _format_errors(reasons: Mapping[str, str]) -> str:
-    return "; ".join(f"{name}: {reason}" for name, reason in reasons.items())
+    return "; ".join(f"{name:.80}: {reason}" for name, reason in reasons.items())
 
 
 def _default_first(name: bytes) -> tuple[bool, bytes]:

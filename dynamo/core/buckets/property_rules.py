@@ -2,8 +2,7 @@
 
 Except for those that `non_riak_property_errors` checks, the properties are Riak's, and so are the
 conversions and error texts: its clients read the properties of a bucket, change one and write the
-whole set back. Properties that this store does not use (hooks, vector clock pruning, a backend's
-name) are stored and returned anyway.
+whole set back. `ignored_properties.py` decides which properties without effect are accepted.
 """
 
 from collections.abc import Callable, Iterable, Mapping
@@ -187,20 +186,27 @@ def type_creation_errors(given: Mapping[str, object]) -> dict[str, str]:
     return reasons
 
 
+def is_written_back(given: Mapping[str, object]) -> bool:
+    """Whether `given` is a complete set of properties, such as a client has read."""
+    return DEFAULTS.keys() <= given.keys()
+
+
 def intended_property_changes(
     given: Mapping[str, object], current: Mapping[str, object]
 ) -> Mapping[str, object]:
     """The properties in `given` that a client means to change.
 
     Riak's clients read all properties, change one and write the whole set back. Storing the
-    unchanged ones too would undo changes that other clients make meanwhile.
+    unchanged ones too would undo changes that other clients make meanwhile. Each node reports
+    itself as the `claimant` of a configured type, so a different one is not a change either.
     """
-    if not DEFAULTS.keys() <= given.keys():
+    if not is_written_back(given):
         return given
     return {
         name: value
         for name, value in given.items()
-        if name not in current or to_json_text(value) != to_json_text(current[name])
+        if name not in current
+        or (name != "claimant" and to_json_text(value) != to_json_text(current[name]))
     }
 
 
@@ -225,7 +231,7 @@ def change_errors(
     )
     made = {name: why for name, why in made.items() if name in new or name not in was}
     forbidden = _forbidden_for_types if typed or is_type else _forbidden_for_all
-    return made | forbidden(current, good) | non_riak_property_errors(new) | reasons
+    return made | forbidden(current, new) | non_riak_property_errors(new) | reasons
 
 
 def _forbidden_for_types(
@@ -262,7 +268,7 @@ def _forbidden_for_all(
 
 
 def known_property_names() -> frozenset[str]:
-    """All properties with a meaning here or for Riak's clients. Others are stored unchecked."""
+    """All properties with a meaning here or for Riak's clients."""
     return frozenset(TYPE_DEFAULTS) | frozenset(_CHECKS) | _NAMES_WITHOUT_CHECK
 
 

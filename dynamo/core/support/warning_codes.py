@@ -50,7 +50,7 @@ class WarningCode(StrEnum):
     )
     IGNORED_PROPERTY = (
         "ignored-property",
-        "The bucket property is unknown, is used only by Riak, or does not apply to this bucket.",
+        "The bucket property only tunes Riak, or is a read-only one that was written back.",
     )
     HIDDEN_SIBLINGS = (
         "hidden-siblings",

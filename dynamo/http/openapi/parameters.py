@@ -189,6 +189,11 @@ _QUERY: Final = (
         "Whether a result that may be incomplete is marked as `partial` instead of failing.",
         _TRUE_OR_FALSE,
     ),
+    _query_parameter(
+        "allow_unknown",
+        "Whether to store unknown properties whose names do not begin with `x_`.",
+        _TRUE_OR_FALSE,
+    ),
     _query_parameter("stream", "Whether to stream results as they are found.", _TRUE_OR_FALSE),
     _query_parameter("vtag", "Return only the sibling with this tag.", TEXT),
     _query_parameter(

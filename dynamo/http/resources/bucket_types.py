@@ -28,6 +28,7 @@ class BucketTypeHandlers:
     """Handlers for `/admin/bucket-types`."""
 
     def __init__(self, api: Api, bodies: BodyReader) -> None:
+        self._buckets = api.buckets
         self._types = api.buckets.types
         self._bodies = bodies
 
@@ -49,10 +50,12 @@ class BucketTypeHandlers:
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
-        changes = parse_property_changes(body)
+        changes = parse_property_changes(body, query)
         if changes is None:
             return bad_properties_reply(_BAD_BODY, body)
-        await self._types.create(target.bucket_type, changes.given)
+        await self._buckets.create_type(
+            target.bucket_type, changes.given, allow_unknown=changes.allow_unknown
+        )
         request.warnings += changes.warnings(Bucket(target.bucket_type, b""), TYPE_DEFAULTS)
         return CHANGED
 

@@ -126,7 +126,7 @@ class BucketHandlers:
         body = await self._bodies.read(request)
         if isinstance(body, HttpReply):
             return body
-        changes = parse_property_changes(body)
+        changes = parse_property_changes(body, query)
         if changes is None:
             what = "bucket" if target.bucket else "bucket type"
             return bad_properties_reply(f"{what} {_BAD_BODY}", body)
@@ -138,7 +138,10 @@ class BucketHandlers:
             return reply._replace(code=ErrorCode.UNKNOWN_BUCKET_TYPE)
         before = self._buckets.properties(*bucket).reported
         warnings: list[str] = []
-        if reasons := await self._buckets.change_properties(bucket, changes.given, warnings):
+        reasons = await self._buckets.change_properties(
+            bucket, changes.given, warnings, allow_unknown=changes.allow_unknown
+        )
+        if reasons:
             return json_reply(reasons, 400)
         request.warnings += (*changes.warnings(bucket, before), *warnings)
         request.warnings += self._buckets.quorum_warnings(bucket, before)

@@ -191,6 +191,7 @@ def _type_routes(types: str) -> Iterator[HttpRoute]:
             **WITH_BODY,
             "204": empty_response("The type was created. It must be activated before use."),
         },
+        ("allow_unknown",),
         needs=(Permission.SET_BUCKET_TYPE,),
         body=_CHANGES,
     )
@@ -252,8 +253,10 @@ def _change_route(path: str, name: str) -> HttpRoute:
         path,
         lambda on: on.buckets.change_properties,
         name,
-        f"Update the properties of {owner}. If any property is invalid, none is changed.",
+        f"Update the properties of {owner}. If any is invalid or would have no effect, none is"
+        " changed.",
         _CHANGED,
+        ("allow_unknown",),
         needs=(Permission.SET_BUCKET if "{bucket}" in path else Permission.SET_BUCKET_TYPE,),
         tag=BUCKETS,
         body=_CHANGES,

@@ -22,6 +22,7 @@ import logging
 from collections.abc import Mapping
 
 from dynamo.core.buckets.bucket_types import decode_type
+from dynamo.core.buckets.property_rules import coerce_properties, with_type_defaults
 from dynamo.core.cluster.facts import TYPE, Fact, decode_fact, encode_fact
 from dynamo.core.cluster.membership import member_fact_name
 from dynamo.core.ids import Bucket, NodeId
@@ -74,6 +75,11 @@ class BucketTypeManager(Part):
                 self.store_and_confirm_type(request, incoming.respond), f"type for {incoming.node}"
             )
         }
+
+    @property
+    def defaults(self) -> Mapping[str, object]:
+        """The properties of a new type that sets none."""
+        return with_type_defaults(coerce_properties(self._type_defaults)[0])
 
     def activity_by_type(self) -> Mapping[bytes, bool]:
         """All types by name, and whether each is active. The default type is first."""

@@ -111,9 +111,9 @@ _USES: Final = {
     ),
     "notfound_ok": ("Whether a replica's 'not found' reply counts towards the read quorum."),
     "old_vclock": "Stored for compatibility with Riak. Contexts are never pruned.",
-    "postcommit": "Stored for compatibility with Riak. Commit hooks are not run.",
+    "postcommit": "Must be empty, because commit hooks are not supported.",
     "pr": ("The number of primaries that must respond to a read. Stand-ins do not count."),
-    "precommit": "Stored for compatibility with Riak. Commit hooks are not run.",
+    "precommit": "Must be empty, because commit hooks are not supported.",
     "pw": ("The number of primaries that must store a write. Stand-ins do not count."),
     "r": "The number of replicas that must respond to a read.",
     "rw": ("If set explicitly, replaces `r` and `w` for deletes that specify neither."),
@@ -152,7 +152,7 @@ def _properties_schema() -> Json:
     return {
         "type": "object",
         "description": (
-            "All properties of a bucket or type. Unknown properties are stored and returned."
+            "All properties of a bucket or type. Names that begin with `x_` are the application's."
         ),
         "properties": shown,
     }
