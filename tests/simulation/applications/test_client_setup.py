@@ -157,7 +157,7 @@ def test_ensure_bucket_type_makes_a_requested_dw_required(given, shown):
 
 
 @pytest.mark.filterwarnings("error::dynamo.UsageWarning")
-def test_ensure_bucket_type_warns_only_if_it_needs_to_set_dw_and_cannot(monkeypatch):
+def test_ensure_bucket_type_fails_only_if_it_needs_to_set_dw_and_cannot(monkeypatch):
     async def deny(*_arguments):
         raise Denied(403, "no grant")
 
@@ -165,7 +165,7 @@ def test_ensure_bucket_type_warns_only_if_it_needs_to_set_dw_and_cannot(monkeypa
         async with Client(url("n1")) as client:
             await client.ensure_bucket_type("durable", {"dw": "quorum"})
             await client.ensure_bucket_type("t", {"w": 1})
-            with pytest.warns(UsageWarning, match="no grant"):
+            with pytest.raises(Denied, match="no grant"):
                 await client.ensure_bucket_type("t", {"dw": "quorum"})
 
     monkeypatch.setattr(Client, "update_bucket_type", deny)
@@ -179,8 +179,17 @@ def test_dw_required_can_be_written_back_but_not_changed():
             bucket = client.bucket("b")
             await bucket.set_properties({"w": 1})
             await bucket.set_properties({**await bucket.properties(), "w": 2})
-            with pytest.warns(UsageWarning, match="read-only"):
+            with pytest.raises(Refused, match="read-only"):
                 await bucket.set_properties({"dw_required": True})
             assert "dw_required" not in await bucket.properties()
+
+    run(program)
+
+
+def test_ensure_bucket_type_creates_nothing_if_a_property_is_misspelled():
+    async def program(_world):
+        with pytest.raises(Refused, match="did you mean consistent"):
+            await ensure("n1", {"consistant": True})
+        await ensure("n2", {"consistent": True})
 
     run(program)

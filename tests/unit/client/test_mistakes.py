@@ -24,14 +24,11 @@ def first(values):
 
 
 @pytest.mark.parametrize("change", CHANGES)
-async def test_misspelled_property_warns_with_suggestion(change):
+async def test_allow_unknown_is_passed_to_the_node(change):
     async with node(STORED) as one, Client([one.url]) as client:
-        with pytest.warns(UserWarning, match="alow_mult.*allow_mult") as warned:
-            await change(client, {"alow_mult": True})
-        await change(client, {"alow_mult": True}, allow_unknown=True)
-        await change(client, {"allow_mult": True, "name": "b"})
-    assert [warning.filename for warning in warned] == [__file__]
-    assert json.loads(one.bodies[0]) == {"props": {"alow_mult": True}}
+        await change(client, {"team": "shop"})
+        await change(client, {"team": "shop"}, allow_unknown=True)
+    assert [request.query.get("allow_unknown") for request in one.requests] == [None, "true"]
 
 
 @pytest.mark.parametrize("change", CHANGES)
@@ -46,15 +43,17 @@ async def test_properties_are_accepted_with_or_without_the_props_wrapper(change)
 
 
 @pytest.mark.parametrize("change", CHANGES)
-@pytest.mark.parametrize(("allow_unknown", "owner_warnings"), [(False, 1), (True, 0)])
-async def test_each_property_without_effect_warns_once(change, allow_unknown, owner_warnings):
-    header = "ignored-property: owner has no effect (a; b); ignored-property: backend has no effect"
-    async with node(says(204, X_Dynamo_Warning=header)) as one, Client([one.url]) as client:
-        with pytest.warns(UserWarning, match="has no effect") as warned:
-            await change(client, {"owner": "me", "backend": "x"}, allow_unknown=allow_unknown)
-    texts = [str(warning.message) for warning in warned]
-    assert sum("owner" in text for text in texts) == owner_warnings
-    assert texts[owner_warnings:] == ["ignored-property: backend has no effect"]
+async def test_each_property_without_effect_warns_once(change):
+    texts = ["ignored-property: linkfun has no effect (a; b)", "ignored-property: backend has none"]
+    async with (
+        node(says(204, X_Dynamo_Warning="; ".join(texts))) as one,
+        Client([one.url]) as client,
+    ):
+        with pytest.warns(UserWarning, match="ignored-property") as warned:
+            await change(client, {"linkfun": "f", "backend": "x"})
+    assert [(str(each.message), each.filename) for each in warned] == [
+        (text, __file__) for text in texts
+    ]
 
 
 async def test_server_warnings_are_issued_for_requests_without_a_key():

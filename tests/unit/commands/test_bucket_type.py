@@ -84,30 +84,14 @@ async def test_malformed_props_wrapper_is_usage_error(node: FakeNode, given: str
 @pytest.mark.parametrize(
     ("command", "request_"), [("create", CARTS), ("update", "/types/carts/props")]
 )
-async def test_misspelled_property_requires_allow_unknown(
+async def test_allow_unknown_is_passed_to_the_node(
     node: FakeNode, command: str, request_: str
 ) -> None:
     node.says(f"PUT {request_}", status=204)
-    mistyped = '{"name":"carts","n_vla":3}'
-    done = await run(node, command, "carts", mistyped)
-    assert done.exit_code == 2
-    assert "n_vla" in done.stderr
-    assert "n_val" in done.stderr
-    assert node.asked == []
-    assert (await run(node, command, "--allow-unknown", "carts", mistyped)).exit_code == 0
-    assert json.loads(node.asked[0][3]) == {"props": json.loads(mistyped)}
-
-
-@pytest.mark.parametrize("own", ["owner", "raw", "s3_enabled"])
-@pytest.mark.parametrize(
-    ("command", "request_"), [("create", CARTS), ("update", "/types/carts/props")]
-)
-async def test_custom_property_is_accepted_with_warning(node, command, request_, own):
-    node.says(f"PUT {request_}", status=204)
-    done = await run(node, command, "carts", json.dumps({own: 1}))
-    assert done.exit_code == 0
-    assert own in done.stderr
-    assert json.loads(node.asked[0][3]) == {"props": {own: 1}}
+    node.says(f"PUT {request_}?allow_unknown=true", status=204)
+    for options in ((), ("--allow-unknown",)):
+        assert (await run(node, command, *options, "carts", '{"team":1}')).exit_code == 0
+    assert ["allow_unknown=true" in str(request) for request in node.asked] == [False, True]
 
 
 @pytest.mark.parametrize(

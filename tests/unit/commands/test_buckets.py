@@ -43,11 +43,8 @@ async def test_bucket_show_update_and_reset(node):
     assert json.loads(node.asked[1][3]) == {"props": {"r": 1}}
 
 
-async def test_invalid_property_name_or_value_is_explained(node):
+async def test_invalid_property_value_is_explained(node):
     node.says(f"PUT {PROPS}", status=400, body=b'{"n_val":"not_integer"}')
-    misspelt = await run(node, "bucket", "update", "b", '{"alow_mult":true}')
-    assert (misspelt.exit_code, node.asked) == (2, [])
-    assert "allow_mult" in misspelt.stderr
     assert "between 1 and 64" in (await run(node, "bucket", "update", "b", '{"n_val":0}')).stderr
 
 

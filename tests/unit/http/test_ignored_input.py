@@ -153,38 +153,12 @@ async def test_properties_are_accepted_with_at_most_one_wrapper(client, path):
     assert (await put_json(client, path, {"props": {"props": {"r": "one"}}})).status == 400
 
 
-@pytest.mark.parametrize("path", PROPERTY_PATHS)
-async def test_each_ignored_property_gets_a_warning(client, path):
-    ignored = {"n_vla": 1, "owner\r\n": "me", "precommit": [{}], "hll_precision": 8, "name": "c"}
-    response = await put_json(client, path, {"props": {"r": 1, **ignored}, "w": 1})
-    assert response.status == 204
-    warnings = response.headers["x-dynamo-warning"].split("; ")
-    names = ["w", "n_vla", "owner%0D%0A", "precommit", "hll_precision", "name"]
-    assert [warning.split()[1] for warning in warnings] == names
-    assert "did you mean n_val?" in warnings[1]
-
-
-@pytest.mark.parametrize(
-    "properties", [{"datatype": "set"}, {"allow_mult": True, "last_write_wins": True}]
-)
-async def test_property_that_does_not_apply_to_the_bucket_gets_a_warning(client, properties):
-    response = await put_json(client, "/buckets/b/props", {"props": properties})
-    assert response.headers["x-dynamo-warning"].split()[1] == next(iter(properties))
-
-
 @pytest.mark.parametrize("path", ["/buckets/b/props", "/types/lww/buckets/b/props"])
 async def test_writing_back_all_properties_gets_no_warning(client, path):
-    await put_json(client, path, {"props": {"owner": "me"}})
+    await put_json(client, path, {"props": {"x_owner": "me"}})
     document = json.loads((await client.get(path)).body)
-    document["props"].pop("claimant", None)  # as in Riak, it cannot be written
     response = await put_json(client, path, document)
     assert (response.status, response.headers.get("x-dynamo-warning")) == (204, None)
-
-
-async def test_property_warnings_are_bounded(client):
-    properties = {f"{number}{'x' * 100}": 1 for number in range(30)}
-    response = await put_json(client, "/buckets/b/props", {"props": properties})
-    assert len(response.headers["x-dynamo-warning"]) < 2000
 
 
 @pytest.mark.parametrize("path", ["/buckets/b/props", "/types/multi/props"])
@@ -196,9 +170,5 @@ async def test_update_to_quorum_above_n_val_is_accepted_with_a_warning(client, p
 
 async def test_n_is_accepted_with_a_warning_that_suggests_n_val(client):
     write = await client.put("/buckets/b/keys/k?n=5")
-    update = await client.put(
-        "/buckets/b/props", b'{"props":{"n":5}}', Content_Type="application/json"
-    )
-    for response in (write, update):
-        assert response.status == 204
-        assert "did you mean n_val?" in response.headers["x-dynamo-warning"]
+    assert write.status == 204
+    assert "did you mean n_val?" in write.headers["x-dynamo-warning"]

@@ -33,7 +33,7 @@ PROBES = {
     "key": "other",
     # An idle node gives these nothing to act on, so an invalid value shows that they are read.
     **dict.fromkeys(("timeout", "timeout_s", "keys_max", "quorum", "pagination_sort"), "invalid"),
-    **dict.fromkeys(("ttl_jitter", "max_results", "allow_partial"), "invalid"),
+    **dict.fromkeys(("ttl_jitter", "max_results", "allow_partial", "allow_unknown"), "invalid"),
     "sync_on_write": "all",
     "ttl_s": "60",
     "If-Match": '"other"',
@@ -181,6 +181,10 @@ class Scenario:
                 body = json.dumps({"context": json.loads(stored.body)["context"]}).encode()
             elif template.endswith("/versions") and route.body is not None:
                 body = b'{"value":"x"}'
+            elif "allow_unknown" in route.parameters:
+                body = b'{"props":{"r":1}}'
+                if route.name == "createType":
+                    names["bucket_type"] = "new"
             elif template.endswith("/touch"):
                 usual["ttl_s"] = "0"
             elif route.body is not None:

@@ -362,9 +362,7 @@ values = st.recursive(
 
 @given(
     # Properties with any value.
-    properties=st.dictionaries(
-        st.sampled_from(["backend", "linkfun", "precommit", "postcommit"]), values
-    ),
+    properties=st.dictionaries(st.sampled_from(["backend", "linkfun", "chash_keyfun"]), values),
     zone=texts,
     interval_s=st.floats(0.01, 3600),
     seeds=st.lists(st.sampled_from(["n2", "a.b_c-d"]), max_size=2),
@@ -419,6 +417,9 @@ def test_write_omits_defaults(tmp_path):
         ),
         ("[cluster.bucket_defaults]\nconsistent = true", ["consistent", "bucket type"]),
         ("[cluster.bucket_types.t]\nconsistent = true\nw = 1", ["w is 1", "majority"]),
+        ("[cluster.bucket_types.redis]\nttl_s = 60", ["ttl_s", "SET EX", "all nodes"]),
+        ('[cluster.type_defaults]\nprecommit = [{name = "check"}]', ["precommit", "remove it"]),
+        ('[cluster.bucket_defaults]\ndatatype = "set"', ["datatype", "bucket type"]),
         ("[cluster.bucket_types.redis]\nconsistent = true", ["consistent", "plain objects"]),
     ],
 )

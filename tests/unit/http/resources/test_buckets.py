@@ -66,10 +66,9 @@ async def test_get_properties(client, path, properties):
     "path", [B, "/riak/b", "/types/multi/buckets/b/props", "/types/multi/props"]
 )
 async def test_update_properties(client, path):
-    assert (await change(client, path, {"props": {"n_val": 2, "foo": "bar"}})).status == 204
+    assert (await change(client, path, {"props": {"n_val": 2, "x_foo": "bar"}})).status == 204
     shown = json.loads((await client.get(path)).body)["props"]
-    shown.pop("claimant", None)  # Riak refuses it, even as it was shown
-    assert (shown["n_val"], shown["foo"], shown["w"]) == (2, "bar", "quorum")
+    assert (shown["n_val"], shown["x_foo"], shown["w"]) == (2, "bar", "quorum")
     assert (await change(client, path, {"props": shown})).status == 204
 
 
@@ -168,13 +167,13 @@ async def test_unknown_type_returns_html_404(client, method, path):
 
 
 async def test_oversized_and_nan_properties_are_rejected(client):
-    response = await change(client, B, {"props": {"foo": "x" * 70_000}})
+    response = await change(client, B, {"props": {"x_foo": "x" * 70_000}})
     assert response.status == 400
-    response = await client.ask("PUT", B, AS_JSON, b'{"props":{"foo":NaN}}')
+    response = await client.ask("PUT", B, AS_JSON, b'{"props":{"x_foo":NaN}}')
     assert response.status == 400
-    response = await client.ask("PUT", B, AS_JSON, b'{"props":{"\\ud800":"\\udfff"}}')
+    response = await client.ask("PUT", B, AS_JSON, b'{"props":{"x_\\ud800":"\\udfff"}}')
     assert response.status == 204
-    assert "\ud800" in json.loads((await client.get(B)).body)["props"]
+    assert "x_\ud800" in json.loads((await client.get(B)).body)["props"]
 
 
 # -- lists ---------------------------------------------------------------------------------------

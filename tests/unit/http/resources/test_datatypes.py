@@ -12,6 +12,7 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.join import content_of, decoded_siblings_of
 from dynamo.core.datatypes.updates import MEMBERS_MAX, UpdateContext, state_after_update
 from dynamo.core.datatypes.versions import DEPTH_MAX
+from dynamo.core.ids import Bucket
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import BadRequest
 from dynamo.http.datatype_json import parse_update
@@ -167,10 +168,13 @@ async def test_ttl_survives_updates_and_is_changed_by_touch():
 
 async def test_bucket_without_siblings_rejects_updates():
     """There a delete would drop, and a read would hide, an add that the delete has not seen."""
-    props = b'{"props":{"allow_mult":true,"last_write_wins":true,"dvv_enabled":false}}'
-    async with typed() as keys:
-        await keys.client.ask("PUT", "/types/set/buckets/b/props", JSON, props)
-        await keys.client.ask("PUT", "/buckets/b/props", JSON, props)
+    stored = {"allow_mult": True, "last_write_wins": True, "dvv_enabled": False}
+    async with running() as node, serving_client(node) as client:
+        await node.bucket_types.create(b"set", {"datatype": "set"})
+        await node.bucket_types.activate(b"set")
+        for bucket_type in (b"set", b"default"):  # as an earlier release would have stored them
+            await node.bucket_properties.change(Bucket(bucket_type, b"b"), stored)
+        keys = Typed(client)
         assert (await keys.post("set", {"add": "a"})).status == 400
         assert (await keys.client.ask("POST", "/buckets/b/counters/k", body=b"1")).status == 400
 
