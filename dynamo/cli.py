@@ -151,7 +151,15 @@ class LazyCommandGroup(SuggestingGroup):
                     ]
                 )
 
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        with _errors_with_journal_priority():
+            return super().parse_args(ctx, args)
+
     def invoke(self, ctx: click.Context) -> object:
+        with _errors_with_journal_priority():
+            return self._invoke_with_advice(ctx)
+
+    def _invoke_with_advice(self, ctx: click.Context) -> object:
         try:
             return super().invoke(ctx)
         except DynamoError as error:
@@ -187,6 +195,26 @@ class LazyCommandGroup(SuggestingGroup):
             discard_output()
             click.echo(f"Error: cannot write the output: {error.strerror}", err=True)
             raise SystemExit(1) from error
+
+
+@contextmanager
+def _errors_with_journal_priority() -> Iterator[None]:
+    """If standard error is systemd's journal, report an error there with its priority."""
+    try:
+        yield
+    except (click.ClickException, ImportError) as error:
+        import logging
+
+        from dynamo.process.journal import is_journal, with_priority
+
+        if not is_journal(os.environ):
+            raise
+        if isinstance(error, ImportError):
+            text, status = f"the installation is incomplete: {error}; reinstall dynamo", 1
+        else:
+            text, status = error.format_message(), error.exit_code
+        click.echo(with_priority(f"Error: {text}", logging.ERROR), err=True)
+        raise SystemExit(status) from error
 
 
 def _make_unavailable_command(name: str) -> click.Command:
@@ -365,7 +393,8 @@ def up(
         "dynamo config > node.toml; dynamo serve --config node.toml",
         "dynamo serve --config /etc/dynamo/n1.toml",
         'dynamo serve --config node.toml --processes "$(nproc)"',
-    )
+        "dynamo serve --config node.toml --check",
+    ),
 )
 @click.option(
     "--config",
@@ -388,12 +417,21 @@ def up(
     " consecutive ports.",
 )
 @click.option(
+    "--check",
+    is_flag=True,
+    help="Report every problem with the settings, environment and files that would prevent the"
+    " start, and exit with status 1 if there is one. Changes nothing, and works while the node is"
+    " running. Use the account, environment and options of a real start.",
+)
+@click.option(
     "--process",
     type=click.IntRange(1),
     hidden=True,
     help="Index of this process. Set by the supervisor.",
 )
-def serve(config: Path, stop_on_eof: bool, processes: int | None, process: int | None) -> None:
+def serve(
+    config: Path, stop_on_eof: bool, processes: int | None, check: bool, process: int | None
+) -> None:
     """Run a node in the foreground.
 
     The node runs until it receives SIGTERM or Ctrl-C. It prints one line to standard output when it
@@ -404,6 +442,16 @@ def serve(config: Path, stop_on_eof: bool, processes: int | None, process: int |
 
     if process is not None and process > (processes or 0):
         raise click.UsageError("--process is for internal use; did you mean --processes?")
+    if check:
+        from dynamo.local.startup_checks import check_startup
+
+        settings, advice = check_startup(
+            config, os.environ, processes=processes, may_be_running=True
+        )
+        for sentence in advice:
+            _show_warning(sentence)
+        click.echo(f"{settings.node.node_id} passes the startup checks of dynamo {VERSION}")
+        return
     if processes is not None and process is None:
         from dynamo.local.supervisor import supervise
 

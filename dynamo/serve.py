@@ -5,7 +5,6 @@ with other implementations.
 """
 
 import asyncio
-import errno
 import gc
 import inspect
 import logging
@@ -18,7 +17,6 @@ import traceback
 from collections.abc import AsyncIterator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, asynccontextmanager, closing, contextmanager
-from dataclasses import replace
 from pathlib import Path
 
 from dynamo.api.api import Api
@@ -26,22 +24,19 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE, NodeId
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import DynamoError, NodeRemoved, StartupError
-from dynamo.files.private_files import is_readable_by_others
 from dynamo.http.server.server import HttpServer
 from dynamo.local.processes import (
     REMOVED_STATUS,
     MachineProcess,
-    configs_of_processes,
-    require_enough_processes,
 )
+from dynamo.local.startup_checks import check_startup
 from dynamo.net.open_files import FILES_FOR_WATCHES, FILES_WANTED, ClientFileBudget, client_budget
-from dynamo.net.ports import require_free_ports, rpc_port
+from dynamo.net.ports import rpc_port
 from dynamo.node.node import Node
 from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.reports.machine import process_metrics
 from dynamo.node.reports.pauses import pause_metrics
 from dynamo.old_data import convert_old_data, require_current_seeds
-from dynamo.process import limits
 from dynamo.process.idle_memory import RequestActivity, releasing_idle_memory
 from dynamo.process.logs import log_to_stderr
 from dynamo.process.signals import STOP_SIGNALS, install_signal_handlers
@@ -58,8 +53,7 @@ from dynamo.rpc.wire import TcpWire
 from dynamo.settings import advice, variables
 from dynamo.settings.repair_switches import RepairSwitches, SwitchFactory
 from dynamo.settings.schema import NodeConfig
-from dynamo.settings.toml_files import Settings, load
-from dynamo.shell import shell_command
+from dynamo.settings.toml_files import Settings
 from dynamo.storage.disk import reserve
 from dynamo.storage.disk.backup_file import read_backup
 from dynamo.storage.disk.directory import FORMAT_FILE, DataDirectory
@@ -68,14 +62,12 @@ from dynamo.storage.disk.lmdb_check import DATA_FILE, mark_unreadable, require_i
 from dynamo.storage.disk.lmdb_engine import LmdbEngine
 from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.local_admin import write_local_admin
-from dynamo.storage.disk.mounts import network_file_system
+from dynamo.storage.disk.privacy import make_private
 from dynamo.storage.disk.restarts import RestartHistory
 from dynamo.system.allocator import share_heap_between_threads
-from dynamo.system.degradation import optional_feature, warn_once
-from dynamo.system.files import read_mount_table
+from dynamo.system.degradation import warn_once
 from dynamo.system.processes import raise_open_file_limit, signal_when_parent_dies
 from dynamo.tls.certificates import NodeCertificates, certificates_of
-from dynamo.tls.contexts import certificate_files_of
 
 log = logging.getLogger(__name__)
 
@@ -115,21 +107,15 @@ def serve(
     """
     share_heap_between_threads()
     open_missing_streams()
-    settings = load(path, os.environ)
     if process is not None:
         signal_when_parent_dies(signal.SIGKILL)
-        node = configs_of_processes(settings.node, process.among)[process.number - 1]
-        settings = replace(settings, node=node)
     elif stop_on_eof:
         # Wake this process when its parent dies: if paused by SIGSTOP, it would not notice the end
         # of its input.
         signal_when_parent_dies(signal.SIGCONT)
     # Checked first, so that a node that cannot start leaves no data directory behind.
-    limits.require_sufficient_limits(settings.node)
-    reserve.require_map_above_reserve(settings.node.map_bytes_max, settings.cluster.partitions)
-    if process is None:
-        require_enough_processes(settings.node, 1)
-    require_free_ports(settings.node)
+    number, among = process or (None, None)
+    settings, warnings = check_startup(path, os.environ, processes=among, only_process=number)
     wall_ms = _wall_clock(settings.node.clock_offset_s)
     certificates = certificates_of(settings.node, settings.cluster.name, wall_ms)
     wire = TcpWire(
@@ -150,9 +136,8 @@ def serve(
         install_signal_handlers()
         gc.freeze()  # all objects up to here live as long as the process
         gc.set_threshold(GARBAGE_OBJECTS_MIN, 10, 10)
-        _warn_of_settings(settings)
-        _warn_of_network(directory.engine_path)
-        _warn_of_exposure(settings.node, directory.engine_path)
+        _log_settings(warnings)
+        _require_private(settings.node)
         require_intact(directory.engine_path)  # may take minutes; a stop signal interrupts it
         with (
             exit_on_unreadable_page(lambda: _report_unreadable(directory.engine_path, drain_log)),
@@ -174,14 +159,8 @@ def serve_supervised(path: Path, number: int, processes: int) -> int:
     return REMOVED_STATUS if has_left else 0
 
 
-def _warn_of_settings(settings: Settings) -> None:
-    about_settings = advice.warnings_about_settings(settings.cluster, settings.node)
-    for sentence in (
-        *about_settings,
-        *advice.warnings_about_open_ports(settings.node),
-        *limits.limit_warnings(settings.node),
-        *variables.variable_warnings(os.environ),
-    ):
+def _log_settings(warnings: list[str]) -> None:
+    for sentence in warnings:
         log.warning(sentence)
     if given := variables.setting_variables_in(os.environ):
         log.info(
@@ -189,29 +168,13 @@ def _warn_of_settings(settings: Settings) -> None:
         )
 
 
-def _warn_of_network(store: Path) -> None:
-    with optional_feature(
-        "cannot check whether the store is on a network file system",
-        "let the node read /proc/self/mountinfo",
-        expected=[errno.ENOENT],  # not every system has this file
-    ):
-        mounts = read_mount_table()
-        if (kind := network_file_system(store.resolve(), mounts)) is not None:
-            log.warning(
-                "store is on a network file system, which can corrupt it; use a local disk",
-                extra={"directory": store, "file_system": kind},
-            )
-
-
-def _warn_of_exposure(config: NodeConfig, store: Path) -> None:
-    if is_readable_by_others(store):
-        remedy = shell_command("chmod", "700", store.parent)
-        log.warning("data directory is readable by all local users", extra={"remedy": remedy})
-    for key in filter(
-        is_readable_by_others, (files.key for files in certificate_files_of(config).values())
-    ):
-        remedy = shell_command("chmod", "600", key)
-        log.warning("private key is readable by all local users", extra={"remedy": remedy})
+def _require_private(config: NodeConfig) -> None:
+    if not (make_private(config.data_dir) or config.allow_open_access):
+        raise StartupError(
+            f"the data in {config.data_dir} is readable by all local users, and its file system"
+            " does not let the node change that; mount it with umask=077 or, to accept the risk,"
+            f" {advice.describe_how_to_allow('allow_open_access')}"
+        )
 
 
 def _report_unreadable(store: Path, drain_log: Callable[[], None]) -> None:

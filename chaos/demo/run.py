@@ -63,7 +63,7 @@ def _nodes_in_state(cluster: ClusterControl, state: ProcessState) -> list[NodePr
 
 
 def _first_steps(demo: RunningDemo) -> Iterator[str]:
-    yield from list_startup_warnings(demo.cluster.data_dir, demo.cluster.nodes.values())
+    yield from list_startup_warnings(demo.cluster.nodes.values())
     for name, node in demo.cluster.nodes.items():
         port = node.config.redis_port
         yield f"{name}: HTTP on {node.url}" + (f", Redis on port {port}" if port else "")

@@ -25,6 +25,9 @@ x-node: &node
 
 x-settings: &settings
   DYNAMO_CLUSTER_NAME: compose
+  # Only this project's containers and this machine can connect. Remove this line, and secure the
+  # cluster, before you publish a port on another address.
+  DYNAMO_ALLOW_OPEN_ACCESS: "true"
   DYNAMO_SEEDS: n1@n1:9098,n2@n2:9098,n3@n3:9098
 
 services:

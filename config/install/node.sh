@@ -1,6 +1,7 @@
 #!/bin/sh
 # Installs and starts the node in this directory on this machine. Run it as root. A running node is
-# not restarted: it reloads its certificates, but not its settings.
+# not restarted: it reloads its certificates, but not its settings. Files with which the node would
+# not start are not installed.
 set -eu
 cd "$(dirname "$0")"
 
@@ -67,9 +68,24 @@ END
 
 id dynamo >/dev/null 2>&1 || useradd --system --user-group --shell /usr/sbin/nologin dynamo
 install -d -m 750 -g dynamo /etc/dynamo
-for file in *.pem */*.pem; do # including those for `dynamo serve --processes`
-  if [ -f "$file" ]; then install -CD -m 640 -g dynamo "$file" "/etc/dynamo/$file"; fi
-done
+
+install_certificates() {
+  for file in *.pem */*.pem; do # including those for `dynamo serve --processes`
+    if [ -f "$file" ]; then install -CD -m 640 -g dynamo "$file" "$1/$file"; fi
+  done
+}
+
+candidate=$(mktemp -d /run/dynamo-install.XXXXXX)
+trap 'rm -rf "$candidate"' EXIT
+cp -a /etc/dynamo/. "$candidate"
+install_certificates "$candidate"
+install -m 644 node.toml dynamo.service "$candidate"
+sh ./check /opt/dynamo/bin/dynamo "$candidate" || if [ $? = 1 ]; then
+  echo "Error: the node would not start with these files, so they were not installed." >&2
+  exit 1
+fi
+
+install_certificates /etc/dynamo
 install -Cv --backup=numbered -m 644 node.toml /etc/dynamo/
 install -Cv --backup=numbered -m 644 dynamo.service /etc/systemd/system/
 systemctl daemon-reload

@@ -16,12 +16,11 @@ from dynamo.commands.prepare.texts import INSTALL
 from dynamo.core.ids import PROCESSES_MAX, is_node_id, process_node_id
 from dynamo.errors import ConfigError
 from dynamo.tls.authority import (
-    CA_KEY_FILE,
     CertificateAuthority,
     subject_alt_name_of,
     why_invalid_cluster_name,
 )
-from dynamo.tls.names import CA_FILE
+from dynamo.tls.names import CA_FILE, CA_KEY_FILE
 
 _ROTATION_STEPS: Final = {
     "start": (

@@ -48,8 +48,8 @@ def config(name: str) -> None:
     `cluster` is a settings file for `dynamo up`. `three-nodes/n1` to `three-nodes/n3` configure a
     three-node cluster.
 
-    The deployment files are `dynamo.service` (systemd), `haproxy.cfg`, `nginx.conf`,
-    `haproxy-by-key.cfg` and its `route-by-key.lua`,
+    The deployment files are `dynamo.service` (systemd) and its `check.sh`, `haproxy.cfg`,
+    `nginx.conf`, `haproxy-by-key.cfg` and its `route-by-key.lua`,
     `prometheus.yml`, `alerts.yml`, `dashboard.json` (Grafana), `dump.sh` (cron), `kubernetes.yaml`,
     `Containerfile` and its `constraints.txt`, and `compose/compose.yaml`. To generate files that
     contain the addresses of your machines, use `dynamo prepare`.

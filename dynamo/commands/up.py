@@ -104,7 +104,7 @@ async def run_up(cluster: LocalCluster, console: Console) -> int:
     if not await run_unless_stopped(stopping, cluster.start()):
         return 0
     try:
-        for warning in list_startup_warnings(cluster.data_dir, cluster.nodes.values()):
+        for warning in list_startup_warnings(cluster.nodes.values()):
             console.print(warning)
         print_first_steps(cluster, console)
         status = await _watch(cluster, console, stopping)

@@ -1,8 +1,7 @@
 """Creates files with data or secrets so that only their owner can read them, under any umask.
 
 A private directory protects all that is in it. Existing files and directories keep their mode,
-which their owner may have chosen for a backup job. Callers use `is_readable_by_others` to warn of
-a mode that is too open.
+which their owner may have chosen for a backup job.
 """
 
 import os
@@ -10,6 +9,9 @@ import stat
 import tempfile
 from pathlib import Path
 from typing import Final
+
+from dynamo.errors import ConfigError
+from dynamo.shell import shell_command
 
 DIRECTORY_MODE: Final = 0o700
 FILE_MODE: Final = 0o600
@@ -49,3 +51,38 @@ def is_readable_by_others(path: Path) -> bool:
         return is_reached and bool(path.stat().st_mode & needed)
     except OSError:
         return False
+
+
+def require_private_key(path: Path) -> None:
+    """Refuse a private key to which other accounts have access.
+
+    As in PostgreSQL, the group may read a key that root owns, such as a Kubernetes secret. The same
+    holds for any owner other than this process, which then depends on the group.
+
+    Raises:
+        ConfigError: the key is exposed. A missing key is left to the caller.
+    """
+    if os.name != "posix":
+        return
+    try:
+        resolved = path.resolve()
+        found = resolved.stat()
+        modes_above = [above.stat().st_mode for above in resolved.parents]
+    except (OSError, RuntimeError):
+        return
+    is_group_needed = found.st_uid == 0 or found.st_uid != os.geteuid()
+    forbidden = stat.S_IROTH | stat.S_IWOTH | stat.S_IWGRP
+    if not is_group_needed:
+        forbidden |= stat.S_IRGRP
+    is_reachable = all(mode & (stat.S_IXGRP | stat.S_IXOTH) for mode in modes_above)
+    if not (is_reachable and found.st_mode & forbidden):
+        return
+    remedy = f"run `{shell_command('chmod', '600', path)}`"
+    if found.st_uid != os.geteuid():
+        group = shell_command("chgrp", str(os.getegid()), path)
+        remedy = f"run `{group} && {shell_command('chmod', '640', path)}` as root"
+    raise ConfigError(
+        f"the private key {path} is accessible to other accounts (mode"
+        f" {stat.S_IMODE(found.st_mode):o}); {remedy}, or mount the Kubernetes secret with"
+        " defaultMode 0440 and an fsGroup"
+    )

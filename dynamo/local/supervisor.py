@@ -8,7 +8,6 @@ import asyncio
 import logging
 import os
 import signal
-import time
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -17,8 +16,8 @@ from typing import Final
 from dynamo.core.ids import NodeId
 from dynamo.core.support.backoff import next_backoff_s
 from dynamo.errors import NodeRemoved, StartupError
-from dynamo.local.processes import REMOVED_STATUS, configs_of_processes, require_enough_processes
-from dynamo.net.ports import require_free_ports
+from dynamo.local.processes import REMOVED_STATUS, configs_of_processes
+from dynamo.local.startup_checks import check_startup
 from dynamo.process.installation import dynamo_command
 from dynamo.process.logs import log_to_stderr
 from dynamo.process.signals import STOP_SIGNALS, install_signal_handlers
@@ -29,8 +28,6 @@ from dynamo.process.standard_streams import (
     print_line,
 )
 from dynamo.settings.schema import NodeConfig
-from dynamo.settings.toml_files import load
-from dynamo.tls.certificates import certificates_of
 
 log = logging.getLogger(__name__)
 
@@ -53,13 +50,9 @@ def supervise(path: Path, processes: int, *, stop_on_eof: bool) -> None:
         StartupError: the nodes cannot start.
     """
     open_missing_streams()
-    settings = load(path, os.environ)
-    configs = configs_of_processes(settings.node, processes)
     # Check all nodes before starting any, so that no machine joins with only some of its nodes.
-    require_enough_processes(settings.node, processes)
-    for config in configs:
-        require_free_ports(config)
-        certificates_of(config, settings.cluster.name, lambda: time.time_ns() // 1_000_000)
+    settings, _ = check_startup(path, os.environ, processes=processes)
+    configs = configs_of_processes(settings.node, processes)
     install_background_writers()
     log_to_stderr(settings.node.node_id, settings.node.log_level, settings.node.log_format)
     install_signal_handlers()

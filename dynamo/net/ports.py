@@ -63,8 +63,8 @@ class Port(NamedTuple):
     host_setting: str
     port_setting: str
 
-    def require_free(self) -> None:
-        """Check that a process can listen here.
+    def require_free(self, *, may_be_in_use: bool = False) -> None:
+        """Check that a process can listen here, with `may_be_in_use` once the port is released.
 
         Raises:
             StartupError: it cannot.
@@ -73,7 +73,8 @@ class Port(NamedTuple):
             for probe in bind_all(socket.getaddrinfo(*self.address, type=socket.SOCK_STREAM)):
                 probe.close()
         except OSError as error:
-            raise self.explain_listen_error(error) from error
+            if not (may_be_in_use and error.errno == errno.EADDRINUSE):
+                raise self.explain_listen_error(error) from error
 
     def explain_listen_error(self, error: OSError) -> StartupError:
         """The error for a failed attempt to listen, with its cause and remedy."""
@@ -119,15 +120,7 @@ def link_port(config: NodeConfig) -> Port:
     return Port(config.link_address, "other regions", "[node] rpc_host", "[node] link_port")
 
 
-def require_free_ports(config: NodeConfig) -> None:
-    """Check that a node can listen on all its ports.
-
-    Raises:
-        StartupError: it cannot.
-    """
-    http_port(config).require_free()
-    rpc_port(config).require_free()
-    if config.link_port:
-        link_port(config).require_free()
-    if config.redis_port:
-        redis_port(config).require_free()
+def ports_of(config: NodeConfig) -> list[Port]:
+    """All ports on which a node listens."""
+    ports = (http_port(config), rpc_port(config), link_port(config), redis_port(config))
+    return [port for port in ports if port.address.port]

@@ -1,4 +1,4 @@
-"""Warnings about settings with which a node starts, but will not do what its operator expects."""
+"""Describes valid settings with which a node would not do what its operator expects."""
 
 from collections.abc import Iterator, Mapping
 from typing import Final, cast
@@ -21,10 +21,7 @@ def warnings_about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterato
             " lower replica_timeout_s, or raise stragglers_s_max on all nodes"
         )
     if "~" in node.data_dir.parts:
-        yield (
-            f"[node] data_dir is {node.data_dir}, but ~ is not expanded; use the full path of the"
-            " home directory"
-        )
+        yield describe_unexpanded_home(node)
     if any("*" in name for name in node.http_names):
         yield "[node] http_names does not support the wildcard *; list each name in full"
     yield from _warnings_about_addresses(node)
@@ -32,18 +29,37 @@ def warnings_about_settings(cluster: ClusterConfig, node: NodeConfig) -> Iterato
     yield from _warnings_about_types(cluster)
 
 
-def warnings_about_open_ports(node: NodeConfig) -> Iterator[str]:
-    """A sentence for each port that other machines can use without proving who they are."""
+def describe_unexpanded_home(node: NodeConfig) -> str:
+    """The sentence for a `data_dir` that contains a directory named `~`."""
+    return (
+        f"[node] data_dir is {node.data_dir}, but ~ is not expanded; use the full path of the"
+        " home directory"
+    )
+
+
+def refusals_of_open_ports(node: NodeConfig) -> Iterator[str]:
+    """A sentence for each port that other machines could use without proving who they are."""
+    if node.allow_open_access:
+        return
+    allow = f"or, on a network that you trust, {describe_how_to_allow('allow_open_access')}"
     if node.has_open_client_port:
         yield (
-            f"anyone who can reach {node.http_address} can read and delete all data; to secure it,"
-            ' run `dynamo cert create` and `dynamo user add`, and set [node] logins = "required"'
+            f"anyone who can reach {node.http_address} could read and delete all data; under"
+            f' [node], set logins = "required" or http_host = "127.0.0.1", {allow}'
         )
     if node.has_open_peer_port:
         yield (
-            f"anyone who can reach {node.rpc_address} can impersonate a node; to secure it, run"
-            ' `dynamo cert create`, and set [node] certs_dir and peer_tls = "require"'
+            f"anyone who can reach {node.rpc_address} could impersonate a node; run `dynamo cert"
+            f' create`, and set certs_dir and peer_tls = "require" under [node], {allow}'
         )
+
+
+def describe_how_to_allow(setting: str) -> str:
+    """How to enable a setting that accepts a risk. Releases that lack it ignore the variable."""
+    return (
+        f"set the environment variable DYNAMO_{setting.upper()}=true, or {setting} = true under"
+        " [node]"
+    )
 
 
 def _warnings_about_quorums(cluster: ClusterConfig) -> Iterator[str]:

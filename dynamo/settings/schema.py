@@ -327,6 +327,10 @@ class NodeConfig:
             except manage users, and credentials that are sent are checked and their grants apply.
             With "trial", unauthorized requests are counted and logged, but still served. With
             "required", they are rejected.
+        allow_open_access: Lets the node listen on an address other than loopback without
+            authentication, so that anyone who can reach it can read and delete all data. Otherwise,
+            such an `http_host` requires `logins = "required"`, and such an `rpc_host` requires
+            `certs_dir` and `peer_tls = "require"`.
         certs_dir: This node's directory from `dynamo cert create`. A relative path is resolved
             against the directory of the settings file. Enables mutual authentication between nodes,
             and lets the client ports accept TLS as well as plaintext connections.
@@ -340,6 +344,8 @@ class NodeConfig:
         durability: When a write is considered durable. With "fsync", it must have been flushed to
             disk. With "os", it must have been passed to the operating system, so it survives a
             process crash but not a machine crash or power failure.
+        allow_network_file_system: Lets the node start with its data on a network file system such
+            as NFS, which can corrupt the store.
         map_bytes_max: Maximum size of the store, in bytes. By default, only the size of the disk
             limits it.
         queued_bytes_max: Maximum total size of the writes queued for the disk, in bytes. Further
@@ -433,11 +439,13 @@ class NodeConfig:
     weight: _Weight = 1
     join: _Join = "auto"
     logins: _Logins = "off"
+    allow_open_access: _Switch = False
     certs_dir: _OptionalPath = ""
     peer_tls: _PeerTls = "require"
     http_cert: _OptionalPath = ""
     http_key: _OptionalPath = ""
     durability: _Durability = "fsync"
+    allow_network_file_system: _Switch = False
     map_bytes_max: _Bytes = MAP_BYTES_UNLIMITED
     queued_bytes_max: _Bytes = 64 * 2**20
     heartbeat_interval_s: _Seconds = 0.5

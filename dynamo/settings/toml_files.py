@@ -90,28 +90,60 @@ def load(path: Path, environment: Mapping[str, str] | None = None) -> Settings:
     Raises:
         ConfigError: the file cannot be read, or a setting is wrong.
     """
-    tables = _read(path)
-    environment = environment or {}
-    given = {
-        variable: variables.VARIABLES[variable]
-        for variable in variables.setting_variables_in(environment)
-    }
-    for variable, setting in given.items():
-        tables[setting.table][setting.name] = variables.parse_variable(
-            variable, environment[variable]
-        )
-    try:
-        settings = _node_settings(path, tables)
-    except ConfigError as error:
-        for variable, setting in given.items():
-            if re.search(rf"(\] |\[cluster\.){setting.name}\b", str(error)):
-                error.add_note(
-                    f"{setting.name} was set by the environment variable {variable}, not by the"
-                    " file."
-                )
-        raise
-    variables.check_data_dir(environment, settings.node.data_dir)
+    settings, errors, _ = load_valid_settings(path, environment or {})
+    if errors:
+        raise errors[0]
+    assert settings is not None
     return settings
+
+
+def load_valid_settings(
+    path: Path, environment: Mapping[str, str]
+) -> tuple[Settings | None, list[ConfigError], set[str]]:
+    """Like `load`, but continues after a mistake, with the default of that setting.
+
+    Returns:
+        The settings, or None if a mistake has no substitute; every mistake; and the names of the
+        settings that were replaced by their defaults.
+    """
+    errors: list[ConfigError] = []
+    invalid: set[str] = set()
+    given = {
+        name: variables.VARIABLES[name] for name in variables.setting_variables_in(environment)
+    }
+    try:
+        tables = _read_known(path, errors)
+        for variable, setting in given.items():
+            value = variables.parse_variable(variable, environment[variable])
+            tables[setting.table][setting.name] = value
+    except ConfigError as error:
+        return None, [*errors, error], invalid
+    while True:
+        try:
+            settings = _node_settings(path, tables)
+            break
+        except ConfigError as error:
+            named = re.search(r": \[(cluster|node)(?:\] |\.)(\w+)", str(error))
+            if invalid and (named is None or named[2] not in tables[named[1]]):
+                return None, errors, invalid  # this may only be a consequence of a default
+            _note_variable(error, given)
+            errors.append(error)
+            if named is None or tables[named[1]].pop(named[2], None) is None:
+                return None, errors, invalid
+            invalid.add(named[2])
+    try:
+        variables.check_data_dir(environment, settings.node.data_dir)
+    except ConfigError as error:
+        return None, [*errors, error], invalid
+    return settings, errors, invalid
+
+
+def _note_variable(error: ConfigError, given: Mapping[str, variables.Setting]) -> None:
+    for variable, setting in given.items():
+        if re.search(rf"(\] |\[cluster\.){setting.name}\b", str(error)):
+            error.add_note(
+                f"{setting.name} was set by the environment variable {variable}, not by the file."
+            )
 
 
 def _node_settings(path: Path, tables: Mapping[str, _Raw]) -> Settings:
@@ -266,6 +298,15 @@ def read_toml(path: Path) -> tuple[str, dict[str, object]]:
 
 def _read(path: Path) -> dict[str, _Raw]:
     """Both tables of a file, empty if missing. Checks the names of settings, not their values."""
+    errors: list[ConfigError] = []
+    tables = _read_known(path, errors)
+    if errors:
+        raise errors[0]
+    return tables
+
+
+def _read_known(path: Path, errors: list[ConfigError]) -> dict[str, _Raw]:
+    """Like `_read`, but omits unknown settings within the tables, and adds them to `errors`."""
     _, raw = read_toml(path)
     tables: dict[str, _Raw] = {title: {} for title in _TABLES}
     for title, table in raw.items():
@@ -277,12 +318,14 @@ def _read(path: Path) -> dict[str, _Raw]:
             raise ConfigError(f'{path}: unknown {what} "{title}"; {advice}')
         if not isinstance(table, dict):
             raise ConfigError(f"{path}: {title} is {_shown(table)}, but must be a table [{title}]")
-        for name in table:
-            if name not in _names(_TABLES[title]):
-                raise ConfigError(
-                    f'{path}: unknown setting "{name}" in [{title}]; {_advice_for(name)}'
+        for name, value in table.items():
+            if name in _names(_TABLES[title]):
+                tables[title][name] = value
+            else:
+                advice = _advice_for(name)
+                errors.append(
+                    ConfigError(f'{path}: unknown setting "{name}" in [{title}]; {advice}')
                 )
-        tables[title] = table
     return tables
 
 

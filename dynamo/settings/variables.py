@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, get_origin, get_type_hints
 from dynamo.core.support.typos import probably_meant_name
 from dynamo.errors import ConfigError
 from dynamo.settings.schema import ClusterConfig, NodeConfig
+from dynamo.shell import shell_command
 
 _PREFIX: Final = "DYNAMO_"
 FAILURES_FILE_VARIABLE: Final = f"{_PREFIX}FAILURES_FILE"
@@ -50,6 +51,16 @@ VARIABLES: Final = {
     **{f"{_PREFIX}{f.name.upper()}": Setting("node", f.name) for f in fields(NodeConfig)},
 }
 
+_VARIABLES_BY_SETTING: Final = {setting.name: variable for variable, setting in VARIABLES.items()}
+_VARIABLES_BY_SPELLING: Final = {
+    **{variable.removeprefix(_PREFIX).lower(): variable for variable in VARIABLES},
+    # Docker sets DYNAMO_NAME for a link to a container named `dynamo`.
+    **{name: variable for name, variable in _VARIABLES_BY_SETTING.items() if name != "name"},
+}
+
+_SERVICE_VARIABLE: Final = re.compile(r"_SERVICE_(HOST|PORT(_\w+)?)\Z|_PORT_\d+_(TCP|UDP|SCTP)")
+"""The variables that Kubernetes generates for a service, in addition to its `_PORT`."""
+
 
 def setting_variables_in(environment: Mapping[str, str]) -> list[str]:
     """The names of the setting variables that are set.
@@ -72,8 +83,16 @@ def _is_service_link(variable: str, text: str) -> bool:
 
 
 def without_setting_variables(environment: Mapping[str, str]) -> dict[str, str]:
-    """The environment without setting variables, so that a child uses only its settings file."""
-    return {name: text for name, text in environment.items() if name not in VARIABLES}
+    """The environment for a child that takes its settings only from its file.
+
+    The variables that accept a risk remain, because the child's refusals recommend them.
+    """
+    return {
+        name: text
+        for name, text in environment.items()
+        if name.startswith(f"{_PREFIX}ALLOW_")
+        or not (name in VARIABLES or (name not in _CLIENT_VARIABLES and _meant_variable(name)))
+    }
 
 
 def parse_variable(variable: str, text: str) -> object:
@@ -127,24 +146,62 @@ def _warning_about(variable: str, text: str) -> str:
     return ""
 
 
+def mistyped_values(environment: Mapping[str, str]) -> Iterator[str]:
+    """A sentence for each setting variable whose value contains stray characters."""
+    for name in setting_variables_in(environment):
+        with suppress(ConfigError):  # `load` reports a value that cannot be parsed
+            if sentence := _warning_about(name, environment[name]):
+                yield sentence
+
+
+def misspelled_variables(environment: Mapping[str, str]) -> Iterator[str]:
+    """A sentence for each variable that was probably meant to be a setting."""
+    for name in _unknown_variables(environment):
+        if meant := _meant_variable(name):
+            yield (
+                f"unknown environment variable {name}; did you mean {meant}? Rename the variable,"
+                f" or remove it with `{shell_command('unset', name)}`"
+            )
+
+
 def variable_warnings(environment: Mapping[str, str]) -> Iterator[str]:
-    """Warnings about `DYNAMO_` variables that are unknown, ignored, or look mistyped.
+    """Warnings about `DYNAMO_` variables that are unrelated, ignored, or look mistyped.
 
     They are not errors, because other programs set such names too, and a running cluster may
     already depend on an odd value, such as a zone name with quotes.
     """
     for name in VARIABLES:
-        text = environment.get(name, "")
-        if _is_service_link(name, text):
+        if _is_service_link(name, environment.get(name, "")):
             yield (
                 f"ignoring environment variable {name}, which is the address of a Kubernetes"
                 " service"
             )
-        elif warning := _warning_about(name, text):
-            yield f"{warning}; using the value unchanged"
-    for name in sorted(environment.keys() - VARIABLES.keys() - _CLIENT_VARIABLES):
-        if name.startswith(_PREFIX) and name != FAILURES_FILE_VARIABLE:
-            known = [variable.removeprefix(_PREFIX).lower() for variable in VARIABLES]
-            meant = probably_meant_name(name.removeprefix(_PREFIX), known)
-            advice = f"; did you mean {_PREFIX}{meant.upper()}?" if meant else ""
-            yield f"ignoring unknown environment variable {name}{advice}"
+    for sentence in mistyped_values(environment):
+        yield f"{sentence}; using the value unchanged"
+    for name in _unknown_variables(environment):
+        if name.startswith(_PREFIX):
+            yield f"ignoring unknown environment variable {name}"
+
+
+def _unknown_variables(environment: Mapping[str, str]) -> list[str]:
+    names = environment.keys() - VARIABLES.keys() - _CLIENT_VARIABLES - {FAILURES_FILE_VARIABLE}
+    return sorted(
+        name
+        for name in names
+        if environment[name]
+        and not (_is_service_link(name, environment[name]) or _SERVICE_VARIABLE.search(name))
+    )
+
+
+def _meant_variable(name: str) -> str | None:
+    """The setting variable of which `name` is a near miss, or None."""
+    words = re.findall("[a-z0-9]+", re.sub("^dynamo(?!db)", "dynamo_", name.lower()))
+    if len(words) < 2 or words[0] == "dynamodb" or not probably_meant_name(words[0], ["dynamo"]):
+        return None
+    if words[0] != "dynamo":  # it may be another program's variable, so the rest must match exactly
+        return _VARIABLES_BY_SETTING.get("_".join(words[1:]).removeprefix("cluster_"))
+    whole = "_".join(words[1:])
+    for spelling in (whole, re.sub("^(cluster|node)_", "", whole)):
+        if meant := probably_meant_name(spelling, _VARIABLES_BY_SPELLING):
+            return _VARIABLES_BY_SPELLING[meant]
+    return None

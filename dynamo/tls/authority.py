@@ -24,11 +24,10 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from dynamo.core.ids import is_node_id, process_node_id
 from dynamo.errors import ConfigError
-from dynamo.files.private_files import DIRECTORY_MODE, write_atomically
+from dynamo.files.private_files import DIRECTORY_MODE, require_private_key, write_atomically
 from dynamo.tls.chains import read_certificates, to_pem
-from dynamo.tls.names import CA_FILE, NODE_FILE, node_uri
+from dynamo.tls.names import CA_FILE, CA_KEY_FILE, NODE_FILE, node_uri
 
-CA_KEY_FILE: Final = "ca.key"
 BALANCER_FILE: Final = "balancer.pem"
 _NEXT_KEY_FILE: Final = "ca-next.key"
 
@@ -312,6 +311,7 @@ def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def _read_key(path: Path) -> ec.EllipticCurvePrivateKey:
+    require_private_key(path)
     try:
         key = serialization.load_pem_private_key(path.read_bytes(), None)
     except (ValueError, TypeError) as error:

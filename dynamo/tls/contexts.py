@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from dynamo.errors import ConfigError
+from dynamo.files.private_files import require_private_key
 from dynamo.settings.schema import NodeConfig
 from dynamo.tls.names import CA_FILE, NODE_FILE, node_uri_in_certificate
 
@@ -105,6 +106,7 @@ def load_tls_contexts(named: Mapping[str, CertificateFiles], uri: str) -> TlsCon
     of_peers: tuple[ssl.SSLContext, ssl.SSLContext] | tuple[None, None] = None, None
     of_regions: tuple[ssl.SSLContext, ...] = ()
     for setting, files in named.items():
+        require_private_key(files.key)
         with _explain_errors(setting, files):
             if files.authority:
                 of_peers = _peer_contexts(files, uri)

@@ -9,6 +9,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 from urllib.parse import quote
 
+CA_KEY_FILE: Final = "ca.key"
 CA_FILE: Final = "ca.pem"
 NODE_FILE: Final = "node.pem"
 """Key and certificate in one file, so that a renewal replaces both at once."""

@@ -85,6 +85,7 @@ class Site:
         settings = self._directory / f"{name}.toml"
         settings.write_text(
             f'[node]\nnode_id = "{name}"\ndata_dir = "{name}"\nseeds = {json.dumps(seeds)}\n'
+            "allow_open_access = true\n"
             f'rpc_host = "{HOSTS[name]}"\nrpc_port = {PORTS[name] + RPC_OFFSET}\n'
             f'http_host = "{HOSTS[name]}"\nhttp_port = {PORTS[name]}\ncerts_dir = "certs/{name}"\n'
         )

@@ -106,6 +106,22 @@ def replace_first_machine(front, host):
     return optional
 
 
+def upgrade(machines, addresses):
+    """Follow the manual's steps to check the machines, and then to upgrade one at a time."""
+    front = machines[FRONTS["front"]]
+    page = "operate/upgrades.md"
+    ((_, check),) = blocks(page, "Upgrade to the current release", "needs a node of")
+    ((_, restart),) = blocks(page, "Rolling restart", "needs systemd")
+    install = "/opt/dynamo/bin/pip install -q ./dynamo"
+    for address in addresses:
+        assert "passes the startup checks" in machines[address].do(check)
+    for address in addresses:
+        machines[address].do(install)
+        machines[address].do(f"{restart.strip()} || exit")
+    front.do(install)
+    front.do("dynamo status --wait-s 120; dynamo cluster upgrade --yes")
+
+
 def install(debian, software, logs, source=ROOT):
     """Follow the manual's installation step on a machine whose /opt/dynamo is `software`."""
     ((_, commands),) = blocks("operate/deployment.md", "Three machines", "installs packages")

@@ -112,6 +112,14 @@ def test_compose_nodes_form_cluster_and_stop_cleanly(image, tmp_path):
     assert [process.returncode for process in processes] == [0, 0, 0]
 
 
+def test_image_refuses_to_serve_without_authentication(image, tmp_path):
+    variables = {"DYNAMO_NODE_ID": "n1", "DYNAMO_ADVERTISE_HOST": "n1"}
+    with engine_for(image, tmp_path, ["n1"]) as engine:
+        node = engine.start("n1", engine.settings["Cmd"], variables, {"n1": "/var/lib/dynamo"})
+        assert node.wait(60) == 1
+    assert "DYNAMO_ALLOW_OPEN_ACCESS" in (tmp_path / "n1.log").read_text()
+
+
 def start_pod(engine, number):
     *_, stateful_set = yaml.safe_load_all((ROOT / "config/kubernetes.yaml").read_text())
     [spec] = stateful_set["spec"]["template"]["spec"]["containers"]

@@ -13,7 +13,7 @@ from tests.deployment.kubernetes import control_plane
 
 pytestmark = [pytest.mark.thorough, pytest.mark.linux, pytest.mark.timeout(900)]
 
-INSTALL, ADD, RETIRE = re.findall(
+INSTALL, CHECK, ADD, RETIRE = re.findall(
     r"^<!-- not run: needs Kubernetes -->\n```sh\n(.*?)^```",
     (ROOT / "docs/operate/containers.md").read_text(),
     re.M | re.S,
@@ -106,6 +106,19 @@ def test_rolling_update_waits_30_s_after_each_pod_is_ready(kubernetes):
     kubernetes.report("dynamo-2", is_ready=True, since_s=ready_s)
     assert until(kubernetes.stopping) == {"dynamo-1"}
     assert time.time() - ready_s >= 30, "minReadySeconds needs Kubernetes 1.34"
+
+
+def test_check_runs_the_new_image_beside_the_pod_and_gets_no_traffic(kubernetes):
+    kubernetes.do(CHECK.partition("kubectl logs")[0].replace("NEW_IMAGE", "dynamo:next"))
+    pods = kubernetes.get("pods")
+    original, copy = pods["dynamo-0"], pods["dynamo-check"]
+    [container] = copy["spec"]["containers"]
+    assert container["image"] == "dynamo:next"
+    assert container["command"][-1].startswith("DYNAMO_NODE_ID=dynamo-0; ")
+    assert container["command"][-1].endswith("serve --config /etc/dynamo/node.toml --check")
+    for name in ("nodeName", "volumes", "securityContext"):
+        assert copy["spec"][name] == original["spec"][name]
+    assert "app.kubernetes.io/name" not in copy["metadata"].get("labels", ())
 
 
 def test_fourth_pod_can_be_added_on_new_machine_and_removed(kubernetes):

@@ -60,12 +60,12 @@ variable name is the setting name in upper case, prefixed with `DYNAMO_` for `[n
 | TOML inline table | `DYNAMO_CLUSTER_BUCKET_DEFAULTS={ n_val = 1 }` |
 
 Empty variables are ignored, as are port values of the form `tcp://...`, which Kubernetes sets for
-services. A node logs the variables that it uses, and warns about unknown ones. Quotes or whitespace
-around a string are treated as part of the value and cause a warning; a node does not create a data
-directory with such a name.
+services. A node logs the variables that it uses. It refuses to start if a name is a near miss of a
+setting, such as `DYNAMO_LOGIN`, and warns about other unknown ones. Quotes or whitespace around a
+string are treated as part of the value: a node that has data warns, and a new one refuses to start.
 
 Commands that connect with `--config` also read these variables. Nodes started by `dynamo up` ignore
-them."""
+them, except for `DYNAMO_ALLOW_OPEN_ACCESS` and `DYNAMO_ALLOW_NETWORK_FILE_SYSTEM`."""
 
 
 def _table(*rows):

@@ -38,19 +38,23 @@ from dynamo.commands.prepare.texts import (
 )
 from dynamo.core.users.passwords import GENERATED_BYTES, generate_password
 from dynamo.errors import ConfigError
-from dynamo.files.private_files import DIRECTORY_MODE, FILE_MODE, write_atomically
+from dynamo.files.private_files import (
+    DIRECTORY_MODE,
+    FILE_MODE,
+    require_private_key,
+    write_atomically,
+)
 from dynamo.files.text_files import NotTextError, read_text
 from dynamo.settings.schema import ClusterConfig, Seed
 from dynamo.settings.toml_files import Settings, load
 from dynamo.shell import shell_command
 from dynamo.tls.authority import (
     BALANCER_FILE,
-    CA_KEY_FILE,
     LOOPBACK,
     CertificateAuthority,
     hosts_in_certificate,
 )
-from dynamo.tls.names import CA_FILE, NODE_FILE
+from dynamo.tls.names import CA_FILE, CA_KEY_FILE, NODE_FILE
 
 SITE_FILE: Final = "prepared.json"
 
@@ -174,6 +178,7 @@ def update_cluster_directory(
         )
     if site.balancers != before.balancers:
         _require_balancers(directory, site, old)
+    require_private_key(directory / CA_KEY_FILE)
     settings = read_machine_settings(directory, old)
     cluster = common_cluster_settings(directory, site, settings)
     with _draft_directory(directory) as draft:

@@ -75,6 +75,7 @@ def render_node_files(
         SETTINGS_FILE: "\n".join(lines) + "\n",
         UNIT_FILE: unit_with_processes(read_sample(UNIT_FILE), site.process_count(node)),
         INSTALL: read_sample("install/node.sh"),
+        "check": read_sample("check.sh"),
     }
 
 

@@ -115,6 +115,39 @@ class DataDirectory:
         os.close(self._lock)
 
 
+def inspect_directory(path: Path, *, cluster: str, node_id: NodeId, partitions: int) -> int | None:
+    """Check a directory as `DataDirectory` does, without creating, locking or changing it.
+
+    Returns the version of its format, or None if it has no data yet.
+
+    Raises:
+        StartupError: it cannot be used, or belongs to another node.
+    """
+    try:
+        existing = next(above for above in (path, *path.parents) if os.path.lexists(above))
+        if not existing.is_dir():
+            raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(existing))
+        for needed in (existing, path / LOCK_FILE, path / ENGINE, *path.glob(f"{ENGINE}/*.mdb")):
+            if needed.exists() and not os.access(needed, os.W_OK):
+                code = errno.EROFS if os.statvfs(needed).f_flag & os.ST_RDONLY else errno.EACCES
+                raise OSError(code, os.strerror(code), str(needed))
+        if existing != path:
+            return None
+        _check_not_foreign(path)
+        return _found_format(path, {"cluster": cluster, "node": node_id, "partitions": partitions})
+    except OSError as error:
+        raise StartupError(_describe_error(path, error)) from error
+
+
+def is_in_use(path: Path) -> bool:
+    """Whether a process holds the lock of a data directory."""
+    try:
+        with lock_for_reading(path):
+            return False
+    except OSError as error:
+        return isinstance(error, BlockingIOError)
+
+
 def other_process_directories(path: Path) -> dict[int, Path]:
     """The data directories of a machine's other processes, nested in `path`, by process number."""
     try:

@@ -10,7 +10,7 @@ from itertools import cycle, product
 import pytest
 
 from tests.benchmarks.figures import tell
-from tests.deployment.guide import FRONTS, blocks, booted_for_upgrade, run_section
+from tests.deployment.guide import FRONTS, booted_for_upgrade, run_section, upgrade
 from tests.deployment.hosts import until
 from tests.deployment.soak.cluster import ADDRESSES, NODES, SLOW_ENDS, Cluster
 from tests.deployment.soak.load import LARGE, Load
@@ -32,17 +32,6 @@ GROWTH_MAX = {
 }
 
 pytestmark = [pytest.mark.thorough, pytest.mark.linux, pytest.mark.timeout(SOAK_S + 1800)]
-
-
-def upgrade(machines):
-    front = machines[FRONTS["front"]]
-    install = "/opt/dynamo/bin/pip install -q ./dynamo"
-    ((_, restart),) = blocks("operate/upgrades.md", "Rolling restart", "needs systemd")
-    for address in ADDRESSES:
-        machines[address].do(install)
-        machines[address].do(f"{restart.strip()} || exit")
-    front.do(install)
-    front.do("dynamo status --wait-s 120; dynamo cluster upgrade --yes")
 
 
 def recover(cluster, load):
@@ -83,7 +72,7 @@ def test_upgraded_deployment_keeps_its_data_and_releases_its_resources(debian, t
         load = Load(machines[FRONTS["front"]])
 
         with load.running():
-            upgrade(machines)
+            upgrade(machines, ADDRESSES)
             load.healthy_since_s = time.monotonic() + SETTLE_S
             with load.watching():
                 time.sleep(WARM_UP_S)

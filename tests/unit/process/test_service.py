@@ -108,3 +108,14 @@ def test_serve_changes_its_status_only_on_request(environment, monkeypatch, func
     command = ["serve", "--config=node.toml", *options]
     assert CliRunner().invoke(main, command, env={FAILURES_FILE_VARIABLE: None}).exit_code == 1
     assert CliRunner().invoke(main, command, env=environment).exit_code == NO_RESTART_STATUS
+
+
+@pytest.mark.parametrize(
+    "words",
+    ["serve --config x --processes 0", "serve --config x --process 2", "serve", "--x serve"],
+)
+def test_usage_error_has_its_priority_in_the_journal(words):
+    journal = os.fstat(2)
+    environment = {"JOURNAL_STREAM": f"{journal.st_dev}:{journal.st_ino}"}
+    result = CliRunner().invoke(main, words.split(), env=environment)
+    assert (result.exit_code, result.stderr[:10]) == (2, "<3>Error: ")

@@ -66,11 +66,40 @@ def test_arbitrary_text_raises_only_config_error(variable, text):
         load(SAMPLE, {variable: text})
 
 
-def test_only_unknown_variables_get_a_warning():
+def test_only_unknown_variables_are_reported():
     of_clients = [text for name, text in vars(credentials).items() if name.endswith("_VARIABLE")]
     names = ["DYNAMO_SEED", "DYNAMO_ZONE", "DYNAMO_NODES", "HOME", *of_clients]
-    [warning] = variables.variable_warnings(dict.fromkeys(names, "x"))
-    assert "DYNAMO_SEEDS" in warning
+    [refusal] = variables.misspelled_variables(dict.fromkeys(names, "x"))
+    assert "DYNAMO_SEEDS" in refusal
+
+
+@pytest.mark.parametrize(
+    ("name", "meant"),
+    [
+        ("DYNAMO_LOGIN", "DYNAMO_LOGINS"),
+        ("dynamo_logins", "DYNAMO_LOGINS"),
+        ("DYNAMO-LOGINS ", "DYNAMO_LOGINS"),
+        ("DYNAMOLOGINS", "DYNAMO_LOGINS"),
+        ("DYNMAO_LOGINS", "DYNAMO_LOGINS"),
+        ("DYNAMO_NODE_LOGINS", "DYNAMO_LOGINS"),
+        ("DYNAMO_CLUSTER_LOGINS", "DYNAMO_LOGINS"),
+        ("DYNAMO_CERT_DIR", "DYNAMO_CERTS_DIR"),
+        ("DYNAMO_PARTITIONS", "DYNAMO_CLUSTER_PARTITIONS"),
+    ],
+)
+def test_near_miss_is_refused_and_withheld_from_local_clusters(name, meant):
+    [refusal] = variables.misspelled_variables({name: "x"})
+    assert f"did you mean {meant}?" in refusal
+    assert variables.without_setting_variables({name: "x"}) == {}
+
+
+@pytest.mark.parametrize("service", ["DYNAMO", "DYNAMO_PEERS", "DYNAMO_REDIS", "DYNAMO_HTTP"])
+def test_variables_of_kubernetes_and_other_programs_are_not_refused(service):
+    suffixes = ["SERVICE_HOST", "SERVICE_PORT", "SERVICE_PORT_HTTP", "PORT_8098_TCP_PORT"]
+    environment = {f"{service}_{suffix}": "1" for suffix in suffixes}
+    environment |= {f"{service}_PORT": "tcp://10.0.0.1:8098", "DYNAMO_LOGIN": ""}
+    others = ["DYNAMODB_HTTP_PORT", "DYNAMO_NAME", "DYNAMO_TABLE", "DYNAMO_REDIS_URLS", "DYNAMO"]
+    assert list(variables.misspelled_variables(environment | dict.fromkeys(others, "x"))) == []
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ from dynamo.api.api import Api
 from dynamo.cli import main
 from dynamo.core.support.metrics import values_by_name
 from dynamo.errors import ConfigError
-from dynamo.settings.advice import warnings_about_open_ports
+from dynamo.settings.advice import refusals_of_open_ports
 from dynamo.settings.schema import NodeConfig
 from dynamo.settings.toml_files import load
 from dynamo.tls.authority import CA_LIFE, NODE_LIFE
@@ -252,8 +252,8 @@ async def test_http_port_accepts_tls_and_plaintext(tmp_path, caplog):
         ({"http_host": "db", "rpc_host": "db", "logins": "required", "certs_dir": "c"}, []),
     ],
 )
-def test_open_ports_cause_warning(settings, open_ports):
+def test_open_ports_are_refused(settings, open_ports):
     output = " ".join(
-        warnings_about_open_ports(NodeConfig(node_id="n1", data_dir=Path("x"), **settings))
+        refusals_of_open_ports(NodeConfig(node_id="n1", data_dir=Path("x"), **settings))
     )
     assert [port for port in (8098, 9098) if f":{port} " in output] == open_ports
