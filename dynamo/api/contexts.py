@@ -2,8 +2,8 @@
 
 An actor has one counter for its writes of all keys (`Siblings.write`). So the context of one key
 also covers earlier writes of other keys, which its reader has never seen. A *bound* context carries
-a hash of its key, and replaces nothing in a write of another key. Such a write is not refused,
-because applications copy an object with all its headers.
+a hash of its key, and a write of another key is rejected: without the context, it would not replace
+or remove what its client expects.
 
 The hash covers only the names of bucket type, bucket and key. So a context stays valid through
 FLUSHDB and restores, and in other regions: dots are never used twice, so it covers no later write
@@ -17,14 +17,13 @@ import msgspec
 
 from dynamo.core.encoding.codec import KEY_HASH_BYTES, BoundContext, bind_context_to_key
 from dynamo.core.ids import Key
-from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.versioning.siblings import Context
+from dynamo.errors import BadRequest
 
-FOREIGN_CONTEXT: Final = (
-    f"{WarningCode.FOREIGN_CONTEXT}: the context belongs to a different key, so no values are"
-    " replaced or removed"
+_FOREIGN_CONTEXT: Final = (
+    "the context was read from a different key: read this key and send its context, or omit the"
+    " context to copy a value"
 )
-"""The warning for a write with another key's context. Clients match on its code."""
 
 _pack = msgspec.msgpack.encode
 
@@ -47,7 +46,13 @@ def is_context_of_other_key(context: Context | None, key: Key) -> bool:
 
 
 def context_for_key(key: Key, context: Context) -> Context:
-    """The dots of `key` that a client's context covers; none if it is another key's context."""
+    """The dots of `key` that a client's context covers.
+
+    Raises:
+        BadRequest: the context was read from another key.
+    """
     if not isinstance(context, BoundContext):
         return context
-    return {} if is_context_of_other_key(context, key) else context.unbound
+    if is_context_of_other_key(context, key):
+        raise BadRequest(_FOREIGN_CONTEXT)
+    return context.unbound

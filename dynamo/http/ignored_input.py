@@ -38,13 +38,14 @@ from dynamo.http.openapi.parameters import PARAMETERS, PRECONDITIONS
 from dynamo.http.parameters import BOOLEAN_PARAMETERS, parse_n_val, parse_query, query_entries
 from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.value_headers import ATTEMPT, IDEMPOTENCY_KEY, SESSION, VCLOCK
-from dynamo.http.warning_texts import NAME_CHARS_MAX, ignored_parameter, printable_name
+from dynamo.http.warning_texts import (
+    NAME_CHARS_MAX,
+    UNWANTED_BODY,
+    ignored_parameter,
+    printable_name,
+)
 
 UNSUPPORTED_RETRY: Final = "only writes of a single key under /keys/ can be retried"
-_UNWANTED_BODY: Final = (
-    "this request must not have a body: send options in the query or in headers, such as a context"
-    f" in {VCLOCK}; to store a value, use PUT, and encode a slash in its key as %2F"
-)
 
 _WARNED_NAMES_MAX: Final = 8
 _UNUSED_NAMES_MAX: Final = 32
@@ -141,6 +142,7 @@ _CONTEXT_IN_BODY: Final = "send the context in the body's context field"
 _HEADER_ADVICE: Final = {
     "x-dynamo-ttl": "to set an expiry, use the ttl_s query parameter on a write",
     "x-dynamo-context": f"send the context in {VCLOCK}, or in the context field of a JSON body",
+    VCLOCK.lower(): "a context applies only to a write or delete of a key, so omit it",
     "if-modified-since": "to make a write conditional, use If-Match or If-Unmodified-Since",
     SESSION.lower(): "sessions apply only to requests for a single key",
     IDEMPOTENCY_KEY.lower(): UNSUPPORTED_RETRY,
@@ -206,7 +208,7 @@ class InputChecker:
             warnings = warnings + found.warnings
             rejection = rejection or found.rejection
         if self._rejects_body and (request.content_length or 0) > _EMPTY_BODY_BYTES:
-            rejection = rejection or _UNWANTED_BODY
+            rejection = rejection or UNWANTED_BODY
         request.warnings = () if rejection else warnings
         return rejection
 

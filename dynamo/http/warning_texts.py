@@ -1,4 +1,4 @@
-"""Helpers that format the warnings in `X-Dynamo-Warning`. Pure."""
+"""Helpers that format the warnings and errors about unused input. Pure."""
 
 from collections.abc import Container, Iterable
 from typing import Final
@@ -7,6 +7,11 @@ from urllib.parse import quote
 from dynamo.core.support.warning_codes import WarningCode
 
 NAME_CHARS_MAX: Final = 40
+
+UNWANTED_BODY: Final = (
+    "this request must not have a body: send options in the query or in headers, such as a context"
+    " in X-Riak-Vclock; to store a value, use PUT, and encode a slash in its key as %2F"
+)
 
 
 def ignored_parameter(name: str, reason: str) -> str:

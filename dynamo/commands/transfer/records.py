@@ -176,7 +176,7 @@ def _sibling_of(record: Record) -> ImportedValue:
         return ImportedValue(_TOMBSTONE)
     value = value_from_bulk_item(record)
     check_metadata(value, _HEADERS_CHARS_MAX, _HEADERS_ENTRIES_MAX)
-    if has_charset_mismatch(record):  # the node gets only bytes, so it cannot give this warning
+    if has_charset_mismatch(record):  # not an error, because an older export can have such a record
         warn_of_server_warnings({"x-dynamo-warning": CHARSET_MISMATCH})
     if record.ttl_s is not None:
         if record.expires_at is not None:

@@ -12,7 +12,6 @@ from typing import Final, Generic, TypeVar
 import msgspec
 from msgspec import Struct
 
-from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import VALUE_ENTRIES_MAX, Link, Value
 from dynamo.errors import BadRequest
 
@@ -46,8 +45,8 @@ _HIGH_SURROGATE: Final = re.compile(rb"\\u[dD][89abAB]")
 _UNPAIRED_SURROGATE: Final = re.compile(r"[\ud800-\udc7f\udd00-\udfff]")
 
 CHARSET_MISMATCH: Final = (
-    f"{WarningCode.CHARSET_MISMATCH}: value is stored as UTF-8, but content_type declares another"
-    " charset (declare charset=utf-8, or send the encoded bytes in value_base64)"
+    "value is stored as UTF-8, but content_type declares another charset: declare charset=utf-8, or"
+    " send the encoded bytes in value_base64"
 )
 
 _T = TypeVar("_T")
@@ -183,8 +182,12 @@ def bulk_sibling_of(value: Value, now_ms: int) -> BulkSibling:
 
 def json_fields_of(value: Value) -> _Fields:
     """A live value's body and metadata, in the field order of `BulkSibling` and `ValueItem`."""
+    text, binary = encode_text_or_binary(value.body)
+    if _is_misdeclared(text, value.content_type):  # the bytes are valid UTF-8 only by chance
+        text, binary = None, value.body
     return (
-        *encode_text_or_binary(value.body),
+        text,
+        binary,
         value.content_type,
         value.content_encoding,
         dict(value.meta) if value.meta else None,
@@ -215,13 +218,17 @@ def value_from_bulk_item(given: BulkSibling | ValueItem, modified_at_ms: int = 0
 
 def has_charset_mismatch(item: ValueItem) -> bool:
     """Whether a reader that honours the declared charset would get another text than `value`."""
-    if not item.value or item.content_type is None or item.content_type in _USUAL_TYPES:
+    return _is_misdeclared(item.value, item.content_type)
+
+
+def _is_misdeclared(text: str | None, content_type: str | None) -> bool:
+    if not text or content_type is None or content_type in _USUAL_TYPES:
         return False
-    declared = _CHARSET.search(item.content_type)
+    declared = _CHARSET.search(content_type)
     if declared is None:
         return False
     charset = declared[1].lower().replace("-", "").replace("_", "")
-    if item.value.isascii():
+    if text.isascii():
         return charset.startswith(_WIDE_CHARSETS)
     return charset != "utf8"
 

@@ -12,7 +12,6 @@ from msgspec.json import Decoder
 
 from dynamo.api.api import Api
 from dynamo.api.bulk import ObjectDelete, ObjectPut
-from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.objects import NO_VALUE_FOUND, REDUCED_DURABILITY, DeleteResult, PutResult
 from dynamo.api.quorum_advice import Access
 from dynamo.core.buckets.properties import RequestOptions
@@ -69,8 +68,6 @@ _ACCESS: Final = {
 _ONLY_FOR_ONE_KEY: Final = text_reply(
     400, "X-Riak-Vclock, sessions, trace, returnbody and vtag are not supported in bulk requests\n"
 )
-
-_WRITES: Final = ObjectPut, ObjectDelete
 
 # The `WorkBudget` costs of checking or rendering one key, and of explaining its failure.
 _KEY_STEPS: Final = 4
@@ -166,8 +163,6 @@ class BulkHandlers:
             try:
                 arguments.append(kind.to_argument(item, now_ms))
                 begun.append(result)
-                if isinstance(item, PutItem) and has_charset_mismatch(item):
-                    result.warning = CHARSET_MISMATCH
             except BadRequest as error:
                 failures.append((result, error.with_traceback(None), access))
         bucket = Bucket(target.bucket_type, target.bucket)
@@ -177,12 +172,6 @@ class BulkHandlers:
             share.steps += _rendering_steps(done) if type(done) is ObjectView else _KEY_STEPS
             if share.is_pause_due:
                 await share.pause()
-            if (
-                isinstance(argument, _WRITES)
-                and argument.context
-                and is_context_of_other_key(argument.context, Key(*bucket, argument.key))
-            ):
-                _add_warning(result, FOREIGN_CONTEXT)
             if isinstance(done, DynamoError):
                 is_blind = isinstance(argument, ObjectDelete) and argument.context is None
                 failures.append((result, done, access | Access.NO_CONTEXT if is_blind else access))
@@ -270,6 +259,8 @@ def object_put_of(item: PutItem, now_ms: int) -> ObjectPut:
     """Validate a write in its JSON form. Raises `BadRequest` if it is invalid."""
     if item.deleted:
         raise BadRequest("a write cannot store a deleted entry: send a delete with the context")
+    if has_charset_mismatch(item):
+        raise BadRequest(CHARSET_MISMATCH)
     value = value_from_bulk_item(item, now_ms)
     check_metadata(value)
     context = decode_json_context(item.context or None)  # if it is empty, nothing was read
@@ -320,7 +311,7 @@ def _render_stored(result: BulkResult, stored: PutResult) -> None:
 
 
 def _render_deleted(result: BulkResult, deleted: DeleteResult) -> None:
-    result.status = 204 if deleted.was_there or result.warning else 404
+    result.status = 204 if deleted.was_there else 404
     if deleted.is_precautionary:
         result.warning = NO_VALUE_FOUND
     _render_replication(result, deleted.replication)

@@ -8,7 +8,6 @@ from typing import Final
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
-from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.datatypes import DatatypeView
 from dynamo.api.objects import RequestScope, Trace
 from dynamo.core.buckets.property_rules import DATATYPES, HLL_PRECISION
@@ -134,8 +133,6 @@ class DatatypeHandlers:
         made = target
         if not target.key:
             made = replace(target, key=random_name(self._api.random_bits(DRAWN_BITS)).encode())
-        if is_context_of_other_key(update.context, _key_of(made)):
-            request.warnings += (FOREIGN_CONTEXT,)
         found = await self._change(made, update, parameters, trace, returns=parameters.return_body)
         if parameters.return_body:
             if found.content is None and update.context:  # a removal from a missing key succeeds

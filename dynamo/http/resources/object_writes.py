@@ -8,7 +8,6 @@ import msgspec
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
-from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.keys import KeyRequest
 from dynamo.api.memory.gate import group_of
 from dynamo.api.objects import NO_VALUE_FOUND, PutResult, RequestScope, Trace
@@ -18,7 +17,7 @@ from dynamo.core.objects.views import ObjectView
 from dynamo.core.quorums.replication import NORMAL_REPLICATION
 from dynamo.core.values import Conflicts
 from dynamo.core.versioning.conditions import Condition, ResourceState, find_mismatch, require_match
-from dynamo.core.versioning.siblings import Context
+from dynamo.errors import BadRequest
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.negotiation import (
     choose_media_type,
@@ -56,17 +55,13 @@ from dynamo.http.value_headers import (
     links_of,
     parse_value_headers,
 )
-from dynamo.http.warning_texts import ignored_parameter
+from dynamo.http.warning_texts import UNWANTED_BODY, ignored_parameter
 
 _ABSENT = ResourceState(exists=False, tag="", modified_at_ms=0)
 _PARTS_OR_TEXT = ("multipart/mixed", "text/plain")
 _DELETE_WITH_BODY = (
     "a POST to /delete deletes the key, and must not have a body: to store a value under a key that"
     " contains a slash, encode the slash as %2F\n"
-)
-_TOUCH_WITH_CONTEXT = (
-    "in a consistent bucket, a context acts as a precondition, which touch does not support:"
-    " omit the context, or PUT the value with the context and ttl_s\n"
 )
 
 
@@ -112,7 +107,7 @@ class ObjectWriteHandlers:
         storing = request.derived[_parse_put_headers]
         described = storing.described
         links = links_of([described.link_line], target) if described.link_line else ()
-        context = _context_for(request, target)
+        context = context_of(request.headers) if VCLOCK in request.headers else None
         # Riak refuses a wrong type or quorum before it looks at anything else.
         properties = api.buckets.properties(target.bucket_type, target.bucket)
         if parameters is not NO_PARAMETERS:
@@ -216,8 +211,6 @@ class ObjectWriteHandlers:
             return text_reply(400, "a touch must not have a body: use PUT to change the value\n")
         api = self._api
         key = Key(target.bucket_type, target.bucket, target.key)
-        if VCLOCK in request.headers and api.buckets.properties(*key[:2]).consistent:
-            return text_reply(400, _TOUCH_WITH_CONTEXT)
         timeout_s = parameters.request_timeout_s(api.config.request_timeout_s)
         attempt = attempt_of(api, request, target, is_touch=True)
         touched = await api.objects.touch(
@@ -234,10 +227,12 @@ class ObjectWriteHandlers:
         trace: Trace | None,
     ) -> HttpReply:
         """DELETE of an object, or POST to its path `delete`."""
-        has_body = request.content_length or "Transfer-Encoding" in request.headers
-        if has_body and request.method == "POST":
+        is_chunked = "Transfer-Encoding" in request.headers
+        if request.method == "POST" and (request.content_length or is_chunked):
             return text_reply(400, _DELETE_WITH_BODY)
-        context = _context_for(request, target)
+        if is_chunked and await self._bodies.read(request):  # some proxies send an empty body so
+            raise BadRequest(UNWANTED_BODY)
+        context = context_of(request.headers)
         api = self._api
         properties = api.buckets.properties(target.bucket_type, target.bucket)
         properties.delete_quorums(parameters.options)
@@ -284,16 +279,6 @@ async def read_write_body(
     body = await bodies.read(request, within_s=timeout_s, group=group)
     # With 0 s left the coordinator refuses the write.
     return body, max(deadline_s - clock_s(), 0.0)
-
-
-def _context_for(request: HttpRequest, target: PathNames) -> Context | None:
-    """The context sent with a write. If it is another key's, the response gets a warning."""
-    if VCLOCK not in request.headers:
-        return None
-    context = context_of(request.headers)
-    if is_context_of_other_key(context, Key(target.bucket_type, target.bucket, target.key)):
-        request.warnings += (FOREIGN_CONTEXT,)
-    return context
 
 
 def has_conditions(headers: Headers) -> bool:

@@ -15,15 +15,12 @@ from msgspec.structs import replace
 
 from dynamo.api.api import Api
 from dynamo.api.client_source import require_current_client
-from dynamo.api.contexts import FOREIGN_CONTEXT, is_context_of_other_key
 from dynamo.api.objects import NO_VALUE_FOUND, RequestScope, Trace
 from dynamo.core.bulk.bulk import (
     BYTES_MAX,
-    CHARSET_MISMATCH,
     PutItem,
     bulk_sibling_of,
     from_json,
-    has_charset_mismatch,
     to_json,
 )
 from dynamo.core.datatypes.members.chunked import is_chunked
@@ -36,7 +33,7 @@ from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import value_bytes
 from dynamo.errors import BadRequest, DynamoError
 from dynamo.http.flow.bodies import BodyReader
-from dynamo.http.parameters import ObjectParameters, parse_query
+from dynamo.http.parameters import ObjectParameters
 from dynamo.http.paths import PathNames
 from dynamo.http.pending import render_when_done
 from dynamo.http.render import http_date, object_path
@@ -54,7 +51,6 @@ from dynamo.http.resources.object_writes import (
 from dynamo.http.resources.objects import ObjectHandlers
 from dynamo.http.resources.replication import report_replication
 from dynamo.http.resources.retries import attempt_of
-from dynamo.http.value_headers import VCLOCK
 
 _Body = TypeVar("_Body")
 
@@ -92,13 +88,10 @@ class VersionHandlers:
 
     def store(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """PUT or POST of a value and its context. The body is JSON, whatever its `Content-Type`."""
-        _reject_context_header(request)
         return self._objects.run_handler(self._store, request, target, query)
 
     def delete(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """DELETE of the values that the body's context covers."""
-        _reject_context_header(request)
-        _reject_context_parameter(query)
         return self._objects.run_handler(self._delete, request, target, query, takes_ttl=False)
 
     def _read(
@@ -154,13 +147,9 @@ class VersionHandlers:
             return body
         item = _parse_item(body, target.key)
         put = object_put_of(item, api.wall_ms())
-        if has_charset_mismatch(item):
-            request.warnings += (CHARSET_MISMATCH,)
         del body, item  # the memory budget has been charged for only one copy of the value
         if value_bytes(put.value) > BYTES_MAX:  # it could not be read back as JSON
             return _too_large_reply("value", "PUT", target)
-        if is_context_of_other_key(put.context, key):
-            request.warnings += (FOREIGN_CONTEXT,)
 
         stored = await api.objects.put(
             key,
@@ -206,8 +195,6 @@ class VersionHandlers:
             if found.exists:
                 return _NOTHING_WAS_READ
             return self._stored_reply(request, found, NORMAL_REPLICATION)
-        if is_context_of_other_key(context, key):
-            request.warnings += (FOREIGN_CONTEXT,)
 
         deleted = await api.objects.delete(
             key, context, options, scope, condition=condition, attempt=attempt
@@ -260,18 +247,6 @@ class VersionHandlers:
         document["context"] = view.context
         document["clock"] = self._api.admin.named_clock(view)
         return HttpReply(200, head, to_json(document | extra_fields) + b"\n")
-
-
-def _reject_context_header(request: HttpRequest) -> None:
-    if VCLOCK in request.headers:  # ignoring it would create siblings, or delete unseen values
-        raise BadRequest(f"send the context in the body's context field, not in {VCLOCK}")
-
-
-def _reject_context_parameter(query: str) -> None:
-    """Some clients cannot send a DELETE with a body, and try the query instead."""
-    for name in parse_query(query):
-        if name.lower() in ("context", "vclock"):  # ignoring it would delete unseen values
-            raise BadRequest("send the context in the body's context field, not in the query")
 
 
 def _parse_body(body: bytes, decoder: Decoder[_Body], example: str) -> _Body:

@@ -63,7 +63,7 @@ _READ: Final[Answers] = {
 _DELETED: Final[Answers] = {
     **WHEN_WRITING,
     "204": response_object(
-        "The object was deleted, unless the response has a `foreign-context` warning.",
+        "The object was deleted.",
         None,
         ("Vary", PRIMARIES, *OF_OBJECT),
     ),

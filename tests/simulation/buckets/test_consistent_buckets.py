@@ -127,13 +127,15 @@ def test_write_without_current_version_can_only_create():
         assert await write(world, first, KEY, b"again")
 
 
-def test_context_of_different_key_does_not_match():
+def test_context_of_different_key_is_rejected():
     @story()
     async def _(world, first, *_):
         foreign, other = context_in(await created(world, first)), Key(*BUCKET, b"other")
-        assert await write(world, first, other, b"copy", context=foreign)
-        assert not await write(world, first, other, b"again", context=foreign)
-        assert not await remove(world, first, other, context=foreign)
+        with pytest.raises(BadRequest, match="different key"):
+            await write(world, first, other, b"copy", context=foreign)
+        assert await write(world, first, other, b"copy")
+        with pytest.raises(BadRequest, match="different key"):
+            await remove(world, first, other, context=foreign)
 
 
 def test_context_from_key_report_can_be_used_in_conditional_writes():

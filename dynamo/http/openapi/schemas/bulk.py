@@ -47,7 +47,7 @@ _MEANINGS: Final = {
     "primaries": (
         "Present if only stand-ins responded, in which case a missing object may still exist."
     ),
-    "warning": ("Describes input that had no effect, such as a context from a different key."),
+    "warning": ("The warnings about this key, in the format of `X-Dynamo-Warning`."),
     "code": "The stable error code, as in `X-Dynamo-Error`. Sent with every `error`.",
     "explanation": "For a quorum error, the parameter involved and what to change.",
     "error": "The reason for the failure.",

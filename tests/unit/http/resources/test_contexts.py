@@ -5,7 +5,7 @@ import json
 
 import pytest
 
-from dynamo import Client, UsageWarning
+from dynamo import BadRequest, Client, DynamoError, Put
 from dynamo.api.contexts import bind_to_key, context_for_key
 from dynamo.core.encoding.codec import bind_context_to_key, decode_context, encode_context
 from dynamo.core.ids import Key
@@ -24,10 +24,12 @@ async def stored(client, path):
     "other",
     [BOB, "/buckets/carts/keys/ann", "/types/multi/buckets/cart/keys/sann"],
 )
-async def test_put_with_foreign_context_warns_and_replaces_nothing(client, other):
-    await client.put(ANN)
+async def test_put_with_foreign_context_is_rejected(client, other):
+    before = await stored(client, ANN)
     response = await client.put(ANN, X_Riak_Vclock=await stored(client, other))
-    assert (response.status, "x-dynamo-warning" in response.headers) == (204, True)
+    assert (response.status, "different key" in response.text) == (400, True)
+    assert (await client.get(ANN)).headers["x-riak-vclock"] == before
+    await client.put(ANN)
     both = await client.get(ANN)
     assert both.status == 300
     response = await client.put(ANN, X_Riak_Vclock=both.headers["x-riak-vclock"])
@@ -36,14 +38,15 @@ async def test_put_with_foreign_context_warns_and_replaces_nothing(client, other
 
 
 @pytest.mark.parametrize("path", [ANN, "/buckets/newest/keys/ann"])
-async def test_delete_with_foreign_context_warns_and_has_no_effect(client, path):
+@pytest.mark.parametrize("header", ["X-Riak-Vclock", "X-Riak-If-Not-Modified"])
+async def test_delete_with_foreign_context_is_rejected(client, path, header):
     before = await stored(client, path)
-    response = await client.ask("DELETE", path, {"X-Riak-Vclock": await stored(client, BOB)})
-    assert (response.status, "x-dynamo-warning" in response.headers) == (204, True)
+    response = await client.ask("DELETE", path, {header: await stored(client, BOB)})
+    assert (response.status, "different key" in response.text) == (400, True)
     assert (await client.get(path)).headers["x-riak-vclock"] == before
 
 
-@pytest.mark.parametrize(("key_hash", "statuses"), [(b"", (204, 200)), (b"anothers", (409, 200))])
+@pytest.mark.parametrize(("key_hash", "statuses"), [(b"", (204, 200)), (b"anothers", (400, 200))])
 async def test_context_is_honoured_unless_it_belongs_to_another_key(client, key_hash, statuses):
     dots = decode_context(base64.b64decode(await stored(client, ANN)))
     context = base64.b64encode(bind_context_to_key(encode_context(dots), key_hash)).decode()
@@ -74,17 +77,19 @@ async def test_context_from_before_flush_does_not_replace_later_write(client):
     assert (await client.get(ANN)).status == 300
 
 
-async def test_client_warns_about_context_from_another_key(node):
+async def test_client_raises_for_context_from_another_key(node):
     async with serving(node) as server, Client([f"http://127.0.0.1:{server.port}"]) as client:
         carts = client.bucket("carts")
         await carts.put_many({"ann": b"milk", "bob": b"beer"})
         [bob] = await carts.get_many(["bob"])
-        with pytest.warns(UsageWarning, match="different key"):
-            deleted = await carts.delete_many([("ann", bob.context), ("bob", bob.context)])
-        assert deleted == [False, True]
-        with pytest.warns(UsageWarning, match="different key"):
-            assert not await carts.delete("ann", context=bob.context)
-        assert await carts.get("ann")
+        with pytest.raises(DynamoError, match="different key"):
+            await carts.delete_many([("ann", bob.context), ("bob", bob.context)])
+        assert not await carts.get("bob")
+        with pytest.raises(DynamoError, match="different key"):
+            await carts.put_many([Put("ann", b"beer", bob.context)])
+        with pytest.raises(BadRequest, match="different key"):
+            await carts.delete("ann", context=bob.context)
+        assert (await carts.get("ann")).value == b"milk"
 
         await client.create_bucket_type("maps", {"datatype": "map"})
         await client.activate_bucket_type("maps")
@@ -92,6 +97,6 @@ async def test_client_warns_about_context_from_another_key(node):
         for one in (ann, bob):
             await one.update({"name": "x", "admin": True})
         changes = {"name": None, "admin": False, "city": "Oslo"}
-        with pytest.warns(UsageWarning, match="different key"):
+        with pytest.raises(BadRequest, match="different key"):
             await ann.update(changes, context=(await bob.get()).context)
-        assert (await ann.get()).value == {"name": "x", "admin": True, "city": "Oslo"}
+        assert (await ann.get()).value == {"name": "x", "admin": True}

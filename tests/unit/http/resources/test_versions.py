@@ -247,12 +247,12 @@ async def test_etag_works_in_conditions(client):
     assert (await put(client, headers={"If-Match": etag}, value="3")).status == 412
 
 
-async def test_context_of_another_key_replaces_nothing(client):
+async def test_context_of_another_key_is_rejected(client):
     await put(client, value="1")
     other = document_of(await put(client, f"{KEY}2/versions", value="other"))
     response = await put(client, value="2", context=other["context"])
-    assert values_of(response) == [b"1", b"2"]
-    assert document_of(response)["warning"].startswith("foreign-context:")
+    assert (response.status, "different key" in document_of(response)["error"]) == (400, True)
+    assert values_of(await client.get(VERSIONS)) == [b"1"]
 
 
 @pytest.mark.usefixtures("consistent_type")
@@ -431,7 +431,7 @@ async def test_path_with_an_empty_key_changes_no_other_key(client, method, actio
 
 
 @pytest.mark.parametrize(
-    ("path", "fields", "warning"),
+    ("path", "fields", "remedy"),
     [
         ("a%2Bb/versions", {}, None),
         ("k/versions", {"content_type": "text/plain; charset=ISO-8859-1"}, None),
@@ -444,17 +444,24 @@ async def test_path_with_an_empty_key_changes_no_other_key(client, method, actio
         ("k/versions", {"content_type": 'text/html; charset="UTF-8"', "value": "é"}, None),
     ],
 )
-async def test_input_that_is_probably_a_mistake_gets_a_warning(client, path, fields, warning):
+async def test_text_is_rejected_if_its_charset_would_garble_it(client, path, fields, remedy):
     response = await put(client, f"/buckets/b/keys/{path}", **{"value": "x"} | fields)
-    assert response.status == 200
-    if warning is None:
-        assert "warning" not in document_of(response)
+    if remedy is None:
+        assert (response.status, "warning" in document_of(response)) == (200, False)
     else:
-        assert warning in document_of(response)["warning"]
+        assert (response.status, remedy in document_of(response)["error"]) == (400, True)
 
 
-async def test_bulk_write_warns_of_another_charset(client):
+async def test_bulk_write_rejects_text_in_another_charset(client):
     item = {"key": "k", "value": "é", "content_type": "text/plain; charset=latin1"}
     body = json.dumps({"keys": [item]}).encode()
     [result] = document_of(await client.ask("POST", "/buckets/b/bulk/put", {}, body))["results"]
-    assert result["warning"].startswith("charset-mismatch:")
+    assert (result["status"], "value_base64" in result["error"]) == (400, True)
+
+
+async def test_entry_in_another_charset_can_be_sent_back(client):
+    body = "é".encode()
+    await client.put(KEY, body, Content_Type="text/plain; charset=latin1")
+    read = document_of(await client.get(VERSIONS))
+    assert (await put(client, **read["values"][0], context=read["context"])).status == 200
+    assert (await client.get(KEY)).body == body
