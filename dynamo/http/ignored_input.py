@@ -97,7 +97,7 @@ _RIAK_DUPLICATE: Final = ("return_body", "returnbody")
 """Riak's Python client sends both with each update of a data type."""
 
 _CACHE_BUSTER: Final = re.compile(
-    r"_+[a-z]{0,2}|[0-9.]+|_?(?:cb|v|t|ts|rnd|rand|random|no_?cache|(?:cache[_-]?)?bust(?:er)?)",
+    r"_+|_dc|[0-9.]+|_?(?:cb|v|t|ts|rnd|rand|random|no_?cache|(?:cache[_-]?)?bust(?:er)?)",
     re.IGNORECASE,
 )
 _SMALL_QUORUM: Final = re.compile(r"[0-9]|one|quorum|all")
@@ -300,9 +300,11 @@ class InputChecker:
         is_known = name in _QUERY_PARAMETERS.values()
         if is_known and (name in self._harmless or value == "default"):
             return ""
-        if not self._writes and _CACHE_BUSTER.fullmatch(name):
+        has_quorum_value = _SMALL_QUORUM.fullmatch(value) is not None
+        could_be_r = has_quorum_value and len(name) == 1 and name.isalpha()
+        if not (self._writes or could_be_r) and _CACHE_BUSTER.fullmatch(name):
             return ""
-        meant = _meant_parameter(name, self._parameters, bool(_SMALL_QUORUM.fullmatch(value)))
+        meant = _meant_parameter(name, self._parameters, has_quorum_value)
         header = header_meant_by(name)
         if not self._is_strict:
             is_typo = meant is not None and (not is_known or name in _SYNONYMS)

@@ -33,7 +33,8 @@ _FAMILIES: Final = ("X-Riak-Index-", "X-Riak-Meta-")
 _PARAMETERS: Final = (
     *("r", "w", "dw", "rw", "pr", "pw", "n_val", "node_confirms", "sloppy_quorum"),
     *("basic_quorum", "notfound_ok", "ttl_s", "ttl_jitter", "vtag", "member"),
-    *("prefix", "term_regex", "max_results", "continuation"),
+    *("prefix", "term_regex", "max_results", "continuation", "return_terms", "allow_partial"),
+    *("returnbody", "returnvalue", "include_context"),
 )
 _COMMON_WORDS: Final = frozenset({"attempt", "context", "deadline", "member", "prefix", "session"})
 """After `X-`, these are more likely to belong to a proxy or an application."""

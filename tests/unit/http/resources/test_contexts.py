@@ -89,7 +89,7 @@ async def test_client_raises_for_context_from_another_key(node):
             await carts.put_many([Put("ann", b"beer", bob.context)])
         with pytest.raises(BadRequest, match="different key"):
             await carts.delete("ann", context=bob.context)
-        assert (await carts.get("ann")).value == b"milk"
+        assert (await carts.get("ann")).value.body == b"milk"
 
         await client.create_bucket_type("maps", {"datatype": "map"})
         await client.activate_bucket_type("maps")
