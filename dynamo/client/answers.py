@@ -164,6 +164,10 @@ def parse_get_result(
         raise
 
 
+_FOREIGN_CONTEXT = "foreign-context"
+"""A node of release 0.13.0 ignores a delete with another key's context, and gives this warning."""
+
+
 def did_key_exist(answer: HttpAnswer) -> bool:
     """Whether a delete or a touch found a value.
 
@@ -185,7 +189,7 @@ def reports_no_value(warnings: str) -> bool:
     if not warnings:
         return False
     codes = parse_warning_codes(warnings)
-    return WarningCode.FOREIGN_CONTEXT in codes or WarningCode.NO_VALUE_FOUND in codes
+    return WarningCode.NO_VALUE_FOUND in codes or _FOREIGN_CONTEXT in codes
 
 
 def is_not_found(answer: HttpAnswer) -> bool:

@@ -86,7 +86,7 @@ _HARMLESS: Final = frozenset(
     {
         *("timeout", "trace", "returnbody", "returnvalue", "include_context", "props", "stream"),
         *("return_terms", "pagination_sort", "allow_partial", "force", *_RIAK_ONLY),
-        *("basic_quorum", "notfound_ok"),
+        *("basic_quorum", "notfound_ok", "allow_unknown"),
     }
 )
 """Parameters that only shape a response or relax a check, so that any route may ignore them."""
@@ -184,7 +184,8 @@ class InputChecker:
         self._always_exists = always_exists
         self._rejects_body = self._is_strict and not takes_body
         self._parameters = frozenset(filter(None, map(_QUERY_PARAMETERS.get, declared)))
-        self._headers = {_family_of(name.lower()) for name in declared} | {_CLIENT_ID}
+        headers = (name.lower() for name in declared if name not in _QUERY_PARAMETERS)
+        self._headers = {*map(_family_of, headers), _CLIENT_ID}
         self._harmless = _HARMLESS_ON_READS
         if writes:
             self._harmless = _HARMLESS_ON_KEY_WRITES if "w" in declared else _HARMLESS

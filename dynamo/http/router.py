@@ -72,19 +72,11 @@ class Router:
         self.watches = resources.watches.service
         by_path: dict[str, dict[str, _BoundRoute]] = {}
         for route in ROUTES:
-            checker = checker_for(
-                tuple(route.parameters),
-                writes=route.writes,
-                deletes=route.deletes,
-                lists=route.lists,
-                always_exists=route.always_exists,
-                takes_body=route.body is not None,
-            )
             handler = route.handler(resources)
             bound = _BoundRoute(
                 route,
                 handler,
-                checker,
+                input_checker_of(route),
                 route.cache_line,
                 route.writes,
                 route.kind,
@@ -176,6 +168,18 @@ class Router:
         return bool(
             found and any(parameter in endpoint.route.parameters for endpoint in found[0].values())
         )
+
+
+def input_checker_of(route: HttpRoute) -> InputChecker:
+    """The checker for the query, headers and body of a route's requests."""
+    return checker_for(
+        tuple(route.parameters),
+        writes=route.writes,
+        deletes=route.deletes,
+        lists=route.lists,
+        always_exists=route.always_exists,
+        takes_body=route.body is not None,
+    )
 
 
 async def _reject(reason: str, _request: HttpRequest, _target: PathNames, _query: str) -> HttpReply:

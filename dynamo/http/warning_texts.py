@@ -24,11 +24,6 @@ def ignored_parameters(names: Iterable[str], given: Container[str], reason: str)
     return tuple(ignored_parameter(name, reason) for name in names if name in given)
 
 
-def missing_listing_parameter(name: str) -> str:
-    """The warning for a listing that is empty because `keys` or `buckets` was not given."""
-    return f"{WarningCode.MISSING_PARAMETER}: add {name}=true or {name}=stream to list the {name}"
-
-
 def printable_name(name: str) -> str:
     """A name from a request, shortened and escaped for use in a warning."""
     return quote(name[:NAME_CHARS_MAX], errors="replace")

@@ -25,28 +25,19 @@ class WarningCode(StrEnum):
         member.description = description
         return member
 
-    UNKNOWN_PARAMETER = "unknown-parameter", "No endpoint has this query parameter."
+    UNKNOWN_PARAMETER = "unknown-parameter", "A read ignored a parameter, such as a cache buster."
     IGNORED_PARAMETER = (
         "ignored-parameter",
         "The parameter does not apply to this request, such as `w` on a read or `r` on an"
         " unconditional write.",
     )
-    MISSING_PARAMETER = (
-        "missing-parameter",
-        "A listing is empty because the request lacks `keys=true` or `buckets=true`.",
-    )
-    REPEATED_PARAMETER = (
-        "repeated-parameter",
-        "The parameter has several different values, and only one is used.",
-    )
     UNKNOWN_VALUE = (
         "unknown-value",
-        "The value cannot be used, such as `sloppy_quorum=no` or a weak ETag in `If-Match`.",
+        "A header's value cannot be used, such as an invalid date in `If-Modified-Since`.",
     )
     IGNORED_HEADER = (
         "ignored-header",
-        "The header does not apply to this request, such as `X-Dynamo-TTL`, which is only a"
-        " response header.",
+        "The header does not apply to this request, such as `X-Riak-Vclock` on a read.",
     )
     IGNORED_PROPERTY = (
         "ignored-property",
@@ -79,18 +70,13 @@ class WarningCode(StrEnum):
     )
     NOT_RETRYABLE = (
         "not-retryable",
-        "The write's [idempotency key](../http/retries.md) cannot be honoured.",
+        "The write's [idempotency key](../http/retries.md) cannot be honoured, so a retry"
+        " would be rejected.",
     )
-    FOREIGN_CONTEXT = "foreign-context", "The context was read from a different key."
     VALUES_OMITTED = (
         "values-omitted",
         "A write or delete through `/versions` succeeded, but its response has no values and no"
         " context.",
-    )
-    PLUS_IN_PATH = "plus-in-path", "A `+` in the path was decoded as a space."
-    CHARSET_MISMATCH = (
-        "charset-mismatch",
-        "The text in `value` was stored as UTF-8, but `content_type` declares another charset.",
     )
 
 

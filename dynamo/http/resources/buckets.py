@@ -36,7 +36,7 @@ from dynamo.http.reply import (
     StreamedReply,
 )
 from dynamo.http.request import HttpRequest
-from dynamo.http.warning_texts import ignored_parameters, missing_listing_parameter
+from dynamo.http.warning_texts import ignored_parameters
 
 KEYS_TIMEOUT_MS = 480_000
 BUCKETS_TIMEOUT_MS = 300_000
@@ -210,10 +210,10 @@ class BucketHandlers:
         if target.style is PathStyle.OLD and given.get("props") != "false":
             first = self._properties(target) or {}
         if not lists:
+            if keys_mode != "false" and (asks_keys or "prefix" in given):
+                raise _missing_listing_mode("keys")
             names = ("prefix", "sloppy_quorum", "timeout", "allow_partial")
             request.warnings += ignored_parameters(names, given, "without keys=true")
-            if keys_mode is None and asks_keys:
-                request.warnings += (missing_listing_parameter("keys"),)
             lists_nothing = target.style is PathStyle.OLD and not first
             return NO_PATH if lists_nothing else json_reply(first)
         options = RequestOptions(sloppy_quorum=sloppy_quorum_of(given))
@@ -238,12 +238,7 @@ class BucketHandlers:
             return NO_BUCKET_TYPE
         buckets_mode = given.get("buckets")
         if buckets_mode not in ("true", "stream"):
-            request.warnings += ignored_parameters(
-                ("timeout", "allow_partial"), given, "without buckets=true"
-            )
-            if buckets_mode is None:
-                request.warnings += (missing_listing_parameter("buckets"),)
-            return json_reply({"buckets": []})
+            raise _missing_listing_mode("buckets")
         completeness = parse_allow_partial(given)
         pages = self._buckets.list_buckets(target.bucket_type, timeout_s, completeness)
         if buckets_mode == "true":
@@ -295,6 +290,10 @@ async def begin_pages(pages: AsyncIterator[list[bytes]]) -> AsyncGenerator[list[
                 yield page
 
     return all_pages()
+
+
+def _missing_listing_mode(name: str) -> BadRequest:
+    return BadRequest(f"to list the {name}, add {name}=true or {name}=stream to the query")
 
 
 def name_as_text(name: bytes) -> str:

@@ -32,7 +32,7 @@ async def in_a_split(world):
     await until(lambda: not world.describe_unfinished_moves(), within_s=120, every_s=1)
     await clients.judge()
     assert clients.counts["keys missed by stand-ins"]
-    assert clients.counts["foreign contexts taken"]
+    assert clients.counts["foreign contexts sent"]
     return {one.rule for one in clients.violations}
 
 
@@ -57,7 +57,7 @@ def test_planted_bug_violates_expected_invariants(bug, rules):
 def test_invariants_hold_in_swarm(seed):
     result = runner.run(seed, only="unseen")
     assert not result.violations, f"{result.trace}\n{result}"
-    assert result.seen["foreign contexts taken"]
+    assert result.seen["foreign contexts sent"]
 
 
 @pytest.mark.parametrize("primaries", [0, 1])

@@ -25,18 +25,17 @@ async def test_every_suggested_route_works_without_a_warning(client):
 
 
 @pytest.mark.parametrize(
-    ("path", "body", "parameter"),
+    ("path", "parameter"),
     [
-        ("/buckets", '{"buckets":[]}', "buckets=true"),
-        ("/riak", '{"buckets":[]}', "buckets=true"),
-        ("/buckets/b/keys", "{}", "keys=true"),
-        ("/types/two/buckets/b/keys", "{}", "keys=true"),
+        ("/buckets", "buckets=true"),
+        ("/riak", "buckets=true"),
+        ("/buckets/b/keys", "keys=true"),
+        ("/types/two/buckets/b/keys", "keys=true"),
     ],
 )
-async def test_listing_without_its_parameter_gets_a_warning(client, path, body, parameter):
+async def test_listing_without_its_parameter_is_rejected(client, path, parameter):
     response = await client.get(path)
-    assert (response.status, response.text) == (200, body)
-    assert parameter in response.headers["x-dynamo-warning"]
+    assert (response.status, parameter in response.text) == (400, True)
 
 
 @pytest.mark.parametrize("path", ["/riak/b", "/buckets/b/keys?prefix=a"])

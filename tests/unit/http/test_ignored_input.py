@@ -15,50 +15,108 @@ JSON = {"Content-Type": "application/json"}
     [
         ("W=1", "mean w?"),
         ("return_body=true", "mean returnbody?"),
-        ("sloppy_quorum=no", "sloppy_quorum should be true or false"),
-        ("returnbody=1", "returnbody should be true or false"),
+        ("sloppy_quorum=no", "sloppy_quorum query parameter must be true or false"),
+        ("returnbody=1", "returnbody query parameter must be true or false"),
         ("timeout_s=5", "mean timeout?"),
-        ("w=1&w=all", "only one value of w"),
-        ("n_val=0", "n_val should be a positive integer"),
-        ("n_val=2", "n_val has no effect above the bucket's n_val of 1"),
-        ("r=1", "r has no effect on an unconditional write"),
-        ("_=1700000000", ": _ "),
+        ("w=1&w=all", "different values for w"),
+        ("n_val=0", "n_val query parameter must be a positive integer"),
+        ("rw=1", "parameter rw"),
+        ("vtag=1", "parameter vtag"),
+        ("strict=true", "mean sloppy_quorum=false?"),
+        ("n=5", "mean n_val?"),
+        ("if_match=1", "mean the header If-Match?"),
+        ("_=1700000000", "parameter _:"),
         ("a%0D%0Ab%FF", "a%0D%0Ab"),
-        pytest.param("&".join(f"x{n}{'y' * 50}" for n in range(100)), "x0", id="many"),
+        pytest.param("&".join(f"x{n}{'y' * 50}" for n in range(100)), "100 unknown", id="many"),
     ],
 )
-async def test_unknown_parameter_is_served_with_short_warning(client, query, named):
+async def test_write_with_unusable_parameter_is_rejected(client, query, named):
     response = await client.put(f"{K}?{query}")
-    assert response.status == 204
-    assert named in response.headers["x-dynamo-warning"]
-    assert len(response.headers["x-dynamo-warning"]) < 1000
-    assert "x-dynamo-warning" not in (await client.put(f"{K}?w=1&dw=1&")).headers
+    assert (response.status, named in response.text) == (400, True)
+    assert len(response.text) < 1000
+    assert (await client.get(K)).status == 404
+    assert "x-dynamo-warning" not in (await client.put(f"{K}?w=1&dw=1&w=1&")).headers
 
 
-async def test_each_route_suggests_its_own_parameters(client):
-    assert (
-        "mean keys?" in (await client.get("/buckets/b/keys?key=true")).headers["x-dynamo-warning"]
-    )
+@pytest.mark.parametrize(
+    ("query", "status"),
+    [
+        *((query, 400) for query in ("prr=2", "rp=all", "R=1", "quorum=all", "strict=true")),
+        *((query, 400) for query in ("sloppy_qourum=false", "sloppy_quorum=no", "r=1&r=all")),
+        *((query, 400) for query in ("vtga=1", "session=1", "if_match=1")),
+        *((query, 200) for query in ("_=1", "v=2", "t=1", "pre=abc", "utm_source=x", "w=1")),
+    ],
+)
+async def test_read_is_rejected_only_for_a_mistaken_safeguard(client, query, status):
+    await client.put(K)
+    response = await client.get(f"{K}?{query}")
+    assert (response.status, "x-dynamo-warning" in response.headers) == (status, status == 200)
 
 
-async def test_lowering_only_w_suggests_dw(client):
-    path = "/types/two/buckets/b/keys/k"
-    response = await client.put(f"{path}?w=1&dw=2&DW=1")
-    assert (response.status, "w=1&dw=1" in response.text) == (503, True)
-    assert "mean dw?" in response.headers["x-dynamo-warning"]
-    assert (await client.put(f"{path}?w=1&dw=1")).status == 204
+@pytest.mark.parametrize(
+    ("query", "status"),
+    [
+        *((query, 400) for query in ("key=true", "limit=1", "max_results=1", "_prefix=a")),
+        *((query, 200) for query in ("_=1", "nocache=1", "t=1700000000", "0.123", "props=false")),
+    ],
+)
+async def test_listing_accepts_only_harmless_parameters(client, query, status):
+    assert (await client.get(f"/buckets/b/keys?keys=true&{query}")).status == status
 
 
 @pytest.mark.parametrize(
     ("method", "path", "headers", "named"),
     [
         ("PUT", K, {"X-Dynamo-TTL": "5"}, "ttl_s"),
+        ("PUT", K, {"X-TTL": "5"}, "ttl_s"),
+        ("PUT", K, {"X-Idempotency-Key": "1"}, "X-Idempotency-Key"),
+        ("PUT", K, {"If-None-Match": ""}, "If-None-Match must be"),
+        ("PUT", K, {"If-None-Match": "true"}, "If-None-Match must be"),
+        ("PUT", K, {"If-Unmodified-Since": ""}, "HTTP date"),
+        ("PUT", K, {"If-Modified-Since": "x"}, "If-Unmodified-Since"),
+        ("PUT", K, {"Range": "bytes=0-1"}, "Range"),
+        ("PUT", f"{K}/versions", {"X-Riak-Index-f_bin": "a"}, "plain value"),
+        ("POST", f"{K}/touch?ttl_s=5", {"X-Riak-Vclock": "a"}, "omit it"),
+        ("POST", "/buckets/b/counters/k", {"Idempotency-Key": "a"}, "can be retried"),
+        ("GET", K, {"X-Dynamo-Sesion": "new"}, "mean X-Dynamo-Session?"),
+        ("GET", "/buckets/b/keys?keys=true", {"X-Dynamo-Session": "new"}, "single key"),
+        ("GET", "/buckets/b/keys?keys=yes", {}, "true or stream"),
+        ("GET", "/riak/b?prefix=k", {}, "add keys=true"),
+    ],
+)
+async def test_ignored_safeguard_is_rejected_with_a_remedy(client, method, path, headers, named):
+    response = await client.ask(method, path, {**PLAIN, **headers}, b"")
+    assert (response.status, named in response.text) == (400, True)
+
+
+async def test_delete_with_a_chunked_body_is_rejected_unless_it_is_empty(client):
+    await client.put(K)
+    for chunks, status in ((b'f\r\n{"context":"x"}\r\n', 400), (b"", 204)):
+        head = f"DELETE {K} HTTP/1.1\r\nHost: localhost\r\nTransfer-Encoding: chunked\r\n\r\n"
+        client.writer.write(head.encode() + chunks + b"0\r\n\r\n")
+        assert (await client.hear()).status == status
+
+
+async def test_riak_python_client_may_spell_returnbody_twice(client):
+    path = "/types/counters/buckets/b/datatypes/k?return_body=true&returnbody=true"
+    assert (await client.ask("POST", path, JSON, b"1")).status == 200
+
+
+async def test_lowering_only_w_suggests_dw(client):
+    path = "/types/two/buckets/b/keys/k"
+    response = await client.put(f"{path}?w=1&dw=2")
+    assert (response.status, "w=1&dw=1" in response.text) == (503, True)
+    assert (await client.put(f"{path}?w=1&dw=1")).status == 204
+
+
+@pytest.mark.parametrize(
+    ("method", "path", "headers", "named"),
+    [
+        ("PUT", f"{K}?n_val=2", {}, "above the bucket's n_val of 1"),
+        ("PUT", f"{K}?r=1", {}, "r has no effect on an unconditional write"),
         ("PUT", K, {"If-Match": 'W/"tag"'}, "remove W/"),
-        ("PUT", K, {"If-None-Match": ""}, "if-none-match must be"),
         ("GET", K, {"If-None-Match": "tag"}, "double quotes"),
         ("DELETE", f"{K}?rw=1&w=1", {}, "rw has no effect"),
-        ("GET", "/buckets/b/keys?keys=yes", {}, "true or stream"),
-        ("GET", "/riak/b?prefix=k", {}, "without keys=true"),
         ("GET", "/types/counters/buckets/b/datatypes/k?member=x", {}, "on a counter"),
     ],
 )
@@ -68,8 +126,14 @@ async def test_unusable_input_gets_a_warning_with_the_cause(client, method, path
 
 
 async def test_headers_that_clients_and_proxies_always_send_get_no_warning(client):
-    response = await client.get("/ping", X_Riak_ClientId="a", X_Request_Id="b", X_Forwarded_For="c")
-    assert "x-dynamo-warning" not in response.headers
+    names = (
+        "X-Riak-ClientId X-Request-Id X-Forwarded-For X-Forwarded-Prefix Forwarded Via TE DNT"
+        " Traceparent Tracestate Baggage B3 X-B3-TraceId X-Amzn-Trace-Id X-Envoy-Attempt-Count"
+        " X-Session X-Session-Id X-Context X-Timeout X-Real-IP CF-Ray L5d-Dst-Override Priority"
+        " Cache-Control Pragma Cookie Date Accept-Language Content-Language Content-MD5 Keep-Alive"
+    )
+    response = await client.ask("PUT", K, PLAIN | dict.fromkeys(names.split(), "1"), b"x")
+    assert (response.status, response.headers.get("x-dynamo-warning")) == (204, None)
 
 
 @pytest.mark.parametrize(
@@ -97,9 +161,8 @@ async def test_write_with_unmet_condition_leaves_the_value_unchanged(
 @pytest.mark.parametrize(
     ("method", "path", "headers", "status"),
     [
-        ("PUT", K, {"If-Unmodified-Since": ""}, 204),
         ("PUT", K, {"If-Unmodified-Since": "invalid", "If-Match": "*"}, 204),
-        ("PUT", "/buckets/b/props", {"If-None-Match": ""}, 204),
+        ("PUT", "/buckets/b/props", {"If-None-Match": ""}, 400),
         ("PUT", "/buckets/b/props", {"If-Match": "*"}, 204),
         ("PUT", "/riak/b", {"If-Match": "*"}, 204),
         ("POST", "/buckets/b/bulk/get", {"If-None-Match": "*"}, 200),
@@ -166,9 +229,3 @@ async def test_update_to_quorum_above_n_val_is_accepted_with_a_warning(client, p
     response = await put_json(client, path, {"r": 2})
     assert response.status == 204
     assert response.headers["x-dynamo-warning"].startswith("unattainable-quorum: r ")
-
-
-async def test_n_is_accepted_with_a_warning_that_suggests_n_val(client):
-    write = await client.put("/buckets/b/keys/k?n=5")
-    assert write.status == 204
-    assert "did you mean n_val?" in write.headers["x-dynamo-warning"]

@@ -20,12 +20,15 @@ JSON = {"Content-Type": "application/json"}
 KEY = "/buckets/b/keys/k"
 SET = "/types/sets/buckets/b/datatypes/k"
 STRICT_ROUTES = [route for route in ROUTES if route.writes or route.lists]
+LOGIN_PATHS = ("/admin/users", "/admin/regions")
+"""These require a login even if the node has no users, and check it before any other input."""
 DEADLINE = "X-Dynamo-Deadline"
 REAL_NAMES = {parameter["name"] for parameter in PARAMETERS.values()}
 
 NOT_SAFEGUARDS = {
     *("timeout", "timeout_s", "trace", "stream", "props", "force", "asis", "sync_on_write"),
     *("pagination_sort", "keys", "buckets", "key", "X-Request-Id", "X-Dynamo-Epoch"),
+    *("allow_unknown", "as_object"),
 }
 """Ignoring one of these changes neither the data nor a result, or makes the request fail anyway."""
 
@@ -146,6 +149,8 @@ async def unnoticed_mistakes(client, seed: int) -> list[Mistake]:
     rng = random.Random(seed)
     mistakes = list(mistakes_in_bodies(contexts, rng))
     for route in STRICT_ROUTES:
+        if route.path.startswith(LOGIN_PATHS):
+            continue
         mistakes += [
             mistake
             for mistake in mistakes_in_route(route, rng)

@@ -16,7 +16,11 @@ from dynamo.core.dumps.contents import encode
 from dynamo.http.failures import WRITING
 from dynamo.http.openapi.answers import HEADERS
 from dynamo.http.openapi.parameters import PARAMETERS, PRECONDITIONS
+from dynamo.http.request import HttpRequest
+from dynamo.http.router import input_checker_of
 from dynamo.http.routes.table import ROUTES
+from dynamo.http.server.body import NO_BODY
+from dynamo.http.server.heads import decode_header_fields
 from tests.support.http_client import PLAIN
 from tests.unit.http.authenticated import ADMIN, front_end
 
@@ -106,14 +110,18 @@ async def test_undeclared_input_is_named_in_an_error_or_a_warning(admin_client):
         for name in set(restricting).intersection(names):
             response = await send(admin_client, route.method, path, {name: PROBES[name]}, ADMIN)
             assert (response.status, name in response.text) == (400, True), (route.name, name)
-        names = [name for name in names if name not in restricting]
-        for start in range(0, len(names), 8):  # a response names at most eight of a kind
-            # Warnings accompany any status. Without credentials, the handler does not have to run.
-            inputs = {name: UNDECLARED[name] for name in names[start : start + 8]}
-            response = await send(admin_client, route.method, path, inputs)
-            warning = response.headers.get("x-dynamo-warning", "")
-            silent = [name for name in inputs if f": {name.lower()} has no effect" not in warning]
-            assert silent == [], route.name
+        for name in names:
+            reported = " ".join(findings_for(route, name, UNDECLARED[name]))
+            assert name.lower() in reported.lower(), (route.name, name)
+
+
+def findings_for(route, name, value):
+    """The rejection and the warnings for one input. The route's handler does not run."""
+    lines = ((name.encode(), value.encode()),) if is_header(name) else ()
+    fields = decode_header_fields(lines)
+    request = HttpRequest(route.method, route.path, fields.headers, fields.derived, NO_BODY)
+    rejection = input_checker_of(route).check(request, "" if lines else f"{name}={value}")
+    return rejection, *request.warnings
 
 
 class Scenario:
@@ -212,10 +220,9 @@ async def test_declared_input_changes_the_outcome(client, route, monkeypatch):
     scenario, ignored = Scenario(client, route, monkeypatch), []
     for name in observable_inputs(route):
         without = await scenario.outcome({name: "0" if name == "ttl_s" else None})
-        assert without[0] < 300, name
         is_required = name in ("keys", "buckets") and route.path != "/riak/{bucket}"
-        assert ("x-dynamo-warning" in without[1]) == is_required, name
-        without[1].discard("x-dynamo-warning")  # a warning alone is not a different outcome
+        assert without[0] == 400 if is_required else without[0] < 300, name
+        assert "x-dynamo-warning" not in without[1], name
         if await scenario.outcome({name: PROBES[name]}) == without:
             ignored.append(name)
     assert ignored == []

@@ -3,8 +3,7 @@
     absent     an existing key is never reported as absent, unless the response indicates that no
                primary was reached
     hidden     a write that is conditional on the key being absent does not hide a value
-    foreign    a write, delete or removal with another key's context does not replace anything, and
-               such a delete does not report that it found a value
+    foreign    a write, delete or removal with another key's context is rejected
 
 Each key's initial value is written to all primaries before the faults begin, and must survive.
 """
@@ -139,16 +138,16 @@ class UnseenClients(FeatureClients):
     async def _misuse(self, api, name):
         key = Key(*self.rng.choice((SIBLINGS, SIBLINGS, SETS)), name)
         context = self._contexts[self.rng.choice([one for one in self.keys if one != key])]
+        self.counts["foreign contexts sent"] += 1
         if self.rng.random() < 0.3:
-            if (await api.objects.delete(key, context, *USUAL)).was_there:
-                self.broken("foreign", name.decode(), "a delete claims to have found a value")
+            await api.objects.delete(key, context, *USUAL)
         elif key[:2] == SETS:
             await api.datatypes.apply_operations(
                 key, Update((Remove(Kind.SET, (FIRST,)),), context), *USUAL
             )
         else:
             await api.objects.put(key, Value(body=b"copy"), context, *USUAL)
-        self.counts["foreign contexts taken"] += 1
+        self.broken("foreign", name.decode(), "a write with another key's context succeeds")
 
     async def judge(self):
         async def read_all(api):

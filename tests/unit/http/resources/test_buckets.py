@@ -206,10 +206,11 @@ async def test_list_keys_as_stream(client):
     assert objects[-1] == {"keys": []}
 
 
-@pytest.mark.parametrize("query", ["", "?keys=false", "?keys=abc"])
-async def test_key_listing_requires_keys_parameter(client, query):
+async def test_key_listing_requires_keys_parameter(client):
     await client.put("/buckets/b/keys/k")
-    assert (await client.get(f"/buckets/b/keys{query}")).body == b"{}"
+    assert (await client.get("/buckets/b/keys?keys=false")).body == b"{}"
+    for query in ("", "?keys=abc"):
+        assert (await client.get(f"/buckets/b/keys{query}")).status == 400
 
 
 async def test_legacy_path_lists_keys_with_properties(client):
@@ -232,7 +233,7 @@ async def test_buckets_are_listed(client, path):
     for bucket in "abc":
         await client.put(f"/buckets/{bucket}/keys/k")
     await client.put("/types/multi/buckets/other/keys/k")
-    assert (await client.get(path)).body == b'{"buckets":[]}'
+    assert (await client.get(path)).status == 400
     whole = json.loads((await client.get(f"{path}?buckets=true")).body)
     assert sorted(whole["buckets"]) == ["a", "b", "c"]
     *pages, last = stream(await client.get(f"{path}?buckets=stream"))

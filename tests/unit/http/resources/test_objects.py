@@ -337,9 +337,8 @@ async def test_small_siblings_are_json_when_only_json_is_accepted(client):
 async def test_delete_with_context_succeeds_for_missing_key(client):
     await client.put(K, b"x")
     context = (await client.get(K)).headers["x-riak-vclock"]
-    assert (
-        await client.ask("DELETE", "/buckets/b/keys/other", {"X-Riak-Vclock": context})
-    ).status == 204
+    await client.ask("POST", "/buckets/b/flush", body=b"")
+    assert (await client.ask("DELETE", K, {"X-Riak-Vclock": context})).status == 204
 
 
 async def test_delete_keeps_values_outside_its_context(client):
@@ -408,7 +407,6 @@ async def test_response_from_stand_ins_only_has_primaries_header(node, client, p
     await two_siblings(client)
     await client.put(gone)
     tag = (await client.get(K)).headers["etag"]
-    context = (await client.get(K)).headers["x-riak-vclock"]
     seen = {"X-Riak-Vclock": (await client.get(gone)).headers["x-riak-vclock"]}
     await client.ask("DELETE", gone, seen)
     for method, path, headers, status in (
@@ -424,7 +422,7 @@ async def test_response_from_stand_ins_only_has_primaries_header(node, client, p
         ("GET", K, {"Accept": "image/png"}, 406),
         ("GET", K, {"If-Match": '"zzz"'}, 412),
         ("PUT", K, {"If-None-Match": "*"}, 412),
-        ("PUT", other, {"X-Riak-If-Not-Modified": context}, 409),
+        ("PUT", gone, {"X-Riak-If-Not-Modified": seen["X-Riak-Vclock"]}, 409),
         ("DELETE", K, {"If-Match": '"zzz"'}, 412),
         ("DELETE", "/types/lww/buckets/b/keys/k", {}, 404),
     ):
@@ -513,7 +511,7 @@ async def test_put_with_if_not_modified(client):
     fresh = (await client.get(K)).headers["x-riak-vclock"]
     other = "/buckets/b/keys/other"
     assert (await client.put(K, b"no", X_Riak_If_Not_Modified=stale)).status == 409
-    assert (await client.put(other, b"no", X_Riak_If_Not_Modified=fresh)).status == 409
+    assert (await client.put(other, b"no", X_Riak_If_Not_Modified=fresh)).status == 400
     assert (await client.put(K, b"no", X_Riak_If_Not_Modified="not!base64")).status == 400
     assert (await client.put(K, b"3", X_Riak_If_Not_Modified=fresh)).status == 204
     assert (await client.get(K)).body == b"3"
