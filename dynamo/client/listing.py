@@ -18,7 +18,7 @@ def is_marked_partial(document: Mapping[str, object]) -> bool:
 
 def report_partial(what: str, *, is_allowed: bool) -> None:
     """Warn of a partial result, or raise `Unavailable` if the caller has not asked for one."""
-    text = f"the {what} may be incomplete, because nodes are unreachable or hints are pending"
+    text = f"the {what} is partial, because nodes are unreachable or hints are pending"
     if not is_allowed:
         raise Unavailable(200, f"{text}; retry, or set allow_partial", acks=None, definite=True)
     warn_at_caller(text, PartialResultWarning)

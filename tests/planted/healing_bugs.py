@@ -1,12 +1,14 @@
-"""Ways in which a read can miss the hints of its key, or wait too long for them."""
+"""Ways in which a read or a listing can miss hints, or wait too long for them."""
 
 from collections import defaultdict
 from unittest.mock import patch
 
 from dynamo.core.hints.announced_keys import AnnouncedKeys
+from dynamo.core.hints.held_keys import HeldKeys
 from dynamo.node.repair import hint_announcer
 from dynamo.node.repair.awaited_hints import AwaitedHints
 from dynamo.node.repair.hint_announcer import HintAnnouncer
+from dynamo.node.repair.hint_finder import HintFinder
 from dynamo.node.repair.hint_holders import HintHolders
 from tests.planted.replacing import replaced
 
@@ -62,3 +64,11 @@ def _with_grace(grace_s):
         )
 
     return replaced(AwaitedHints, "wait", wrong)
+
+
+def lists_despite_pending_hints():
+    return replaced(HeldKeys, "targets_with_prefix", lambda _: lambda _held, _prefix: [])
+
+
+def forgets_delivered_hints():
+    return replaced(HintFinder, "_on_cleared", lambda _: lambda _finder: None)

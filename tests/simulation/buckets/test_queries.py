@@ -52,10 +52,14 @@ async def found(world, user, at="n1", **options):
     return await world.ask(at, query)
 
 
-async def begun_with(world, prefix):
+async def begun_with(world, prefix, completeness=None):
     async def keys(api):
         return [
-            key async for page in api.buckets.list_keys(BUCKET, 10, prefix=prefix) for key in page
+            key
+            async for page in api.buckets.list_keys(
+                BUCKET, 10, prefix=prefix, completeness=completeness
+            )
+            for key in page
         ]
 
     return await world.ask("n1", keys)
@@ -94,7 +98,7 @@ def test_partial_query_omits_key_whose_replicas_disagree_and_lack_a_quorum():
     in_world(1, UNREPAIRED, scenario)
 
 
-def test_term_query_needs_primaries_but_prefix_listing_does_not():
+def test_only_partial_prefix_listing_succeeds_without_primaries():
     async def scenario(world):
         await world.start_all()
         names = [f"a{number}" for number in range(10)]
@@ -107,9 +111,11 @@ def test_term_query_needs_primaries_but_prefix_listing_does_not():
         await asyncio.sleep(5)
         with pytest.raises(QuorumError):
             await found(world, "ann")
-        listed = set(await begun_with(world, None)) - {b"b"}
+        with pytest.raises(QuorumError):
+            await begun_with(world, b"a")
+        listed = set(await begun_with(world, None, Completeness())) - {b"b"}
         assert listed
-        assert sorted(await begun_with(world, b"a")) == sorted(listed)
+        assert sorted(await begun_with(world, b"a", Completeness())) == sorted(listed)
 
     in_world(1, replace(THREE, nodes=5), scenario)
 

@@ -54,7 +54,7 @@ async def test_keys_filters_by_prefix_or_index(node):
     assert (await run(node, "keys", "b", "--prefix", "a")).stdout == "ab\n"
     assert "prefix=a" in node.asked[-1][2]
     assert (await run(node, "keys", "b", "--index", "n_int=-1", "--to", "5")).stdout == "k\n"
-    for wrong in ("-r 1", "--allow-partial", "--index n=1", "--to 5", "--index n_int=1 --prefix a"):
+    for wrong in ("-r 1", "--index n=1", "--to 5", "--index n_int=1 --prefix a"):
         assert (await run(node, "keys", "b", *wrong.split())).exit_code == 2
 
 
@@ -63,6 +63,17 @@ async def test_keys_warns_about_partial_results(node):
     done = await run(node, "keys", "b", "--index", "n_int=1", "--allow-partial", "-r", "all")
     assert (done.exit_code, done.stdout) == (0, "k\n")
     assert "partial" in done.stderr
+
+
+@pytest.mark.parametrize("command", ["keys b", "buckets", "bucket count b"])
+async def test_partial_listing_is_accepted_only_on_request(node, command):
+    node.says("GET /buckets/b/keys", body=b'{"keys":[],"partial":true}')
+    node.says("GET /buckets", body=b'{"buckets":[],"partial":true}')
+    node.reports("/buckets/b/count", {"count": 0, "partial": True})
+    assert (await run(node, *command.split())).exit_code != 0
+    done = await run(node, *command.split(), "--allow-partial")
+    assert (done.exit_code, "partial" in done.stderr) == (0, True)
+    assert "allow_partial=true" in node.asked[-1][2]
 
 
 async def test_flush_requires_confirmation(node):

@@ -3,8 +3,6 @@
 import asyncio
 import json
 
-import pytest
-
 from dynamo import Client, SyncClient
 from dynamo.commands import dump_requests
 from dynamo.commands.conflicts import _ConflictPrinter
@@ -25,7 +23,6 @@ UNMET = {
 
 def stores(node, results):
     node.reports("/buckets/b/props", {"props": {"allow_mult": True}})
-    node.reports("/admin/each/hints", {"n1": {"node": "n1", "hints": []}})
     listing = json.dumps({"keys": list(results)}) + '{"keys":[]}'
     node.says("GET /buckets/b/keys", body=listing.encode())
     answer = {"failed": 0, "results": [{"key": key} | one for key, one in results.items()]}
@@ -77,24 +74,17 @@ async def test_truncated_listing_fails(node):
     assert (done.exit_code, "checked" in done.stderr) == (1, False)
 
 
-@pytest.mark.parametrize(
-    ("report", "warning"),
-    [
-        (None, "n2 did not respond"),
-        ({"node": "n2", "hints": [{"for": "n1", "hints": 1}]}, "hints are pending on n2"),
-    ],
-)
-async def test_warns_if_conflicts_may_be_missing(node, report, warning):
+async def test_partial_listing_needs_allow_partial(node):
     stores(node, {"k": TWO_VALUES})
-    node.reports("/admin/each/hints", {"n2": report})
-    done = await run(node, "keys", "b", "--conflicts")
-    assert (done.exit_code, done.stdout, done.stderr.count(warning)) == (0, "k\n", 1)
+    node.says("GET /buckets/b/keys", body=b'{"keys":["k"]}{"keys":[],"partial":true}')
+    assert (await run(node, "keys", "b", "--conflicts")).exit_code == 1
+    done = await run(node, "keys", "b", "--conflicts", "--allow-partial")
+    assert (done.exit_code, done.stdout, done.stderr.count("partial")) == (0, "k\n", 1)
 
 
-async def test_needs_no_permission_for_properties_or_monitoring(node):
+async def test_needs_no_permission_for_properties(node):
     stores(node, {"k": TWO_VALUES})
     node.says("GET /buckets/b/props", status=403)
-    node.says("GET /admin/each/hints", status=403)
     done = await run(node, "keys", "b", "--conflicts")
     assert (done.exit_code, done.stdout) == (0, "k\n")
 
@@ -106,9 +96,8 @@ async def test_bucket_without_siblings_is_explained_without_a_scan(node):
     assert "cannot have conflicts: it has allow_mult=false" in done.stderr
 
 
-async def test_index_options_are_rejected(node):
-    for wrong in ("--index n_int=1", "--allow-partial"):
-        assert (await run(node, "keys", "b", "--conflicts", *wrong.split())).exit_code == 2
+async def test_index_option_is_rejected(node):
+    assert (await run(node, "keys", "b", "--conflicts", "--index", "n_int=1")).exit_code == 2
 
 
 def test_progress_bar_stops_at_100_percent(monkeypatch):

@@ -68,10 +68,12 @@ export function bucketLists({ mayWrite }) {
 function bucketList(show) {
   const { bucket_type, buckets: count } = chosen;
   const [path, where] = [bucketsPath(bucket_type), `of type ${bucket_type}`];
-  const entry = answer(path, { stamp: count, load: () => readNames(path, "buckets", count) });
+  const load = () => readNames(path, "buckets", count, "&allow_partial=true");
+  const entry = answer(path, { stamp: count, load });
   const more = () => choose({ buckets: Math.min(4 * count, NAMES_MAX) });
-  return card(`Buckets ${where}`, entry, ({ names, hasMore }) => [
+  return card(`Buckets ${where}`, entry, ({ names, hasMore, isPartial }) => [
     heading(`${hasMore ? `First ${names.length} buckets` : many(names.length, "bucket")} ${where}`),
+    isPartial && h("p.note", "Buckets may be missing: nodes are unreachable or hints are pending."),
     names.length
       ? h(
           "ul.picks",

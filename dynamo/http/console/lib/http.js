@@ -78,6 +78,7 @@ export async function readNames(path, field, namesMax, query = "") {
   const response = await send({ path: `${path}?${field}=stream${query}` });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let names = [];
+  let isPartial = false;
   let text = "";
   try {
     while (names.length <= namesMax) {
@@ -89,12 +90,13 @@ export async function readNames(path, field, namesMax, query = "") {
         if (page.error)
           throw new Failure(`Listing failed: ${page.reason ?? page.error}`, 503, true);
         names = names.concat(page[field]);
+        isPartial ||= Boolean(page.partial);
       }
     }
   } finally {
     await reader.cancel();
   }
-  return { names: names.slice(0, namesMax), hasMore: names.length > namesMax };
+  return { names: names.slice(0, namesMax), hasMore: names.length > namesMax, isPartial };
 }
 
 /** The end offset of the first JSON object, or 0 if it is incomplete. Objects are not nested. */

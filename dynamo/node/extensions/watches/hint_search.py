@@ -1,6 +1,6 @@
 """Finds the keys below newly watched prefixes among the hints that this node already holds.
 
-A listing asks only the primaries, so it misses a new key until that key's hints are delivered.
+A watch's listing does not wait for hints, so it may be partial until they are delivered.
 """
 
 import asyncio

@@ -70,6 +70,13 @@ def test_planted_bug_in_the_wait_for_a_holder_is_detected(bug, name, rule):
         assert any(found.rule == rule for result in results for found in result.violations)
 
 
+@pytest.mark.slow
+def test_planted_bug_causes_an_incomplete_listing():
+    with healing_bugs.lists_despite_pending_hints():
+        found = (one for seed in range(10) for one in run_plan(seed, HealingPlan()).violations)
+        assert any(violation.rule == "incomplete listing" for violation in found)
+
+
 def test_seeds_cover_every_fault_event_and_mix_of_releases():
     plans = [draw(seed) for seed in range(200)]
     rounds = [planned for plan in plans for planned in plan.rounds]

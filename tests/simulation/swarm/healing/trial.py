@@ -3,7 +3,7 @@
 import asyncio
 import json
 from collections import Counter
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from unittest.mock import patch
 
@@ -27,6 +27,7 @@ from tests.simulation.swarm.grace.clients import LargeValues
 from tests.simulation.swarm.healing.clients import HealingClient
 from tests.simulation.swarm.healing.delays import BACKLOG_BUCKET, BACKLOG_KEYS, DelayCheck
 from tests.simulation.swarm.healing.faults import Fault, HandoffThrottle
+from tests.simulation.swarm.healing.listings import ListingCheck
 from tests.simulation.swarm.healing.plans import MOVES, OBSTRUCTIONS, RESTARTS
 from tests.simulation.swarm.healing.workloads import CHECKS
 from tests.simulation.swarm.onset.trial import wait_for_recovery
@@ -76,6 +77,7 @@ class _Trial:
         self._clients = []
         self._violations = []
         self._seen = Counter()
+        self._listings = ListingCheck(world, self._ports, self._seen)
         self._may_use_new_messages = plan.releases == "current"
         self._throttle = patches.enter_context(HandoffThrottle().installed())
         patches.enter_context(replaced(OutgoingConnection, "send", self._checking_levels))
@@ -99,6 +101,7 @@ class _Trial:
         self._clients = [*self._create_clients()]
         await asyncio.gather(*(client.prepare() for client in self._clients))
         await asyncio.sleep(0.5)
+        listing = asyncio.create_task(self._listings.run())
         writers = self._clients
         for number, planned in enumerate(self._plan.rounds, 1):
             await self._run_round(planned, writers)
@@ -111,9 +114,13 @@ class _Trial:
                 await self._check(writers)
         self._throttle.is_active = False
         await self._finish_handoff()
+        listing.cancel()
+        with suppress(asyncio.CancelledError):
+            await listing
+        await self._listings.check_after_handoff()
         await asyncio.gather(*(client.check_after_handoff() for client in self._clients))
         found = [violation for client in self._clients for violation in client.violations]
-        found += self._delays.violations
+        found += self._delays.violations + self._listings.violations
         return Result(
             violations=self._violations + found + world.stalls.broken_rules(),
             digest=world.trace.digest(),
@@ -162,6 +169,7 @@ class _Trial:
         fault.begin()
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._write_backlog(fault, planned))
+            tasks.create_task(self._listings.write(fault.entry_nodes, planned.duration_s))
             for client in writers:
                 delay_s = self._rng.uniform(0.2, planned.duration_s)
                 tasks.create_task(self._write_later(client, fault, delay_s))

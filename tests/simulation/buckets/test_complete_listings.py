@@ -1,0 +1,187 @@
+"""A listing, count or query is complete or fails, whichever nodes are down or hold hints."""
+
+import asyncio
+import json
+from contextlib import contextmanager
+from itertools import combinations
+
+import pytest
+
+from chaos.simulation.world import WorldOptions, until
+from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
+from dynamo.core.ids import Bucket
+from dynamo.node.extensions.coverage.hint_survey import WAIT_S_MAX
+from dynamo.node.repair.hint_finder import HintFinder
+from dynamo.rpc.messages.hints import FindHints
+from tests.planted import healing_bugs
+from tests.planted.replacing import replaced
+from tests.simulation.support.scenario import in_world
+from tests.simulation.swarm.conditions.http_ports import HttpPorts
+
+pytestmark = [pytest.mark.simulation, pytest.mark.slow]
+
+KEYS = sorted(f"k{number}" for number in range(30))
+HEADERS = {"Content-Type": "text/plain", "X-Riak-Index-t_bin": "x"}
+RESULTS = {
+    "/buckets/b/keys?keys=true": KEYS,
+    "/buckets/b/keys?prefix=k": KEYS,
+    "/buckets/b/keys?keys=true&sloppy_quorum=false": KEYS,
+    "/buckets/b/index/t_bin/x?r=2": KEYS,
+    "/buckets/b/count?allow_partial=false": len(KEYS),
+    "/buckets?buckets=true": ["b"],
+}
+NOTICED_S = 3.0
+
+
+def with_cluster(program, *, nodes=5, level=LEVEL_MAX):
+    """Nothing is repaired, unless the program enables handoff."""
+
+    async def scenario(world):
+        for machine in world.machines.values():
+            machine.level_max = level
+        world.switch_repairs({"hinted_handoff": False, "anti_entropy": False, "read_repair": False})
+        await world.start_all()
+        await program(world, HttpPorts(world))
+
+    in_world(1, WorldOptions(nodes=nodes, seeds=nodes, partitions=16), scenario)
+
+
+async def write_without(world, ports, absent):
+    """Write all keys through the last node, while the `absent` ones are down."""
+    for name in absent:
+        world.crash(name)
+    await asyncio.sleep(NOTICED_S)
+    for key in KEYS:
+        reply = await ports.ask(world.names[-1], "PUT", f"/buckets/b/keys/{key}", HEADERS, b"x")
+        assert reply.status == 204
+    await asyncio.gather(*map(world.start, absent))
+    await asyncio.sleep(NOTICED_S)
+
+
+async def ask(ports, node, path):
+    """The sorted result, or the error code."""
+    reply = await ports.ask(node, "GET", path)
+    if reply.status != 200:
+        assert reply.status == 503
+        return reply.headers["x-dynamo-error"]
+    [result] = json.loads(reply.body).values()
+    return sorted(result) if isinstance(result, list) else result
+
+
+async def ask_all(ports, node):
+    return {path: await ask(ports, node, path) for path in RESULTS}
+
+
+@pytest.mark.parametrize("level", [LEVEL_MIN, LEVEL_MAX])
+def test_listing_waits_for_hints_and_fails_if_they_stay(level):
+    async def program(world, ports):
+        await write_without(world, ports, ["n1", "n2", "n3"])
+        began_s = world.loop.time()
+        assert set((await ask_all(ports, "n1")).values()) == {"not-ready"}
+        assert world.loop.time() - began_s < len(RESULTS) * (WAIT_S_MAX + 1)
+        marked = await ports.ask("n1", "GET", "/buckets/b/keys?keys=true&allow_partial=true")
+        assert json.loads(marked.body)["partial"]
+        world.loop.call_later(1, world.switch_repairs, {"hinted_handoff": True})
+        assert await ask_all(ports, "n1") == RESULTS
+
+    with_cluster(program, level=level)
+
+
+def test_hints_of_other_buckets_do_not_delay_a_listing():
+    async def program(world, ports):
+        await write_without(world, ports, ["n1", "n2", "n3"])
+        assert await ask(ports, "n1", "/buckets/other/keys?keys=true") == []
+
+    with_cluster(program)
+
+
+@pytest.mark.parametrize("level", [LEVEL_MIN, LEVEL_MAX])
+@pytest.mark.parametrize("is_down", [False, True])
+def test_listing_does_without_one_node_that_is_behind_or_down(level, is_down):
+    async def program(world, ports):
+        await write_without(world, ports, ["n1"])
+        if is_down:
+            world.crash("n1")
+        for node in world.running_nodes():
+            assert await ask_all(ports, node.view.me) == RESULTS
+
+    with_cluster(program, level=level)
+
+
+def test_three_nodes_list_while_one_is_behind_and_another_is_down():
+    async def program(world, ports):
+        await write_without(world, ports, ["n1"])
+        world.crash("n2")
+        assert await ask_all(ports, "n1") == RESULTS
+
+    with_cluster(program, nodes=3)
+
+
+def test_listing_fails_if_any_two_nodes_are_down():
+    """They may have acknowledged writes on their own, even if they share no partition."""
+
+    async def program(world, ports):
+        for pair in combinations(["n1", "n2", "n5"], 2):
+            for name in pair:
+                world.crash(name)
+            assert set((await ask_all(ports, "n8")).values()) == {"quorum-not-met"}
+            await asyncio.gather(*map(world.start, pair))
+            await asyncio.sleep(NOTICED_S)
+
+    with_cluster(program, nodes=8)
+
+
+def test_bucket_with_fewer_replicas_is_listed_or_the_listing_fails():
+    async def program(world, ports):
+        bucket = Bucket(b"default", b"b")
+        await world.call("n1", lambda node: node.bucket_properties.change(bucket, {"n_val": 1}))
+        await asyncio.sleep(NOTICED_S)
+        await until(lambda: not world.node("n1").view.placement.resizing, within_s=120)
+        await ports.ask("n1", "PUT", "/buckets/b/keys/k", HEADERS, b"x")
+        outcomes = []
+        for name in world.names:
+            world.crash(name)
+            await asyncio.sleep(NOTICED_S)
+            other = next(world.running_nodes()).view.me
+            outcomes.append(await ask(ports, other, "/buckets?buckets=true"))
+            await world.start(name)
+            await asyncio.sleep(NOTICED_S)
+        assert sorted(outcomes, key=str) == [*[["b"]] * 4, "quorum-not-met"]
+
+    with_cluster(program)
+
+
+@contextmanager
+def surveys_answered_late(delay_s):
+    def delayed(answer):
+        def answer_later(finder, request: FindHints, incoming):
+            asyncio.get_running_loop().call_later(delay_s, answer, finder, request, incoming)
+
+        return answer_later
+
+    with replaced(HintFinder, "_on_request", delayed):
+        yield
+
+
+def check_handoff_between_first_page_and_survey():
+    async def program(world, ports):
+        await write_without(world, ports, ["n1", "n2", "n3"])
+        listing = asyncio.ensure_future(ask(ports, "n1", "/buckets/b/index/t_bin/x"))
+        await asyncio.sleep(0.1)
+        world.switch_repairs({"hinted_handoff": True})
+        handoffs = [node.maintenance.handoff for node in world.running_nodes()]
+        await asyncio.gather(*(handoff.wait_for_delivery(1) for handoff in handoffs))
+        assert not listing.done()
+        assert await listing == KEYS
+
+    with surveys_answered_late(1.5):
+        with_cluster(program)
+
+
+def test_first_page_is_read_again_if_hints_were_delivered_during_the_survey():
+    check_handoff_between_first_page_and_survey()
+
+
+def test_planted_bug_keeps_the_outdated_first_page():
+    with healing_bugs.forgets_delivered_hints(), pytest.raises(AssertionError, match="k0"):
+        check_handoff_between_first_page_and_survey()
