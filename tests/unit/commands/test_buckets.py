@@ -2,6 +2,8 @@
 
 import json
 
+import pytest
+
 from tests.unit.commands.running import run
 
 KEYS = "GET /types/t/buckets/b/keys"
