@@ -142,9 +142,9 @@ class Api:
             config.logins, node.view.users, self._passwords, local_password.encode()
         )
         node.statistics.add(self.logins.metrics())
-        self.operations = OperationRunner(self.objects, self.datatypes, keys, self.gate)
+        self.operations = OperationRunner(node, self.objects, self.datatypes, keys, self.gate)
         # A separate instance, so that internal reads do not count as clients' hits or misses.
-        uncounted = OperationRunner(self.objects, self.datatypes, keys, self.gate)
+        uncounted = OperationRunner(node, self.objects, self.datatypes, keys, self.gate)
         self.databases = DatabaseService(node, uncounted, self.new_answer_memory)
         self.pops = PopRunner(node, self.databases)
         self.scripts = ScriptStore(node, self.databases)

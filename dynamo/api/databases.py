@@ -72,6 +72,10 @@ class DatabaseService:
                     " 0 to 15 to Redis clients, activate it and set sloppy_quorum to false"
                 )
 
+    def has_independent_keys(self, database: Bucket) -> bool:
+        """Whether the database waives the order and atomicity of writes to different keys."""
+        return database in self._node.modes.independent
+
     async def rename(
         self, old: Key, new: Key, timeout_s: float, memory: AnswerMemoryReservation
     ) -> None:

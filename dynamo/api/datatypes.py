@@ -16,7 +16,6 @@ from dynamo.core.datatypes.join import plain_object_placeholder
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery, MemberQueryResult
 from dynamo.core.datatypes.members.selector import select_members
 from dynamo.core.datatypes.operations import (
-    NEEDS_ORDER,
     ReadKey,
     Refusal,
     Update,
@@ -113,16 +112,6 @@ class DatatypeService:
             Replication(is_from_stand_ins=view.is_from_stand_ins),
             selected,
         )
-
-    def has_linearizable_reads(self, key: Key) -> bool:
-        """Whether a key's database has `linearizable_reads`, so reads run as ordered updates."""
-        linearizable = self._node.modes.linearizable
-        return bool(linearizable) and key[:2] in linearizable
-
-    def require_linearizable_reads(self, key: Key) -> None:
-        """Raise unless the key's database allows linearizable reads."""
-        if key[:2] not in self._node.modes.ordered:
-            raise BadRequest(f"linearizable_reads {NEEDS_ORDER}; set that property to false")
 
     def update(
         self, key: Key, update: Update, options: RequestOptions, timeout_s: float

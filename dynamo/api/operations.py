@@ -21,6 +21,7 @@ from dynamo.core.datatypes.content import Content
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.members.queries import MemberQuery
 from dynamo.core.datatypes.operations import (
+    NEEDS_ORDER,
     READ_KEY,
     CheckVersion,
     GetAndDelete,
@@ -36,8 +37,9 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.ids import Key
 from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
-from dynamo.errors import DynamoError, OutcomeUnknown, RequestError
+from dynamo.errors import BadRequest, DynamoError, OutcomeUnknown, RequestError
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
+from dynamo.node.node import Node
 from dynamo.node.requests.phases import ENDED
 from dynamo.node.requests.scope import RequestScope
 
@@ -63,11 +65,14 @@ class OperationRunner:
 
     def __init__(
         self,
+        node: Node,
         objects: ObjectService,
         datatypes: DatatypeService,
         keys: MultiKeyRunner,
         gate: AdmissionGate,
     ) -> None:
+        self._modes = node.modes
+        self._linearizer = node.linearizable_reads
         self._objects = objects
         self._datatypes = datatypes
         self._keys = keys
@@ -83,6 +88,8 @@ class OperationRunner:
         order: PipelineOrder | None = None,
         input_bytes: int | None = None,
         commands: Sequence[int] | None = None,
+        *,
+        stops_at_failure: bool = False,
     ) -> list[Done]:
         """Run these reads and updates of keys. Returns the outcomes or the error of each.
 
@@ -93,8 +100,7 @@ class OperationRunner:
         """
         if not steps:
             return []
-        orders = self._datatypes.has_linearizable_reads
-        reads = [is_read(operations) and not orders(key) for key, operations in steps]
+        reads = [is_read(operations) for _, operations in steps]
         looks = _merge_consecutive_reads(steps, reads)
 
         def work(at: int, left_s: float) -> Work[Sequence[Outcome]]:
@@ -144,6 +150,7 @@ class OperationRunner:
                 ticket=ticket,
                 is_pipeline=True,
                 commands=commands,
+                stops_at_failure=stops_at_failure,
             )
         except RequestError as error:
             return [error.with_traceback(None)] * len(steps)
@@ -244,18 +251,33 @@ class OperationRunner:
         memory: AnswerMemoryReservation | None,
     ) -> Work[Sequence[Outcome]]:
         if is_read(operations):
-            if not self._datatypes.has_linearizable_reads(key):
-                queries = () if operations == _ONLY_READ else _queries_of(operations)
-                make_result = partial(self._read_outcome, memory)
-                return self._objects.read(
-                    key, NO_OPTIONS, RequestScope(timeout_s), make_result, queries=queries
-                )
-            self._datatypes.require_linearizable_reads(key)
+            return self._read(key, operations, timeout_s, memory)
         if memory is not None and Pop in map(type, operations):
             memory.allow_excess_for_pop()
         timeout_s += extra_timeout_s(operations)
         request = self._datatypes.update(key, Update(tuple(operations)), NO_OPTIONS, timeout_s)
         request.make_result = partial(self._update_results, operations, memory)
+        return request
+
+    def _read(
+        self,
+        key: Key,
+        operations: Sequence[Operation],
+        timeout_s: float,
+        memory: AnswerMemoryReservation | None,
+    ) -> Work[Sequence[Outcome]]:
+        database = key[:2]
+        is_linearizable = database in self._modes.linearizable
+        if is_linearizable and database not in self._modes.ordered:
+            raise BadRequest(f"linearizable_reads {NEEDS_ORDER}; set that property to false")
+        queries = () if operations == _ONLY_READ else _queries_of(operations)
+        make_result = partial(self._read_outcome, memory)
+        request = self._objects.read(
+            key, NO_OPTIONS, RequestScope(timeout_s), make_result, queries=queries
+        )
+        if is_linearizable:
+            assert isinstance(request, KeyRequest), "a Redis database is not a consistent bucket"
+            request.linearizer = self._linearizer
         return request
 
     def _read_outcome(

@@ -1,8 +1,8 @@
 """Holds back a pipeline's announcements (list pushes and messages) until its earlier writes end.
 
-For example, a client pipelines `SET job:7 data` and `LPUSH queue 7`. Requests for different keys
-run concurrently, so a worker could pop 7 before `job:7` exists. The LPUSH therefore waits for the
-SET, and fails without effect if the SET fails.
+For example, a client pipelines `SET job:7 data` and `LPUSH queue 7`. With `independent_keys`,
+requests for different keys run concurrently, so a worker could pop 7 before `job:7` exists. The
+LPUSH therefore waits for the SET, and fails without effect if the SET fails.
 
 Whether a script pushes or publishes is not known beforehand. So a script is tried at once. If it
 does either, that attempt has no effect, and the script runs again after the earlier requests.
@@ -21,7 +21,7 @@ class PipelineOrderViolation(Exception):
 
 
 def earlier_write_failed_error() -> DynamoError:
-    """The error for a list push or PUBLISH that is dropped because an earlier write has failed."""
+    """The error for a write or PUBLISH that is dropped because an earlier write has failed."""
     return NotReady("an earlier write in the same pipeline failed; resend both commands")
 
 

@@ -16,7 +16,11 @@ from dynamo.resp.failures import error_reply_for
 
 
 async def run(
-    client: RedisClient, plans: Sequence[CommandPlan], input_bytes: int | None = None
+    client: RedisClient,
+    plans: Sequence[CommandPlan],
+    input_bytes: int | None = None,
+    *,
+    stops_at_failure: bool = False,
 ) -> Iterable[Reply]:
     """Run the plans, and render replies lazily. A plan's operations on a key form one update."""
     of_plans = [_key_requests(plan) for plan in plans]
@@ -37,7 +41,13 @@ async def run(
     done = []
     if key_requests:
         done = await client.api.operations.run(
-            key_requests, TIMEOUT_S, client.memory, order, input_bytes, commands
+            key_requests,
+            TIMEOUT_S,
+            client.memory,
+            order,
+            input_bytes,
+            commands,
+            stops_at_failure=stops_at_failure,
         )
     return _render_replies(client, plans, of_plans, iter(done))
 
@@ -59,7 +69,6 @@ def _render_replies(
         if isinstance(reply, Failure) and may_write(plan):
             client.has_failed_write |= any(isinstance(outcome, DynamoError) for outcome in done)
         yield reply
-    client.has_failed_write = False
 
 
 def combine_multi_plans(plans: Sequence[CommandPlan]) -> CommandPlan:

@@ -1,9 +1,10 @@
 """Turns one client's input into replies: logins, pipelines and MULTI.
 
-Commands that arrive together run as one batch, and are answered in order. For example, in the
-pipeline `SET a 1`, `SET b 2`, `GET a`, both SETs start at once, and the GET follows the first. So
-another client may see b change before a. Only list pushes and messages wait for earlier commands on
-other keys (`api/pipeline_order.py`).
+Commands that arrive together run as one batch, and are answered in order. By default a batch holds
+only commands whose order cannot be observed or is kept anyway (`write_order.py`). In a database
+with `independent_keys` it holds any commands: in the pipeline `SET a 1`, `SET b 2`, `GET a`, both
+SETs start at once, and the GET follows the first. Only list pushes and messages then wait for
+earlier commands on other keys (`api/pipeline_order.py`).
 
 Clients send SELECT or MULTI, and go on without looking at the reply. If such a command were
 refused, the following ones would run in the wrong database or outside the MULTI. So the rate limit
@@ -16,9 +17,11 @@ from typing import Final
 
 from dynamo.api.databases import DATABASES
 from dynamo.api.keys import KeyRequest
+from dynamo.api.pipeline_order import earlier_write_failed_error
 from dynamo.core.commands.command import CommandPlan, Words, constant_reply_plan
 from dynamo.core.commands.replies import (
     OK,
+    EncodedReply,
     Failure,
     Reply,
     StatusReply,
@@ -36,6 +39,7 @@ from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
 from dynamo.resp.commands.table import Command, find_command
 from dynamo.resp.parser import CommandLimits, MalformedCommand, Parser
 from dynamo.resp.transaction import Transaction
+from dynamo.resp.write_order import BatchFootprint, FailedPipeline, changes_keys, is_store_failure
 
 BATCH_MAX: Final = 64
 """The most commands of a pipeline that run as one batch."""
@@ -43,8 +47,8 @@ BATCH_MAX: Final = 64
 _BATCH_STEPS_MAX: Final = 2**14
 """A batch also ends after this much planning work.
 
-This is independent of the work budget's slices, because clients can observe where a batch ends: a
-failed write aborts only the pushes and messages of its own batch.
+This is independent of the work budget's slices, because clients can observe where a batch ends:
+with `independent_keys`, a failed write aborts only the pushes and messages of its own batch.
 """
 
 WORDS_MAX: Final = 2**16
@@ -60,6 +64,7 @@ _HTTP_WORDS: Final = (b"post", b"host:")
 
 _OVERLOAD_ERRORS: Final = (Overloaded, TooManyRequests)
 _WRITES: Final = frozenset({Permission.PUT, Permission.DELETE})
+_MAY_PUBLISH: Final = frozenset({"publish", "eval", "evalsha", "exec"})
 _QUEUED: Final = StatusReply(b"QUEUED")
 _ALL_DATABASES: Final = (DATABASES[0].bucket_type, b"")
 
@@ -89,6 +94,11 @@ class RedisSession:
         self._put_back_words: Words | None = (
             None  # a parsed command that must wait for the next batch
         )
+        # A planned command that may not join the current batch, with its size.
+        self._deferred: tuple[Command, Words, CommandPlan, int] | None = None
+        self._footprint: BatchFootprint | None = None  # None if the batch's keys are independent
+        self._failed_pipeline: FailedPipeline | None = None
+        self._ends_with_refused_write = False
         self._operations = client.api.operations
         self._batch: list[CommandPlan] = []
         self._batch_bytes = 0
@@ -111,19 +121,24 @@ class RedisSession:
     @property
     def has_input(self) -> bool:
         """Whether `answer_next_batch` may have something to do."""
-        return self._put_back_words is not None or self._parser.has_input
+        return self._has_held_command or self._parser.has_input
+
+    @property
+    def _has_held_command(self) -> bool:
+        return self._put_back_words is not None or self._deferred is not None
 
     @property
     def has_pending_commands(self) -> bool:
         """Whether any part of a command, other than a blocked pop, is waiting for its reply."""
         is_running = self._batch_bytes and not self._client.waiter
-        return bool(is_running or self._put_back_words or self._parser.has_unparsed_input)
+        return bool(is_running or self.has_more_input())
 
     @property
     def buffered_bytes(self) -> int:
         """The memory of all input that is not answered or waits for an EXEC."""
         queued_bytes = self._transaction.size_bytes if self._transaction else 0
-        return self._parser.buffered_bytes + self._batch_bytes + queued_bytes
+        deferred_bytes = self._deferred[-1] if self._deferred else 0
+        return self._parser.buffered_bytes + self._batch_bytes + queued_bytes + deferred_bytes
 
     @property
     def is_in_multi(self) -> bool:
@@ -152,7 +167,7 @@ class RedisSession:
 
     def has_more_input(self) -> bool:
         """Whether any part of a command has arrived after those of the current batch."""
-        return self._put_back_words is not None or self._parser.has_unparsed_input
+        return self._has_held_command or self._parser.has_unparsed_input
 
     def _require_fresh_input(self) -> None:
         if self._is_stale():
@@ -169,6 +184,7 @@ class RedisSession:
         self._collect_batch()
         if len(batch) == 1 == len(batch[0].steps) and not (
             self._waiting_command
+            or self._failed_pipeline
             or self.source.wait
             or client.work_counter.is_pause_due
             or self._is_stale()
@@ -204,6 +220,9 @@ class RedisSession:
             self._replies = [reply]
             return None
         if data[:1] == b"-":
+            if self._stops_pipeline(plan, data):
+                self._replies = [EncodedReply(data)]
+                return None
             self._count_error(0, data)
         client.memory.release()
         self._end_batch()
@@ -234,17 +253,31 @@ class RedisSession:
             self._reject_stale_writes()
         if not replies and self._batch_bytes > SEPARATE_WORKLOAD_BYTES_MIN:
             await self._resume_reading()
+        keeps_order = self._footprint is not None
         encoded = await output.encode_replies(
             client,
             batch,
-            replies or await plans.run(client, batch, self._batch_bytes),
+            replies
+            or await plans.run(client, batch, self._batch_bytes, stops_at_failure=keeps_order),
             self._count_error,
         )
         while client.deliveries:
             await client.deliveries.pop().wait()
         self.commands += len(batch)
+        if not keeps_order:
+            client.has_failed_write = False
+            self._failed_pipeline = None
+        elif client.has_failed_write or self._ends_with_refused_write:
+            await self._track_failed_pipeline()
         self._end_batch()
         return encoded
+
+    async def _track_failed_pipeline(self) -> None:
+        """After a batch of a pipeline in which a write has failed, see if the pipeline goes on."""
+        pipeline = self._failed_pipeline or FailedPipeline()
+        has_ended = await pipeline.has_ended(self.has_more_input, self._resume_reading)
+        self._failed_pipeline = None if has_ended else pipeline
+        self._client.has_failed_write = not has_ended
 
     async def _resume_reading(self) -> None:
         """End the pause that a large command has caused, so that a disconnect is noticed."""
@@ -283,7 +316,8 @@ class RedisSession:
         self._batch.clear()
         self._batch_bytes = 0
         self._refused = {}
-        if not self._parser.has_input:
+        self._ends_with_refused_write = False
+        if not self.has_input:
             client.work_counter.restart()
 
     def _count_error(self, at: int, reply: bytes) -> None:
@@ -293,6 +327,12 @@ class RedisSession:
         name = self._refused.get(at) or next(names, client.last_command)
         code = client.totals.errors.count(reply, name, client.socket.peer)
         self.source.record_failure(code)
+        client.has_failed_write |= self._stops_pipeline(plan, reply)
+
+    def _stops_pipeline(self, plan: CommandPlan, error_reply: bytes) -> bool:
+        """Whether the writes that follow a command with this error reply must be refused."""
+        is_failure = is_store_failure(error_reply[1:])
+        return self._footprint is not None and is_failure and changes_keys(plan)
 
     def _collect_batch(self) -> None:
         """Plan the commands that have arrived, stopping at the first that must be awaited."""
@@ -301,7 +341,15 @@ class RedisSession:
         self.source.credentials = client.credentials
         work_counter = client.work_counter
         steps_max = work_counter.steps + _BATCH_STEPS_MAX
-        for _ in range(BATCH_MAX):
+        is_independent = client.api.databases.has_independent_keys(client.database)
+        self._footprint = None if is_independent else BatchFootprint()
+        if (deferred := self._deferred) is not None:
+            self._deferred = None
+            self._batch_bytes += deferred[-1]
+            self._join_batch(*deferred)
+        for _ in range(BATCH_MAX - len(self._batch)):
+            if self._deferred is not None or self._ends_with_refused_write:
+                return
             command = words = None
             try:
                 if (words := self._next_command()) is None:
@@ -323,6 +371,9 @@ class RedisSession:
 
     def _add(self, command: Command, words: Words) -> None:
         transaction = self._transaction
+        size_bytes = self._parser.command_bytes
+        if transaction is not None and command.name == "exec":
+            size_bytes += transaction.size_bytes
         plan = self._plan(command, words)
         if self._checks_anonymous or self._client.credentials:
             run = [(command, words)] if transaction is None else []
@@ -330,6 +381,21 @@ class RedisSession:
                 run = transaction.queued
             # A script counts against the rate limit even if it has no key.
             self._count(max(len(plan.steps), sum([bool(command.needs) for command, _ in run])))
+        self._join_batch(command, words, plan, size_bytes)
+
+    def _join_batch(
+        self, command: Command, words: Words, plan: CommandPlan, size_bytes: int
+    ) -> None:
+        """Add a planned command to the batch, or defer it if it must wait for the batch."""
+        if (footprint := self._footprint) is not None:
+            if self._failed_pipeline and changes_keys(plan):
+                self._refuse(None, words, earlier_write_failed_error())
+                return
+            is_message = command.name in _MAY_PUBLISH and not (plan.steps or self._transaction)
+            if not footprint.admit(plan, may_publish=is_message):
+                self._deferred = command, words, plan, size_bytes
+                self._batch_bytes -= size_bytes
+                return
         self._batch.append(plan)
         self._calls.append((command, words, plan))
 
@@ -338,7 +404,14 @@ class RedisSession:
     ) -> None:
         if words:
             self._refused[len(self._batch)] = words[0][:32].lower().decode(errors="replace")
-        self._batch.append(constant_reply_plan(plans.failure_reply(self._client, error)))
+        failure = plans.failure_reply(self._client, error)
+        self._batch.append(constant_reply_plan(failure))
+        if (
+            command is not None
+            and self._footprint is not None
+            and is_store_failure(str(failure).encode())
+        ):
+            self._ends_with_refused_write |= _is_write(command)
         self._abort(command)
         if command and command.changes_connection and isinstance(error, _OVERLOAD_ERRORS):
             self._client.is_closing = True
@@ -394,6 +467,8 @@ class RedisSession:
     async def _run_unbatched(self, command: Command, words: Words) -> Reply:
         assert command.run is not None
         if not _WRITES.isdisjoint(command.needs or ()):
+            if self._failed_pipeline is not None:
+                raise earlier_write_failed_error()
             self._require_fresh_input()
             if self.source.wait is not None:
                 if self._batch_bytes > SEPARATE_WORKLOAD_BYTES_MIN:
@@ -466,3 +541,7 @@ class RedisSession:
 
     def _end_transaction(self) -> None:
         self._transaction = self._client.watched = None
+
+
+def _is_write(command: Command) -> bool:
+    return command.name in _MAY_PUBLISH or not _WRITES.isdisjoint(command.needs or ())

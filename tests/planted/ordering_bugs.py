@@ -15,6 +15,7 @@ from dynamo.core.versioning.stamps import (
     term_of,
     timestamp_us_of,
 )
+from dynamo.node.extensions.paxos import reads
 from dynamo.node.extensions.paxos.acceptor import Acceptor
 from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModeSelector
 from dynamo.node.extensions.paxos.terms import Term, TermRegistry
@@ -22,6 +23,8 @@ from dynamo.node.extensions.updates import paxos_steps
 from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.stores.stores import Stores
+from dynamo.resp import transaction
+from dynamo.resp.write_order import BatchFootprint, FailedPipeline
 from dynamo.storage.promises import PaxosPromiseStore
 from tests.planted.replacing import replaced
 
@@ -314,6 +317,28 @@ def pipeline_runs_backwards():
         yield
 
 
+# -- the order of a connection's writes ----------------------------------------------------------
+
+
+def writes_run_side_by_side():
+    """A batch holds writes of different keys."""
+    return _instead(BatchFootprint, "admit", lambda *_arguments, **_options: True)
+
+
+def writes_follow_a_failed_write():
+    """A pipeline goes on after one of its writes has failed."""
+
+    async def has_ended(*_arguments):
+        return True
+
+    return _instead(FailedPipeline, "has_ended", has_ended)
+
+
+def multi_writes_several_keys():
+    """A MULTI is accepted, although each of its keys can fail by itself."""
+    return _instead(transaction, "_require_single_written_key", lambda *_arguments: None)
+
+
 # -- reads ---------------------------------------------------------------------------------------
 
 
@@ -334,6 +359,16 @@ def trusts_equal_answers():
         return stamping.is_agreed or right(stamping, deletes=deletes)
 
     return _instead(OrderPosition, "can_skip_restamping", can_keep_base)
+
+
+def read_ignores_promises():
+    """A read returns what a majority holds, although a higher ballot may have missed it."""
+    return _instead(reads, "is_below_promise", lambda *_arguments: False)
+
+
+def read_ignores_expiry():
+    """A read finds its key expired, and leaves no tombstone."""
+    return _instead(reads.LinearizableReads, "_is_expiring", lambda *_arguments: False)
 
 
 def write_back_passes_the_promise():

@@ -5,6 +5,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 
 from dynamo.api.api import Api
+from dynamo.core.ids import Bucket
 from dynamo.http.server.clients import ClientConnections
 from dynamo.node.node import Node
 from dynamo.node.requests.key_request import WriteRequest
@@ -93,10 +94,26 @@ class HeldUpdates(HeldKeyRequests):
         super().__init__(at.node, lambda request: isinstance(request, WriteRequest))
 
 
+def fail_updates(at, errors):
+    """Updates of these keys raise these errors."""
+    held = HeldUpdates(at)
+    write = held._slow_path
+    held.let_go.set()
+
+    async def failing(request):
+        request.error = errors.get(request.key.key)
+        if request.error is None:
+            await write(request)
+
+    held._slow_path = failing
+
+
 @asynccontextmanager
-async def front_end(*, connections_max=100, **settings):
+async def front_end(*, connections_max=100, independent_keys=False, **settings):
     """A node that is alone, its Redis port, and one connection."""
     async with running(**settings) as node:
+        if independent_keys:
+            await node.bucket_properties.change(Bucket(b"redis", b""), {"independent_keys": True})
         api, clients = Api(node, local_password="of this start"), ClientConnections(connections_max)
         server = RespServer(api, clients, backlog=16)
         await server.start()

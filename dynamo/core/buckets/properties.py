@@ -172,9 +172,15 @@ class Properties:
         return self.everything.get("compression") is not False
 
     @property
-    def linearizable_reads(self) -> bool:
-        """Whether read-only Redis commands are linearizable, as writes are."""
-        return self.everything.get("linearizable_reads") is True
+    def linearizable_reads(self) -> bool | None:
+        """Whether Redis reads must be linearizable. If None, they are in an ordered database."""
+        value = self.everything.get("linearizable_reads")
+        return value if isinstance(value, bool) else None
+
+    @property
+    def independent_keys(self) -> bool:
+        """Whether Redis clients waive the order and atomicity of writes to different keys."""
+        return self.everything.get("independent_keys") is True
 
     @property
     def datatype(self) -> str:

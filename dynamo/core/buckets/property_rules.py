@@ -79,7 +79,7 @@ _NOT_IN_CONSISTENT_BUCKETS = ("allow_mult", "last_write_wins", "write_once", "sl
 
 _SET_AT_CREATION = ("write_once", "consistent")
 
-_NON_RIAK_FLAGS = ("compression", "linearizable_reads")
+_NON_RIAK_FLAGS = ("compression", "independent_keys", "linearizable_reads")
 
 _NAMES_WITHOUT_CHECK = frozenset(
     {"backend", "claimant", "datatype", "eviction", *_NON_RIAK_FLAGS, *ALLOWED}

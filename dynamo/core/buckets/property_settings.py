@@ -28,9 +28,13 @@ def ineffective_property_errors(bucket: Bucket, given: Mapping[str, object]) -> 
                 "applies only to plain objects; Redis databases already order their commands"
             )
         }
-    if given.get("linearizable_reads") is not True or bucket in (*DATABASES, (REDIS_TYPE, b"")):
+    if bucket in (*DATABASES, (REDIS_TYPE, b"")):
         return {}
-    return {"linearizable_reads": "applies only to buckets 0 to 15 of bucket type redis"}
+    return {
+        name: "applies only to buckets 0 to 15 of bucket type redis"
+        for name in ("independent_keys", "linearizable_reads")
+        if given.get(name) is True
+    }
 
 
 class InitialProperties(NamedTuple):

@@ -31,7 +31,8 @@ _SAFE_VALUES: Final[Mapping[str, object]] = {
 }
 _COMPARED_BY_EFFECT: Final = (
     *("n_val", *QUORUMS, *QUORUMS_FROM_0),
-    *("sloppy_quorum", "notfound_ok", "basic_quorum", "linearizable_reads", "hll_precision"),
+    *("sloppy_quorum", "notfound_ok", "basic_quorum", "hll_precision"),
+    *("independent_keys", "linearizable_reads"),
 )
 
 
@@ -128,5 +129,6 @@ def _guarantees(properties: Mapping[str, object]) -> dict[str, int]:
         "quorums are strict": not properties["sloppy_quorum"],
         "reads wait for a value": not properties["notfound_ok"],
         "reads try every replica": not (properties["notfound_ok"] or properties["basic_quorum"]),
-        "reads are linearizable": properties.get("linearizable_reads") is True,
+        "reads are linearizable": properties.get("linearizable_reads") is not False,
+        "keys are written in order": properties.get("independent_keys") is not True,
     }

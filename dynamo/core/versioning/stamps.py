@@ -144,6 +144,13 @@ def term_of(stamp: bytes) -> bytes:
     return stamp[_ROOT_BYTES:_TERM_END]
 
 
+def is_below_promise(stamp: bytes, term: bytes, floor_us: int) -> bool:
+    """Whether a replica that has promised this term and floor refuses a write with `stamp`."""
+    if own_term := term_of(stamp):
+        return own_term < term
+    return timestamp_us_of(stamp) <= floor_us
+
+
 def is_uninherited_stamp(stamp: bytes) -> bool:
     """Whether an ordering stamp was issued for the value's own write.
 

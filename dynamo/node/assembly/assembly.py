@@ -35,6 +35,7 @@ from dynamo.node.extensions.coverage.query_answers import LocalRangeQueryHandler
 from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.flush.quorum import FlushQuorum
 from dynamo.node.extensions.flush.sweeper import FlushedKeySweeper
+from dynamo.node.extensions.paxos.reads import LinearizableReads
 from dynamo.node.extensions.pubsub.broker import Broker
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
@@ -352,6 +353,9 @@ class NodeAssembly(LowerLayers, ABC):
             senders.stragglers,
         )
         self.object_requests = ObjectRequests(ctx, self.coordinator, observers)
+        self.linearizable_reads = LinearizableReads(
+            ctx, view, time, senders, modes, terms, self.coordinator
+        )
         self.forwarded = ForwardedWriteHandler(
             ctx, senders.stragglers, writer, (puts, updates), self._is_serving
         )

@@ -87,6 +87,8 @@ class BatchRequestHandler(Part):
                 data = b""
             room_bytes -= len(data)
             found.append(data)
+        if request.reports_promises:
+            return CopiesReply(found, skipped, *self._replica.promises_for(request.keys))
         return CopiesReply(found, skipped)
 
     def put(self, request: ReplicaPuts | HintPuts, respond: Respond) -> None:

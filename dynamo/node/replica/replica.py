@@ -61,6 +61,9 @@ class BallotChecker(Protocol):
     def check_write(self, key: bytes, stamp: bytes, /) -> None:
         """Raise unless this replica may acknowledge a write with this Paxos stamp."""
 
+    def promises_for(self, keys: Sequence[bytes], /) -> tuple[list[bytes], int]:
+        """The Paxos term that is promised for each key, and the floor for plain SETs."""
+
 
 class Replica(Part):
     """This node's copies, and the hints that it holds for other nodes."""
@@ -166,6 +169,10 @@ class Replica(Part):
     def admits_read(self, key: bytes, ballot: bytes) -> bool:
         """Whether a read with this Paxos ballot may be served; True if it has none."""
         return not ballot or self._conditions.admits_read(key, ballot)
+
+    def promises_for(self, keys: Sequence[bytes]) -> tuple[list[bytes], int]:
+        """The Paxos term that is promised for each key, and the floor for plain SETs."""
+        return self._conditions.promises_for(keys)
 
     def check_space_for_hint(self, stands_in_for: NodeId, key: bytes, state: bytes) -> None:
         """Check that there is space for a hint now.

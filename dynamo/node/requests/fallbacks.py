@@ -10,7 +10,7 @@ class FallbackReason(enum.Enum):
     CONTEXT = "a session token or context required additional reads"
     EXPIRY = "an expired value had to be confirmed by reading all primaries"
     CLAIM = "a conditional write, such as SET NX, had to be confirmed"
-    TERM = "this node had to become their coordinator or store a Paxos promise"
+    TERM = "they needed a new coordinator, a Paxos promise or an ordered read"
     LARGE = "the value was large, or a replica could not return it in a batch"
     CHUNKS = "a large collection needed a hint or missing chunks, or was slow to read"
     DISK = "the local copy could not be read immediately, or the disk was nearly full"

@@ -119,7 +119,7 @@ class RedisClient:
     outlet: SubscriberConnection | None = None
     mailbox: SubscriberBuffer | None = None
     published: int = 0
-    has_failed_write: bool = False  # whether an earlier write of the current batch failed
+    has_failed_write: bool = False  # whether an earlier write of the current pipeline failed
     deliveries: list[asyncio.Event] = field(default_factory=list)
 
     def __post_init__(self) -> None:

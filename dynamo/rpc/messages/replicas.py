@@ -149,10 +149,15 @@ class CopiesReply(Reply):
         skipped: positions of the keys that have to be read with `ReplicaGet` instead: their copies
             are large, unreadable or may lack writes, or the node does not admit their Paxos
             ballots.
+        terms: for each key, the Paxos term that the node has promised. Empty unless the request
+            has `reports_promises`, which release 0.13.0 ignores.
+        floor_us: with `terms`, the time up to which the node refuses plain SETs.
     """
 
     data: Items[bytes]
     skipped: Items[int]
+    terms: Items[bytes] = field(default_factory=list)
+    floor_us: int = 0
 
 
 @request(
@@ -177,6 +182,7 @@ class ReplicaGets(Request[CopiesReply]):
     ballots: Items[bytes] = field(default_factory=list)
     skips_stalled: bool = False
     hint_wait_ms: int = 0
+    reports_promises: bool = False
 
 
 @reply(101)

@@ -6,7 +6,6 @@ from dynamo.core.expiry.ttl import TTL_S_MAX
 from tests.simulation.support.crossing import ENTRIES, PROPERTIES, Feature
 
 FEATURE = Feature(
-    excluded={"linearizable_reads": "Only Redis databases accept it, for Redis commands."},
     values={"ttl_s": (20_000, TTL_S_MAX)},
 )
 

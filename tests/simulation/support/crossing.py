@@ -38,7 +38,6 @@ VALUES = {
     "eviction": tuple(policy.value for policy in EvictionPolicy),
     "hll_precision": (4, 16),
     "last_write_wins": (True,),
-    "linearizable_reads": (True,),
     "n_val": (1, 2, 3),
     "node_confirms": ("one", "quorum"),
     "notfound_ok": (False,),
@@ -95,6 +94,10 @@ VALUES = {
 """The values to draw. An entry that is not drawn keeps its default."""
 
 EXPLAINED = {
+    **dict.fromkeys(
+        ("independent_keys", "linearizable_reads"),
+        "It affects only Redis commands, which `swarm/ordering` runs with both values.",
+    ),
     **dict.fromkeys(RIAK_ONLY, "It is stored for Riak's clients, and the store never reads it."),
     **dict.fromkeys(("active", "claimant"), "The store sets it when a bucket type is created."),
     **dict.fromkeys(

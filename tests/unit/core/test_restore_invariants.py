@@ -28,6 +28,7 @@ FAMILIES = [
     {"n_val": [2, 4, 5], **dict.fromkeys(["pr", "pw", "node_confirms"], (0, *COUNTS))},
     {"ttl_s": [0, 5, 900], "ttl_jitter": [0, 0.5], "eviction": EVICTIONS},
     dict.fromkeys(["sloppy_quorum", "linearizable_reads", "notfound_ok", "basic_quorum"], FLAG),
+    dict.fromkeys(["independent_keys", "linearizable_reads"], FLAG),
     dict.fromkeys(["allow_mult", "last_write_wins", "dvv_enabled"], FLAG),
     {"datatype": ["set", "hll"], "hll_precision": [10, 14], "consistent": FLAG, "write_once": FLAG},
     {
@@ -175,7 +176,8 @@ def strengths(properties):
         "strict": not write.sloppy,
         "waits for a value": not read.notfound_ok,
         "asks every replica": not (read.notfound_ok or read.basic_quorum),
-        "linearizable reads": properties.linearizable_reads,
+        "linearizable reads": properties.linearizable_reads is not False,
+        "ordered keys": not properties.independent_keys,
         "consistent": properties.consistent,
         "conflicts": ["LAST_WRITE_WINS", "LATEST", "SIBLINGS"].index(properties.conflicts.name),
         "lifetime": properties.default_lifetime.ttl_s or float("inf"),

@@ -19,28 +19,14 @@ from dynamo.resp import plans
 from dynamo.resp.commands.table import COMMANDS
 from tests.conformance.redis.replay import EDGES, differences
 from tests.search import SEARCH, sized
-from tests.support.redis_client import HeldUpdates, encode_command, front_end
+from tests.support.redis_client import HeldUpdates, encode_command, fail_updates, front_end
 from tests.unit.http.nodes import BUCKET_TYPES, HeldReads, until
 
 DEFINITE = QuorumError("W", needed=2, got=1, definite=True)
 
 
-def fail_updates(at, errors):
-    """Updates of these keys raise these errors."""
-    held = HeldUpdates(at)
-    write = held._slow_path
-    held.let_go.set()
-
-    async def failing(request):
-        request.error = errors.get(request.key.key)
-        if request.error is None:
-            await write(request)
-
-    held._slow_path = failing
-
-
 async def test_edge_case_replies_match_redis():
-    async with front_end() as at:
+    async with front_end(independent_keys=True) as at:
         address = ("127.0.0.1", at.server.port)
         assert await asyncio.to_thread(list, differences(address, EDGES)) == []
 
@@ -141,7 +127,7 @@ async def test_exec_with_argument_aborts_multi():
     ],
 )
 async def test_tryagain_is_returned_only_without_side_effects(errors, commands, begins):
-    async with front_end() as at:
+    async with front_end(independent_keys=True) as at:
         await at.client.ask("SET", "old", 1)
         fail_updates(at, errors)
         *_, last = await at.client.pipeline(*commands)
@@ -179,7 +165,7 @@ async def test_invalid_key_rejects_whole_command():
 
 
 async def test_pipeline_is_concurrent_across_keys_and_ordered_within_a_key():
-    async with front_end() as at:
+    async with front_end(independent_keys=True) as at:
         held = HeldUpdates(at)
         at.client.send(*[("INCR", f"k{number % 10}") for number in range(30)])
         await until(lambda: len(set(held.keys)) == 10)

@@ -121,7 +121,7 @@ async def test_blocking_pops_have_key_and_memory_limits(monkeypatch):
     ids=["pipeline", "two lists", "script", "multi", "scripts in a multi"],
 )
 async def test_only_pushes_wait_for_earlier_commands(commands):
-    async with front_end() as at, at.another() as worker:
+    async with front_end(independent_keys=True) as at, at.another() as worker:
         held = HeldKeyRequests(at.node, lambda job: job.key.key == b"data")
         at.client.send(*commands, ("ZADD", "other", 1, "m"))
         assert await worker.ask("BZPOPMIN", "other", 0) == [b"other", b"m", b"1"]
@@ -131,7 +131,7 @@ async def test_only_pushes_wait_for_earlier_commands(commands):
 
 
 async def test_push_and_publish_are_skipped_after_failed_write():
-    async with front_end() as at:
+    async with front_end(independent_keys=True) as at:
         too_many = ("SADD", "data", *range(10_001))
         _, *replies = await at.client.pipeline(too_many, ("RPUSH", "q", 7), ("PUBLISH", "news", 7))
         assert [reply.code for reply in replies] == ["TRYAGAIN"] * 2
@@ -141,7 +141,7 @@ async def test_push_and_publish_are_skipped_after_failed_write():
 
 async def test_script_runs_after_failed_write_unless_it_pushes_or_publishes(monkeypatch):
     telling = f"redis.call('publish', 'news', 7) {COUNT}"
-    async with front_end() as at, at.another() as listener:
+    async with front_end(independent_keys=True) as at, at.another() as listener:
         await listener.ask("SUBSCRIBE", "news")
         monkeypatch.setattr(updates, "MEMBERS_MAX", 2)
         *_, published, pushed, counted, keyless, _, _, _, (_, in_multi) = await at.client.pipeline(
@@ -159,7 +159,7 @@ async def test_script_runs_after_failed_write_unless_it_pushes_or_publishes(monk
 
 @pytest.mark.parametrize("length", [1, 3000])
 async def test_update_waiting_for_script_is_applied_once(length):
-    async with front_end() as at:
+    async with front_end(independent_keys=True) as at:
         await at.client.ask("RPUSH", "q", *range(length))
         multi = [("MULTI",), ("LPOP", "q"), ("EVAL", PUSH, 1, "q"), ("EVAL", PUSH, 1, "r")]
         replies = await at.client.pipeline(DATA, *multi, ("EXEC",), ("LLEN", "q"))

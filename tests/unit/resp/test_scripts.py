@@ -109,7 +109,7 @@ async def test_script_is_limited_by_user_grants():
 @pytest.mark.script_limit
 @pytest.mark.slow
 async def test_many_long_scripts_do_not_block_node():
-    async with front_end() as at:
+    async with front_end(independent_keys=True) as at:
         replies = await at.client.pipeline(*[("EVAL", ENDLESS, 1, key) for key in range(40)])
         assert {reply.code for reply in replies} == {"UNSUPPORTED", "TRYAGAIN"}
         assert sum(reply.code == "UNSUPPORTED" for reply in replies) < 10

@@ -91,24 +91,25 @@ async def test_linearizable_reads_match_plain_reads():
     reads = [("GET", "k"), ("MGET", "k", "none"), ("HGET", "h", "f"), ("HLEN", "h"), ("TTL", "k")]
     async with front_end() as at:
         await at.client.pipeline(("SET", "k", 1), ("HSET", "h", "f", 2))
-        plain = await at.client.pipeline(*reads)
-        await at.node.bucket_properties.change(DATABASES[0], {"linearizable_reads": True})
-        assert await at.client.pipeline(*reads) == plain
+        linearizable = await at.client.pipeline(*reads)
+        await at.node.bucket_properties.change(DATABASES[0], {"linearizable_reads": False})
+        assert await at.client.pipeline(*reads) == linearizable
 
 
-async def test_linearizable_reads_property_requires_redis_database():
+@pytest.mark.parametrize("name", ["linearizable_reads", "independent_keys"])
+async def test_property_requires_redis_database(name):
     async with front_end() as at:
         change = at.node.bucket_properties.change
-        await change(Bucket(b"redis", b""), {"linearizable_reads": True})
+        await change(Bucket(b"redis", b""), {name: True})
         for bucket in (Bucket(b"default", b"2"), Bucket(b"redis", b"16")):
-            await change(bucket, {"linearizable_reads": False})
-            with pytest.raises(BadRequest, match="linearizable_reads"):
-                await change(bucket, {"linearizable_reads": True})
+            await change(bucket, {name: False})
+            with pytest.raises(BadRequest, match=name):
+                await change(bucket, {name: True})
 
 
 async def test_sloppy_database_rejects_commands_that_require_ordering():
     commands = [("WATCH", "k"), ("SET", "k", 1, "IFEQ", 2), ("INCRBYFLOAT", "k", 1), ("GET", "k")]
     async with front_end() as at:
         await at.node.bucket_properties.change(DATABASES[0], LOOSE | {"linearizable_reads": True})
-        for reply in await at.client.pipeline(*commands):
-            assert reply.startswith("UNSUPPORTED")
+        for command in commands:
+            assert (await at.client.ask(*command)).startswith("UNSUPPORTED")

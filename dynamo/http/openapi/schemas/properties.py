@@ -65,6 +65,7 @@ _SHOWN: Final[Mapping[str, Json]] = {
     "hll_precision": _whole_number(4, 16),
     "compression": {"type": "boolean"},
     "eviction": {"type": "string", "enum": [policy.value for policy in EvictionPolicy]},
+    "independent_keys": {"type": "boolean"},
     "linearizable_reads": {"type": "boolean"},
     "ttl_s": TTL_S,
     "ttl_jitter": TTL_JITTER,
@@ -100,10 +101,16 @@ _USES: Final = {
     "hll_precision": (
         "The base-2 logarithm of a HyperLogLog's size in bytes. It can only be lowered."
     ),
+    "independent_keys": (
+        "Whether a Redis pipeline writes different keys concurrently, and a MULTI may write several"
+        " keys without atomicity."
+    ),
     "last_write_wins": (
         "Whether timestamps decide between concurrent values. The other values are lost."
     ),
-    "linearizable_reads": "Whether Redis reads are routed through the key's coordinator.",
+    "linearizable_reads": (
+        "Whether Redis reads are linearizable. In an ordered database, the default is true."
+    ),
     "linkfun": "Stored for compatibility with Riak. It has no effect.",
     "n_val": "The number of replicas of each key.",
     "node_confirms": (

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.core.ids import NodeId
-from dynamo.core.versioning.stamps import INSTANT_US_MAX, term_of, timestamp_us_of
+from dynamo.core.versioning.stamps import INSTANT_US_MAX, is_below_promise, term_of, timestamp_us_of
 from dynamo.errors import (
     BadRequest,
     BallotTooLow,
@@ -90,13 +90,16 @@ class Acceptor(Part):
                 as old as this one.
             NotReady: it has lost its promises with its disk, and not got them back yet.
         """
-        if term := term_of(stamp):
-            if term < self.promises.terms[self._partition_of(key)]:
-                raise BallotTooLow
-        elif timestamp_us_of(stamp) <= self.promises.floor_us:
+        promises = self.promises
+        if is_below_promise(stamp, promises.terms[self._partition_of(key)], promises.floor_us):
             raise BallotTooLow
         if not (self._refill.has_all_data or self.knows_promises(key)):
             raise NotReady(f"{self._view.me} lost its disk and is being rebuilt")
+
+    def promises_for(self, keys: Sequence[bytes]) -> tuple[list[bytes], int]:
+        """The term that is promised for each key, and the floor."""
+        terms = self.promises.terms
+        return [terms[self._partition_of(key)] for key in keys], self.promises.floor_us
 
     def knows_promises(self, key: bytes) -> bool:
         """Whether this node knows all Paxos promises that it has made for a key.

@@ -51,7 +51,9 @@ class UpdateModeSelector:
 
     Attributes:
         ordered: the databases whose updates are ordered, by type and name.
-        linearizable: the databases that have the property `linearizable_reads`.
+        linearizable: the databases whose reads must be linearizable. By default these are the
+            ordered ones; the property `linearizable_reads` overrides that.
+        independent: the databases with the property `independent_keys`.
     """
 
     def __init__(self, view: ClusterView, objects: ObjectStore) -> None:
@@ -59,6 +61,7 @@ class UpdateModeSelector:
         self._renew_actor = objects.dot_generator.renew_actor
         self.ordered: dict[tuple[bytes, bytes], Properties] = {}
         self.linearizable: set[tuple[bytes, bytes]] = set()
+        self.independent: set[tuple[bytes, bytes]] = set()
         self._refresh()
         view.on_change.append(self._on_fact)
 
@@ -104,13 +107,19 @@ class UpdateModeSelector:
             for database in DATABASES
             if (its := view.properties.properties_of(database)) is not None
         }
-        self.linearizable = {database for database, its in known.items() if its.linearizable_reads}
         self.ordered = {
             database: properties
             for database, properties in known.items()
             if _has_majorities(properties)
             and view.regions.region_config.share_of(encode_bucket(database)) is None
         }
+        self.linearizable = {
+            database
+            for database, its in known.items()
+            if its.linearizable_reads
+            or (its.linearizable_reads is None and database in self.ordered)
+        }
+        self.independent = {database for database, its in known.items() if its.independent_keys}
         if before.keys() - self.ordered.keys():
             # A database is no longer ordered, so write under a new actor. With the old actor, a
             # merged increment could build on the increments of an ordered update that later loses

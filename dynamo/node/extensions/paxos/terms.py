@@ -117,7 +117,7 @@ class TermRegistry(Part):
         self._clock_s = asyncio.get_running_loop().time
         self._stopwatch_s = ctx.stopwatch_s
         self._cluster_name = ctx.cluster.name
-        self._cluster = b""
+        self.cluster_tag = b""
         self._process = self._serial = stamps.initial_stamp_serial(objects.dot_generator.process_id)
         self._offset_us = 0
         self._terms: dict[int, Term] = {}
@@ -144,7 +144,7 @@ class TermRegistry(Part):
         ]
 
     def _on_placement(self) -> None:
-        self._cluster = stamps.cluster_tag(self._cluster_name, self._view.placement.born_ms)
+        self.cluster_tag = stamps.cluster_tag(self._cluster_name, self._view.placement.born_ms)
         for term in self._terms.values():
             term.is_over |= self._view.me not in self._view.placement.replicas[term.partition]
 
@@ -172,7 +172,7 @@ class TermRegistry(Part):
         floor_us = self._floor_us() if may_delete else self._promises.floor_us
         if not self._promises.has_promised(term.partition, term.name, floor_us):
             return b""
-        return stamps.ballot_of_ordered_update(self._cluster, floor_us, term.name)
+        return stamps.ballot_of_ordered_update(self.cluster_tag, floor_us, term.name)
 
     def ballot_of_plain_set(self) -> bytes:
         """The ballot of a plain SET, which is made from the current time.
@@ -185,7 +185,7 @@ class TermRegistry(Part):
         if instant_us <= self._promises.floor_us:
             instant_us = self._promises.floor_us + FLOOR_LAG_US
             self._offset_us = instant_us - clock_us
-        return stamps.ballot_of_plain_set(self._cluster, instant_us)
+        return stamps.ballot_of_plain_set(self.cluster_tag, instant_us)
 
     def new_stamp(self, base: bytes, ballot: bytes) -> bytes:
         """A new ordering stamp above the stamp `base`, for an update that read with `ballot`."""

@@ -14,6 +14,7 @@ from dynamo.node.requests.key_request import AnyKeyRequest
 from dynamo.node.requests.reads.latencies import ReplicaChoice
 from dynamo.node.requests.reads.slow_read import SlowPathRead
 from dynamo.node.requests.tracing import Replies, trace_of_replies
+from dynamo.rpc.messages.replicas import CopiesReply
 
 
 class BatchedRead(Struct, eq=False):
@@ -30,6 +31,8 @@ class BatchedRead(Struct, eq=False):
         is_open: the batch may still complete this read.
         is_late: a check is waiting for one of its replicas, and must hear of any progress.
         is_unanimous: all answers so far have the same clock.
+        promised: for a linearizable read, the highest Paxos term and floor of the peers that have
+            answered; None if one of them has not reported its promises.
         fallback_read: the slow-path read of all replicas, which gets all later answers.
     """
 
@@ -48,12 +51,21 @@ class BatchedRead(Struct, eq=False):
     is_open: bool = True
     is_late: bool = False
     is_unanimous: bool = True
+    promised: tuple[bytes, int] | None = (b"", 0)
     fallback_read: SlowPathRead | None = None
 
     def asked_nodes(self) -> list[NodeId]:
         """The primaries that have been asked so far."""
         source, clock_replicas, spares, _ = self.choice
         return [source, *clock_replicas, *spares[: self.hedges]]
+
+    def record_promises(self, reply: CopiesReply, at: int) -> None:
+        """Add a peer's promises for the key at position `at` of its reply to `promised`."""
+        if self.promised is None or at >= len(reply.terms):
+            self.promised = None
+        else:
+            term, floor_us = self.promised
+            self.promised = max(term, reply.terms[at]), max(floor_us, reply.floor_us)
 
     def spares_to_replace(self, late: NodeId) -> list[NodeId]:
         """The next primaries, whose answers would complete the read without `late`, if any."""

@@ -74,7 +74,10 @@ class Reader:
                 request.deadline_s,
                 rerouted,
             )
-        await self.answerer.answer(request)
+        if request.linearizer is not None and request.is_tentative:
+            await request.linearizer.read_in_order(request)
+        else:
+            await self.answerer.answer(request)
 
     async def read(self, request: AnyKeyRequest, until_s: float) -> list[SlowPathRead]:
         """Set `request.state` to the merge of the replicas' answers, unless a batch has done so.
@@ -151,4 +154,6 @@ class Reader:
                 stragglers.unwatch(check)
                 if request.phase is not HAS_READ:
                     request.phase = ROUTED
+            if request.linearizer is not None and request.phase is HAS_READ:
+                request.is_tentative = not await request.linearizer.is_final(request, read)
         return rerouted

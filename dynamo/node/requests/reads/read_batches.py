@@ -10,6 +10,9 @@ clock, and the key exists or `notfound_ok` is set. In any other case the read ta
 So a batched read behaves like a read of all replicas whose other requests are slow, and has the
 same guarantees. `core/cluster/route_rules.py` says which primaries are enough.
 
+A linearizable read completes only if its state is final (`finality.py`). If that takes the answers
+of all primaries, the batch asks the others too: at once if the local copy shows the need.
+
 A `ClockRead` asks no primary for the object, and their clocks may differ.
 """
 
@@ -24,6 +27,7 @@ from dynamo.core.encoding.codec import clock_of, context_of_clocks, decode_clock
 from dynamo.core.hints.waits import hint_wait_ms
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.timing import PROBE_FRACTION, TIMER_SLACK_S
+from dynamo.core.versioning.siblings import EMPTY
 from dynamo.errors import CodecError, DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_time import ClusterTime
@@ -41,6 +45,7 @@ from dynamo.node.requests.key_request import (
 from dynamo.node.requests.phases import HAS_READ, ReadingPhase
 from dynamo.node.requests.reads.background_read_repair import BackgroundReadRepair
 from dynamo.node.requests.reads.batched_read import BatchedRead
+from dynamo.node.requests.reads.finality import Finality, Linearizer
 from dynamo.node.requests.reads.hedged_call import HedgedCall
 from dynamo.node.requests.reads.latencies import PeerLatencies, ReplicaChoice
 from dynamo.node.requests.reads.slow_read import SlowPathRead
@@ -155,6 +160,10 @@ class ReadBatches:
                 continue
             elif not clock_replicas:
                 agreed.append(read)
+            elif (linearizer := read.request.linearizer) is not None and (
+                self._finality_of(read, linearizer) is Finality.NEEDS_ALL_PRIMARIES
+            ):
+                self._ask_all_primaries(read, questions)
             for node in clock_replicas:  # usually one, for which a comprehension is slower
                 questions.append(_Question(node, read, wants_object=False))  # noqa: PERF401
         self._ask_peers(questions)
@@ -190,6 +199,7 @@ class ReadBatches:
         deadline_s = math.inf
         stragglers = self._senders.stragglers
         is_sloppy = False
+        is_linearizable = False
         for question in questions:
             request = question.read.request
             keys.append(request.encoded)
@@ -197,10 +207,12 @@ class ReadBatches:
             ballots.append(request.attempt.ballot)
             deadline_s = min(deadline_s, request.deadline_s)
             is_sloppy |= request.read.sloppy
+            is_linearizable |= request.linearizer is not None
         message = ReplicaGets(
             keys, version_only, questions[0].read.route.epoch, empty_if_all_blank(ballots)
         )
         message.skips_stalled = is_sloppy and stragglers.is_hedging
+        message.reports_promises = is_linearizable
         delay_s = stragglers.delay_s
         time_left_s = deadline_s - self._ctx.loop.time()
         message.hint_wait_ms = hint_wait_ms(time_left_s, delay_s)
@@ -234,6 +246,8 @@ class ReadBatches:
                 else:
                     read.fallback_read.on_reply(node, CopyReply(shown))
             elif read.is_open:
+                if read.request.linearizer is not None:
+                    read.record_promises(answer, at)
                 why = self._add_answer(read, node, shown, came_s, is_object=is_object)
                 if why is FallbackReason.DIFFER:
                     self.hand_over_to_slow_path(read, why, needs_object=False)
@@ -309,14 +323,19 @@ class ReadBatches:
     def finish_agreed_reads(self, reads: list[BatchedRead]) -> None:
         """Finish the reads on which enough primaries agree."""
         requests = []
+        questions: list[_Question] = []
         for read in reads:
             request = read.request
             answers = read.answers
+            if request.linearizer is not None and not self._confirm(
+                read, request.linearizer, questions
+            ):
+                continue
             assert read.state is not None, "a source has answered"
             try:
                 if type(request) is ClockRead:
                     request.found = context_of_clocks({clock for clock, _ in answers.values()})
-                else:
+                elif request.linearizer is None:  # otherwise `_finality_of` has decoded it
                     request.state = decode_siblings(read.state)
             except CodecError:
                 self.hand_over_to_slow_path(read, FallbackReason.FAILED, needs_object=False)
@@ -338,8 +357,59 @@ class ReadBatches:
                 for node in read.choice.bits:
                     if node not in answers and node not in newcomers:
                         self._read_repair.schedule_check(node, key, clock, request.read.n)
+        if questions:
+            self._ask_peers(questions)
         if requests:
             self._on_reads_done(requests)
+
+    # -- linearizable reads ------------------------------------------------------------------------
+
+    def _finality_of(self, read: BatchedRead, linearizer: Linearizer) -> Finality:
+        """Decode the read's state into its request, and judge it by the answers so far."""
+        request = read.request
+        try:
+            if request.state is EMPTY and read.state:
+                request.state = decode_siblings(read.state)
+            return linearizer.finality_of(
+                request.encoded, request.state, read.route.preference, read.answers, read.promised
+            )
+        except CodecError:
+            return Finality.NEEDS_COORDINATOR
+
+    def _confirm(
+        self, read: BatchedRead, linearizer: Linearizer, questions: list[_Question]
+    ) -> bool:
+        """Whether a read that has its quorum may complete. If not, this takes its next step."""
+        finality = self._finality_of(read, linearizer)
+        if finality is Finality.FINAL:
+            return True
+        if finality is Finality.NEEDS_COORDINATOR or not self._ask_all_primaries(read, questions):
+            self.hand_over_to_slow_path(read, FallbackReason.TERM, needs_object=False)
+        return False
+
+    def _ask_all_primaries(self, read: BatchedRead, questions: list[_Question]) -> bool:
+        """Add the primaries that were not asked yet to `questions`, unless one is unreachable."""
+        if len(read.choice.bits) < len(read.route.preference.primaries):
+            return False
+        spares = read.choice.spares[read.hedges :]
+        read.hedges += len(spares)
+        questions += [_Question(node, read, wants_object=False) for node in spares]
+        return True
+
+    def _limit_wait_for_all(self, reads: list[BatchedRead]) -> None:
+        """Bound the wait for a primary beyond the quorum, which no straggler check covers."""
+        waiting = [read for read in reads if read.is_open and read.request.linearizer is not None]
+        if waiting:
+            request = waiting[0].request
+            assert request.linearizer is not None
+            left_s = request.began_s + request.linearizer.patience_s - self._ctx.stopwatch_s()
+            self._ctx.loop.call_later(max(left_s, 0), self._stop_waiting_for_all, waiting)
+
+    def _stop_waiting_for_all(self, reads: list[BatchedRead]) -> None:
+        for read in reads:
+            if read.is_open:
+                needs_object = read.state is None
+                self.hand_over_to_slow_path(read, FallbackReason.LATE, needs_object=needs_object)
 
     # -- a peer is late or fails -------------------------------------------------------------------
 
@@ -349,6 +419,7 @@ class ReadBatches:
             if question.read.is_open:
                 self.hedge_with_spare_primary(question.read, question.node, spare_questions)
         self._ask_peers(spare_questions)
+        self._limit_wait_for_all([question.read for question in questions])
         check = partial(self._hand_over_if_stalled, questions)
         self._senders.stragglers.watch(check, questions[0].read.request.began_s)
 

@@ -20,7 +20,7 @@ from functools import partial
 from typing import Any
 
 from dynamo.core.cluster.preference_list import Route
-from dynamo.core.encoding.codec import clock_of, context_of_clocks, encode_siblings
+from dynamo.core.encoding.codec import clock_of, context_of_clocks, decode_clock, encode_siblings
 from dynamo.core.hints.waits import limit_without_grace_ms
 from dynamo.core.ids import NodeId
 from dynamo.core.objects.dead_keys import is_dead
@@ -507,6 +507,17 @@ class SlowPathRead:
     def is_unanimous(self) -> bool:
         """Whether all replicas that have answered hold the same version of the key."""
         return not self._copies.differ
+
+    def holders_of(self, state: Siblings) -> set[NodeId]:
+        """The primaries that have reported exactly `state`, from a complete copy."""
+        wanted = state.clock()
+        holders = set()
+        for node, encoded in self._copies.clocks.items():
+            if self._stands_in_for[node] is None and node not in self._refilling_nodes:
+                held = decode_clock(encoded) if encoded else EMPTY.clock()
+                if held.covers(wanted) and wanted.covers(held):
+                    holders.add(node)
+        return holders
 
     def reply_trace(self) -> QuorumTrace:
         """What the nodes have answered so far."""

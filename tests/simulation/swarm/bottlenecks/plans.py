@@ -33,7 +33,6 @@ FEATURE = Feature(
             ("link_bytes_per_s_max", "link_queue_keys_max"),
             "It limits the links between regions, and this link is within one cluster.",
         ),
-        "linearizable_reads": "It only makes Redis reads do what those of a consistent bucket do.",
     },
     values={"stragglers_s_max": (2.0, 3.0, 10.0), "ttl_s": (TTL_S, 20_000)},
 )

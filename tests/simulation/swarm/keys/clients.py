@@ -23,7 +23,7 @@ from tests.simulation.swarm.features.clients import FeatureClients
 from tests.simulation.swarm.keys.events import KeyEvents
 from tests.simulation.swarm.keys.plans import LARGE, draw_keys
 from tests.simulation.swarm.keys.queues import QueueClients
-from tests.simulation.swarm.ordering.keys import JudgedKey, make_reads_linearizable
+from tests.simulation.swarm.ordering.keys import JudgedKey, configure_databases
 from tests.simulation.swarm.ordering.operations import REMOVALS
 
 COMMANDS_MAX = 40
@@ -66,7 +66,7 @@ class KeyClients(FeatureClients):
                 await node.bucket_properties.change(DATABASES[database], policy)
 
         await self.world.call(self.world.names[0], evict)
-        await make_reads_linearizable(self.world)
+        await configure_databases(self.world)
         await self._events.prepare()
         for key in FILLS * [key for key in self.in_use() if self.is_large(key)]:
             fill = key.begin(self.any_node(), key.kinds[0], members=FILL_MEMBERS)

@@ -20,7 +20,7 @@ from tests.simulation.swarm.ordering.operations import (
 from tests.simulation.swarm.ordering.rules import SearchTooLong, broken_in_order, has_order, up_to
 
 PLAIN_READS, LINEARIZABLE_READS = 2, 3
-"""The numbers of two databases. The second has the property `linearizable_reads`."""
+"""The numbers of two databases. The first has opted out of the default guarantees."""
 
 MIXES = (
     "incr",
@@ -253,8 +253,9 @@ def _plain_read(kind, began_s, ended_s, reply):
     return Invocation(kind, began_s, ended_s, reply=reply, outcome=done, is_plain_read=True)
 
 
-async def make_reads_linearizable(world):
-    """Set the property of the database `LINEARIZABLE_READS`, and wait until all nodes know it."""
-    bucket, changes = DATABASES[LINEARIZABLE_READS], {"linearizable_reads": True}
+async def configure_databases(world):
+    """Set the properties of the database `PLAIN_READS`, and wait until all nodes know them."""
+    bucket = DATABASES[PLAIN_READS]
+    changes = {"linearizable_reads": False, "independent_keys": True}
     await world.call(world.names[0], lambda node: node.bucket_properties.change(bucket, changes))
     await world.wait_until_healthy()

@@ -28,6 +28,7 @@ class OrderingPlan:
         pause_s: mean time between two commands for a key. One takes about 10 ms.
         fickle: the share of commands that go to another node than the last.
         grouped: the share of commands that are a pipeline, and of those that have a twin.
+        sequences: how many pipelines or transactions on several keys each round has.
         collects: the share of rounds that wait for the collector.
         has_cut_link: one link is cut throughout, and nothing else fails.
     """
@@ -41,6 +42,7 @@ class OrderingPlan:
     pause_s: float = 0.02
     fickle: float = 0.6
     grouped: float = 0.0
+    sequences: int = 0
     ttls_s: Sequence[float] = (0.02, 0.1, 0.5)
     clocks_ms: int = 0
     collects: float = 0.0
@@ -86,6 +88,7 @@ def draw(seed):
         clocks_ms=rng.choice([0, 50, 400]),
         collects=rng.choice([0.0, 0.0, 0.4]),
         grouped=random.Random(f"{seed}/groups").choice([0.0, 0.15, 0.3]),
+        sequences=random.Random(f"{seed}/sequences").choice([0, 0, 3]),
         repairs=rng.random() < 0.5,
     )
     if (choice := rng.random()) < 0.1:

@@ -6,9 +6,9 @@ linearizable  A single order of the commands explains every reply. An acknowledg
               A flush, a rename and a restore also take effect at a single point. A later DEL or
               flush can rule out an unknown outcome. A pipelined command follows the previous
               command, if that command was acknowledged.
-fresh         A plain GET returns the result of such an order that includes all commands
-              acknowledged before the GET began. Each GET may use a different order, so one GET may
-              return an unacknowledged write, and the next GET the older value.
+fresh         With `linearizable_reads` set to false, a GET returns the result of such an order that
+              includes all commands acknowledged before the GET began. Each GET may use a different
+              order, so one GET may return an unacknowledged write, and the next the older value.
 
 While a database merges concurrent updates instead of ordering them, only these invariants hold:
 

@@ -52,7 +52,7 @@ from tests.simulation.swarm.ordering.keys import (
     LINEARIZABLE_READS,
     MIXES,
     JudgedKey,
-    make_reads_linearizable,
+    configure_databases,
 )
 from tests.simulation.swarm.ordering.pasts import LOOSE, STRICT
 from tests.simulation.swarm.ordering.plans import OrderingPlan
@@ -112,7 +112,7 @@ class SchedulePlayer:
     async def run(self, world, schedules):
         self._world, violations = world, []
         await world.start_all()
-        await make_reads_linearizable(world)
+        await configure_databases(world)
         for number, schedule in enumerate(schedules):
             mix = "hget" if " h" in schedule else "get"
             key = JudgedKey(world, LINEARIZABLE_READS, f"k{number}", mix, [TTL_S], lambda *_: None)
@@ -274,7 +274,7 @@ class SchedulePlayer:
             self._world.set_clock(name, 1000 * int(seconds))
 
     async def _loosen(self):
-        await self._change(LOOSE | {"linearizable_reads": False})
+        await self._change(LOOSE)
 
     async def _tighten(self):
         await self._change(STRICT)

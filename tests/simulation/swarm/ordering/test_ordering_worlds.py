@@ -4,9 +4,10 @@ from dataclasses import replace
 
 import pytest
 
+from tests.planted import ordering_bugs
 from tests.planted.ordering_bugs import group_is_repeated, pipeline_runs_backwards, updates_merge
 from tests.search import SEARCH
-from tests.simulation.swarm.ordering.keys import PLAIN_READS
+from tests.simulation.swarm.ordering.keys import LINEARIZABLE_READS, PLAIN_READS
 from tests.simulation.swarm.ordering.messages import MessageFaults
 from tests.simulation.swarm.ordering.plans import EVENTS, PASTS, OrderingPlan, draw
 from tests.simulation.swarm.ordering.trial import run_plan
@@ -22,6 +23,7 @@ WORLDS = {
     **{f"event {event}": replace(HOSTILE, events=[event] * 3) for event in EVENTS},
     **{f"past {past}": replace(HOSTILE, past=past) for past in PASTS},
     "tombstones_collected": replace(HOSTILE, mixes=["set nx getdel del"], collects=1.0),
+    "sequences judged": replace(HOSTILE, nodes=4, sequences=4, events=["restart", "cut"]),
     "updates_grouped": GROUPED,
     "updates_pipelined": replace(GROUPED, events=["restart", "cut"]),
 }
@@ -61,6 +63,32 @@ def test_planted_group_bug_is_detected(bug):
     for seed in range(SEEDS_MAX):
         with bug():
             if any(one.rule == "linearizable" for one in run_plan(seed, plan).violations):
+                break
+    else:
+        pytest.fail(f"no world of {SEEDS_MAX} shows it")
+    assert not run_plan(seed, plan).violations
+
+
+@pytest.mark.parametrize(
+    ("bug", "rule"),
+    [
+        (ordering_bugs.writes_run_side_by_side, "in order"),
+        (ordering_bugs.writes_follow_a_failed_write, "in order"),
+        (ordering_bugs.multi_writes_several_keys, "atomic"),
+        (ordering_bugs.linearizable_reads_are_plain, "linearizable"),
+    ],
+    ids=lambda value: getattr(value, "__name__", value),
+)
+def test_default_guarantee_is_violated_with_planted_bug(bug, rule):
+    plan = replace(HOSTILE, mixes=["incr get get get"], databases=[LINEARIZABLE_READS])
+    plan = (
+        replace(plan, commands=14, repairs=False)
+        if rule == "linearizable"
+        else replace(plan, sequences=4)
+    )
+    for seed in range(SEEDS_MAX):
+        with bug():
+            if any(one.rule == rule for one in run_plan(seed, plan).violations):
                 break
     else:
         pytest.fail(f"no world of {SEEDS_MAX} shows it")

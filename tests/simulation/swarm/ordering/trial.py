@@ -1,7 +1,8 @@
 """A small, hostile world for the order of commands: few keys, all in one partition.
 
 Commands come in rounds, amid faults of single messages and at most one event. `rules.py` judges
-their histories. Two more rules are for worlds in which nothing fails while commands run:
+their histories, and `sequences.py` the order of writes to different keys. Two more rules are for
+worlds in which nothing fails while commands run:
 
 certain   every command is answered; beside a move or a jump of clocks it may be refused,
           but its outcome is never unknown, except for a plain SET just after most clocks have
@@ -27,9 +28,10 @@ from tests.simulation.support.scenario import in_world
 from tests.simulation.support.service import SETTLED_S
 from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.ordering.events import ClusterEvents
-from tests.simulation.swarm.ordering.keys import JudgedKey, make_reads_linearizable
+from tests.simulation.swarm.ordering.keys import JudgedKey, configure_databases
 from tests.simulation.swarm.ordering.messages import FaultyMessages
 from tests.simulation.swarm.ordering.pasts import KeyPasts
+from tests.simulation.swarm.ordering.sequences import WriteSequences
 
 ANSWERED_SHARE_MIN = 0.99
 COLLECTED_S_MAX = 25.0
@@ -54,6 +56,7 @@ class OrderingTrial:
         self.world, self.plan, self.keys = world, plan, []
         self._messages, self._events = messages, ClusterEvents(world)
         self._rng, self._numbers = world.rng("ordering"), itertools.count()
+        self._sequences = WriteSequences(world)
         self._all_keys, self._replies, self._counts = [], defaultdict(list), Counter()
 
     async def run(self):
@@ -72,8 +75,10 @@ class OrderingTrial:
         for key in self._all_keys:
             await key.read_at_last()
             key.judge(math.inf if "clock" in plan.events else 0.01 + plan.clocks_ms / 1000)
-        violations += world.stalls.broken_rules()
-        counts = [self._counts, self._messages.counts, *(key.counts for key in self._all_keys)]
+        await self._sequences.judge()
+        violations += self._sequences.violations + world.stalls.broken_rules()
+        counts = [self._counts, self._messages.counts, self._sequences.counts]
+        counts += [key.counts for key in self._all_keys]
         return Result(
             violations=[one for key in self._all_keys for one in key.violations] + violations,
             digest=world.trace.digest(),
@@ -95,7 +100,7 @@ class OrderingTrial:
             await KeyPasts(self).run(plan.past)
             self._counts[f"past {plan.past}"] += 1
             self._replies.clear()
-        await make_reads_linearizable(world)
+        await configure_databases(world)
         if plan.has_cut_link:
             self._events.cut_one_link()
             self._counts["one link cut"] += 1
@@ -127,6 +132,8 @@ class OrderingTrial:
         async with asyncio.TaskGroup() as group:
             for key in self.keys:
                 group.create_task(self._work(group, key, plan.commands, plan.pause_s))
+            for _ in range(plan.sequences):
+                group.create_task(self._sequences.write_one())
             if event:
                 await asyncio.sleep(self._rng.random() * plan.commands * plan.pause_s)
                 happening = group.create_task(event())

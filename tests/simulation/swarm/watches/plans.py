@@ -10,7 +10,6 @@ SHORT_TTL_S = 2
 LONG_TTLS_S = (3000, 6000)
 
 FEATURE = Feature(
-    excluded={"linearizable_reads": "Only Redis databases accept it, for Redis commands."},
     values={"ttl_s": (SHORT_TTL_S, LONG_TTLS_S[0])},
 )
 

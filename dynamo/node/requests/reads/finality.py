@@ -1,0 +1,50 @@
+"""The interface through which a read becomes linearizable (`extensions/paxos/reads.py`)."""
+
+import enum
+from collections.abc import Collection
+from typing import TYPE_CHECKING, Protocol
+
+from dynamo.core.cluster.preference_list import PreferenceList
+from dynamo.core.ids import NodeId
+from dynamo.core.versioning.siblings import Siblings
+
+if TYPE_CHECKING:
+    from dynamo.node.requests.key_request import AnyKeyRequest
+    from dynamo.node.requests.reads.slow_read import SlowPathRead
+
+
+class Finality(enum.Enum):
+    """Whether a state that a majority holds is certain to keep its place in the key's order."""
+
+    FINAL = enum.auto()
+    NEEDS_ALL_PRIMARIES = enum.auto()
+    NEEDS_COORDINATOR = enum.auto()
+
+
+class Linearizer(Protocol):
+    """Decides whether a quorum read may return its state, and replaces the read if it may not."""
+
+    @property
+    def patience_s(self) -> float:
+        """How long after its start a read may still wait for primaries beyond its quorum."""
+
+    def finality_of(
+        self,
+        key: bytes,
+        state: Siblings,
+        preference: PreferenceList,
+        holders: Collection[NodeId],
+        promised: tuple[bytes, int] | None,
+        /,
+    ) -> Finality:
+        """Judge a state that a majority of primaries, the `holders`, have reported.
+
+        `promised` is the highest term and floor of the holders other than this node, as of their
+        replies or later. It is None if one of them has not reported its promises.
+        """
+
+    async def is_final(self, request: "AnyKeyRequest", read: "SlowPathRead", /) -> bool:
+        """Whether the state that a read has found on the slow path may be returned."""
+
+    async def read_in_order(self, request: "AnyKeyRequest", /) -> None:
+        """Read through the key's coordinator into `query_results`, or raise a `DynamoError`."""
