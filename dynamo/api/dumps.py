@@ -17,13 +17,19 @@ from dynamo.core.dumps.contents import (
     DumpPageRequest,
     DumpStart,
     KeySelection,
+    RestoredKeys,
+    RestoreKeysRequest,
     RestoreNotes,
     RestorePageRequest,
     RestorePreparation,
 )
-from dynamo.core.dumps.restoring import Outcome
-from dynamo.core.dumps.states import iter_validated_states
-from dynamo.core.ids import Bucket, encode_bucket
+from dynamo.core.dumps.decisions import RestoreRules, decide
+from dynamo.core.dumps.roll_back import ROLL_BACK_LEVEL
+from dynamo.core.dumps.states import DumpedState, iter_validated_states
+from dynamo.core.dumps.verdicts import OUTCOMES, Outcome, Verdict
+from dynamo.core.expiry.expiry_times import NEVER_MS
+from dynamo.core.ids import Bucket, decode_key, encode_bucket
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import BadRequest, OutcomeUnknown, Overloaded, UnknownBucketType
@@ -93,8 +99,12 @@ class DumpService:
         with self._limit_concurrency():
             return await self._node.dump_reader.read_page(request)
 
-    async def prepare_restore(self, preparation: RestorePreparation) -> RestoreNotes:
+    async def prepare_restore(
+        self, preparation: RestorePreparation, *, dry_run: bool = False
+    ) -> RestoreNotes:
         """Create the bucket types and set the bucket properties that the keys of a dump need.
+
+        A dry run returns the same notes, and changes nothing.
 
         Raises:
             LevelTooLow: the dump may hold what this cluster cannot store.
@@ -127,6 +137,9 @@ class DumpService:
             missing, notes, conflicts, per_bucket = plan(occupied=names - empty)
         if conflicts:
             return RestoreNotes([], conflicts)
+        if dry_run:
+            with_siblings = [name for name, given in missing.items() if given.get("allow_mult")]
+            return RestoreNotes(dormant_notes + notes, [], sorted(per_bucket), with_siblings)
         for entry in header.buckets:
             if not entry.bucket:
                 is_new = node.properties.properties_even_if_inactive(entry.name) is None
@@ -138,45 +151,107 @@ class DumpService:
         return RestoreNotes(dormant_notes + notes, [], sorted(per_bucket))
 
     async def restore_page(self, given: RestorePageRequest) -> list[Outcome]:
-        """Restore the keys of a dump's page, and return the outcome for each.
+        """Merge keys into the cluster, as `restore_keys` does, and return the outcome for each."""
+        request = RestoreKeysRequest(
+            origin=given.origin,
+            dumped_ms=0,
+            keys=given.keys,
+            states=given.states,
+            pieces=given.pieces,
+            undelete=given.undelete,
+            replace=bool(given.replace),
+        )
+        return [OUTCOMES[verdict] for verdict in (await self.restore_keys(request)).verdicts]
 
-        If time runs out, only the first keys are restored, and the list is shorter than the page.
+    async def restore_keys(self, request: RestoreKeysRequest) -> RestoredKeys:
+        """Restore or roll back the keys of a dump's page, or predict the result.
 
         Raises:
             BadRequest: a key or state is not valid; nothing of the page was stored.
+            LevelTooLow: some nodes may not know how to roll back.
             RequestError: as for `DumpRestorer.restore_page`.
         """
+        behind = []
         with self._limit_concurrency():
-            states = []
-            work_counter = self._node.ctx.work_budget.new_share()
-            checked = iter_validated_states(given.keys, given.states)
-            for state, encoded in zip(checked, given.states, strict=True):
-                states.append(state)
-                work_counter.steps += len(encoded) // DECODED_BYTES_PER_STEP
-                if work_counter.is_pause_due:
-                    await work_counter.pause()
-            if self._view.regions.fenced:
-                for key in given.keys:
-                    self._view.regions.check_bucket_is_served(key)
-            generations = self._view.generations
-            keys = list(map(generations.add_generation_tag, given.keys))
-            if self._view.regions.region_config.prefixes:
-                for key in keys:
-                    self._view.regions.check_bucket_is_served(key)
-                    self._node.regions.channels.request_comparison_for_key(key)
-            if given.pieces:
-                await self._node.dump_reader.chunks.restore_chunks(
-                    [
-                        replace(piece, key=generations.add_generation_tag(piece.key))
-                        for piece in given.pieces
-                    ]
-                )
-            outcomes = await self._node.dump_restorer.restore_page(
-                dict(zip(keys, states, strict=True)),
-                is_own=given.origin == self._origin,
-                undelete=given.undelete,
-                replace=bool(given.replace),
+            if request.roll_back:
+                self._view.require_level(ROLL_BACK_LEVEL, "a roll-back")
+                if request.before_ms is None:
+                    request = replace(request, before_ms=self._node.cluster_ms())
+                if not (request.keys or request.pieces):  # a write to undo may still be in a hint
+                    behind = await self._node.dump_reader.wait_for_hints()
+            states = await self._validate_states(request)
+            if request.dry_run:
+                verdicts = await self._predict(states, request)
+            else:
+                verdicts = await self._restore(states, request)
+        is_migration = request.origin != self._origin and not (request.dry_run or request.roll_back)
+        if is_migration and request.completes is not None:
+            self._node.dump_restorer.record_completion(request, request.completes)
+        return RestoredKeys(verdicts, request.before_ms, behind)
+
+    async def _validate_states(self, request: RestoreKeysRequest) -> dict[bytes, DumpedState]:
+        """The dumped states, by their keys in the current generation of their buckets."""
+        states = []
+        work_counter = self._node.ctx.work_budget.new_share()
+        checked = iter_validated_states(request.keys, request.states)
+        for state, encoded in zip(checked, request.states, strict=True):
+            states.append(state)
+            work_counter.steps += len(encoded) // DECODED_BYTES_PER_STEP
+            if work_counter.is_pause_due:
+                await work_counter.pause()
+        if self._view.regions.fenced:
+            for key in request.keys:
+                self._view.regions.check_bucket_is_served(key)
+        keys = list(map(self._view.generations.add_generation_tag, request.keys))
+        if self._view.regions.region_config.prefixes:
+            for key in keys:
+                self._view.regions.check_bucket_is_served(key)
+        return dict(zip(keys, states, strict=True))
+
+    async def _restore(
+        self, states: dict[bytes, DumpedState], request: RestoreKeysRequest
+    ) -> list[Verdict]:
+        generations = self._view.generations
+        if self._view.regions.region_config.prefixes:
+            for key in states:
+                self._node.regions.channels.request_comparison_for_key(key)
+        if request.pieces:
+            await self._node.dump_reader.chunks.restore_chunks(
+                [
+                    replace(piece, key=generations.add_generation_tag(piece.key))
+                    for piece in request.pieces
+                ]
             )
-        if generations.known and not all(map(generations.is_in_current_generation, keys)):
+        verdicts = await self._node.dump_restorer.restore_page(states, request, self._origin)
+        if generations.known and not all(map(generations.is_in_current_generation, states)):
             raise OutcomeUnknown("a bucket was flushed during the restore: restore the page again")
-        return outcomes
+        return verdicts
+
+    async def _predict(
+        self, states: dict[bytes, DumpedState], request: RestoreKeysRequest
+    ) -> list[Verdict]:
+        """The verdicts of a dry run. A type that the restore would create has no keys to read."""
+        properties_of = self._view.properties.properties_of
+        readable = {
+            key: state for key, state in states.items() if properties_of(decode_key(key)[:2])
+        }
+        predicted = iter(
+            await self._node.dump_restorer.restore_page(readable, request, self._origin)
+        )
+        is_own = request.origin == self._origin
+        rules = RestoreRules(
+            Conflicts.SIBLINGS,
+            known_until_ms=NEVER_MS if is_own else -1,
+            undelete=request.undelete,
+            roll_back_ms=request.before_ms if request.roll_back else None,
+        )
+        now_ms = self._node.cluster_ms()
+        verdicts = []
+        for key, state in states.items():
+            if key not in readable:
+                verdicts.append(decide(state, b"", rules, now_ms)[0])
+            elif (verdict := next(predicted, None)) is not None:
+                verdicts.append(verdict)
+            else:
+                break
+        return verdicts

@@ -14,7 +14,7 @@ from dynamo.client.errors import BadAnswer, RateLimited
 from dynamo.client.paths import name_bytes
 from dynamo.client.requests import ClientRequest
 from dynamo.core.dumps.contents import KeySelection, RestorePageRequest, decode, encode
-from dynamo.core.dumps.restoring import Outcome
+from dynamo.core.dumps.verdicts import Outcome
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.reports.wording import pluralize
 from dynamo.credentials import CredentialOptions
@@ -37,6 +37,7 @@ The first two retries are silent, as rebalancing often causes them.
 """
 
 _QUIET_PAUSES: Final = 2
+_BAR_WIDTH: Final = 20
 
 retry_option = click.option(
     "--retry",
@@ -118,7 +119,7 @@ class DumpClient(Client):
 
 
 class KeysInConflict(click.ClickException):
-    """Ends a restore or import that skipped conflicting keys, and shows how to overwrite them."""
+    """Ends an import that skipped conflicting keys, and shows how to overwrite them."""
 
     exit_code = 3
 
@@ -169,7 +170,11 @@ class ProgressLine:
         export count keys or bytes in these, instead of partitions.
         """
         if time.monotonic() >= self._next_s:
-            self.show(f"{100 * partition // self._partitions}%, {pluralize(keys, 'key')}")
+            amount = f"{100 * partition // self._partitions}%, {pluralize(keys, 'key')}"
+            if self._is_terminal:
+                filled = "#" * min(_BAR_WIDTH * partition // self._partitions, _BAR_WIDTH)
+                amount = f"[{filled:-<{_BAR_WIDTH}}] {amount}"
+            self.show(amount)
 
     def show(self, amount: str) -> None:
         """Show a description of the work done so far, if the next report is due."""

@@ -1,73 +1,90 @@
-"""`dynamo restore`: merges a dump into a running cluster."""
+"""`dynamo restore`: merges a dump into a running cluster, or rolls keys back to it."""
 
 import asyncio
 import sys
-from collections import Counter
 from collections.abc import Iterator
-from contextlib import contextmanager
-from datetime import UTC, datetime
+from contextlib import contextmanager, suppress
+from datetime import UTC, datetime, timedelta
 from typing import BinaryIO, Final
 
 import click
-from msgspec.structs import replace
 
+from dynamo.client.paths import name_bytes
 from dynamo.commands.dump_checks import print_gaps, print_omitted_keys
 from dynamo.commands.dump_requests import (
-    DumpClient,
-    KeysInConflict,
     ProgressLine,
     key_selection_of,
-    retry_request,
     with_dump_options,
 )
 from dynamo.commands.key_options import help_examples
-from dynamo.commands.printing import as_one_line, escape_unprintable
-from dynamo.commands.restore_properties import PropertyRestorer, buckets_of
+from dynamo.commands.printing import escape_unprintable
+from dynamo.commands.restore_pages import KeyFilter, RestoreRun
+from dynamo.commands.restore_properties import buckets_of
+from dynamo.commands.restore_report import RestoreReport
 from dynamo.commands.transfer.lines import COMPRESSED
 from dynamo.core.dumps.contents import (
     BUCKETS_MAX,
     DumpGaps,
-    KeySelection,
-    RestorePageRequest,
-    RestorePreparation,
 )
 from dynamo.core.dumps.frames import FrameReader
-from dynamo.core.dumps.restoring import Outcome
 from dynamo.core.dumps.verifying import DumpVerifier
-from dynamo.core.ids import Bucket, decode_key
+from dynamo.core.ids import Bucket
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import CodecError, DynamoError
-from dynamo.terminal.options import RepeatableCommand, with_node_options
-
-_OTHER_OUTCOMES: Final[dict[Outcome, tuple[str, str]]] = {
-    "kept": (
-        "key already has the same or a newer value",
-        "keys already have the same or newer values",
-    ),
-    "expired": ("key has expired since the dump", "keys have expired since the dump"),
-    "deleted": (
-        "key was deleted after the dump; pass --undelete to restore it",
-        "keys were deleted after the dump; pass --undelete to restore them",
-    ),
-}
+from dynamo.terminal.options import (
+    RepeatableCommand,
+    current_command_with_option,
+    with_node_options,
+)
 
 _MAY_LACK: Final = (
     "warning: the dump may be missing acknowledged writes, because of an absent node, --best-effort"
     " or invalid keys"
 )
-_NONE_SELECTED: Final = "no keys in the dump match --type, --bucket and --prefix"
+_EPOCH: Final = datetime.fromtimestamp(0, UTC)
+_MILLISECOND: Final = timedelta(milliseconds=1)
+
+
+def _parse_time_ms(_ctx: click.Context, _param: click.Parameter, text: str | None) -> int | None:
+    if text is None:
+        return None
+    with suppress(ValueError):
+        time = datetime.fromisoformat(text)
+        if time.tzinfo is not None and 1970 < time.year < 6000:
+            return (time - _EPOCH) // _MILLISECOND
+    raise click.BadParameter("expected a time with a time zone, such as 2030-01-31T14:00:00Z")
 
 
 @click.command(
     cls=RepeatableCommand,
     epilog=help_examples(
         "dynamo restore monday.dump",
-        "dynamo restore --bucket carts --undelete monday.dump",
+        "dynamo restore --roll-back --bucket carts --key ann monday.dump",
+        "dynamo restore --roll-back --undelete --bucket carts --dry-run monday.dump",
         "dynamo restore --check monday.dump",
     ),
 )
 @with_node_options
 @with_dump_options
+@click.option(
+    "--key",
+    "names",
+    multiple=True,
+    metavar="KEY",
+    help="Include only this key. Can be repeated. Requires --bucket.",
+)
+@click.option(
+    "--roll-back", is_flag=True, help="Make the dumped values current again, replacing newer ones."
+)
+@click.option(
+    "--before",
+    "before_ms",
+    metavar="TIME",
+    callback=_parse_time_ms,
+    help="With --roll-back, skip keys that were written after this ISO 8601 time. The default is"
+    " the time at which the command starts.",
+)
+@click.option("--dry-run", is_flag=True, help="Only list the keys that would change, and how.")
 @click.option(
     "--undelete", is_flag=True, help="Also restore keys that were deleted after the dump was taken."
 )
@@ -96,6 +113,10 @@ def restore(
     bucket: str | None,
     prefix: str | None,
     retry_s: float,
+    names: tuple[str, ...],
+    roll_back: bool,
+    before_ms: int | None,
+    dry_run: bool,
     undelete: bool,
     replaces: bool,
     keep_properties: bool,
@@ -109,19 +130,31 @@ def restore(
     and may already contain data. The dump is merged without overwriting newer values or deleting
     keys, so you can safely run the command again after an interruption.
 
-    Keys that cannot be merged without losing data are left unchanged and listed, and the command
-    exits with status 3.
+    With --roll-back, the dumped values replace newer ones. Writes that arrive while the command
+    runs are kept, and no key is deleted.
+
+    The command exits with status 3 if it leaves out keys that need your decision: conflicts, keys
+    that cannot be rolled back, and keys that are missing although this cluster has had them.
     """
     selection = key_selection_of(bucket_type, bucket, prefix)
     if keep_properties and apply_properties:
         raise click.UsageError("--keep-properties and --apply-properties cannot be combined")
+    if names and (bucket is None or prefix is not None):
+        raise click.UsageError("--key requires --bucket, and cannot be combined with --prefix")
+    if "" in names:
+        raise click.UsageError("--key cannot be empty")
+    if before_ms is not None and not roll_back:
+        raise click.UsageError("--before requires --roll-back")
+    if check and (dry_run or roll_back):
+        raise click.UsageError("--check reads only the file; use --dry-run to preview a restore")
+    keys = KeyFilter(selection, list(map(name_bytes, names)))
     if file.isatty():
         raise click.UsageError("cannot read a dump from a terminal; use a pipe or specify a file")
     buckets: set[Bucket] = set()
     if check or file.seekable():
         start = 0 if check else file.tell()
         with _name_file_in_errors(file, "Nothing was restored."):
-            dump_summary, omitted, buckets = _verify_dump(_open_reader(file), selection)
+            dump_summary, omitted, buckets = _verify_dump(_open_reader(file), keys)
         ProgressLine.print_message(dump_summary, err=not check)
         if check and omitted:
             raise click.ClickException(
@@ -131,41 +164,41 @@ def restore(
         if check:
             return
         file.seek(start)
-    outcomes: Counter[Outcome] = Counter()
+    run = RestoreRun(
+        keys=keys,
+        report=RestoreReport(dry_run=dry_run, roll_back=roll_back),
+        retry_s=retry_s,
+        undelete=undelete,
+        replaces=replaces,
+        roll_back=roll_back,
+        before_ms=before_ms,
+        dry_run=dry_run,
+        keep_properties=keep_properties,
+        apply_properties=apply_properties,
+    )
     try:
         with _name_file_in_errors(file, ""):
-            reader = _open_reader(file)
-            may_lack, gaps = asyncio.run(
-                _restore(
-                    urls,
-                    reader,
-                    selection,
-                    outcomes,
-                    retry_s,
-                    undelete,
-                    replaces,
-                    keep_properties,
-                    apply_properties,
-                    buckets,
-                )
-            )
-    except (DynamoError, click.ClickException):
-        if outcomes:
-            ProgressLine.print_message(
-                f"stopped after {pluralize(outcomes.total(), 'key')}; it is safe to run the"
-                " command again"
-            )
+            asyncio.run(run.run(urls, _open_reader(file), buckets))
+    except (DynamoError, click.ClickException, KeyboardInterrupt):
+        _print_how_to_resume(run, has_before_option=before_ms is not None)
         raise
     if not file.seekable():  # for a seekable file, the check has already warned
-        print_gaps(gaps)
-        if may_lack:
+        print_gaps(run.gaps)
+        if run.may_lack:
             ProgressLine.print_message(_MAY_LACK)
-    ProgressLine.print_message(f"restored {pluralize(outcomes['restored'], 'key')}", err=False)
-    for outcome, words in _OTHER_OUTCOMES.items():
-        if outcomes[outcome]:
-            click.echo(pluralize(outcomes[outcome], *words))
-    if outcomes["conflict"]:
-        raise KeysInConflict(outcomes["conflict"])
+    run.report.finish()
+
+
+def _print_how_to_resume(run: RestoreRun, *, has_before_option: bool) -> None:
+    stopped = f"stopped after {pluralize(run.report.counts.total(), 'key')}"
+    if run.before_ms is not None and not (has_before_option or run.dry_run):
+        began_at = (_EPOCH + run.before_ms * _MILLISECOND).isoformat(timespec="milliseconds")
+        command = current_command_with_option(f"--before={began_at}")
+        ProgressLine.print_message(
+            f"{stopped}; to continue, and keep the writes since it began, run:\n  {command}"
+        )
+    elif run.report.counts:
+        ProgressLine.print_message(f"{stopped}; it is safe to run the command again")
 
 
 @contextmanager
@@ -196,7 +229,7 @@ def _open_reader(file: BinaryIO) -> FrameReader:
     return FrameReader(read)
 
 
-def _verify_dump(reader: FrameReader, selection: KeySelection) -> tuple[str, int, set[Bucket]]:
+def _verify_dump(reader: FrameReader, wanted: KeyFilter) -> tuple[str, int, set[Bucket]]:
     """Read a whole dump. Returns its description, how many selected keys it omits, and its buckets.
 
     Raises:
@@ -204,7 +237,6 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> tuple[str, int
     """
     header = reader.header
     keys = 0
-    prefix = selection.encoded_key_prefix()
     may_lack = False
     progress = ProgressLine("checking", header.partitions)
     verifier = DumpVerifier()
@@ -214,8 +246,8 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> tuple[str, int
     for page in reader.read_pages():
         verifier.verify_page(page)
         print_omitted_keys(page, {})
-        omitted += sum(key.startswith(prefix) for key in page.omitted or ())
-        selected = [key for key in page.keys if key.startswith(prefix)]
+        omitted += sum(map(wanted.includes, page.omitted or ()))
+        selected = wanted.states_in(page)
         keys += len(selected)
         if len(buckets) < BUCKETS_MAX:
             buckets |= buckets_of(selected)
@@ -223,8 +255,7 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> tuple[str, int
         may_lack |= page.may_lack
         progress.update(page.cursor.partition, keys)
     print_gaps(gaps)
-    if prefix and not keys:
-        raise CodecError(_NONE_SELECTED)
+    wanted.require_matches()
     if not keys:
         ProgressLine.print_message("warning: the dump contains no keys")
     began_at = datetime.fromtimestamp(header.began_at_ms // 1000, UTC)
@@ -235,60 +266,3 @@ def _verify_dump(reader: FrameReader, selection: KeySelection) -> tuple[str, int
         + (f"\n{_MAY_LACK}" if may_lack else "")
     )
     return summary, omitted, buckets
-
-
-async def _restore(
-    urls: list[str],
-    reader: FrameReader,
-    selection: KeySelection,
-    outcomes: Counter[Outcome],
-    retry_s: float,
-    undelete: bool,
-    replaces: bool,
-    keep_properties: bool,
-    apply_properties: bool,
-    buckets: set[Bucket],
-) -> tuple[bool, DumpGaps]:
-    """Restore the selected keys, and add what became of them to `outcomes`.
-
-    Returns whether the dump may lack acknowledged writes, and its gaps.
-    """
-
-    async def send(_has_failed: bool) -> list[Outcome]:
-        given = RestorePageRequest(
-            header.origin, list(left), list(left.values()), undelete, pieces, replaces
-        )
-        return await client.restore(given)
-
-    header = reader.header
-    prefix = selection.encoded_key_prefix()
-    may_lack = False
-    if prefix:
-        entries = [entry for entry in header.buckets if selection.includes(entry.name)]
-        header = replace(header, selection=selection, buckets=entries)
-    async with DumpClient(urls) as client:
-        preparation = RestorePreparation(header, keep_properties, apply_properties)
-        properties = PropertyRestorer(client, preparation)
-        await properties.begin(buckets)
-        gaps = DumpGaps()
-        progress = ProgressLine("restoring", header.partitions)
-        for page in reader.read_pages():
-            pairs = zip(page.keys, page.states, strict=True)
-            left = {key: state for key, state in pairs if key.startswith(prefix)}
-            pieces = [piece for piece in page.pieces if piece.key.startswith(prefix)]
-            await properties.prepare_keys(left.keys())
-            gaps = gaps.union(page.gaps)
-            while left or pieces:
-                done = await retry_request(send, retry_s)
-                outcomes.update(done)
-                for key, outcome in zip(left, done, strict=False):
-                    if outcome == "conflict":
-                        name = b"/".join(decode_key(key)).decode(errors="surrogateescape")
-                        ProgressLine.print_message(f"conflict: {as_one_line(name)}", err=False)
-                left = dict(list(left.items())[len(done) :])
-                pieces = []
-            may_lack |= page.may_lack
-            progress.update(page.cursor.partition, outcomes.total())
-    if prefix and not outcomes:
-        raise CodecError(_NONE_SELECTED)
-    return may_lack, gaps

@@ -22,9 +22,17 @@ def buckets_of(keys: Iterable[bytes]) -> set[Bucket]:
 
 
 class PropertyRestorer:
-    """Sends the preparation requests of one restore, and prints each note once."""
+    """Sends the preparation requests of one restore, and prints each note once.
 
-    def __init__(self, client: DumpClient, preparation: RestorePreparation) -> None:
+    Attributes:
+        with_siblings: in a dry run, the types and buckets that would begin to keep siblings.
+    """
+
+    def __init__(
+        self, client: DumpClient, preparation: RestorePreparation, *, dry_run: bool
+    ) -> None:
+        self.with_siblings: frozenset[Bucket] = frozenset()
+        self._dry_run = dry_run
         self._client = client
         self._preparation = preparation
         self._prepared: set[Bucket] = set()
@@ -48,15 +56,18 @@ class PropertyRestorer:
     async def _prepare(self, buckets: Set[Bucket], consequence: str) -> None:
         listed = sorted(buckets)[:BUCKETS_MAX]
         request = replace(self._preparation, buckets=listed)
-        response = await self._client.post("/admin/restore", request, RestoreNotes)
+        path = "/admin/restore/preview" if self._dry_run else "/admin/restore"
+        response = await self._client.post(path, request, RestoreNotes)
         if response.conflicts:
             raise _conflict_error(response.conflicts, consequence)
         self._prepared.update(listed)
         self._per_bucket_types = response.per_bucket_types
+        self.with_siblings = self.with_siblings.union(response.with_siblings)
+        label = "dry run: " if self._dry_run else ""
         for note in response.notes:
             if note not in self._printed:
                 self._printed.add(note)
-                ProgressLine.print_message(escape_unprintable(note))
+                ProgressLine.print_message(label + escape_unprintable(note))
 
 
 def _conflict_error(conflicts: list[str], consequence: str) -> click.ClickException:

@@ -28,7 +28,9 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.datatypes.update_context import UpdateContext
 from dynamo.core.datatypes.updates import LATE_MS, UpdateOutcome
-from dynamo.core.dumps.restoring import restore_key
+from dynamo.core.dumps.restoring import DecodedState, restore_key
+from dynamo.core.dumps.roll_back import judge_roll_back
+from dynamo.core.dumps.verdicts import OUTCOMES
 from dynamo.core.encoding.codec import (
     consistent_version_of,
     decode_siblings,
@@ -101,6 +103,8 @@ def state_after_operation(
     if type(operation) is TouchObject:
         return key.touch(operation)
     if type(operation) is RestoreObject:
+        if operation.roll_back_ms is not None:
+            return key.roll_back(operation, operation.roll_back_ms)
         return key.restore(operation)
     live = key.live
     return key.keep(
@@ -189,6 +193,20 @@ class _KeyInOrder:
         # that the key has already had this value.
         after = self._write(found.value, covered=dumped.version_vector())
         return UpdateOutcome(after, [Result(reason=outcome)], is_changed=True, is_stamped=True)
+
+    def roll_back(self, given: RestoreObject, before_ms: int) -> UpdateOutcome:
+        """Write the value of a dump as a new version, if `judge_roll_back` decides so."""
+        dumped = decode_siblings(given.state)
+        now_ms = self._now_ms
+        found = _object_in(dumped, now_ms, _REMEDY_FOR_DUMPED)
+        old = DecodedState.of(dumped, Conflicts.LATEST, now_ms)
+        live = DecodedState.of(self._state, Conflicts.LATEST, now_ms)
+        verdict = judge_roll_back(old, live, before_ms, undelete=given.undelete)
+        if OUTCOMES[verdict] != "restored" or found is None:
+            return self.keep(Result(reason=verdict))
+        value = with_write_and_expiry_times(found.value, now_ms, found.expires_at_ms)
+        after = self._write(value, covered=dumped.version_vector())
+        return UpdateOutcome(after, [Result(reason=verdict)], is_changed=True, is_stamped=True)
 
     def keep(self, result: Result) -> UpdateOutcome:
         """Return `result` without changing the key's content.

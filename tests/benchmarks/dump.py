@@ -3,8 +3,9 @@
     python -m tests.benchmarks.dump [--keys 1000000] [--value-bytes 100] [--hashes 0]
 
 Three nodes are filled with random values and dumped, and the dump is restored into three empty
-ones, twice. Memory is the command's largest resident size, and the most that one node has allocated
-meanwhile (Linux).
+ones, twice. Then every key is overwritten there, and rolled back after a dry run of each kind.
+Memory is the command's largest resident size, and the most that one node has allocated meanwhile
+(Linux).
 """
 
 import argparse
@@ -54,8 +55,9 @@ async def measure(cluster, *words):
             node_mb = max(node_mb, *(memory_mb(pid)["Anon"] for pid in pids))
         out, errors = ended.result()
         assert command.process.returncode == 0, errors.decode()
+    totals = [line for line in out.decode().splitlines() if ": " not in line]
     tell(
-        f"{'; '.join(out.decode().splitlines())}: {time.monotonic() - began_s:.2f} s, CPU of all"
+        f"{'; '.join(totals)}: {time.monotonic() - began_s:.2f} s, CPU of all"
         f" {cpu_s() - cpu_before_s:.2f} s; command {command_mb:.0f} MB, node {node_mb:.0f} MB"
     )
 
@@ -64,6 +66,14 @@ async def import_hashes(cluster, count, file):
     record = {"value": {f"f{at}": at for at in range(10)}, "content_type": "application/riak_hash"}
     file.write_text("".join(json.dumps({"key": at, **record}) + "\n" for at in range(count)))
     await measure(cluster, "import", "--type", "redis", "0", file)
+
+
+async def fill(cluster, options, rng):
+    async with Client(cluster.urls, timeout_s=120) as client:
+        for first in range(0, options.keys, AT_ONCE):
+            numbers = range(first, min(first + AT_ONCE, options.keys))
+            values = {f"k{number}": rng.randbytes(options.value_bytes) for number in numbers}
+            await client.bucket("b").put_many(values)
 
 
 async def main():
@@ -76,11 +86,8 @@ async def main():
         directory = Path(name)
         file = directory / "all.dump"
         source = LocalCluster(directory / "source", nodes=3, base_port=free_base_port(3))
-        async with source, Client(source.urls, timeout_s=120) as client:
-            for first in range(0, options.keys, AT_ONCE):
-                numbers = range(first, min(first + AT_ONCE, options.keys))
-                values = {f"k{number}": rng.randbytes(options.value_bytes) for number in numbers}
-                await client.bucket("b").put_many(values)
+        async with source:
+            await fill(source, options, rng)
             if options.hashes:
                 await import_hashes(source, options.hashes, directory / "hashes.jsonl")
             for option in ("--no-verify", "--verify") * 3:
@@ -92,6 +99,10 @@ async def main():
         ) as target:
             await measure(target, "restore", file)
             await measure(target, "restore", file)
+            await fill(target, options, rng)
+            for words in (["--dry-run"], ["--roll-back", "--dry-run"], ["--roll-back"]):
+                tell(" ".join(words))
+                await measure(target, "restore", *words, file)
 
 
 if __name__ == "__main__":

@@ -36,7 +36,7 @@ from dynamo.core.dumps.contents import (
     DumpOrigin,
     RestorePageRequest,
 )
-from dynamo.core.dumps.restoring import Outcome
+from dynamo.core.dumps.verdicts import Outcome
 from dynamo.core.encoding.codec import decode_context, encode_siblings, encode_value
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot, Key, encode_key

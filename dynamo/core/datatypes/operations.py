@@ -150,16 +150,20 @@ class Restore(_Operation, frozen=True):
     content: Content
 
 
-class MergeDumped(_Operation, frozen=True):
+class MergeDumped(_Operation, frozen=True, omit_defaults=True):
     """Restores a key from its state in a dump (`core/dumps/restoring.py`).
 
     It is the only operation of its update. Result: the restore's outcome, in `reason`.
+
+    Attributes:
+        roll_back_ms: makes it a roll-back (`core/dumps/roll_back.py`). Sent from feature level 13.
     """
 
     state: bytes
     is_own: bool
     undelete: bool
     replace: bool
+    roll_back_ms: int | None = None
 
 
 class AddInteger(_Operation, frozen=True, tag="Increment"):
@@ -387,13 +391,14 @@ class TouchObject(ObjectOperation, frozen=True):
     attempt: Attempt | None = None
 
 
-class RestoreObject(ObjectOperation, frozen=True):
+class RestoreObject(ObjectOperation, frozen=True, omit_defaults=True):
     """Restores the object from its state in a dump. Fields and result as for `MergeDumped`."""
 
     state: bytes
     is_own: bool
     undelete: bool
     replace: bool
+    roll_back_ms: int | None = None
 
 
 Operation: TypeAlias = (

@@ -7,6 +7,7 @@ from msgspec import UNSET, Meta, Struct, UnsetType, field
 
 from dynamo.core.chunks.chunk import ChunkId
 from dynamo.core.cluster.ring import PARTITIONS_MAX
+from dynamo.core.dumps.verdicts import Verdict
 from dynamo.core.ids import (
     BUCKET_TYPE_BYTES_MAX,
     Bucket,
@@ -35,6 +36,7 @@ AWAITED_MAX: Final = 2**15
 """The most chunks that a dump may have referred to but not yet delivered (`tries.py`)."""
 
 _ChunkIds = Annotated[list[ChunkId], Meta(min_length=1, max_length=2 * AWAITED_MAX)]
+_Instant = Annotated[int, Meta(ge=0, le=2**47)]
 _Column = Annotated[list[bytes], Meta(max_length=PAGE_KEYS_MAX)]
 
 
@@ -103,7 +105,7 @@ class DumpHeader(Struct, frozen=True, kw_only=True):
     """
 
     origin: DumpOrigin
-    began_at_ms: Annotated[int, Meta(ge=0, le=2**47)]
+    began_at_ms: _Instant
     level: int
     partitions: Annotated[int, Meta(ge=1, le=PARTITIONS_MAX)]
     n_val: int
@@ -284,15 +286,17 @@ class RestoreNotes(Struct, frozen=True):
 
     Attributes:
         per_bucket_types: the types whose defaults are set on each restored bucket instead.
+        with_siblings: in a dry run, the types and buckets that would begin to keep siblings.
     """
 
     notes: list[str]
     conflicts: list[str]
     per_bucket_types: list[bytes] = field(default_factory=list)
+    with_siblings: list[Bucket] = field(default_factory=list)
 
 
 class RestorePageRequest(Struct, frozen=True):
-    """Asks to restore some keys of a dump.
+    """Asks to merge some keys into the cluster, as `dynamo import` does with large collections.
 
     Attributes:
         undelete: also restore keys that the cluster knows as deleted.
@@ -307,6 +311,49 @@ class RestorePageRequest(Struct, frozen=True):
     undelete: bool = False
     pieces: _Pieces = field(default_factory=list)
     replace: bool | None = False
+
+
+class RestoreKeysRequest(Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
+    """Asks to restore or roll back some keys of a dump, or to predict the result.
+
+    Attributes:
+        dumped_ms: when the dump began.
+        pieces: the chunks of the keys' large collections, as in `DumpPage`.
+        undelete: also restore keys that the cluster has had, and no longer has.
+        replace: whether the dump wins a conflict with a live key.
+        roll_back: replace the values that were written up to `before_ms`.
+        before_ms: None in the first request of a roll-back, whose response has the time to use.
+        dry_run: change nothing.
+        with_siblings: for a dry run, as in `RestoreNotes`.
+        completes: all keys of this selection have been restored by earlier requests.
+    """
+
+    origin: DumpOrigin
+    dumped_ms: _Instant
+    keys: _Column = field(default_factory=list)
+    states: _Column = field(default_factory=list)
+    pieces: _Pieces = field(default_factory=list)
+    undelete: bool = False
+    replace: bool = False
+    roll_back: bool = False
+    before_ms: _Instant | None = None
+    dry_run: bool = False
+    with_siblings: Annotated[frozenset[Bucket], Meta(max_length=BUCKETS_MAX)] = frozenset()
+    completes: KeySelection | None = None
+
+
+class RestoredKeys(Struct, frozen=True):
+    """The response to a `RestoreKeysRequest`.
+
+    Attributes:
+        verdicts: one for each key. If time ran out, only the first keys have one.
+        before_ms: the time up to which a roll-back replaces values.
+        behind: when a roll-back begins, the nodes whose latest writes it may fail to read.
+    """
+
+    verdicts: list[Verdict]
+    before_ms: int | None = None
+    behind: list[NodeId] = field(default_factory=list)
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -33,32 +33,29 @@ them.
 """
 
 import hashlib
+from collections import Counter
 from functools import reduce
-from typing import Literal
 
 from msgspec import Struct
-from msgspec.structs import replace
 
+from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import ChunkWorkspace
-from dynamo.core.datatypes.content import Content, Text
+from dynamo.core.datatypes.content import Content, Kind, Sketch, Text
 from dynamo.core.datatypes.join import (
     content_of,
     datatype_versions_of,
     decoded_siblings_of,
-    holds_datatype,
 )
+from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.datatypes.merging.deletes import without_cancelled_versions
-from dynamo.core.datatypes.operations import MergeDumped, Result, Update
-from dynamo.core.datatypes.update_context import UpdateContext
-from dynamo.core.datatypes.updates import UpdateOutcome, state_after_update
 from dynamo.core.dumps.comparing import (
     can_join_without_loss,
     have_common_creation,
     is_contained_in_live,
 )
+from dynamo.core.dumps.verdicts import Outcome
 from dynamo.core.encoding.codec import (
     consistent_version_of,
-    decode_siblings,
     encode_siblings,
     split_single_value,
     with_value_of_new_actor,
@@ -73,8 +70,6 @@ from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY, Context, Siblings, join_contexts
-
-Outcome = Literal["restored", "kept", "deleted", "expired", "conflict"]
 
 
 def restore_key(
@@ -101,19 +96,34 @@ def restore_key(
         undelete: bring the key's values back if it is deleted.
         replace: resolve a conflict in favour of the dump.
     """
-    old, live = (_DecodedState.of(state, conflicts, now_ms, workspace) for state in (dumped, held))
+    old, live = (DecodedState.of(state, conflicts, now_ms, workspace) for state in (dumped, held))
+    return restore_decoded(old, live, conflicts, is_own=is_own, undelete=undelete, replace=replace)
+
+
+def restore_decoded(
+    old: "DecodedState",
+    live: "DecodedState",
+    conflicts: Conflicts,
+    *,
+    is_own: bool,
+    undelete: bool,
+    replace: bool,
+) -> tuple[Outcome, Siblings | None]:
+    """`restore_key` for the decoded dumped and live states."""
+    dumped = old.stored
+    held = live.stored
     if not old.shown:
         return "expired", None
     if held.is_empty or (
-        _covers(dumped.version_vector(), live.seen) and not _covers(live.seen, old.seen)
+        covers(dumped.version_vector(), live.seen) and not covers(live.seen, old.seen)
     ):
         keeps_dots = not is_own and dumped.clock().covers(held.clock())
-        return "restored", dumped if keeps_dots else _replace_with_dumped(dumped, held)
+        return "restored", dumped if keeps_dots else replace_with_dumped(dumped, held)
     if not live.shown:
         outcome: Outcome = (
-            "deleted" if undelete or _covers(held.version_vector(), old.seen) else "conflict"
+            "deleted" if undelete or covers(held.version_vector(), old.seen) else "conflict"
         )
-    elif _covers(held.version_vector() if is_own else live.seen, old.seen):
+    elif covers(held.version_vector() if is_own else live.seen, old.seen):
         may_be_older = _may_be_older_copy(old, live)
         if may_be_older:
             is_kept = _is_up_to_date(old, live)
@@ -123,8 +133,8 @@ def restore_key(
             return "kept", held
         # The key was deleted (perhaps by FLUSHDB) and then created again. If it surely had the
         # dumped values before, they count as deleted, and not as a conflict.
-        had_them = not is_own or _covers(
-            held.version_vector(), _replace_with_dumped(dumped, EMPTY).version_vector()
+        had_them = not is_own or covers(
+            held.version_vector(), replace_with_dumped(dumped, EMPTY).version_vector()
         )
         outcome = "deleted" if had_them and not (undelete or may_be_older) else "conflict"
     elif _can_merge(old, live, conflicts, is_own=is_own):
@@ -134,47 +144,11 @@ def restore_key(
     else:
         outcome = "conflict"
     if undelete if outcome == "deleted" else replace:
-        return "restored", _replace_with_dumped(dumped, held)
+        return "restored", replace_with_dumped(dumped, held)
     return outcome, None
 
 
-def state_after_restore(
-    held: Siblings,
-    actor: Actor,
-    minted_count: int,
-    given: MergeDumped,
-    update_context: UpdateContext,
-    bytes_max: int,
-) -> UpdateOutcome:
-    """Restore one key as an update: apply `restore_key`, and then `state_after_update`.
-
-    A linearizable update writes the result as one value with an ordering stamp. So that value is
-    never merged with a concurrent write, even if the update fails and reaches only one replica.
-    """
-    outcome, state = restore_key(
-        decode_siblings(given.state),
-        held,
-        Conflicts.SIBLINGS,
-        update_context.read_at_ms,
-        update_context.workspace,
-        is_own=given.is_own,
-        undelete=given.undelete,
-        replace=given.replace,
-    )
-    is_restored = outcome == "restored"
-    if is_restored and update_context.stamping is not None:
-        update_context = update_context._replace(
-            stamping=replace(update_context.stamping, base=b"")
-        )
-    updated = state_after_update(
-        state or held, actor, minted_count, Update(()), update_context, bytes_max
-    )
-    return updated._replace(
-        results=[Result(reason=outcome)], is_changed=updated.is_changed or is_restored
-    )
-
-
-class _DecodedState(Struct, frozen=True):
+class DecodedState(Struct, frozen=True):
     """The dumped or the live state of a key, decoded for comparison.
 
     Attributes:
@@ -194,26 +168,29 @@ class _DecodedState(Struct, frozen=True):
 
     @staticmethod
     def of(
-        state: Siblings, conflicts: Conflicts, now_ms: int, workspace: ChunkWorkspace | None
-    ) -> "_DecodedState":
+        state: Siblings, conflicts: Conflicts, now_ms: int, workspace: ChunkWorkspace | None = None
+    ) -> "DecodedState":
+        """Decode a state as of the cluster time `now_ms`."""
         values = decoded_siblings_of(state)
-        if not holds_datatype(state):
-            shown = [
-                value for _, value in visible_values(state, conflicts) if value.is_alive(now_ms)
-            ]
-            return _DecodedState(state, values, shown, None, state.version_vector())
+        if not any(value.datatype_state and not value.deleted for value in values):
+            visible = values
+            if len(values) > 1:
+                visible = [value for _, value in visible_values(state, conflicts)]
+            shown = [value for value in visible if value.is_alive(now_ms)]
+            return DecodedState(state, values, shown, None, state.version_vector())
         content = content_of(values, now_ms, workspace)
         seen = state.version_vector()
         shown = [value for value in values if content and value.is_alive(now_ms)]
         if all(value.datatype_state and not value.deleted for value in values):
             seen = reduce(join_contexts, [version.seen for version in datatype_versions_of(values)])
-        return _DecodedState(
+        return DecodedState(
             state, values, shown, content if all(v.datatype_state for v in shown) else None, seen
         )
 
     @property
     def written_ms(self) -> int:
-        return max(value.modified_at_ms for value in self.values)
+        """The latest write time."""
+        return max((value.modified_at_ms for value in self.values), default=0)
 
     @property
     def content_clock(self) -> Context:
@@ -223,17 +200,47 @@ class _DecodedState(Struct, frozen=True):
 
     @property
     def expiry_ms(self) -> float:
+        """When the last of the shown values expires."""
         return max(map(expiry_times.dead_from_ms, self.shown))
 
 
-def _covers(context: Context, other: Context) -> bool:
+def covers(context: Context, other: Context) -> bool:
+    """Whether `context` includes every dot of `other`."""
     return all(context.get(actor, 0) >= counter for actor, counter in other.items())
 
 
-def _may_be_older_copy(old: _DecodedState, live: _DecodedState) -> bool:
+def have_same_values(old: DecodedState, live: DecodedState) -> bool:
+    """Whether reads of both states return the same values, metadata and expiry times."""
+    if old.content and live.content:
+        contents = old.content, live.content
+        if len({(content.kind, content.expires_at_ms) for content in contents}) > 1:
+            return False
+        if any(is_chunked(content.root) for content in contents):
+            roots = [root_chunk_ids_in_siblings(side.stored) for side in (old, live)]
+            is_joined = len(old.values) > 1 or len(live.values) > 1
+            return old.seen == live.seen or (roots[0] == roots[1] and not is_joined)
+        if old.content.kind is Kind.HLL:  # its value is only an estimate
+            return _registers_of(old.content) == _registers_of(live.content)
+        return old.content.value == live.content.value
+    if len(old.shown) != len(live.shown):
+        return False
+    ours, theirs = (list(map(_fields_of, side.shown)) for side in (old, live))
+    return ours == theirs or (len(ours) > 1 and Counter(ours) == Counter(theirs))
+
+
+def _registers_of(content: Content) -> set[bytes]:
+    return {entry.registers for entry in content.root.entries if type(entry) is Sketch}
+
+
+def _fields_of(value: Value) -> tuple[object, ...]:
+    described = value.content_type, value.content_encoding, value.meta, value.links, value.indexes
+    return value.body, *described, value.expires_at_ms, value.datatype_state
+
+
+def _may_be_older_copy(old: DecodedState, live: DecodedState) -> bool:
     """Whether the live content may come from an older dump, although its clock covers this one."""
     if live.content is not None:
-        return not _covers(live.content_clock, old.content_clock)
+        return not covers(live.content_clock, old.content_clock)
     dumped_clock = old.stored.version_vector()
     copies_ms = []
     for dot, value in live.stored.dots():
@@ -247,7 +254,7 @@ def _may_be_older_copy(old: _DecodedState, live: _DecodedState) -> bool:
     return bool(copies_ms) and max(copies_ms) <= old.written_ms
 
 
-def _is_later_state(old: _DecodedState, live: _DecodedState) -> bool:
+def _is_later_state(old: DecodedState, live: DecodedState) -> bool:
     """Whether the live value is an update or overwrite of the dumped one.
 
     The caller has checked that the live clock covers the dumped clock.
@@ -257,7 +264,7 @@ def _is_later_state(old: _DecodedState, live: _DecodedState) -> bool:
     return old.content is not None and have_common_creation(old.content, live.content)
 
 
-def _is_up_to_date(old: _DecodedState, live: _DecodedState) -> bool:
+def _is_up_to_date(old: DecodedState, live: DecodedState) -> bool:
     """Whether a live key that is not known to descend from the dumped key needs no restore.
 
     An older key must match exactly, because the dump may have dropped a value or changed the TTL.
@@ -271,7 +278,7 @@ def _is_up_to_date(old: _DecodedState, live: _DecodedState) -> bool:
     return not is_older or (old.expiry_ms == live.expiry_ms and _is_contained(live, old))
 
 
-def _is_contained(old: _DecodedState, live: _DecodedState) -> bool:
+def _is_contained(old: DecodedState, live: DecodedState) -> bool:
     if old.content and live.content:
         return is_contained_in_live(old.content, live.content)
     ours, theirs = (
@@ -285,7 +292,7 @@ def _is_contained(old: _DecodedState, live: _DecodedState) -> bool:
 
 
 def _can_merge(
-    old: _DecodedState, live: _DecodedState, conflicts: Conflicts, *, is_own: bool
+    old: DecodedState, live: DecodedState, conflicts: Conflicts, *, is_own: bool
 ) -> bool:
     """Whether the merge of two concurrent states loses nothing."""
     common = {
@@ -331,7 +338,8 @@ def _merged(dumped: Siblings, held: Siblings, *, is_own: bool) -> Siblings:
     return held.merge(dumped)
 
 
-def _replace_with_dumped(dumped: Siblings, held: Siblings) -> Siblings:
+def replace_with_dumped(dumped: Siblings, held: Siblings) -> Siblings:
+    """The state in which the dumped values, under new dots, have replaced the held ones."""
     return _with_new_dots(dumped, held.supersede(held.merge(dumped).version_vector()))
 
 
@@ -343,27 +351,28 @@ def _with_new_dots(dumped: Siblings, replaced: Siblings) -> Siblings:
     )
     stored = dict(dumped.dots())
     values = tuple(
-        _reissued(
+        reissued(
             with_write_and_expiry_times(stored[dot], value.modified_at_ms, value.expires_at_ms)
         )
         for dot, value in by_dot
     )
-    actor = _new_actor(encode_siblings(dumped), encode_siblings(replaced))
+    actor = new_actor(encode_siblings(dumped), encode_siblings(replaced))
     return Siblings({**replaced.entries, actor: (len(values), values)})
 
 
 def give_plain_value_new_dot(encoded: bytes) -> bytes:
     """Give a new dot to the one plain value of a dumped state, whose key the cluster lacks."""
     seen, value = split_single_value(encoded)
-    return with_value_of_new_actor(seen, _new_actor(encoded, seen), _reissued(value))
+    return with_value_of_new_actor(seen, new_actor(encoded, seen), reissued(value))
 
 
-def _reissued(value: bytes) -> bytes:
+def reissued(value: bytes) -> bytes:
     """A dumped value without the fields by which the key's later history could hide it."""
     return without_stamp(without_alias(value))
 
 
-def _new_actor(dumped: bytes, replaced: bytes) -> Actor:
+def new_actor(dumped: bytes, replaced: bytes) -> Actor:
+    """The actor of the values that take the place of an encoded state."""
     digest = hashlib.blake2b(replaced, digest_size=ACTOR_BYTES)
     digest.update(dumped)
     return Actor(digest.digest())

@@ -1,4 +1,4 @@
-"""Validates the states in a dump, and restores simple ones without decoding them."""
+"""Validates the states in a dump."""
 
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
@@ -13,11 +13,9 @@ from dynamo.core.dumps.counts import (
     check_msgpack_item_count,
     check_sibling_count,
 )
-from dynamo.core.dumps.restoring import Outcome, give_plain_value_new_dot, restore_key
 from dynamo.core.encoding.codec import (
     decode_siblings,
     decode_value,
-    encode_siblings,
     ledger_of,
     single_value_header,
     split_single_value,
@@ -25,7 +23,6 @@ from dynamo.core.encoding.codec import (
 )
 from dynamo.core.expiry import expiry_times
 from dynamo.core.ids import TAG_START, check_encoded_key
-from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.retries.ledger import check_ledger
 from dynamo.core.values import Value
 from dynamo.core.versioning.stamps import is_plausible_stamp
@@ -60,39 +57,6 @@ class DumpedState(NamedTuple):
         """Whether every value of the state is a data type or a tombstone."""
         values = decoded_siblings_of(decode_siblings(self.encoded))
         return all(value.datatype_state or value.deleted for value in values)
-
-    def restore_encoded(
-        self,
-        held: bytes,
-        conflicts: Conflicts,
-        now_ms: int,
-        *,
-        is_own: bool,
-        undelete: bool,
-        replace: bool = False,
-    ) -> tuple[Outcome, bytes]:
-        """Like `restoring.restore_key`, but on encoded states; b"" means nothing to store.
-
-        Most keys have one plain value, and are either new or already restored. They need no merge.
-        """
-        if 0 <= now_ms < self.plain_until_ms:
-            if not (held or is_own):
-                return "restored", self.encoded
-            if held == self.encoded:
-                return "kept", held
-            if is_own and held in (b"", reissued := give_plain_value_new_dot(self.encoded)):
-                return "kept" if held else "restored", reissued
-        dumped = decode_siblings(self.encoded)
-        outcome, state = restore_key(
-            dumped,
-            decode_siblings(held),
-            conflicts,
-            now_ms,
-            is_own=is_own,
-            undelete=undelete,
-            replace=replace,
-        )
-        return outcome, b"" if state is None else encode_siblings(state)
 
 
 def validate_states(keys: Sequence[bytes], states: Sequence[bytes]) -> list[DumpedState]:

@@ -9,6 +9,7 @@ from dynamo.core.dumps.contents import (
     ENCODED_BYTES_MAX,
     DumpPageRequest,
     KeySelection,
+    RestoreKeysRequest,
     RestorePageRequest,
     RestorePreparation,
     decode,
@@ -37,6 +38,9 @@ class DumpHandlers:
         self.page = partial(_answer, small_bodies, DumpPageRequest, api.dumps.read_page)
         self.prepare = partial(_answer, large_bodies, RestorePreparation, api.dumps.prepare_restore)
         self.restore = partial(_answer, large_bodies, RestorePageRequest, api.dumps.restore_page)
+        self.keys = partial(_answer, large_bodies, RestoreKeysRequest, api.dumps.restore_keys)
+        preview = partial(api.dumps.prepare_restore, dry_run=True)
+        self.preview = partial(_answer, large_bodies, RestorePreparation, preview)
 
 
 async def _answer(

@@ -72,6 +72,37 @@ def routes() -> Iterator[HttpRoute]:
     )
     yield HttpRoute(
         "POST",
+        "/admin/restore/preview",
+        lambda on: on.dumps.preview,
+        "previewRestore",
+        "Preview the bucket types and properties that a restore would set.",
+        {
+            **_answers("The types and properties that would be created or that differ."),
+            "409": response_ref("LevelTooLow"),
+        },
+        needs=_RESTORES,
+        body=_BODY,
+        no_store=True,
+    )
+    yield HttpRoute(
+        "POST",
+        "/admin/restore/keys",
+        lambda on: on.dumps.keys,
+        "restoreKeys",
+        "Restore or roll back a page of a dump. In a dry run, the request changes nothing.",
+        {
+            **_answers(
+                "What happened to each processed key. Keys at the end of the page may remain"
+                " unprocessed."
+            ),
+            "409": response_ref("LevelTooLow"),
+        },
+        needs=_RESTORES,
+        body=_BODY,
+        no_store=True,
+    )
+    yield HttpRoute(
+        "POST",
         "/admin/restore/pages",
         lambda on: on.dumps.restore,
         "restorePage",

@@ -377,7 +377,8 @@ def test_dots_are_not_reused_after_restoring_collected_key():
         old_context = (await get(world, "n1", KEY, R3)).context()
         await delete(world, "n1", KEY, R2, W3)
         await collected(world)
-        assert await restore_dump(world, dump) == {"restored": 1}
+        assert await restore_dump(world, dump) == {"deleted": 1}
+        assert await restore_dump(world, dump, undelete=True) == {"restored": 1}
         await put(world, "n1", KEY, "new", W3)
         await put(world, "n2", KEY, "late", W3, context=old_context)
         assert await values(world) == {"dumped", "new", "late"}

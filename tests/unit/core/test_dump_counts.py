@@ -14,6 +14,7 @@ from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.dumps import counts
 from dynamo.core.dumps.contents import BUCKETS_MAX, BucketEntry, DumpHeader, decode, encode
+from dynamo.core.dumps.decisions import RestoreRules, decide
 from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding import codec
 from dynamo.core.encoding.codec import decode_siblings, decode_value, encode_siblings, encode_value
@@ -113,8 +114,8 @@ def test_hundred_maximum_size_hash_siblings_are_restored(monkeypatch, scale):
     monkeypatch.setattr(counts, "KEY_ITEMS_MAX", counts.KEY_ITEMS_MAX // scale)
     encoded = concurrent_hashes(100, MEMBERS_MAX // scale)
     [state] = validate_states([KEY], [encoded])
-    result = state.restore_encoded(b"", Conflicts.SIBLINGS, 3, is_own=False, undelete=False)
-    assert result == ("restored", encoded)
+    result = decide(state, b"", RestoreRules(Conflicts.SIBLINGS), 3)
+    assert result == ("created", encoded)
 
 
 def test_item_limit_stops_growing_with_the_number_of_siblings(monkeypatch):

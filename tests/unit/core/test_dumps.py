@@ -24,9 +24,11 @@ from dynamo.core.dumps.contents import (
     DumpPage,
     KeySelection,
 )
+from dynamo.core.dumps.decisions import RestoreRules, decide
 from dynamo.core.dumps.frames import FIRST_LINE, FrameReader, FrameWriter
 from dynamo.core.dumps.restoring import restore_key
 from dynamo.core.dumps.states import validate_states
+from dynamo.core.dumps.verdicts import OUTCOMES
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings, encode_value
 from dynamo.core.expiry.expiry_times import values_with_expiry
 from dynamo.core.ids import Bucket
@@ -122,7 +124,12 @@ def test_mutated_state_is_rejected_or_restorable(at, patch):
     state = holding()[:at] + patch + holding()[at + len(patch) :]
     with suppress(BadRequest):
         [dumped] = validate_states([KEY], [state])
-        dumped.restore_encoded(b"", Conflicts.LATEST, 0, is_own=True, undelete=True)
+        decide(dumped, b"", RestoreRules(Conflicts.LATEST, is_own=True, undelete=True), 0)
+
+
+def decided(dumped, held, now_ms, **rules):
+    verdict, state = decide(dumped, encode_siblings(held), RestoreRules(**rules), now_ms)
+    return OUTCOMES[verdict], state
 
 
 def test_plain_fast_path_accepts_only_valid_states():
@@ -156,7 +163,7 @@ def test_redis_string_fast_path_matches_decoded_restore(encoding, stamp):
         how = {"conflicts": Conflicts.LATEST, "now_ms": now_ms, "is_own": is_own, "undelete": True}
         outcome, after = restore_key(state, held, **how)
         expected = outcome, b"" if after is None else encode_siblings(after)
-        assert dumped.restore_encoded(encode_siblings(held), **how) == expected
+        assert decided(dumped, held, **how) == expected
 
 
 def test_encoded_restore_matches_decoded_restore():
@@ -173,7 +180,7 @@ def test_encoded_restore_matches_decoded_restore():
         how = {"conflicts": conflicts, "now_ms": now_ms, "is_own": is_own, "undelete": True}
         outcome, after = restore_key(state, held, **how)
         expected = outcome, b"" if after is None else encode_siblings(after)
-        assert dumped.restore_encoded(encode_siblings(held), **how) == expected
+        assert decided(dumped, held, **how) == expected
 
 
 @pytest.mark.parametrize(("order", "kept"), [((0, 1), {b"mon", b"tue"}), ((1, 0), {b"tue"})])

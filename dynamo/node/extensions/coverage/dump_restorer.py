@@ -8,6 +8,8 @@ without it.
 A data type is restored by an update instead if its key is in an ordered (linearizable) database, so
 that no other write comes between reading the key and restoring it. The same goes for large
 collections whose members must be compared, and for every key of a consistent bucket.
+
+A dry run reads and decides in the same way, and then sends nothing.
 """
 
 import asyncio
@@ -16,16 +18,23 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any, Final, NamedTuple
 
+from dynamo.core.buckets.properties import Properties
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.cluster.preference_list import PreferenceList
+from dynamo.core.consistent_buckets import require_single_object
 from dynamo.core.datatypes.operations import MergeDumped, RestoreObject, Update
-from dynamo.core.dumps.restoring import Outcome
+from dynamo.core.dumps.contents import DumpOrigin, KeySelection, RestoreKeysRequest
+from dynamo.core.dumps.decisions import RestoreRules, decide
+from dynamo.core.dumps.origins import completed_restore_fact, restored_until_ms
+from dynamo.core.dumps.roll_back import ROLL_BACK_LEVEL
 from dynamo.core.dumps.states import DumpedState
-from dynamo.core.encoding.codec import clock_of
-from dynamo.core.ids import NodeId, bucket_and_type_prefixes, decode_key
+from dynamo.core.dumps.verdicts import FINAL_VERDICTS, OUTCOMES, Outcome, Verdict, verdict_of_update
+from dynamo.core.encoding.codec import clock_of, decode_siblings
+from dynamo.core.expiry.expiry_times import NEVER_MS
+from dynamo.core.ids import Bucket, NodeId, bucket_and_type_prefixes, decode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.quorums.tally import QuorumVerdict
-from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, UnknownBucketType
+from dynamo.errors import DeadlineExceeded, DynamoError, NotReady, QuorumError, UnknownBucketType
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.coverage import scans
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient, MergedKeyCopies
@@ -49,9 +58,9 @@ _UPDATE_BYTES_PER_S_MIN: Final = 2**20  # gives the largest value about as long 
 
 
 class _RestoreGroup(NamedTuple):
-    """The conflict policy, quorum and replicas of the keys of one bucket in one partition."""
+    """The rules, quorum and replicas of the keys of one bucket in one partition."""
 
-    conflicts: Conflicts
+    rules: RestoreRules
     quorum: WriteQuorum
     preference: PreferenceList
     reachable: Sequence[NodeId]
@@ -84,13 +93,12 @@ class DumpRestorer:
         self._clock_s = asyncio.get_running_loop().time
 
     async def restore_page(
-        self, states: Mapping[bytes, DumpedState], *, is_own: bool, undelete: bool, replace: bool
-    ) -> list[Outcome]:
+        self, states: Mapping[bytes, DumpedState], request: RestoreKeysRequest, own: DumpOrigin
+    ) -> list[Verdict]:
         """Restore these encoded keys in order: as many as time allows, and at least one.
 
-        The flags are those of `restore_key` in `core/dumps/restoring.py`.
-
-        The call is safe to retry after any error.
+        `request` has the options, and `own` identifies this cluster. The call is safe to retry
+        after any error.
 
         Raises:
             UnknownBucketType: the type of a key is not active.
@@ -99,75 +107,84 @@ class DumpRestorer:
         """
         until_s = self._clock_s() + PAGE_S
         keys = list(states)
-        outcomes: dict[bytes, Outcome] = {}
+        verdicts: dict[bytes, Verdict] = {}
         share = self._work_budget.new_share()
-        while (done := len(outcomes)) < len(keys) and (not done or self._clock_s() < until_s):
+        while (done := len(verdicts)) < len(keys) and (not done or self._clock_s() < until_s):
             page_keys = keys[done : done + scans.PAGE_KEYS]
             page_bytes = sum([len(states[key].encoded) for key in page_keys])
             # Wait before reading, because states may be held only for a limited time.
             await share.spend(len(page_keys) * _KEY_STEPS + page_bytes // BYTES_PER_STEP)
-            epoch = self._view.ring.epoch
-            began_s = self._clock_s()
-            groups = self._groups(page_keys)
-            nodes = {key: group.reachable for key, group in groups.items()}
-            found = await self._replica_client.read(list(groups), nodes.__getitem__, epoch)
-            now_ms = self._cluster_ms()
-            lacking: dict[NodeId, dict[bytes, bytes]] = defaultdict(dict)
-            updates: list[tuple[bytes, MergeDumped | RestoreObject]] = []
-            for copies in found:
-                key = copies.key
-                group = groups[copies.key]
-                _require_quorum(group, copies.clocks, {})
-                # Treat a shared bucket like a dump of this cluster: the actors (writer ids) in the
-                # dump may still be writing, in another region.
-                may_run = is_own or self._view.regions.region_config.share_of(key) is not None
-                outcome, state = states[key].restore_encoded(
-                    copies.state,
-                    group.conflicts,
-                    now_ms,
-                    is_own=may_run,
-                    undelete=undelete,
-                    replace=replace,
-                )
-                outcomes[key] = outcome
-                if group.is_consistent or self._needs_update(group, states[key], copies, outcome):
-                    kind = RestoreObject if group.is_consistent else MergeDumped
-                    updates.append((key, kind(states[key].encoded, may_run, undelete, replace)))
-                    continue
+            groups = self._groups(page_keys, request, own)
+            verdicts |= await self._restore_batch(states, groups, request)
+        return list(verdicts.values())
+
+    def record_completion(self, request: RestoreKeysRequest, selection: KeySelection) -> None:
+        """Remember that this cluster has had the keys of a dump (`core/dumps/origins.py`)."""
+        if not selection.prefix and self._view.level >= ROLL_BACK_LEVEL:
+            fact = completed_restore_fact(request.origin, selection, request.dumped_ms)
+            self._view.merge_fact(fact)
+
+    async def _restore_batch(
+        self,
+        states: Mapping[bytes, DumpedState],
+        groups: Mapping[bytes, _RestoreGroup],
+        request: RestoreKeysRequest,
+    ) -> dict[bytes, Verdict]:
+        """Read, decide on and write the first keys of `groups`, as many as one read returns."""
+        epoch = self._view.ring.epoch
+        began_s = self._clock_s()
+        nodes = {key: group.reachable for key, group in groups.items()}
+        found = await self._replica_client.read(list(groups), nodes.__getitem__, epoch)
+        now_ms = self._cluster_ms()
+        if request.roll_back and not now_ms:  # an expired value would replace a live one
+            raise NotReady("a roll-back needs the cluster time, but too few machines have replied")
+        verdicts: dict[bytes, Verdict] = {}
+        lacking: dict[NodeId, dict[bytes, bytes]] = defaultdict(dict)
+        updates: list[tuple[bytes, MergeDumped | RestoreObject]] = []
+        for copies in found:
+            key = copies.key
+            group = groups[key]
+            dumped = states[key]
+            _require_quorum(group, copies.clocks, {})
+            verdict, state = decide(dumped, copies.state, group.rules, now_ms)
+            verdicts[key] = verdict
+            if self._needs_update(group, dumped, copies, verdict):
+                if request.dry_run:
+                    verdicts[key] = _predict_update(group, dumped, copies, verdict, now_ms)
+                else:
+                    updates.append((key, _operation(group, dumped)))
+            elif state:
                 clock = clock_of(state)
-                if not state:
-                    continue
                 for node in group.reachable:
                     if copies.clocks.get(node) != clock:
                         lacking[node][key] = state
-            # Do not write back a read that is this old. Its keys may since have been deleted and
-            # their tombstones collected, and it would bring them back
-            # (`node/tombstones/collector.py`).
-            if self._clock_s() > began_s + self._stragglers_s_max:
-                raise DeadlineExceeded
-            await self._store(lacking, groups, epoch)
-            for at in range(0, len(updates), UPDATES_AT_ONCE):
-                outcomes |= await self._restore_by_updates(
-                    dict(updates[at : at + UPDATES_AT_ONCE]), groups
-                )
-        return list(outcomes.values())
+        if request.dry_run:
+            return verdicts
+        # Do not write back a read that is this old. Its keys may since have been deleted and their
+        # tombstones collected, and it would bring them back (`node/tombstones/collector.py`).
+        if self._clock_s() > began_s + self._stragglers_s_max:
+            raise DeadlineExceeded
+        await self._store(lacking, groups, epoch)
+        for at in range(0, len(updates), UPDATES_AT_ONCE):
+            operations = dict(updates[at : at + UPDATES_AT_ONCE])
+            for key, result in (await self._restore_by_updates(operations, groups)).items():
+                verdicts[key] = verdict_of_update(verdicts[key], result)
+        return verdicts
 
     def _needs_update(
-        self, group: _RestoreGroup, dumped: DumpedState, held: MergedKeyCopies, outcome: Outcome
+        self, group: _RestoreGroup, dumped: DumpedState, held: MergedKeyCopies, verdict: Verdict
     ) -> bool:
         """Whether a key must be restored by an update at its coordinator, not by a plain write."""
+        if verdict in FINAL_VERDICTS:
+            return False
+        if group.is_consistent:
+            return True
+        outcome = OUTCOMES[verdict]
         may_race = group.is_ordered and (
             outcome == "restored" or len(set(held.clocks.values())) > 1
         )
-        may_compare = bool(held.state) and outcome != "kept"
         return (
-            (
-                may_race
-                or (
-                    may_compare
-                    and any(map(root_chunk_ids_in_encoded, (dumped.encoded, held.state)))
-                )
-            )
+            (may_race or (outcome != "kept" and _has_chunks(dumped, held)))
             and len(dumped.encoded) <= self._update_bytes_max
             and dumped.is_datatype
         )
@@ -176,7 +193,7 @@ class DumpRestorer:
         self,
         operations: Mapping[bytes, MergeDumped | RestoreObject],
         groups: Mapping[bytes, _RestoreGroup],
-    ) -> dict[bytes, Outcome]:
+    ) -> dict[bytes, Outcome | Verdict]:
         requests = [
             self._update(
                 decode_key(key),
@@ -195,16 +212,51 @@ class DumpRestorer:
             outcomes[key] = reply
         return outcomes
 
-    def _groups(self, keys: Sequence[bytes]) -> dict[bytes, _RestoreGroup]:
+    def _groups(
+        self, keys: Sequence[bytes], request: RestoreKeysRequest, own: DumpOrigin
+    ) -> dict[bytes, _RestoreGroup]:
         partition_of = self._view.ring.partition_of
         known: dict[tuple[bytes, int], _RestoreGroup] = {}
         groups = {}
         for key in keys:
             name = bucket_and_type_prefixes(key)[0], partition_of(key)
-            groups[key] = known.get(name) or known.setdefault(name, self._group(key))
+            groups[key] = known.get(name) or known.setdefault(name, self._group(key, request, own))
         return groups
 
-    def _group(self, key: bytes) -> _RestoreGroup:
+    def _rules(
+        self, key: bytes, properties: Properties, request: RestoreKeysRequest, own: DumpOrigin
+    ) -> RestoreRules:
+        bucket = Bucket(*decode_key(key)[:2])
+        config = self._view.regions.region_config
+        is_shared = config.share_of(key) is not None
+        clusters = {own.name, *(region.card.cluster for region in config.regions.values())}
+        if request.origin == own or (is_shared and request.origin.name in clusters):
+            known_until_ms = NEVER_MS
+        else:
+            known_until_ms = restored_until_ms(
+                self._view.facts.get, request.origin, request.dumped_ms, bucket
+            )
+        conflicts = properties.conflicts
+        if request.dry_run and self._would_keep_siblings(bucket, request.with_siblings):
+            conflicts = Conflicts.SIBLINGS
+        is_ordered = bucket in self._modes.ordered and not is_shared
+        return RestoreRules(
+            conflicts,
+            # The actors in the dump of a shared bucket may still be writing, in another region.
+            is_own=request.origin == own or is_shared,
+            known_until_ms=known_until_ms,
+            undelete=request.undelete,
+            replace=request.replace,
+            roll_back_ms=request.before_ms if request.roll_back else None,
+            is_consistent=properties.consistent,
+            update_bytes_max=self._update_bytes_max if is_ordered else 0,
+        )
+
+    def _would_keep_siblings(self, bucket: Bucket, changed: Collection[Bucket]) -> bool:
+        inherits = "allow_mult" not in self._view.properties.stored_changes(bucket)
+        return bucket in changed or (inherits and Bucket(bucket.bucket_type, b"") in changed)
+
+    def _group(self, key: bytes, request: RestoreKeysRequest, own: DumpOrigin) -> _RestoreGroup:
         bucket_type, bucket, _ = decode_key(key)
         properties = self._view.properties.properties_of((bucket_type, bucket))
         if properties is None:
@@ -221,7 +273,7 @@ class DumpRestorer:
         read = dataclasses.replace(properties.read_quorum(), sloppy=False)
         is_ordered = (bucket_type, bucket) in self._modes.ordered
         return _RestoreGroup(
-            properties.conflicts,
+            self._rules(key, properties, request, own),
             quorum,
             route.preference,
             nodes,
@@ -262,9 +314,32 @@ class DumpRestorer:
         yield keys
 
 
-async def _result_of(update: KeyRequest[Any]) -> Outcome:
-    outcome: Outcome = (await update).results[0].reason
+async def _result_of(update: KeyRequest[Any]) -> Outcome | Verdict:
+    outcome: Outcome | Verdict = (await update).results[0].reason
     return outcome
+
+
+def _operation(group: _RestoreGroup, dumped: DumpedState) -> MergeDumped | RestoreObject:
+    rules = group.rules
+    kind = RestoreObject if group.is_consistent else MergeDumped
+    is_ordered = group.is_consistent or rules.update_bytes_max
+    roll_back_ms = rules.roll_back_ms if is_ordered else None
+    return kind(dumped.encoded, rules.is_own, rules.undelete, rules.replace, roll_back_ms)
+
+
+def _predict_update(
+    group: _RestoreGroup, dumped: DumpedState, held: MergedKeyCopies, verdict: Verdict, now_ms: int
+) -> Verdict:
+    """The verdict of a dry run for a key that needs an update. Raises as that update would."""
+    if group.is_consistent:
+        require_single_object(decode_siblings(dumped.encoded), now_ms)
+    if verdict in ("conflict", "replaced", "recreated") and _has_chunks(dumped, held):
+        return "undecided"
+    return verdict
+
+
+def _has_chunks(dumped: DumpedState, held: MergedKeyCopies) -> bool:
+    return bool(held.state) and any(map(root_chunk_ids_in_encoded, (dumped.encoded, held.state)))
 
 
 def _put(keys: list[bytes], states: Mapping[bytes, bytes], epoch: int) -> ReplicaPut | ReplicaPuts:

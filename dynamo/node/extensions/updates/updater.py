@@ -24,7 +24,7 @@ from dynamo.core.datatypes.operations import (
     may_set_expiry_time,
 )
 from dynamo.core.datatypes.update_context import UpdateContext
-from dynamo.core.dumps.restoring import state_after_restore
+from dynamo.core.dumps.updates import state_after_restore
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import TAG_BYTE, Actor, generation_of
 from dynamo.core.quorums.quorum import (

@@ -11,6 +11,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from chaos.checkers.recordings.values import make_incompressible_text
+from dynamo.core.dumps.decisions import RestoreRules, decide
 from dynamo.core.dumps.states import validate_states
 from dynamo.core.encoding import codec
 from dynamo.core.encoding.codec import (
@@ -128,7 +129,7 @@ def test_dumped_value_is_validated_and_restored_unchanged(count):
     with pytest.raises(BadRequest, match="compressed"):
         validate_states([KEY], [encode_siblings(state_of(*[with_body(b"?" * 99, 500)] * count))])
     [dumped] = validate_states([KEY], [encoded])
-    _, state = dumped.restore_encoded(b"", Conflicts.SIBLINGS, 0, is_own=True, undelete=False)
+    _, state = decide(dumped, b"", RestoreRules(Conflicts.SIBLINGS, is_own=True), 0)
     assert [one for _, one in codec.decode_siblings(state).dots()] == [SMALL] * count
 
 

@@ -1,0 +1,167 @@
+"""Sends the selected keys of a dump to the cluster, one page at a time."""
+
+from dataclasses import dataclass, field
+from functools import partial
+
+from msgspec.structs import replace
+
+from dynamo.client.errors import Refused
+from dynamo.commands.dump_requests import DumpClient, ProgressLine, retry_request
+from dynamo.commands.printing import as_one_line
+from dynamo.commands.restore_properties import PropertyRestorer
+from dynamo.commands.restore_report import RestoreReport
+from dynamo.core.dumps.contents import (
+    DumpGaps,
+    DumpHeader,
+    DumpPage,
+    KeySelection,
+    RestoredKeys,
+    RestoreKeysRequest,
+    RestorePreparation,
+)
+from dynamo.core.dumps.frames import FrameReader
+from dynamo.core.ids import Bucket
+from dynamo.errors import CodecError
+
+
+class KeyFilter:
+    """The keys that `--type`, `--bucket`, `--prefix` and `--key` select.
+
+    Attributes:
+        selection: what the first three options select.
+        names: the values of `--key`.
+    """
+
+    def __init__(self, selection: KeySelection, names: list[bytes]) -> None:
+        self.selection = selection
+        self.names = names
+        self._prefix = selection.encoded_key_prefix()
+        self._keys = {self._prefix + name for name in names}
+        self._unseen = set(self._keys)
+        self._has_matched = False
+
+    def includes(self, key: bytes) -> bool:
+        """Whether an encoded key is selected."""
+        return key in self._keys if self._keys else key.startswith(self._prefix)
+
+    def states_in(self, page: DumpPage) -> dict[bytes, bytes]:
+        """The selected keys of a page, with their states."""
+        pairs = zip(page.keys, page.states, strict=True)
+        states = {key: state for key, state in pairs if self.includes(key)}
+        self._unseen.difference_update(states)
+        self._has_matched |= bool(states)
+        return states
+
+    def require_matches(self) -> None:
+        """Raise `CodecError` if the pages so far have lacked a named key, or any selected key."""
+        if self._unseen:
+            names = [key.removeprefix(self._prefix) for key in sorted(self._unseen)]
+            listed = as_one_line(b", ".join(names).decode(errors="surrogateescape"))
+            raise CodecError(f"the dump has no key {listed} in that bucket; check --type and --key")
+        if self._prefix and not self._has_matched:
+            raise CodecError("no keys in the dump match --type, --bucket and --prefix")
+
+
+@dataclass(kw_only=True)
+class RestoreRun:
+    """The options and the progress of one restore.
+
+    Attributes:
+        before_ms: the time up to which a roll-back replaces values. By default, a node chooses it.
+        may_lack: the pages so far may lack acknowledged writes.
+        gaps: the nodes and buckets that they may lack.
+    """
+
+    keys: KeyFilter
+    report: RestoreReport
+    retry_s: float
+    undelete: bool
+    replaces: bool
+    roll_back: bool
+    before_ms: int | None
+    dry_run: bool
+    keep_properties: bool
+    apply_properties: bool
+    may_lack: bool = False
+    gaps: DumpGaps = field(default_factory=DumpGaps)
+
+    async def run(self, urls: list[str], reader: FrameReader, buckets: set[Bucket]) -> None:
+        """Restore the selected keys. `buckets` are those that are known to have any."""
+        header = self._selected_header(reader.header)
+        async with DumpClient(urls) as client:
+            request = await self._begin(client, header)
+            preparation = RestorePreparation(header, self.keep_properties, self.apply_properties)
+            properties = PropertyRestorer(client, preparation, dry_run=self.dry_run)
+            await properties.begin(buckets)
+            label = "rolling back" if self.roll_back else "restoring"
+            progress = ProgressLine("comparing" if self.dry_run else label, header.partitions)
+            for page in reader.read_pages():
+                states = self.keys.states_in(page)
+                await properties.prepare_keys(states.keys())
+                request = replace(request, with_siblings=properties.with_siblings)
+                await self._send_page(client, request, page, states)
+                self.gaps = self.gaps.union(page.gaps)
+                self.may_lack |= page.may_lack
+                progress.update(page.cursor.partition, self.report.counts.total())
+            self.keys.require_matches()
+            if not (self.keys.names or self.dry_run or self.roll_back):
+                selections = reader.header.selection, self.keys.selection
+                narrowest = max(selections, key=lambda one: len(one.encoded_key_prefix()))
+                await self._send(client, replace(request, completes=narrowest))
+
+    def _selected_header(self, header: DumpHeader) -> DumpHeader:
+        selection = self.keys.selection
+        if not selection.encoded_key_prefix():
+            return header
+        entries = [entry for entry in header.buckets if selection.includes(entry.name)]
+        return replace(header, selection=selection, buckets=entries)
+
+    async def _begin(self, client: DumpClient, header: DumpHeader) -> RestoreKeysRequest:
+        """Check, before anything changes, that the cluster supports the options."""
+        request = RestoreKeysRequest(
+            origin=header.origin,
+            dumped_ms=header.began_at_ms,
+            undelete=self.undelete,
+            replace=self.replaces,
+            roll_back=self.roll_back,
+            before_ms=self.before_ms,
+            dry_run=self.dry_run,
+        )
+        try:
+            response = await client.post("/admin/restore/keys", request, RestoredKeys)
+        except Refused as error:
+            if error.status == 404:
+                error.add_note(
+                    "The node may run an older release. Pass --node with a node that is upgraded."
+                )
+            raise
+        if response.behind:
+            warning = (
+                f"warning: {', '.join(response.behind)} may have writes that the roll-back cannot"
+                " read, and therefore keeps; run it again when all nodes are up"
+            )
+            ProgressLine.print_message(as_one_line(warning))
+        self.before_ms = response.before_ms
+        return replace(request, before_ms=response.before_ms)
+
+    async def _send_page(
+        self,
+        client: DumpClient,
+        request: RestoreKeysRequest,
+        page: DumpPage,
+        states: dict[bytes, bytes],
+    ) -> None:
+        keys = list(states)
+        pieces = [piece for piece in page.pieces if self.keys.includes(piece.key)]
+        if self.dry_run:
+            pieces = []
+        while keys or pieces:
+            part = replace(request, keys=keys, states=[states[key] for key in keys], pieces=pieces)
+            verdicts = (await self._send(client, part)).verdicts
+            self.report.add(keys, verdicts)
+            keys = keys[len(verdicts) :]
+            pieces = []
+
+    async def _send(self, client: DumpClient, request: RestoreKeysRequest) -> RestoredKeys:
+        post = partial(client.post, "/admin/restore/keys", request, RestoredKeys)
+        return await retry_request(lambda _has_failed: post(), self.retry_s)

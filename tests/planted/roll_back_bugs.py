@@ -1,0 +1,26 @@
+"""Planted bugs in `dynamo restore --roll-back`."""
+
+from dynamo.core.dumps import decisions, roll_back
+from dynamo.core.expiry.expiry_times import NEVER_MS
+from tests.planted.replacing import replaced
+
+
+def replaces_later_writes():
+    """A repeated request replaces what clients have written since the roll-back began."""
+
+    def wrong(right):
+        return lambda old, live, _before_ms, **how: right(old, live, NEVER_MS, **how)
+
+    return replaced(decisions, "judge_roll_back", wrong)
+
+
+def covers_unread_writes():
+    """The context also covers the next writes of each actor."""
+
+    def wrong(right):
+        def write(values, seen, *more):
+            return right(values, {actor: at + 10**6 for actor, at in seen.items()}, *more)
+
+        return write
+
+    return replaced(roll_back, "_state_after_write", wrong)
