@@ -70,7 +70,8 @@ class RenameCommand:
             if self._copy_version is None:
                 raise
             raise OutcomeUnknown(
-                f"the new key was written, but the old key may still exist: {error}"
+                "the new key was written, but the old key may still exist; repeat the RENAME to"
+                f" complete it: {error}"
             ) from error
 
     async def _run_ordered(self, old: Key, new: Key, holder: int) -> None:

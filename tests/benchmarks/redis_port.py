@@ -21,6 +21,7 @@ from chaos.checkers.recordings.values import make_incompressible_text
 from chaos.clusters.local.ports import free_ports
 from dynamo.bench.cpu import cpu_s
 from dynamo.bench.report import describe_interpreter
+from dynamo.client.client import Client
 from dynamo.local.cluster import LocalCluster
 from tests.benchmarks.against_redis import (
     CONNECTIONS,
@@ -66,6 +67,8 @@ async def _servers_us(measuring):
 async def _compare(redis, cluster, port, rounds, duration_s):
     await redis.preload()
     await over_http(cluster.urls, 0.5)
+    async with Client(cluster.urls) as admin:
+        await admin.bucket("1", bucket_type="redis").set_properties({"independent_keys": True})
     async with connected(port) as client:
         value = make_incompressible_text(VALUE_BYTES).encode()
         sets = [("SET", f"key:{key:012}", value) for key in range(KEYS)]
@@ -84,6 +87,7 @@ async def _compare(redis, cluster, port, rounds, duration_s):
         "HTTP PUT": (lambda: _servers_us(http()), "HTTP PUT"),
         "SET": (lambda: resp("-t", "set"), "HTTP PUT"),
         "SET, pipelined": (lambda: deep("-t", "set", "-P", DEPTH), "HTTP PUT"),
+        "same, independent": (lambda: deep("-t", "set", "-P", DEPTH, "--dbnum", 1), "HTTP PUT"),
         "INCR": (lambda: resp("INCR", "count:__rand_int__"), "HTTP PUT"),
         "script that counts": (lambda: resp("EVAL", _COUNT, 1, "count:__rand_int__"), "INCR"),
         "script that decides": (lambda: resp("EVAL", _DECIDE, 1, "count:__rand_int__"), "INCR"),
