@@ -3,10 +3,10 @@
 import asyncio
 import time
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, nullcontext
 from functools import partial
 from pathlib import Path
-from typing import IO, TypeVar
+from typing import TypeVar
 
 import click
 from rich.progress import BarColumn, Progress, TextColumn, TimeRemainingColumn
@@ -27,6 +27,7 @@ from dynamo.terminal.options import (
     validate_quorum,
     with_node_options,
 )
+from dynamo.terminal.output_files import open_output, overwrite_option
 
 _F = TypeVar("_F", bound=Callable[..., object])
 _T = TypeVar("_T")
@@ -193,11 +194,12 @@ def _quorum_options(command: _F) -> _F:
 @click.option(
     "--json",
     "json_path",
-    # `_result_file` refuses a directory itself, so that the exit status is 1.
+    # `open_output` refuses a directory itself, so that the exit status is 1.
     type=OutputPath(dir_okay=True),
     metavar="FILE",
     help="Write the parameters and results as JSON to this file, or to standard output (-).",
 )
+@overwrite_option
 def bench(
     *,
     urls: list[str],
@@ -221,6 +223,7 @@ def bench(
     pids: tuple[int, ...],
     per_second: bool,
     json_path: Path | None,
+    overwrite: bool,
     **quorums: str | None,
 ) -> None:
     """Measure throughput, latency and CPU time per operation.
@@ -255,7 +258,8 @@ def bench(
             f"{connections} connections require {connections + _OWN_FILES} open files, but the"
             f" limit is {files}; raise it with ulimit -n"
         )
-    with _result_file(json_path) as file:
+    # Open the result file before the run, so that an error shows early.
+    with open_output(json_path, overwrite=overwrite) if json_path else nullcontext() as file:
         try:
             with _progress_display() as progress:
                 env = BenchEnvironment(
@@ -265,26 +269,13 @@ def bench(
         except DynamoError as error:
             raise click.ClickException(str(error)) from error
         if file is not None:
-            file.write(to_json(plan, summary) + "\n")
+            file.write(f"{to_json(plan, summary)}\n".encode())
     console = plain_console(stderr=json_path == STANDARD_OUTPUT)
     if per_second:
         console.print(to_table_by_second(summary), "")
     console.print(to_table(summary))
     if not summary.ok:
         raise click.ClickException("no request succeeded")
-
-
-@contextmanager
-def _result_file(path: Path | None) -> Iterator[IO[str] | None]:
-    """Open the result file before the run, so that an error shows early; None without a path."""
-    if path is None:
-        yield None
-        return
-    try:
-        with click.open_file(str(path), "w") as file:
-            yield file
-    except OSError as error:
-        raise click.ClickException(f"cannot write {path}: {error.strerror}") from error
 
 
 @contextmanager

@@ -12,6 +12,7 @@ from dynamo.client.errors import Refused
 from dynamo.client.paths import Quorum
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
+from dynamo.commands.bucket_names import check_bucket_argument
 from dynamo.commands.bucket_sizes import show_bucket_sizes
 from dynamo.commands.conflicts import print_conflicts
 from dynamo.commands.key_options import help_examples
@@ -22,30 +23,15 @@ from dynamo.commands.properties_option import (
     print_properties,
     refusal_reason_of,
 )
-from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.errors import BadRequest
 from dynamo.terminal.options import given_credential_options, with_node_options
-
-
-def _warn_of_missing_type(ctx: click.Context, _param: click.Parameter, name: str) -> str:
-    """Warn if the bucket is named like a Redis database and `--type` is not given."""
-    # click handles the options on the command line before any argument.
-    has_type = ctx.get_parameter_source("bucket_type") is ParameterSource.COMMANDLINE
-    if not has_type and any(name == database.bucket.decode() for database in DATABASES):
-        click.echo(
-            f"Warning: using bucket {name} of the default bucket type. For Redis database {name},"
-            " pass --type redis.",
-            err=True,
-        )
-    return name
-
 
 _allow_partial = click.option(
     "--allow-partial",
     is_flag=True,
     help="If the result could be incomplete, print it with a warning instead of failing.",
 )
-_name = click.argument("name", metavar="BUCKET", callback=_warn_of_missing_type)
+_name = click.argument("name", metavar="BUCKET", callback=check_bucket_argument)
 
 
 @click.command(

@@ -15,6 +15,11 @@ from typing import BinaryIO, Final
 
 import click
 
+from dynamo.commands.bucket_names import (
+    NoKeysSelected,
+    allow_empty_option,
+    require_unambiguous_bucket,
+)
 from dynamo.commands.dump_checks import ConsistentKeyChecker, print_gaps, print_omitted_keys
 from dynamo.commands.dump_requests import (
     DumpClient,
@@ -24,13 +29,6 @@ from dynamo.commands.dump_requests import (
     with_dump_options,
 )
 from dynamo.commands.key_options import help_examples
-from dynamo.commands.output_files import (
-    discard_partial_file,
-    is_stream,
-    open_atomic_file,
-    open_stream,
-    partial_path_of,
-)
 from dynamo.core.dumps.contents import (
     DumpCursor,
     DumpGaps,
@@ -45,6 +43,15 @@ from dynamo.core.dumps.verifying import DumpVerifier
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import BadRequest, CodecError, DynamoError
 from dynamo.terminal.options import STANDARD_OUTPUT, OutputPath, with_node_options
+from dynamo.terminal.output_files import (
+    discard_partial_file,
+    is_stream,
+    open_atomic_file,
+    open_stream,
+    overwrite_option,
+    partial_path_of,
+    resolve_output_file,
+)
 
 _INCOMPLETE_STATUS: Final = 3
 
@@ -124,6 +131,8 @@ class _DumpProgress:
     default=True,
     help="Check that `dynamo restore` accepts every key, and fail otherwise. Enabled by default.",
 )
+@overwrite_option
+@allow_empty_option
 @click.argument("file", type=OutputPath())
 def dump(
     urls: list[str],
@@ -136,6 +145,8 @@ def dump(
     strict: bool,
     detailed_exit_code: bool,
     verify: bool,
+    overwrite: bool,
+    allow_empty: bool,
     file: Path,
 ) -> None:
     """Back up a running cluster to a single file.
@@ -147,14 +158,19 @@ def dump(
     """
     if strict and best_effort:
         raise click.UsageError("--strict and --best-effort cannot be combined")
+    require_unambiguous_bucket(bucket)
     selection = key_selection_of(bucket_type, bucket, prefix)
     written = _DumpProgress(DumpVerifier() if verify else None)
 
     def write(out: BinaryIO) -> None:
         asyncio.run(_dump(urls, selection, out, written, retry_s, best_effort, strict))
+        if selection.encoded_key_prefix() and not (
+            written.keys or written.omitted_keys or allow_empty
+        ):
+            raise NoKeysSelected("--type, --bucket and --prefix")
 
     if not is_stream(file):
-        size_bytes = _to_file(file, write, written, resume=resume)
+        size_bytes = _to_file(file, write, written, resume=resume, overwrite=overwrite)
         to = f" to {file}, {size_bytes / 1e6:.1f} MB"
     elif resume:
         raise click.UsageError("--resume requires a file; a dump to a pipe cannot be resumed")
@@ -170,10 +186,6 @@ def dump(
     if written.may_lack:
         ProgressLine.print_message(
             "warning: too few nodes responded, so acknowledged writes may be missing"
-        )
-    if not written.keys and selection.encoded_key_prefix():
-        ProgressLine.print_message(
-            "warning: no keys match --type, --bucket and --prefix; check the names"
         )
     ProgressLine.print_message(
         f"dumped {pluralize(written.keys, 'key')}{to}", err=file == STANDARD_OUTPUT
@@ -199,22 +211,29 @@ def dump(
 
 
 def _to_file(
-    path: Path, write: Callable[[BinaryIO], None], written: _DumpProgress, *, resume: bool
+    path: Path,
+    write: Callable[[BinaryIO], None],
+    written: _DumpProgress,
+    *,
+    resume: bool,
+    overwrite: bool,
 ) -> int:
     """Write FILE.partial and rename it to FILE. Returns its size in bytes."""
+    path = resolve_output_file(path, overwrite=overwrite)
     partial = partial_path_of(path)
-    if os.path.lexists(path):
-        raise click.ClickException(f"{path} already exists; remove it or choose a different name")
     if resume and not partial.exists():
         raise click.ClickException(
             f"cannot resume: {partial} does not exist; omit --resume to start a new dump"
         )
-    with open_atomic_file(path) as out:
+    with open_atomic_file(path, overwrite=overwrite) as out:
         if resume:
             _resume_partial_file(out, written)
         written.has_stale_end = True
         try:
             write(out)
+        except NoKeysSelected:
+            discard_partial_file(out, path)
+            raise
         except DynamoError as error:
             if written.header is None and not os.fstat(out.fileno()).st_size:
                 discard_partial_file(out, path)

@@ -9,6 +9,7 @@ import click
 from rich.console import Console
 
 from dynamo.client.paths import Quorum
+from dynamo.commands.bucket_names import check_bucket_argument
 from dynamo.commands.key_requests import KeyTarget
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.terminal.console import plain_console
@@ -194,7 +195,7 @@ def key_target_options(command: Command) -> Command:
     @with_node_options
     @bucket_type
     @timeout_option(TIMEOUT_S_DEFAULT)
-    @click.argument("bucket")
+    @click.argument("bucket", callback=check_bucket_argument)
     @click.argument("key")
     @functools.wraps(command)
     def with_target(

@@ -24,6 +24,7 @@ from dynamo.client.options import PutOptions
 from dynamo.client.paths import Quorum
 from dynamo.client.reports import Located, PreferenceListNode, parse_report
 from dynamo.client.values import Context, Found
+from dynamo.commands.bucket_names import is_database_name
 from dynamo.commands.printing import ExitStatus, as_one_line, new_table, print_json, print_receipt
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.values import Value
@@ -195,7 +196,7 @@ def print_how_to_resolve(target: KeyTarget, count: int, context: Context | None)
     """Print the command that replaces `count` siblings."""
     click.echo(f"--- {count} concurrent writes; a write with this context replaces them:")
     options = [*typed_connection_options(), "--context", str(context)]
-    if target.bucket_type != DEFAULT_BUCKET_TYPE.decode():
+    if target.bucket_type != DEFAULT_BUCKET_TYPE.decode() or is_database_name(target.bucket):
         options += ["--type", target.bucket_type]
     if target.bucket.startswith("-") or target.key.startswith("-"):
         options.append("--")

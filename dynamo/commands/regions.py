@@ -11,6 +11,7 @@ import msgspec
 from dynamo.client.client import Client
 from dynamo.client.errors import Denied
 from dynamo.client.regions import RegionAdmin
+from dynamo.commands.bucket_names import require_unambiguous_bucket
 from dynamo.commands.key_options import as_json, help_examples
 from dynamo.commands.printing import ExitStatus, escape_unprintable, print_json
 from dynamo.commands.region_options import validate_region_name, validate_region_names
@@ -169,6 +170,7 @@ def add(urls: list[str], file: BinaryIO) -> None:
 def _shared_bucket_type(bucket_type: str, bucket: str) -> str:
     if not (bucket_type or bucket):
         raise click.UsageError("specify --type, --bucket or both, or --channels")
+    require_unambiguous_bucket(bucket)
     return bucket_type or "default"
 
 

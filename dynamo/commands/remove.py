@@ -31,9 +31,12 @@ class _RingReport(msgspec.Struct):
     is_flag=True,
     help="Remove the node even if it is up. Data stored only on that node is lost.",
 )
+@click.option(
+    "--accept-loss", is_flag=True, help="Remove the node even if it holds the last replica of keys."
+)
 @click.option("--yes", is_flag=True, help="Do not prompt for confirmation.")
 @click.argument("node")
-def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
+def remove(urls: list[str], force: bool, accept_loss: bool, yes: bool, node: str) -> None:
     """Permanently remove a failed node from the cluster.
 
     The other nodes take over its partitions and copy the data from the remaining replicas. The name
@@ -41,13 +44,13 @@ def remove(urls: list[str], force: bool, yes: bool, node: str) -> None:
     If the node is still running, use `dynamo cluster change --leave NODE` instead, which transfers
     its data first. Specify machine:NAME as NODE to remove all nodes of a machine.
 
-    This command does not require a majority of the nodes. If the removal loses keys, it only prints
-    a warning, whereas `dynamo cluster change --dead` fails.
+    This command does not require a majority of the nodes. It fails if the removal would lose keys,
+    unless you pass --accept-loss or --force.
     """
     nodes = [node]
     if is_machine(node):
         nodes = asyncio.run(_removable_nodes(urls, node, even_if_up=force))
-    asyncio.run(_warn_of_loss(urls, node, nodes))
+    asyncio.run(_check_loss(urls, node, nodes, is_accepted=accept_loss or force))
     if not yes:
         click.confirm(f"Permanently remove {', '.join(nodes)}?", abort=True)
     asyncio.run(_remove(urls, nodes, even_if_up=force))
@@ -69,8 +72,10 @@ async def _removable_nodes(urls: Sequence[str], machine: str, *, even_if_up: boo
     return nodes
 
 
-async def _warn_of_loss(urls: Sequence[str], name: str, nodes: Sequence[str]) -> None:
-    """Warn if removing the nodes would lose keys or replicas, or if the cluster cannot tell."""
+async def _check_loss(
+    urls: Sequence[str], name: str, nodes: Sequence[str], *, is_accepted: bool
+) -> None:
+    """Refuse to lose keys. Warn of lost replicas, or if the cluster cannot tell."""
     unknown = f"could not determine whether {name} holds the last replica of any keys"
     try:
         async with Client(urls, timeout_s=STATUS_S_MAX, **given_credential_options()) as client:
@@ -81,7 +86,10 @@ async def _warn_of_loss(urls: Sequence[str], name: str, nodes: Sequence[str]) ->
         return
     if last := sum(share.last_copies for share in status.nodes if share.node in nodes):
         message = f"in {pluralize(last, 'partition')}, {name} holds the last replica of the keys"
-        click.echo(f"{message} with the lowest n_val; removing it will lose those keys", err=True)
+        message += " with the lowest n_val; removing it will lose those keys"
+        if not is_accepted:
+            raise click.ClickException(f"{message}. Start it again, or pass --accept-loss")
+        click.echo(message, err=True)
     elif len(nodes) > 1 and _may_hide_last_copies(status, nodes):
         click.echo(unknown, err=True)
     members = {share.node for share in status.nodes if share.state not in ("waiting", "dead")}

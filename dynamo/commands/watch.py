@@ -16,6 +16,7 @@ from dynamo.client.errors import Denied, Refused
 from dynamo.client.network.tasks import stop_tasks
 from dynamo.client.watches.status import WatchStatus
 from dynamo.commands import key_options as options
+from dynamo.commands.bucket_names import check_bucket_argument
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.watch_lines import JsonLines, ReadableLines
 from dynamo.core.watches.limits import KEYS_MAX
@@ -47,7 +48,7 @@ _DENIED_ADVICE: Final = (
     metavar="SECONDS",
     help="Timeout for opening a connection, and for each read. It does not end a running watch.",
 )
-@click.argument("bucket")
+@click.argument("bucket", callback=check_bucket_argument)
 @click.argument("keys", nargs=-1, metavar="[KEY]...")
 @options.prefix
 @click.option(

@@ -54,7 +54,7 @@ async def main():
                 f" {per_s / single_per_s:.1f} times; CPU of the nodes {nodes_us:.0f} us against"
                 f" {single_us:.0f} us"
             )
-            await measure(cluster, "export", "b", path)
+            await measure(cluster, "export", "b", path, "--overwrite")
 
 
 if __name__ == "__main__":

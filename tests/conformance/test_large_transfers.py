@@ -119,8 +119,8 @@ async def test_slow_large_key_does_not_extend_ttl_of_other_keys(tmp_path, monkey
     file.write_text("\n".join(json.dumps(one | {"expires_at": at_s}) for one in records))
     monkeypatch.setattr("dynamo.commands.transfer.importer.PAGES_AT_ONCE", 1)
     async with both(tmp_path, wall_ms=lambda: round(1000 * time.time())) as at:
-        for verb in "import", "export":
-            done = await run(at, verb, "0", str(file), "--type", "redis")
+        for verb in ["import"], ["export", "--overwrite"]:
+            done = await run(at, *verb, "0", str(file), "--type", "redis")
             assert done.exit_code == 0, done.output
     exported = map(json.loads, file.read_text().splitlines())
     late = {

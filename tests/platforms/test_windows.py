@@ -98,7 +98,7 @@ async def test_clients_and_client_commands_work(tmp_path):
 
 SECOND_WRITER = """
 from pathlib import Path
-from dynamo.commands.output_files import open_atomic_file
+from dynamo.terminal.output_files import open_atomic_file
 
 with open_atomic_file(Path("out")) as first:
     try:

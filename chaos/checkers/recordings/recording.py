@@ -477,7 +477,9 @@ def write_file(path: Path, content: bytes) -> None:
     """Write a file, creating its directory if necessary. Raises `RecordingError` on failure."""
     try:
         path.parent.mkdir(parents=True, exist_ok=True)
-        path.write_bytes(content)
+        partial = path.with_name(f"{path.name}.partial")  # a failure keeps the earlier report
+        partial.write_bytes(content)
+        partial.replace(path)
     except OSError as error:
         raise RecordingError(f"cannot write {path}: {error.strerror}") from error
 

@@ -6,6 +6,7 @@ import io
 import tempfile
 import time
 from collections.abc import Callable, Iterable
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from typing import Final, NoReturn
@@ -15,16 +16,21 @@ import click
 from dynamo.client.paths import Quorum, name_bytes
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
+from dynamo.commands.bucket_names import (
+    NoKeysSelected,
+    allow_empty_option,
+    check_bucket_argument,
+    require_unambiguous_bucket,
+)
 from dynamo.commands.dump_requests import KeysInConflict, ProgressLine, retry_option
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.key_requests import put_options_of_flags
-from dynamo.commands.output_files import is_stream
+from dynamo.commands.printing import as_one_line
 from dynamo.commands.transfer.destination import ImportDestination
 from dynamo.commands.transfer.exporting import may_have_default_ttl, read_spooled_values, spool_keys
 from dynamo.commands.transfer.files import (
     name_file_in_errors,
     open_input,
-    open_output,
     read_entries,
 )
 from dynamo.commands.transfer.fragments import split_long_values
@@ -40,6 +46,7 @@ from dynamo.commands.transfer.records import (
     records_of_siblings,
     split_into_part_records,
 )
+from dynamo.commands.transfer.repeats import FirstLines
 from dynamo.commands.transfer.requests import TransferClient
 from dynamo.commands.transfer.summary import ImportSummary
 from dynamo.commands.transfer.tables import encode_row, header_row
@@ -51,15 +58,17 @@ from dynamo.terminal.options import (
     STANDARD_OUTPUT,
     OutputPath,
     RepeatableCommand,
+    current_command_with_option,
     given_credential_options,
     with_node_options,
 )
+from dynamo.terminal.output_files import is_stream, open_output, overwrite_option
 
 _REQUEST_S: Final = 60.0
 _PIPE_STEP: Final = 100_000  # keys between progress messages when the input is a pipe
 _FORMATS: Final = {".csv": "csv", ".tsv": "csv", ".jsonl": "jsonl", ".ndjson": "jsonl"}
 
-_bucket = click.argument("name", metavar="BUCKET")
+_bucket = click.argument("name", metavar="BUCKET", callback=check_bucket_argument)
 
 
 class _InputPath(click.Path):
@@ -74,6 +83,25 @@ class _InputPath(click.Path):
             else message
         )
         raise click.BadParameter(text, ctx, param, param_hint="'FILE'")
+
+
+class _KeysRepeated(click.ClickException):
+    """Ends an import that skipped records because the file has earlier ones with the same keys."""
+
+    exit_code = KeysInConflict.exit_code
+
+    def __init__(self, count: int, conflict_count: int) -> None:
+        conflicts = (
+            f" Also, {pluralize(conflict_count, 'key was', 'keys were')} left unchanged because of"
+            " conflicts with the cluster's values."
+        )
+        super().__init__(
+            f"{pluralize(count, 'record was', 'records were')} not stored because the file repeats"
+            f" a key.{conflicts if conflict_count else ''} If the records are distinct, choose a"
+            " unique field with --key. Otherwise, remove the records that you do not want, and run"
+            " the following command. It stores the last record of each key, and overwrites the"
+            f" cluster's values:\n  {current_command_with_option('--replace')}"
+        )
 
 
 def _format(default: str) -> Callable[[options.Command], options.Command]:
@@ -198,10 +226,10 @@ def import_(
     For other records, use --key to specify the field or column that contains the key.
 
     Keys that already exist in BUCKET are skipped and counted, so an import can safely be repeated.
-    Exits with status 3 if an existing key has a different value. A file is validated before
-    anything is stored, whereas input from a pipe is stored up to the first invalid line. With
-    --type redis, BUCKET is a database number from 0 to 15, and the keys are stored for use by Redis
-    clients.
+    Exits with status 3 if an existing key, or an earlier record with the same key, has a different
+    value. A file is validated before anything is stored, whereas input from a pipe is stored up to
+    the first invalid line. With --type redis, BUCKET is a database number from 0 to 15, and the
+    keys are stored for use by Redis clients.
 
     With --from, checks all databases on a Redis server, copies their keys and TTLs, and verifies
     the result. To import a single database, end the URL with its number; BUCKET can then specify a
@@ -246,6 +274,7 @@ def import_(
         return
     if name is None or path is None:
         raise click.UsageError("Missing argument: specify BUCKET and FILE, or --from URL.")
+    require_unambiguous_bucket(name)
     if dry_run or skip_unsupported or allow_incomplete:
         raise click.UsageError(
             "--dry-run, --skip-unsupported and --allow-incomplete require --from"
@@ -269,8 +298,9 @@ def import_(
         requests = TransferClient(urls, Bucket(name_bytes(bucket_type), name_bytes(name)))
         destination = ImportDestination(bucket, requests, as_objects=objects)
         if name_bytes(bucket_type) == REDIS_TYPE and not (destination.is_redis or objects):
-            ProgressLine.print_message(
-                "warning: Redis clients cannot read this bucket, only databases 0 to 15"
+            raise click.UsageError(
+                f"Redis clients cannot read bucket {as_one_line(name)}; specify a database from 0"
+                " to 15, or pass --objects to store plain objects for HTTP clients"
             )
         storable = destination.validate_entries
         read = partial(read, is_redis=destination.is_redis)
@@ -281,13 +311,10 @@ def import_(
             file.seek(start)
             total = _checked(storable(read(file, lambda _: None)), file, size_bytes)
             file.seek(start)
-        summary = ImportSummary(destination.ttl_s if ttl_s is None else 0)
-        _import(
-            importer(bucket, requests),
-            storable(read(file, ProgressLine.print_message)),
-            summary,
-            total,
-        )
+        with closing(FirstLines()) as first_lines:
+            summary = ImportSummary(destination.ttl_s if ttl_s is None else 0, first_lines)
+            entries = storable(read(file, ProgressLine.print_message))
+            _import(importer(bucket, requests), entries, summary, total)
 
 
 def _import(
@@ -313,6 +340,8 @@ def _import(
             ProgressLine.print_message(line, err=False)
     if summary.failed:
         raise click.ClickException(summary.failure_message())
+    if summary.skipped_repeat_count:
+        raise _KeysRepeated(summary.skipped_repeat_count, summary.conflict_count)
     if summary.conflict_count:
         raise KeysInConflict(summary.conflict_count)
 
@@ -347,6 +376,8 @@ def _checked(entries: Iterable[ImportEntry], file: io.BufferedReader, size_bytes
     help="CSV field separator. Defaults to a tab for .tsv files, and a comma otherwise.",
 )
 @retry_option
+@overwrite_option
+@allow_empty_option
 @_bucket
 @click.argument("path", metavar="FILE", type=OutputPath())
 def export(
@@ -356,6 +387,8 @@ def export(
     form: str | None,
     separator: str | None,
     retry_s: float,
+    overwrite: bool,
+    allow_empty: bool,
     name: str,
     path: Path,
 ) -> None:
@@ -381,12 +414,16 @@ def export(
         raise click.UsageError("--separator requires a .csv file or --format csv")
     keys = conflicts = 0
     with (
-        open_output(path) as file,
+        open_output(path, overwrite=overwrite) as file,
         tempfile.TemporaryFile() as spool,
         _client(urls) as client,
     ):
         bucket = client.bucket(name, bucket_type=bucket_type)
-        progress = ProgressLine("exporting", spool_keys(spool, bucket, prefix))
+        listed = spool_keys(spool, bucket, prefix)
+        if not (listed or allow_empty):
+            selection = f"bucket {as_one_line(name)} of type {as_one_line(bucket_type)}"
+            raise NoKeysSelected(f"--prefix in {selection}" if prefix else selection)
+        progress = ProgressLine("exporting", listed)
         database = _database(urls, named := Bucket(name_bytes(bucket_type), name_bytes(name)))
         records = partial(
             records_of_siblings, says_never=may_have_default_ttl(bucket), is_redis=bool(database)

@@ -1,22 +1,15 @@
-"""Opens the file of an import or export, and parses an import file as JSON Lines or CSV."""
+"""Opens the file of an import, and parses it as JSON Lines or CSV."""
 
 import contextlib
 import io
 import itertools
-import os
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import IO, cast
+from typing import cast
 
 import click
 
-from dynamo.commands.output_files import (
-    discard_partial_file,
-    is_stream,
-    open_atomic_file,
-    open_stream,
-)
 from dynamo.commands.transfer.fragments import join_fragments
 from dynamo.commands.transfer.json_lines import read_json_lines
 from dynamo.commands.transfer.lines import read_numbered_lines
@@ -52,23 +45,6 @@ def read_entries(
     else:
         records = read_table(again, layout, columns, note)
     return group_records_by_key(join_fragments(records))
-
-
-@contextlib.contextmanager
-def open_output(path: Path) -> Iterator[IO[bytes]]:
-    """Open the output: a stream, or a temporary file that replaces `path` on success."""
-    if is_stream(path):
-        with open_stream(path) as out:
-            yield out
-        return
-    path = Path(os.path.realpath(path))  # replace a symlink's target, not the link
-    with open_atomic_file(path) as out:
-        out.truncate()
-        try:
-            yield out
-        except BaseException:
-            discard_partial_file(out, path)
-            raise
 
 
 def open_input(path: Path) -> contextlib.AbstractContextManager[io.BufferedReader]:

@@ -6,11 +6,18 @@ from typing import Final
 
 from dynamo.commands.printing import as_one_line
 from dynamo.commands.transfer.importer import Done, ImportOutcome
+from dynamo.commands.transfer.records import ImportEntry
+from dynamo.commands.transfer.repeats import FirstLines
 from dynamo.core.reports.wording import pluralize
 from dynamo.errors import DynamoError
 
 _NAMED_MAX: Final = 5
 _WRITTEN: Final = (ImportOutcome.NEW, ImportOutcome.REPLACED, ImportOutcome.RESOLVED)
+_REPLACED_EARLIER: Final = "replaced an earlier record"
+_REPEAT_EFFECTS: Final = {
+    ImportOutcome.EQUAL: "had the stored value",
+    ImportOutcome.KEPT: "could not be stored",
+}
 
 
 class ImportSummary:
@@ -21,8 +28,11 @@ class ImportSummary:
         failed: those with an error.
     """
 
-    def __init__(self, bucket_ttl_s: float) -> None:
-        """`bucket_ttl_s` is the bucket's default TTL; 0 for none."""
+    def __init__(self, bucket_ttl_s: float, first_lines: FirstLines | None = None) -> None:
+        """`bucket_ttl_s` is the bucket's default TTL, or 0. `first_lines` detects repeated keys."""
+        self._first_lines = first_lines
+        self._repeat_counts = Counter[str]()
+        self._first_repeats: dict[str, list[str]] = {}
         self._bucket_ttl_s = bucket_ttl_s
         self._default_ttl_count = 0
         self.total = self.failed = 0
@@ -38,9 +48,19 @@ class ImportSummary:
         """The number of entries that were skipped because their keys have other values."""
         return self._counts[ImportOutcome.KEPT]
 
+    @property
+    def skipped_repeat_count(self) -> int:
+        """The number of entries that were skipped because they repeat a key with another value."""
+        return self._repeat_counts[_REPEAT_EFFECTS[ImportOutcome.KEPT]]
+
     def add(self, page: list[Done]) -> bool:
         """Count a page. Returns whether no entry has failed so far."""
         self.total += len(page)
+        repeats: dict[bytes, int] = {}
+        if self._first_lines:
+            repeats = self._first_lines.find_repeats(
+                entry for entry, outcome in page if outcome is not ImportOutcome.EXPIRED
+            )
         for entry, outcome in page:
             if isinstance(outcome, DynamoError):
                 self.failed += 1
@@ -50,6 +70,9 @@ class ImportSummary:
                         caveat = "; if only some of its siblings were stored, retry with --replace"
                     line = f"line {entry.line}, " if entry.line else ""
                     self._errors.append(f"{line}key {key_text(entry.key)}: {outcome}{caveat}")
+                continue
+            if entry.key in repeats:
+                self._add_repeat(entry, outcome, repeats[entry.key])
                 continue
             self._counts[outcome] += 1
             self._with_siblings += len(entry.siblings) > 1 and outcome in _WRITTEN
@@ -63,6 +86,13 @@ class ImportSummary:
             if self._counts[outcome] <= _NAMED_MAX:
                 self._first[outcome].append(entry.line or key_text(entry.key))
         return not self.failed
+
+    def _add_repeat(self, entry: ImportEntry, outcome: ImportOutcome, first_line: int) -> None:
+        effect = _REPEAT_EFFECTS.get(outcome, _REPLACED_EARLIER)
+        self._repeat_counts[effect] += 1
+        if self._repeat_counts[effect] <= _NAMED_MAX:
+            where = f"{key_text(entry.key)} (lines {first_line} and {entry.line})"
+            self._first_repeats.setdefault(effect, []).append(where)
 
     def lines(self) -> Iterator[str]:
         """The summary's lines: the number of keys imported, then those replaced, skipped, etc."""
@@ -92,6 +122,10 @@ class ImportSummary:
         if counts[ImportOutcome.EXPIRED]:
             where = self._where(ImportOutcome.EXPIRED)
             yield f"skipped {pluralize(counts[ImportOutcome.EXPIRED], 'expired key')}: {where}"
+        for effect, named in self._first_repeats.items():
+            count = self._repeat_counts[effect]
+            listed = ", ".join(named) + (", ..." if count > len(named) else "")
+            yield f"{pluralize(count, 'record')} with a repeated key {effect}: {listed}"
 
     def failure_message(self) -> str:
         """The error message for a failed import: how many keys failed, and the first errors."""

@@ -88,11 +88,11 @@ async def test_flush_requires_confirmation(node):
     assert [method for method, *_ in node.asked] == ["POST", "GET"]
 
 
-async def test_flush_warns_about_redis_database_name_without_type(node):
-    for name, *rest, warns in [("4", True), ("16", False), ("4", "--type", "default", False)]:
+async def test_flush_refuses_redis_database_name_without_type(node):
+    for name, *rest, fails in [("4", True), ("16", False), ("4", "--type", "default", False)]:
         node.says(f"POST /buckets/{name}/flush", status=204)
         done = await run(node, "bucket", "flush", name, "--yes", *rest)
-        assert (done.exit_code, "--type redis" in done.stderr) == (0, warns)
+        assert (done.exit_code != 0, "--type redis" in done.stderr) == (fails, fails)
 
 
 async def test_flush_usage_errors_suggest_remedy(node):

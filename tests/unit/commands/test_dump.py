@@ -129,7 +129,8 @@ async def test_export_reuses_leftover_partial_file():
 
 async def test_empty_and_compressed_dumps_are_reported():
     async with served({"k"}) as source:
-        assert "warning" in (await source.run("dump", "--bucket", "typo", str(DUMP))).stderr
+        assert (await source.run("dump", "--bucket", "typo", str(DUMP))).exit_code == 1
+        await source.run("dump", "--bucket", "typo", "--allow-empty", str(DUMP))
         assert "warning" in (await source.run("restore", "--check", str(DUMP))).stderr
         packed = gzip.compress(DUMP.read_bytes())
         assert "compressed" in (await source.run("restore", "-", input=packed)).stderr

@@ -23,14 +23,14 @@ async def removed(node, *options):
     return done, any(method == "DELETE" for method, *_ in node.asked)
 
 
-@pytest.mark.parametrize("options", [(), ("--yes",)])
+@pytest.mark.parametrize("options", [("--accept-loss",), ("--yes",), ("--yes", "--accept-loss")])
 @pytest.mark.parametrize(("n", "gone"), [(1, []), (3, ["n2", "n3"])])
-async def test_remove_warns_about_partitions_that_lose_keys(node, options, n, gone):
+async def test_remove_loses_keys_only_if_the_loss_is_accepted(node, options, n, gone):
     placement = initial_placement(4, n=n)
     says_status(node, surveyed(placement, silent=["n4"], removed=gone))
     done, is_removed = await removed(node, *options)
     assert " 8 partitions" in done.stderr
-    assert is_removed == bool(options)
+    assert is_removed == (len(options) == 2)
 
 
 @pytest.mark.parametrize("is_known", [True, False])

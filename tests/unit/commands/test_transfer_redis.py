@@ -35,7 +35,7 @@ async def test_each_type_round_trips_with_expiry(at, tmp_path, name):
     await at.ask("EXPIRE", "set", "3600")
     async with Client([at.url]) as client:
         plain = Value(body=b"x", content_type="text/plain")
-        await client.bucket("0", bucket_type="redis").put("plain", plain)
+        await client.bucket("0", bucket_type="redis").put("plain", plain, as_object=True)
     path, ranks = str(tmp_path / name), await at.ask("ZRANGE", "ranks", 0, -1, "WITHSCORES")
     assert (await run(at, "export", "--type", "redis", "0", path)).exit_code == 0
     await at.ask("HSET", "hash", "later", "1")

@@ -1,7 +1,8 @@
-"""The output of `dynamo dump` and `dynamo export`: a stream, or a file that is created atomically.
+"""A command's output: a stream, or a file that is created atomically.
 
-The file is written as FILE.partial. The next run reuses it, so killed runs leave no pile of
-temporary files.
+An existing file is replaced only with `--overwrite`, and only once the new one is complete. The
+file is written as FILE.partial. The next run reuses it, so killed runs leave no pile of temporary
+files.
 """
 
 import contextlib
@@ -15,6 +16,10 @@ import click
 
 from dynamo.system.files import fsync_descriptor, open_exclusively, prepare_to_move, sync_directory
 from dynamo.terminal.options import STANDARD_OUTPUT
+
+overwrite_option = click.option(
+    "--overwrite", is_flag=True, help="Replace FILE if it exists, once the new file is complete."
+)
 
 
 def is_stream(path: Path) -> bool:
@@ -45,10 +50,37 @@ def partial_path_of(path: Path) -> Path:
 
 
 @contextlib.contextmanager
-def open_atomic_file(path: Path) -> Iterator[BinaryIO]:
+def open_output(path: Path, *, overwrite: bool) -> Iterator[BinaryIO]:
+    """Open a stream, or an empty temporary file that becomes `path` on success."""
+    if is_stream(path):
+        with open_stream(path) as out:
+            yield out
+        return
+    path = resolve_output_file(path, overwrite=overwrite)
+    with open_atomic_file(path, overwrite=overwrite) as out:
+        out.truncate()
+        try:
+            yield out
+        except BaseException:
+            discard_partial_file(out, path)
+            raise
+
+
+def resolve_output_file(path: Path, *, overwrite: bool) -> Path:
+    """The file to write, which is the target of a symlink. It must be new without `overwrite`."""
+    target = Path(os.path.realpath(path)) if os.path.islink(path) else path
+    if os.path.lexists(target) and not overwrite:
+        raise click.ClickException(
+            f"{path} already exists; choose a different name, or pass --overwrite to replace it"
+        )
+    return target
+
+
+@contextlib.contextmanager
+def open_atomic_file(path: Path, *, overwrite: bool = False) -> Iterator[BinaryIO]:
     """Open and lock FILE.partial without truncating it, and rename it to `path` on success."""
     partial = partial_path_of(path)
-    with _errors_of(partial), contextlib.ExitStack() as stack:
+    with _errors_of(path), contextlib.ExitStack() as stack:
         try:
             out = stack.enter_context(open_exclusively(partial))
         except BlockingIOError:
@@ -57,6 +89,11 @@ def open_atomic_file(path: Path) -> Iterator[BinaryIO]:
         out.flush()
         fsync_descriptor(out.fileno())
         prepare_to_move(out)
+        if os.path.lexists(path) and not overwrite:
+            raise click.ClickException(
+                f"{path} was created by another program in the meantime; the complete output is in"
+                f" {partial}"
+            )
         partial.replace(path)
         sync_directory(path.parent)
 
