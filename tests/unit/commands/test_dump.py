@@ -5,6 +5,7 @@
 import asyncio
 import gzip
 import io
+import itertools
 import os
 import shlex
 from contextlib import asynccontextmanager
@@ -25,6 +26,7 @@ from tests.support.http_client import serving
 from tests.unit.http.nodes import STARTED_AT_MS, running
 
 NAMES = {f"k{number}" for number in range(12)}
+FOUNDING_TIMES_MS = itertools.count(STARTED_AT_MS)
 DUMP, PARTIAL = Path("a.dump"), Path("a.dump.partial")
 
 
@@ -70,6 +72,8 @@ class Served:
 
 @asynccontextmanager
 async def served(names=(), **options):
+    born_ms = next(FOUNDING_TIMES_MS)  # it distinguishes the clusters
+    options.setdefault("wall_ms", lambda: born_ms)
     async with running(**options) as node, serving(node) as server:
         url = f"http://127.0.0.1:{server.port}"
         async with Client([url]) as client:
@@ -204,7 +208,7 @@ async def test_restore_changes_properties_of_existing_keys_only_on_request():
 
 @pytest.mark.parametrize("file", [str(DUMP), "-"])
 async def test_restore_reproduces_defaults_without_changing_another_bucket(file):
-    async with served({"k"}) as source, served(wall_ms=lambda: STARTED_AT_MS + 1) as target:
+    async with served({"k"}) as source, served() as target:
         await source.run("bucket-type", "update", "default", '{"ttl_s": 900, "pw": 1}')
         await source.run("dump", str(DUMP))
         await target.run("put", "health", "probe", "ok")
@@ -296,8 +300,7 @@ async def test_dump_is_completed_but_fails_if_a_consistent_key_has_siblings(monk
 
 @pytest.mark.parametrize("is_piped", [False, True])
 async def test_only_empty_buckets_get_the_dumped_default_ttl(is_piped):
-    other_cluster = served({"live"}, wall_ms=lambda: STARTED_AT_MS + 1)
-    async with served(NAMES) as source, other_cluster as target:
+    async with served(NAMES) as source, served({"live"}) as target:
         await source.run("bucket-type", "update", "default", '{"ttl_s": 900, "allow_mult": true}')
         await source.run("put", "sessions", "k", "v")
         await source.run("dump", str(DUMP))
@@ -328,3 +331,104 @@ async def test_gaps_are_stored_in_the_file_and_reported():
     assert [result.exit_code for result in results] == [0, 3, 0, 0]
     for result in results:
         assert result.stderr.count("n3") == result.stderr.count("default/clicks") == 1
+
+
+async def bodies(own, name):
+    return [sibling.body for sibling in (await own.bucket.get(name)).siblings]
+
+
+async def test_roll_back_replaces_exactly_the_named_keys():
+    async with served(NAMES) as own:
+        await own.run("dump", str(DUMP))
+        for name in ("k1", "k10", "k2"):
+            await own.bucket.put(name, b"bad")
+        await own.bucket.put("new", b"bad")
+        await own.bucket.delete("k3")
+        plain = await own.run("restore", str(DUMP))
+        assert "8 keys are identical\n3 keys have newer values; pass --roll-back" in plain.stdout
+        words = "restore", "--roll-back", "--bucket", "b", str(DUMP), "--key", "k1", "--key"
+        assert (await own.run(*words, "typo")).exit_code == 1
+        assert await bodies(own, "k1") == [b"bad"]
+        done = await own.run(*words, "k3")
+        assert (done.exit_code, done.stdout.splitlines()[0]) == (0, "rolled back 1 key")
+        found = [await bodies(own, name) for name in ("k1", "k10", "k3")]
+        assert found == [[b"v"], [b"bad"], []]
+        done = await own.run("restore", "--roll-back", "--undelete", str(DUMP))
+        assert done.stdout == "rolled back 3 keys\n9 keys are identical\n"
+        assert await own.names() == {*NAMES, "new"}
+
+
+@pytest.mark.parametrize(
+    "words",
+    [
+        ("--key", "k"),
+        ("--bucket", "b", "--key", ""),
+        ("--bucket", "b", "--prefix", "k", "--key", "k"),
+        ("--before", "2030-01-31T14:00:00Z"),
+        ("--roll-back", "--before", "2030-01-31T14:00:00"),
+        ("--check", "--dry-run"),
+    ],
+)
+def test_restore_rejects_options_without_a_meaning(words):
+    assert CliRunner().invoke(main, ["restore", *words, "-"], input=b"").exit_code == 2
+
+
+@pytest.mark.parametrize("options", [(), ("--replace",), ("--roll-back", "--undelete")])
+async def test_dry_run_predicts_the_restore_and_changes_nothing(options):
+    async with served({"k1", "k2"}) as source, served() as target:
+        await source.run("bucket-type", "create", "carts", '{"ttl_s": 900}')
+        await source.run("bucket-type", "activate", "carts")
+        await source.run("put", "--type", "carts", "c", "k", "v")
+        await source.run("bucket", "update", "b", '{"pw": 1}')
+        await source.run("dump", str(DUMP))
+        target.node.stores.objects.dot_generator.renew_actor()
+        await target.bucket.put("k1", b"mine")
+        facts = target.node.view.facts.size_bytes
+        planned = await target.run("restore", "--dry-run", *options, str(DUMP))
+        assert "carts/c/k\n" in planned.stdout
+        assert "default/b/k1\n" in planned.stdout
+        assert target.node.view.facts.size_bytes == facts
+        assert (await target.names(), await bodies(target, "k1")) == ({"k1"}, [b"mine"])
+        done = await target.run("restore", *options, str(DUMP))
+        assert done.exit_code == planned.exit_code
+        assert done.stdout.split()[-2:] == planned.stdout.split()[-2:]
+
+
+async def test_interrupted_roll_back_prints_a_command_that_keeps_later_writes():
+    now_ms = STARTED_AT_MS
+    async with served(NAMES, wall_ms=lambda: now_ms) as own:
+        await own.run("dump", str(DUMP))
+        await own.bucket.put_many(dict.fromkeys(NAMES, b"bad"))
+        restore_page = own.node.dump_restorer.restore_page
+
+        async def failing(states, *more):
+            if states:
+                raise NotReady("n2 is down")
+            return []
+
+        own.node.dump_restorer.restore_page = failing
+        stopped = await own.run("restore", "--roll-back", "--retry", "0", str(DUMP))
+        [command] = [line for line in stopped.stderr.splitlines() if "--before" in line]
+        own.node.dump_restorer.restore_page = restore_page
+        now_ms += 1
+        await own.bucket.put("k1", b"later")
+        resumed = await own.run(*shlex.split(command)[1:])
+        assert (resumed.exit_code, resumed.stdout.count("default/b/k1\n")) == (3, 1)
+        assert [await bodies(own, name) for name in ("k1", "k2")] == [[b"later"], [b"v"]]
+
+
+@pytest.mark.parametrize("is_rebuilt", [False, True])
+async def test_missing_keys_return_only_with_undelete_once_the_cluster_has_had_them(is_rebuilt):
+    async with served(NAMES) as source, served() as rebuilt:
+        await source.run("dump", str(DUMP))
+        target = rebuilt if is_rebuilt else source
+        for part in (("--bucket", "b", "--key", "k1"), ("--bucket", "b", "--prefix", "k1"), ()):
+            assert (await target.run("restore", *part, str(DUMP))).exit_code == 0
+        assert await target.names() == NAMES
+        assert (await target.run("bucket", "flush", "b", "--yes")).exit_code == 0
+        for options in ((), ("--replace",), ("--roll-back",)):
+            done = await target.run("restore", *options, str(DUMP))
+            assert (done.exit_code, await target.names()) == (3, set())
+            assert "12 keys were left out" in done.stderr
+        assert (await target.run(*shlex.split(done.stderr.splitlines()[-1])[1:])).exit_code == 0
+        assert await target.names() == NAMES
