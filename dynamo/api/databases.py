@@ -13,11 +13,10 @@ from dynamo.core.buckets import property_settings
 from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.datatypes.operations import READ_KEY, Delete, Outcome
+from dynamo.core.datatypes.operations import READ_KEY, Outcome
 from dynamo.core.ids import Bucket, Key, encode_bucket
-from dynamo.core.quorums.quorum import do_quorums_overlap
 from dynamo.core.reports.keyspace import KeyCount
-from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
+from dynamo.errors import BadRequest, DynamoError, NotReady
 from dynamo.node.node import Node
 from dynamo.node.reports import keyspace
 from dynamo.node.reports.single_flight import SingleFlight
@@ -161,55 +160,14 @@ class DatabaseService:
         return counters.expired_keys_collected, counters.evicted_keys
 
     async def flush(self, databases: Sequence[Bucket]) -> None:
-        """Remove all keys; see `Flusher.flush`.
-
-        A database that accepts writes on both sides of a network partition is flushed even if nodes
-        are unreachable: the reachable keys are deleted one by one.
-        """
-        node = self._node
-        try:
-            await node.flusher.flush(databases)
-        except NotReady:
-            if not (merging := list(filter(self._merges_concurrent_writes, databases))):
-                raise
-            if strict := [database for database in databases if database not in merging]:
-                await node.flusher.flush(strict)
-            try:
-                await self._delete_listed(merging)
-            except DynamoError as error:
-                error.definite &= not strict
-                raise
-
-    def _merges_concurrent_writes(self, database: Bucket) -> bool:
-        properties = self._usable_properties(database)
-        is_shared = (
-            self._node.view.regions.region_config.share_of(encode_bucket(database)) is not None
-        )
-        return is_shared or not do_quorums_overlap(
-            properties.read_quorum(), properties.write_quorum()
-        )
+        """Remove all keys; see `Flusher.flush`."""
+        await self._node.flusher.flush(databases)
 
     def _usable_properties(self, database: Bucket) -> Properties:
         properties = self._node.properties.properties_of(database)
         assert properties is not None, "require_usable has checked it"
         self._node.view.regions.check_bucket_is_served(encode_bucket(database))
         return properties
-
-    async def _delete_listed(self, databases: Sequence[Bucket]) -> None:
-        deadline_s = self._clock_s() + self._timeout_s
-        deleted = 0
-        try:
-            for database in databases:
-                async with aclosing(self._key_pages(database, deadline_s)) as pages:
-                    async for page in pages:
-                        steps = [(Key(*database, name), [Delete()]) for name in page]
-                        deleted += len(await self.run_key_operations(steps, deadline_s))
-        except DynamoError as error:
-            if not deleted:
-                raise
-            raise OutcomeUnknown(
-                f"{deleted} keys were deleted, but others remain: {error}"
-            ) from error
 
     def _key_pages(
         self,

@@ -258,17 +258,17 @@ def test_flush_fails_if_unreachable_nodes_could_form_sloppy_quorum():
     run(scenario, replace(THREE, nodes=7))
 
 
-def test_sloppy_flush_during_partition_deletes_only_visible_keys():
+def test_flush_of_merging_database_fails_without_effect_during_partition():
     async def scenario(world):
         loose = {"sloppy_quorum": True, "r": 1, "w": 1, "dw": 1}
         await world.ask("n1", lambda api: api.buckets.change_properties(DATABASES[0], loose))
         await redis(world, "n1", "SET old 1")
         await isolate(world, "n3")
-        assert await redis(world, "n1", "FLUSHALL", "GET old") == ["OK", None]
+        assert (await redis(world, "n1", "FLUSHDB"))[0].startswith("TRYAGAIN")
         await redis(world, "n3", "SET later 2")
         await world.heal_all()
         await asyncio.sleep(10)
-        assert await redis(world, "n1", "MGET old later") == [[None, "2"]]
+        assert await redis(world, "n1", "MGET old later") == [["1", "2"]]
 
     run(scenario)
 

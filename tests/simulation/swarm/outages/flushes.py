@@ -4,7 +4,7 @@ flushed    nothing shows a write that was answered before an answered flush bega
 kept       an answered write shows, unless a flush may have followed it
 swept      in the end no disk has a key of a past generation
 
-It is flushed as over HTTP, which refuses while a region is missing.
+A flush is refused while a region is missing.
 """
 
 import asyncio

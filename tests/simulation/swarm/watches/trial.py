@@ -286,9 +286,12 @@ class _Trial:
         self._seen["watches: keys judged against one replica"] += sum(
             map(bool, unrepaired.values())
         )
+        # Pending hints may hide keys from a listing, and the watch must then say so.
+        hints = [node.stores.hints.counts_by_target() for node in world.running_nodes()]
+        has_backlog = self._plan.has_backlog and any(hints)
         for client in clients:
             client.check_heartbeat()
-            if client.synced != "complete":
+            if client.synced != "complete" and not (client.synced and has_backlog):
                 client.report("not synced", f"its state is {client.synced}")
             if client.unreachable:
                 client.report("false partition", str(client.unreachable))
