@@ -20,7 +20,7 @@ from dynamo.tls.authority import (
     subject_alt_name_of,
     why_invalid_cluster_name,
 )
-from dynamo.tls.names import CA_FILE, CA_KEY_FILE
+from dynamo.tls.names import CA_FILE, CA_KEY_FILE, NODE_FILE
 
 _ROTATION_STEPS: Final = {
     "start": (
@@ -86,6 +86,13 @@ def create(cluster: str | None, processes: int, directory: Path, nodes: Sequence
             f"no certificates to renew in {directory}; specify the nodes to create them for"
         )
     try:
+        has_authority = any((directory / name).exists() for name in (CA_FILE, CA_KEY_FILE))
+        for path in (directory / node / name for node in wanted for name in (NODE_FILE, CA_FILE)):
+            if not has_authority and path.exists():
+                raise ConfigError(
+                    f"{path} already exists, but {directory} has no CA, and a new one would replace"
+                    f" it; specify the directory with {CA_KEY_FILE}, or a new directory"
+                )
         authority = CertificateAuthority(directory, cluster, datetime.now(UTC))
         dropped = dropped_nodes(directory)
         current = [node for node in authority.nodes() if node not in dropped]

@@ -18,7 +18,6 @@ import click
 from dynamo.commands.bucket_names import (
     NoKeysSelected,
     allow_empty_option,
-    require_unambiguous_bucket,
 )
 from dynamo.commands.dump_checks import ConsistentKeyChecker, print_gaps, print_omitted_keys
 from dynamo.commands.dump_requests import (
@@ -158,7 +157,6 @@ def dump(
     """
     if strict and best_effort:
         raise click.UsageError("--strict and --best-effort cannot be combined")
-    require_unambiguous_bucket(bucket)
     selection = key_selection_of(bucket_type, bucket, prefix)
     written = _DumpProgress(DumpVerifier() if verify else None)
 

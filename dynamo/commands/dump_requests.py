@@ -13,6 +13,7 @@ from dynamo.client.client import Client
 from dynamo.client.errors import BadAnswer, RateLimited
 from dynamo.client.paths import name_bytes
 from dynamo.client.requests import ClientRequest
+from dynamo.commands.bucket_names import require_unambiguous_bucket
 from dynamo.core.dumps.contents import KeySelection, RestorePageRequest, decode, encode
 from dynamo.core.dumps.verdicts import Outcome
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
@@ -82,6 +83,7 @@ def key_selection_of(
         raise click.UsageError("--type and --bucket cannot be empty")
     if prefix is not None and bucket is None:
         raise click.UsageError("--prefix requires --bucket")
+    require_unambiguous_bucket(bucket)
     of_type = name_bytes(bucket_type or (DEFAULT_BUCKET_TYPE if bucket else b""))
     selection = KeySelection(of_type, name_bytes(bucket or b""), name_bytes(prefix or b""))
     selection.encoded_key_prefix()

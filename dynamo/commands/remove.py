@@ -50,10 +50,11 @@ def remove(urls: list[str], force: bool, accept_loss: bool, yes: bool, node: str
     nodes = [node]
     if is_machine(node):
         nodes = asyncio.run(_removable_nodes(urls, node, even_if_up=force))
-    asyncio.run(_check_loss(urls, node, nodes, is_accepted=accept_loss or force))
+    is_down = asyncio.run(_check_loss(urls, node, nodes, is_accepted=accept_loss or force))
     if not yes:
         click.confirm(f"Permanently remove {', '.join(nodes)}?", abort=True)
-    asyncio.run(_remove(urls, nodes, even_if_up=force))
+    # The node accepts a loss only with `force`, which also skips its check that NODE is down.
+    asyncio.run(_remove(urls, nodes, even_if_up=force or (accept_loss and is_down)))
 
 
 async def _removable_nodes(urls: Sequence[str], machine: str, *, even_if_up: bool) -> list[str]:
@@ -74,8 +75,8 @@ async def _removable_nodes(urls: Sequence[str], machine: str, *, even_if_up: boo
 
 async def _check_loss(
     urls: Sequence[str], name: str, nodes: Sequence[str], *, is_accepted: bool
-) -> None:
-    """Refuse to lose keys. Warn of lost replicas, or if the cluster cannot tell."""
+) -> bool:
+    """Refuse to lose keys, and warn of lost replicas. Returns whether the nodes are known down."""
     unknown = f"could not determine whether {name} holds the last replica of any keys"
     try:
         async with Client(urls, timeout_s=STATUS_S_MAX, **given_credential_options()) as client:
@@ -83,7 +84,7 @@ async def _check_loss(
             partitions = parse_report(await client.stats(), _RingReport).ring_num_partitions
     except DynamoError:
         click.echo(unknown, err=True)
-        return
+        return False
     if last := sum(share.last_copies for share in status.nodes if share.node in nodes):
         message = f"in {pluralize(last, 'partition')}, {name} holds the last replica of the keys"
         message += " with the lowest n_val; removing it will lose those keys"
@@ -101,6 +102,7 @@ async def _check_loss(
             f" and requests that require {replicas} nodes will fail until you add a node",
             err=True,
         )
+    return all(share.bytes_now is None for share in status.nodes if share.node in nodes)
 
 
 def _may_hide_last_copies(status: MoveStatus, nodes: Sequence[str]) -> bool:

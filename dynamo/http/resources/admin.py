@@ -57,6 +57,14 @@ class AdminHandlers:
         """Remove a node from the cluster for good."""
         name = target.key.decode("utf-8", "replace")
         force = parse_qs(query).get("force", ["false"])[-1] == "true"
+        if not force:
+            status = await self._cluster.plans.status()
+            if any(share.node == name and share.last_copies for share in status.nodes):
+                raise BadRequest(
+                    f"{name} holds the last replica of some keys. Start it and use `dynamo cluster"
+                    " change --leave`, or accept their loss with `dynamo remove --accept-loss` or"
+                    " force=true"
+                )
         await self._cluster.removal.remove(NodeId(name), even_if_up=force)
         return CHANGED
 

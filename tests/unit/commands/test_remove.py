@@ -31,6 +31,7 @@ async def test_remove_loses_keys_only_if_the_loss_is_accepted(node, options, n, 
     done, is_removed = await removed(node, *options)
     assert " 8 partitions" in done.stderr
     assert is_removed == (len(options) == 2)
+    assert is_removed == any(query.startswith("force=true") for _, _, query, _ in node.asked)
 
 
 @pytest.mark.parametrize("is_known", [True, False])

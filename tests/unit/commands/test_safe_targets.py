@@ -6,10 +6,13 @@ from types import SimpleNamespace
 
 import click
 import pytest
+from click.testing import CliRunner
 
 from dynamo import TEXT, Client
+from dynamo.cli import main
 from dynamo.commands.transfer import importer
 from dynamo.terminal.output_files import open_output
+from dynamo.tls.names import NODE_FILE
 from tests.support.http_client import serving
 from tests.unit.commands.running import run
 from tests.unit.http.nodes import running
@@ -87,6 +90,14 @@ async def test_database_number_requires_a_type(at, command):
     done = await run(at, *command.split())
     assert (done.exit_code, "--type redis" in done.stderr) == (2, True)
     assert (await run(at, *command.split(), "--type", "default")).exit_code in (0, NOT_FOUND)
+
+
+def test_new_authority_does_not_replace_certificates_of_another(tmp_path):
+    words = ["cert", "create", str(tmp_path), "--cluster", "shop", "n1"]
+    (tmp_path / "n1").mkdir()
+    (tmp_path / "n1" / NODE_FILE).write_text("old")
+    assert CliRunner().invoke(main, words).exit_code == 1
+    assert (tmp_path / "n1" / NODE_FILE).read_text() == "old"
 
 
 @pytest.mark.parametrize("page_keys", [1, 500])

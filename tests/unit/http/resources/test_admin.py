@@ -28,7 +28,7 @@ async def test_members_lists_nodes_and_status(node, client):
 
 
 async def test_removing_live_node_requires_force(node, client):
-    add_members(node, n2=(0,), n3=(1,))
+    add_members(node, n2=(), n3=())
     node.view.mark_reachable("n2")
     removed = await client.ask("DELETE", "/admin/members/n3")
     assert (removed.status, removed.headers["content-type"]) == (204, "application/json")
@@ -37,6 +37,13 @@ async def test_removing_live_node_requires_force(node, client):
     assert states == ["member", "member", "removed"]
     assert (await client.ask("DELETE", "/admin/members/n2?force=true")).status == 204
     assert node.view.is_removed("n2")
+
+
+async def test_removing_last_replica_requires_force(node, client):
+    add_members(node, n2=(0,))
+    assert (await client.ask("DELETE", "/admin/members/n2")).status == 400
+    assert not node.view.is_removed("n2")
+    assert (await client.ask("DELETE", "/admin/members/n2?force=true")).status == 204
 
 
 async def test_ring_reports_owners_and_loads(node, client):
