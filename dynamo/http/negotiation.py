@@ -23,7 +23,7 @@ FAILED = 412
 
 _CACHED_CHARS_MAX = 256  # longer headers are not cached
 _TAG = re.compile(r'(W/)?"([^"]*)"')
-_OWN_TAG = re.compile(r"\*|[0-9a-f]{16}")
+_OWN_TAG = re.compile(r"\*|null|[0-9a-f]{16}")
 _BARE_TAG = re.compile(r'(W/)?([^\s,"]+)')
 _RANGE = re.compile(r"bytes=([0-9]{0,18})-([0-9]{0,18})")
 _QUALITY = re.compile(r"q=(0(?:\.[0-9]{0,3})?|1(?:\.0{0,3})?)", re.IGNORECASE)
@@ -196,8 +196,9 @@ def has_write_conditions(headers: Headers) -> bool:
 def parse_condition(headers: Headers, *, is_write: bool = True) -> Condition:
     """The condition in the headers that both reads and writes can have.
 
-    Some clients quote the `*` of `If-None-Match`. Treating that as an ETag, which never matches,
-    would let a write replace the value that the header was meant to protect.
+    Some clients quote the `*` of `If-None-Match`, and Riak's Java client sends `null` instead.
+    Treating that as an ETag, which never matches, would let a write replace the value that the
+    header was meant to protect.
     """
     return Condition(
         _plain_tags(headers.get("If-Match"), weak=False),
@@ -231,7 +232,7 @@ def _plain_tags(
     """
     if header is None:
         return None
-    if header.strip() == "*":
+    if header.strip() == "*" or (any_wildcard and header.strip() == "null"):
         return (ANY_TAG,)
     listed = _TAG.findall(header) + _BARE_TAG.findall(_TAG.sub(",", header))
     tags = (tag.removesuffix(GZIP_TAG) for marked, tag in listed if weak or not marked)

@@ -4,7 +4,7 @@ from collections.abc import Iterable
 from email.utils import formatdate
 from functools import lru_cache
 from typing import Final
-from urllib.parse import quote
+from urllib.parse import quote, quote_plus
 
 from dynamo.core.ids import Dot
 from dynamo.core.values import Link, Value
@@ -88,7 +88,7 @@ def link_line(target: PathNames, links: Iterable[Link]) -> str:
     """
     line = _link_up(target.style, target.bucket)
     for bucket, key, tag in links:
-        line += f', <{_path(target.style, bucket, key)}>; riaktag="{quote_path_part(tag)}"'
+        line += f', <{_path(target.style, bucket, key)}>; riaktag="{quote_plus(tag)}"'
     return line
 
 

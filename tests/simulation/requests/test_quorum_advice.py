@@ -4,6 +4,7 @@ import asyncio
 import json
 import re
 from itertools import product
+from urllib.parse import parse_qsl, urlencode
 
 import pytest
 
@@ -63,7 +64,8 @@ WEAKEST = "r=1&w=1&dw=1&pr=0&pw=0&node_confirms=0"
 async def send(ports, case, key, overrides=""):
     """The status and the explanation of a request through n1."""
     bucket_type, (method, resource, query, headers, body) = case
-    path = f"/types/{bucket_type}/buckets/b/{resource.replace('KEY', key)}?{overrides}&{query}"
+    merged = urlencode(dict(parse_qsl(f"{query}&{overrides}")))
+    path = f"/types/{bucket_type}/buckets/b/{resource.replace('KEY', key)}?{merged}"
     headers = {"Content-Type": "application/json", **headers}
     reply = await ports.ask("n1", method, path, headers, body.replace("KEY", key).encode())
     if resource.startswith("bulk") and reply.status == 200:

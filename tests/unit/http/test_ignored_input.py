@@ -145,6 +145,7 @@ async def test_headers_that_clients_and_proxies_always_send_get_no_warning(clien
         ("DELETE", "", {"X-Riak-If-Not-Modified": "{stale}"}, 409),
         ("PUT", "", {"If-None-Match": "{tag}"}, 412),
         ("PUT", "", {"If-None-Match": '"*"'}, 412),
+        ("PUT", "", {"If-None-Match": "null"}, 412),
         ("DELETE", "", {"If-None-Match": '"other", W/"*"'}, 412),
     ],
 )
