@@ -38,7 +38,6 @@ from dynamo.storage.disk.backup_file import BACKUP_FILE, encode_backup
 from dynamo.storage.disk.directory import (
     ENGINE,
     FORMAT_FILE,
-    LOCK_FILE,
     lock_for_reading,
     other_process_directories,
 )
@@ -53,7 +52,6 @@ from dynamo.storage.disk.lmdb_check import (
 from dynamo.storage.disk.lmdb_copy import LmdbSnapshot
 from dynamo.storage.disk.lmdb_faults import exit_on_unreadable_page
 from dynamo.storage.disk.lmdb_files import is_own_pid_in_use
-from dynamo.storage.disk.local_admin import LOCAL_ADMIN_FILE
 from dynamo.system.files import fsync_descriptor, sync_directory
 
 
@@ -210,14 +208,9 @@ def _copy_nodes(
             _write(copy / node / LINEAGE_FILE, [encode_lineage(lineage)])
             backup = BackupInterval(changed_at_ms=store.changed_at_ms, made_at_ms=made_at_ms)
             _write(copy / node / BACKUP_FILE, [encode_backup(backup)])
-            # Copy the format file last, so that a node refuses an unfinished backup.
-            files = [path for path in (source / node).iterdir() if path.suffix != ".new"]
-            names = {file.name for file in files if file.is_file()}
-            copied = sorted(
-                names - {LOCK_FILE, LOCAL_ADMIN_FILE, LINEAGE_FILE, BACKUP_FILE},
-                key=FORMAT_FILE.__eq__,
-            )
-            _copy_files(source / node, copy / node, copied)
+            # Copy the format file last, so that a node refuses an unfinished backup. Other files
+            # are left out, because they may be logins or keys.
+            _copy_files(source / node, copy / node, [FORMAT_FILE])
 
 
 def _with_progress(chunks: Iterable[bytes], bar: Progress, task: TaskID) -> Iterator[bytes]:

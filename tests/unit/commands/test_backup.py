@@ -51,6 +51,12 @@ async def test_backup_creates_usable_data_directory(tmp_path: Path, node: Path) 
     directory.close()
 
 
+def test_backup_omits_a_login_file_in_the_data_directory(tmp_path, node):
+    (node / "alice.login").write_text("alice:secret")
+    assert backup(tmp_path / "copy", "--data-dir", node).exit_code == 0
+    assert not (tmp_path / "copy/alice.login").exists()
+
+
 def test_new_directories_and_backups_are_private(tmp_path, node):
     (tmp_path / "mounted").mkdir()
     (tmp_path / "mounted").chmod(0o755)
