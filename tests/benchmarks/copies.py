@@ -69,7 +69,8 @@ class BulkSteps:
     async def restore(self):
         await self._command("dump", self._dump)
         await empty(self._cluster)
-        await self._measure("restore", self._options.keys, self._command("restore", self._dump))
+        restoring = self._command("restore", "--undelete", self._dump)
+        await self._measure("restore", self._options.keys, restoring)
 
     async def repeat(self):
         """A restore of keys that are there, as after an interruption."""

@@ -76,7 +76,7 @@ async def test_dump_under_load_and_rebalance_restores_into_smaller_cluster(tmp_p
             return (await client.stats())["vnode_puts_total"] > len(KEYS) / 3
 
         await run(three, "restore", file, killed_when=is_half_restored)
-        assert "keys already have the same or newer values" in await run(three, "restore", file)
+        assert "keys are identical" in await run(three, "restore", file)
         found, load = await asyncio.gather(
             client.bucket("b").get_many(KEYS),
             client.bucket("load").get_many(map(str, range(WITNESSED))),

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import WorldOptions
-from dynamo.core.dumps.contents import RestoreKeysRequest
+from dynamo.core.dumps.contents import DumpOrigin, KeySelection, RestoreKeysRequest
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
@@ -258,5 +258,24 @@ def test_merging_data_type_is_left_unchanged_unless_it_was_deleted():
         assert await redis(world, "n1", "GET k", "DEL k") == ["12", 1]
         assert await roll_back(world, dump, undelete=True) == {"undeleted": 1}
         assert await redis(world, "n1", "GET k") == ["5"]
+
+    run(scenario)
+
+
+def test_completed_restore_is_remembered_by_all_nodes_after_a_restart():
+    async def scenario(world):
+        await write(world, "n1", PLAIN, b"good")
+        header, pages = await take_dump(world)
+        dump = replace(header, origin=DumpOrigin("lost", 1)), pages
+        request = await begin(world, dump)
+        await remove(world, "n1", PLAIN)
+        await asyncio.sleep(600)
+        assert await send(world, dump, replace(request, dry_run=True)) == {"created": 1}
+        await begin(world, dump, completes=KeySelection())
+        await asyncio.sleep(3)
+        for name in world.names:
+            world.crash(name)
+        await world.heal_all()
+        assert await send(world, dump, request, "n3") == {"missing": 1}
 
     run(scenario)

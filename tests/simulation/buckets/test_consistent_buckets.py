@@ -439,7 +439,7 @@ def test_restore_rejects_key_with_siblings():
 
     @story()
     async def _(world, *_):
-        given = RestorePageRequest(header.origin, page.keys, page.states, False, page.pieces)
+        given = RestorePageRequest(header.origin, page.keys, page.states, True, page.pieces)
         with pytest.raises(BadRequest, match="siblings"):
             await world.ask("n1", lambda api: api.dumps.restore_page(given))
 

@@ -320,7 +320,8 @@ def test_dump_can_be_restored_after_flush():
         for _ in range(2):
             dump = await take_dump(world)
             assert await redis(world, "n1", "FLUSHDB", "GET k") == ["OK", None]
-            assert await restore_dump(world, dump) == {"restored": 1}
+            assert await restore_dump(world, dump) == {"deleted": 1}
+            assert await restore_dump(world, dump, undelete=True) == {"restored": 1}
             assert await redis(world, "n2", "GET k") == ["v"]
 
     run(scenario)
@@ -348,7 +349,7 @@ def test_dump_does_not_mix_key_states_across_flush(monkeypatch, selection, flush
         lines = ["FLUSHDB", *add("new")]
         dump = await take_dump(world, "n1", selection, between=between)
         await redis(world, "n1", "FLUSHDB")
-        await restore_dump(world, dump)
+        await restore_dump(world, dump, undelete=True)
         for members in await redis(world, "n1", *(f"SMEMBERS k{number}" for number in range(12))):
             assert members in ([], ["old"], ["new"])
         assert states_in(dump)

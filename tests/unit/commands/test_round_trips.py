@@ -284,7 +284,8 @@ async def check_round_trips(kind, contents, tmp_path):
             file = tmp_path / f"saved.{suffix}"
             save, load = ("export", *bucket), ("import", *bucket)
             if suffix == "dump":
-                save, load = ("dump",), ("restore",)
+                # Both stores have the same name and founding time, so they count as one cluster.
+                save, load = ("dump",), ("restore", "--undelete")
             await source.run(*save, str(file))
             async with empty_store(kind) as target:
                 await target.run(*load, str(file))

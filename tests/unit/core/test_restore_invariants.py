@@ -81,7 +81,7 @@ def with_random_changes(rng, registry, names, values):
         if name.bucket and not registry.properties_of(name):
             continue
         for _ in range(rng.randrange(3)):
-            settings = rng.sample(sorted(values), rng.randint(1, 3))
+            settings = rng.sample(sorted(values), rng.randint(1, min(len(values), 3)))
             given = {setting: rng.choice(values[setting]) for setting in settings}
             with suppress(BadRequest):
                 changed = with_properties(registry, name, given)
