@@ -19,8 +19,10 @@ def copy_bucket(source_url: str, target_url: str, bucket: str, since_s: float) -
             found = source.get(key)
             # A read gives the time of a value in whole seconds.
             if any(value.modified_at_ms >= int(since_s) * 1000 for value in found.values):
-                for value in found.values:
-                    target.put(key, value, context=found.context)
+                for value, ttl_s in zip(found.siblings, found.ttls_s, strict=True):
+                    if not value.deleted:
+                        ttl_s = 0 if ttl_s is None else max(ttl_s, 0.001)  # 0 never expires
+                        target.put(key, value, context=found.context, ttl_s=ttl_s, ttl_jitter=0)
 
 
 if __name__ == "__main__":

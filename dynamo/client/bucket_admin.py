@@ -18,22 +18,16 @@ from dynamo.client.paths import Name, Quorum, bucket_path, key_report_path, name
 from dynamo.client.properties import put_properties
 from dynamo.client.requests import ClientRequest
 from dynamo.client.usage_warnings import (
-    warn_of_dropped_expiry,
-    warn_of_unused_resolver,
     why_no_siblings,
 )
 from dynamo.errors import DynamoError
 
-_CHECK_S = 1.0
-_CHECKED_MAX = 1000
-"""The most buckets that a client remembers for its once-per-bucket warnings.
-
-This bounds memory, since an application may have a bucket for each of its users.
-"""
+CHECK_S = 1.0
+"""The time limit of a read of the properties that a write does not depend on."""
 
 
 class BucketAdmin:
-    """Base of `BucketClient`: listings, queries, properties, and once-per-bucket warnings."""
+    """Base of `BucketClient`: listings, queries and properties."""
 
     def __init__(self, requests: BucketRequestSender) -> None:
         self._requests = requests
@@ -188,32 +182,6 @@ class BucketAdmin:
     async def _is_consistent(self) -> bool:
         """Whether the bucket is `consistent`; False if its properties cannot be read in time."""
         try:
-            return (await self.properties(timeout_s=_CHECK_S)).get("consistent") is True
+            return (await self.properties(timeout_s=CHECK_S)).get("consistent") is True
         except DynamoError:
             return False
-
-    async def _check_resolver(self, timeout_s: float | None) -> None:
-        """Warn if the resolver can never be called, because the bucket keeps no siblings.
-
-        Each client checks a bucket only once.
-        """
-        bucket = self._requests.bucket
-        checked = self._client_parts.checked
-        if bucket in checked or len(checked) >= _CHECKED_MAX:
-            return
-        checked.add(bucket)
-        try:
-            properties = await self.properties(timeout_s=min(timeout_s or _CHECK_S, _CHECK_S))
-        except DynamoError:
-            checked.discard(bucket)  # check again at the next write; this write goes ahead
-        else:
-            if why_no_siblings(properties) is None and not properties.get("consistent"):
-                self._client_parts.with_siblings.add(bucket)
-            warn_of_unused_resolver(bucket.bucket.decode(errors="replace"), properties)
-
-    def _warn_of_dropped_expiry(self) -> None:
-        bucket = self._requests.bucket
-        warned = self._client_parts.warned
-        if bucket not in warned and len(warned) < _CHECKED_MAX:
-            warned.add(bucket)
-            warn_of_dropped_expiry(bucket.bucket.decode(errors="replace"))

@@ -36,9 +36,8 @@ class SharedClientState:
     Attributes:
         timeout_s: the default timeout of a request.
         endpoints: the number of endpoints.
-        checked: the buckets whose resolver was checked against their properties.
+        checked: the buckets that keep siblings or are consistent, so that a resolver is safe.
         with_siblings: the checked buckets that keep siblings.
-        warned: the buckets for which the client has warned that `update` removed a TTL.
     """
 
     connections: Connections
@@ -48,7 +47,6 @@ class SharedClientState:
     updates: UpdateQueues = field(default_factory=UpdateQueues)
     checked: set[Bucket] = field(default_factory=set)
     with_siblings: set[Bucket] = field(default_factory=set)
-    warned: set[Bucket] = field(default_factory=set)
 
     async def exchange(self, request: ClientRequest, timeout_s: float | None = None) -> HttpAnswer:
         """Send a request with failover, and return the first answer with a status below 500."""

@@ -27,7 +27,7 @@ from dynamo.client.conditions import can_be_condition, condition_headers
 from dynamo.client.conflicts import select_conflicts, why_no_conflicts
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.errors import ConditionFailed, Conflict, Denied, Undecodable
-from dynamo.client.headers import TTL, VCLOCK
+from dynamo.client.headers import VCLOCK
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.inheritance import Inheritance
 from dynamo.client.network.endpoint_log import log
@@ -44,7 +44,7 @@ from dynamo.client.retries import RETRY_S, UpdateRetries
 from dynamo.client.single_keys import SingleKeyRequests
 from dynamo.client.update_groups import SharedRead, WriteResult, as_if_read, contains_only
 from dynamo.client.update_queue import UpdateTurn
-from dynamo.client.usage_warnings import warn_at_caller, warn_of_stand_ins, why_no_siblings
+from dynamo.client.usage_warnings import warn_at_caller, warn_of_stand_ins
 from dynamo.client.values import Context, Found, has_conflict
 from dynamo.client.watches.status import WatchStatus
 from dynamo.client.watches.watch import ReconnectingWatch
@@ -171,7 +171,8 @@ class BucketClient(SingleKeyRequests[T]):
         Raises:
             BulkError: Some writes failed. The error says which, and whether each is `definite`.
         """
-        await put_many(self._requests, values, options, self._codec, self.put)
+        refusal = await self._check_resolver(options.get("timeout_s"))
+        await put_many(self._requests, values, options, self._codec, self.put, refusal)
 
     async def delete_many(
         self,
@@ -207,10 +208,13 @@ class BucketClient(SingleKeyRequests[T]):
         The value keeps its content type, encoding, metadata, links and index entries. With a model
         class, unchanged and undeclared fields keep their JSON. To replace these, return a `Value`.
 
-        Without a resolver, or in a consistent bucket, the write is conditional: an update that
-        loses to another write starts over. `change` may then be called several times, but at most
-        one result is written. With a resolver, concurrent updates create siblings for it to merge,
-        unless the bucket's conflict policy keeps only the newest value.
+        Unless you pass `ttl_s`, the value also keeps its expiry time, or its lack of one, to within
+        the request's latency. Merged siblings keep the latest. If that time passes during the
+        update, nothing is written.
+
+        With a resolver, in a bucket that keeps siblings, concurrent updates create siblings for it
+        to merge. Otherwise, the write is conditional: an update that loses to another write starts
+        over. `change` may then be called several times, but at most one result is written.
 
         One client's updates of a key wait in a queue. The queue is not a lock: updates run
         concurrently if it stalls for about a second, or once they have waited for `retry_s`.
@@ -219,13 +223,12 @@ class BucketClient(SingleKeyRequests[T]):
             key: The key to update.
             change: Receives the current value, or None if there is none. Returns the new value, or
                 None to write nothing.
-            keep_ttl: If True, the new value expires when the current one would have, to within the
-                request's latency. Nothing is written if that time has passed, and `ttl_s` applies
-                only to a new key. Otherwise, the expiry time is reset as by `put`. If that removes
-                an expiry time, the client warns once per bucket, unless you pass False or `ttl_s`.
+            keep_ttl: If True, an existing value keeps its expiry even with `ttl_s`, which then
+                applies only to a new key. If False, the expiry is reset as by `put`, so a value
+                without `ttl_s` gets the bucket's default TTL.
             indexes: New secondary index terms by field. Other fields keep their terms.
             conditional: Whether to write only if the key is unchanged since the read. The default
-                is True without a resolver, and False with one.
+                is False only with a resolver, in a bucket that keeps siblings.
             drop_undeclared: Remove the stored fields that the model class does not declare.
             rewrite: Encode the result as `put` does, for example to migrate a document. Unchanged
                 fields are encoded again, and undeclared fields are removed.
@@ -240,12 +243,15 @@ class BucketClient(SingleKeyRequests[T]):
             Conflict: The key has siblings, for example after a network partition, and the bucket
                 has no resolver. Equal siblings count, since two increments have the same result,
                 unless the bucket has `allow_mult`.
-            BadRequest: The result cannot be encoded, or an undeclared field cannot be preserved.
+            BadRequest: The result cannot be encoded, or stored data cannot be preserved.
             QuorumError: Too few replicas responded. Also raised if only stand-ins report the key as
-                missing, unless the bucket has `allow_mult`, or the default policy and a resolver.
+                missing, unless `change` returns a value and the bucket has `allow_mult`, or the
+                default policy and a resolver.
             DynamoError: If the error is not `definite`, the change is applied once or not at all.
         """
         check_options(options, UpdateOptions)
+        if keep_ttl is None:
+            keep_ttl = options.get("ttl_s") is None
         retries = UpdateRetries(
             self._client_parts, self._requests.key(key), retry_s, options.get("timeout_s")
         )
@@ -273,7 +279,7 @@ class BucketClient(SingleKeyRequests[T]):
         retries: UpdateRetries,
         options: UpdateOptions,
         *,
-        keep_ttl: bool | None,
+        keep_ttl: bool,
         indexes: Indexes | None,
         conditional: bool | None,
         drop_undeclared: bool,
@@ -287,18 +293,13 @@ class BucketClient(SingleKeyRequests[T]):
         )
         if turn.group:
             seen = replace(seen, siblings=(as_if_read(turn.group.value),))
-        if conditional is None:
-            conditional = self._needs_condition(seen)
-        write = partial(
-            self._write_update, key, retries, options, keep_ttl=keep_ttl, conditional=conditional
-        )
+        write = partial(self._write_update, key, retries, options, keep_ttl=keep_ttl)
         value = None
         after: T | None = None
         try:
             inheritance = Inheritance(seen, drop_undeclared=drop_undeclared, rewrite=rewrite)
             if (changed := change(inheritance.current)) is not None:
-                if self._resolve is not None:
-                    await self._check_resolver(options.get("timeout_s"))
+                await self._check_resolver(options.get("timeout_s"))
                 value = with_index_entries(inheritance.encode(changed), indexes)
                 after = decode_with(value, self._codec, key)
         except Exception:
@@ -307,15 +308,16 @@ class BucketClient(SingleKeyRequests[T]):
             if isinstance(result, ConditionFailed):
                 return result
             raise
-        if value is None and not (seen or seen.reached_primary):
-            warn_of_stand_ins("update() found no value, but one may exist")
+        if value is None and not (seen or seen.reached_primary):  # a value may exist
+            raise only_stand_ins()
+        if conditional is None:
+            conditional = self._needs_condition(seen)
+        write = partial(write, conditional=conditional)
         keeps_siblings = self._requests.bucket in self._client_parts.with_siblings
         may_group = keeps_siblings and self._resolve is not None and not conditional
         result = await turn.commit(read, value, write, may_group=may_group)
         if isinstance(result, ConditionFailed):
             return result
-        if result.has_dropped_expiry and keep_ttl is None and options.get("ttl_s") is None:
-            self._warn_of_dropped_expiry()
         return after if result.is_stored else None
 
     async def _read_for_update(
@@ -340,8 +342,8 @@ class BucketClient(SingleKeyRequests[T]):
         value: Value,
         *,
         returns: bool,
-        keep_ttl: bool | None,
-        conditional: bool,
+        keep_ttl: bool,
+        conditional: bool = True,
     ) -> WriteResult | ConditionFailed:
         """Write the value of one update or of a group, unless it has expired."""
         seen = read.seen
@@ -369,8 +371,7 @@ class BucketClient(SingleKeyRequests[T]):
             )
             if contains_only(stored, value):
                 read_back = SharedRead(stored, now_s, time.monotonic())
-        is_dropped = seen.ttl_s is not None and TTL not in answer.headers
-        return WriteResult(is_stored=True, has_dropped_expiry=is_dropped, read_back=read_back)
+        return WriteResult(is_stored=True, read_back=read_back)
 
     async def get_or_load(
         self,
@@ -414,6 +415,7 @@ class BucketClient(SingleKeyRequests[T]):
                     "the loaded value was not stored, because the key may already have a value"
                 )
                 return value
+            await self._check_resolver(options.get("timeout_s"))
             try:
                 await self.put(
                     key,
@@ -470,8 +472,11 @@ class BucketClient(SingleKeyRequests[T]):
         return HllKey(self._requests, key)
 
     def _needs_condition(self, seen: Found[T]) -> bool:
-        """Whether a write after the read `seen` must avoid siblings, which nothing could merge."""
-        return self._resolve is None and can_be_condition(seen)
+        """Whether a write after the read `seen` needs a condition, since nothing would merge it."""
+        can_merge = (
+            self._resolve is not None and self._requests.bucket in self._client_parts.checked
+        )
+        return not can_merge and can_be_condition(seen)
 
     async def _could_hide_value(self, seen: Found[T], options: UpdateOptions) -> bool:
         """Whether a write after the read `seen` could overwrite a value that the read missed.
@@ -485,9 +490,7 @@ class BucketClient(SingleKeyRequests[T]):
         if self._resolve is None:
             return not await self._has_siblings_policy(timeout_s)
         await self._check_resolver(timeout_s)
-        if self._requests.bucket in self._client_parts.with_siblings:
-            return False
-        return why_no_siblings(await self._properties_if_permitted(timeout_s)) is not None
+        return self._requests.bucket not in self._client_parts.with_siblings
 
 
 def _newest(siblings: Sequence[Value]) -> Value | None:

@@ -149,7 +149,7 @@ class Inheritance(Generic[T]):
             if not is_same_format:
                 return value
         if self._codec is not NO_CODEC and (not self._is_custom or "utf-8" in value.content_type):
-            content_type = _as_utf8(content_type)
+            content_type = as_utf8(content_type)
         encoding = value.content_encoding or stored.content_encoding
         magic = _MAGIC_NUMBERS.get(encoding.lower(), ())
         had_magic = "gzip" in encoding.lower() or stored.body.startswith(magic)
@@ -198,7 +198,8 @@ def _merge(written: _Entries, stored: _Entries, derived: _Entries) -> _Entries:
     return tuple(dict.fromkeys([*written, *(entry for entry in stored if entry[0] not in owned)]))
 
 
-def _as_utf8(content_type: str) -> str:
+def as_utf8(content_type: str) -> str:
+    """Replace the charset of a content type, if it names one other than UTF-8."""
     header = Message()
     header["content-type"] = content_type
     if header.get_content_charset("utf-8") == "utf-8":

@@ -14,7 +14,7 @@ from dynamo.client.answers import (
     has_reached_primary,
     parse_get_result,
 )
-from dynamo.client.bucket_admin import BucketAdmin
+from dynamo.client.bucket_admin import CHECK_S, BucketAdmin
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.codecs import Codec, T, encode_with
 from dynamo.client.conditions import Expected, condition_headers
@@ -28,12 +28,16 @@ from dynamo.client.options import (
 )
 from dynamo.client.paths import Name, key_path
 from dynamo.client.requests import ClientRequest
-from dynamo.client.usage_warnings import UNDELETED, UNREPLACED, warn_of_stand_ins
+from dynamo.client.usage_warnings import UNDELETED, UNREPLACED, warn_of_stand_ins, why_no_siblings
 from dynamo.client.values import Context, Found, Resolver, is_from_miss
 from dynamo.core.values import Value
+from dynamo.errors import BadRequest, DynamoError
 
 # Asks for all siblings in one answer.
 _ACCEPT = {"accept": "multipart/mixed, */*;q=0.9"}
+
+_CHECKED_MAX = 1000
+"""The most buckets that a client remembers, since an application may have one for each user."""
 
 
 class SingleKeyRequests(BucketAdmin, Generic[T]):
@@ -79,7 +83,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
             key: The key to write.
             value: An object for the bucket's codec, or a `Value`, which is stored as it is.
                 Bytes do not bypass the codec.
-            content_type: Overrides the codec's content type.
+            content_type: Overrides the content type of the codec or of the `Value`.
             context: The context of a read, whose values this write replaces. Without one, the write
                 replaces the current values, but adds a sibling in a bucket with `allow_mult`. In a
                 consistent bucket, the context is also a condition, and a write without any version
@@ -91,6 +95,8 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
             **options: The write quorum, TTL and other options.
 
         Raises:
+            BadRequest: The value would not be read back as it is. Also raised for a context without
+                a condition, if the bucket has a resolver but keeps no siblings.
             ConditionFailed: The condition does not hold, and the key is unchanged.
             QuorumError: Too few replicas responded. Also raised for `if_none_match` if only
                 stand-ins report the key as missing, unless the bucket has `allow_mult`.
@@ -202,6 +208,36 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
             expires_at_s=expires_at_s,
             retry_bucket=self._requests.bucket,
         )
-        if VCLOCK in conditions and self._resolve is not None:
-            await self._check_resolver(options.get("timeout_s"))
+        has_only_context = conditions.keys() == {VCLOCK}
+        if has_only_context and (refusal := await self._check_resolver(options.get("timeout_s"))):
+            raise BadRequest(refusal)
         return await self._requests.send_request(full_key, request, options, PutOptions)
+
+    async def _check_resolver(self, timeout_s: float | None) -> str | None:
+        """Return why a write must not rely on the resolver, if the bucket keeps no siblings.
+
+        A bucket that passes is recorded in `SharedClientState.checked`, and is not checked again.
+        If its properties cannot be read, it is neither refused nor recorded.
+        """
+        bucket = self._requests.bucket
+        shared = self._client_parts
+        if self._resolve is None or bucket in shared.checked:
+            return None
+        try:
+            properties = await self.properties(timeout_s=min(timeout_s or CHECK_S, CHECK_S))
+        except DynamoError:
+            return None
+        is_consistent = properties.get("consistent")
+        if not is_consistent and (reason := why_no_siblings(properties)):
+            return (
+                f"the resolver would never be called: the bucket has {reason}, so it keeps only one"
+                " of several concurrent writes. Write conditionally, remove the resolver, or use a"
+                " bucket that keeps siblings"
+            )
+        if len(shared.checked) >= _CHECKED_MAX:
+            shared.checked.clear()
+            shared.with_siblings.clear()
+        shared.checked.add(bucket)
+        if not is_consistent:
+            shared.with_siblings.add(bucket)
+        return None

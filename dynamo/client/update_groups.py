@@ -76,7 +76,6 @@ class WriteResult:
     """
 
     is_stored: bool
-    has_dropped_expiry: bool = False
     read_back: SharedRead | None = None
 
 

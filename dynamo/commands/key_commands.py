@@ -72,6 +72,13 @@ def get(
 )
 @options.ttl
 @options.ttl_jitter
+@click.option(
+    "--keep-attributes",
+    "keeps_attributes",
+    is_flag=True,
+    help="Keep the content type, metadata, index entries and expiry of the key's current values,"
+    " except those that other options set. Siblings pass on the latest expiry.",
+)
 @options.context
 @options.if_match
 @click.option("--if-absent", is_flag=True, help="Succeed only if the key does not have a value.")
@@ -88,6 +95,7 @@ def put(
     indexes: options.Entries,
     ttl_s: float | None,
     ttl_jitter: float | None,
+    keeps_attributes: bool,
     context: str | None,
     if_match: str | None,
     if_absent: bool,
@@ -123,6 +131,8 @@ def put(
         target,
         body,
         content_type=content_type or guessed or "application/octet-stream",
+        is_type_explicit=bool(content_type),
+        keeps_attributes=keeps_attributes,
         indexes=indexes,
         ttl_s=ttl_s,
         ttl_jitter=ttl_jitter,

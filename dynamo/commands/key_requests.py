@@ -9,8 +9,9 @@ import base64
 import sys
 from collections.abc import AsyncIterator, Iterator, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
+from operator import attrgetter
 
 import click
 from rich.console import Console
@@ -20,15 +21,17 @@ from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.indexes import Indexes
+from dynamo.client.inheritance import Inheritance, as_utf8
 from dynamo.client.options import PutOptions
 from dynamo.client.paths import Quorum
 from dynamo.client.reports import Located, PreferenceListNode, parse_report
 from dynamo.client.values import Context, Found
 from dynamo.commands.bucket_names import is_database_name
 from dynamo.commands.printing import ExitStatus, as_one_line, new_table, print_json, print_receipt
+from dynamo.core.expiry.ttl import TTL_S_MIN
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.values import Value
-from dynamo.errors import DynamoError, QuorumError
+from dynamo.errors import DynamoError, QuorumError, only_stand_ins
 from dynamo.shell import shell_command
 from dynamo.terminal.options import given_credential_options, typed_connection_options
 
@@ -195,7 +198,7 @@ def _print_siblings(target: KeyTarget, found: Found) -> None:
 def print_how_to_resolve(target: KeyTarget, count: int, context: Context | None) -> None:
     """Print the command that replaces `count` siblings."""
     click.echo(f"--- {count} concurrent writes; a write with this context replaces them:")
-    options = [*typed_connection_options(), "--context", str(context)]
+    options = [*typed_connection_options(), "--keep-attributes", "--context", str(context)]
     if target.bucket_type != DEFAULT_BUCKET_TYPE.decode() or is_database_name(target.bucket):
         options += ["--type", target.bucket_type]
     if target.bucket.startswith("-") or target.key.startswith("-"):
@@ -244,6 +247,8 @@ async def put(
     body: bytes,
     *,
     content_type: str,
+    is_type_explicit: bool = False,
+    keeps_attributes: bool = False,
     context: str | None,
     w: Quorum | None,
     if_match: str | None = None,
@@ -255,6 +260,8 @@ async def put(
 ) -> ExitStatus:
     """Store `body`, and print the receipt to `trace`.
 
+    With `keeps_attributes`, it inherits from the key's values as in `BucketClient.update`.
+
     Raises:
         DynamoError: the write failed, or its outcome is unknown.
     """
@@ -262,11 +269,21 @@ async def put(
     async with target.open_bucket(trace) as bucket:
         options = put_options_of_flags(w, ttl_s, ttl_jitter)
         options |= PutOptions(pw=target.pw, sloppy_quorum=target.sloppy)
+        value = Value(body=body, content_type=content_type)
+        if keeps_attributes:
+            found = await bucket.get(target.key, pr=target.pr, sloppy_quorum=target.sloppy)
+            if not (found or found.reached_primary):
+                raise only_stand_ins()
+            if found:
+                value = _with_attributes_of(found, value)
+            if found and ttl_s is None:
+                left_s = 0 if found.ttl_s is None else max(found.ttl_s, TTL_S_MIN)
+                options |= PutOptions(ttl_s=left_s, ttl_jitter=0)
         try:
             await bucket.put(
                 target.key,
-                body,
-                content_type=content_type,
+                value,
+                content_type=content_type if is_type_explicit else None,
                 context=seen,
                 if_match=if_match,
                 if_none_match=if_absent,
@@ -276,6 +293,15 @@ async def put(
         except ConditionFailed:
             return _exit_for_condition(expects_value=not if_absent and bool(if_match or context))
     return ExitStatus.DONE
+
+
+def _with_attributes_of(found: Found, value: Value) -> Value:
+    """Give `value` the content type, encoding, metadata, links and indexes of a read's values."""
+    newest = partial(max, key=attrgetter("modified_at_ms"))
+    inherited = Inheritance(replace(found, resolve=newest)).encode(value.body)
+    if value.content_type.endswith("charset=utf-8"):
+        return replace(inherited, content_type=as_utf8(inherited.content_type))
+    return inherited
 
 
 def put_options_of_flags(

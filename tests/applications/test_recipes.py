@@ -106,7 +106,7 @@ def test_migration_keeps_indexes_ttls_and_concurrent_changes(consistent):
                 old = {"count": 1, "obsolete": True}
                 await stored.put(key, old, indexes={"owner_bin": "ann"}, ttl_s=3600)
             first, second, third = keys = [key async for key in items.list_keys()]
-            await items.update(first, lambda item: item, keep_ttl=True)  # fills the client's caches
+            await items.update(first, lambda item: item)  # fills the client's caches
             counts_seen = []
 
             def upgrade(item):
@@ -115,7 +115,7 @@ def test_migration_keeps_indexes_ttls_and_concurrent_changes(consistent):
 
             async def write():
                 await asyncio.sleep(1)
-                await stored.update(first, lambda _: {"count": 2, "unit": "kg"}, keep_ttl=True)
+                await stored.update(first, lambda _: {"count": 2, "unit": "kg"})
                 await stored.delete(second)
 
             await simulation.under_faults(migrate(items, upgrade), write())
@@ -196,12 +196,12 @@ def test_go_loop_creates_merges_and_deletes_a_cart(tmp_path):
             read = carts.get("ann")
             assert read.value == "milk"
             for item, ttl_s in (("tea", 600), ("jam", 3600), ("tea", 900)):
-                carts.put("ann", item, indexes={"owner_bin": "ann"}, ttl_s=ttl_s)
+                carts.put("ann", item, indexes={"item_bin": item}, ttl_s=ttl_s)
             carts.delete("ann", context=read.context)
             assert change("+rice") == ""
             merged = carts.get("ann")
             assert merged.value == "jam rice tea"
-            assert merged.siblings[0].indexes == (("owner_bin", "ann"),)
+            assert sorted(merged.siblings[0].indexes) == [("item_bin", "jam"), ("item_bin", "tea")]
             assert 3000 < merged.ttl_s <= 3600
             for ttl_s in (0, 600):
                 carts.put("ann", "tea", ttl_s=ttl_s)

@@ -77,7 +77,7 @@ async def test_keeping_binary_sibling_preserves_bytes_and_metadata(tab, carts):
         "content-type": "image/png",
         "x-riak-meta-by": "ann",
         "x-riak-index-size_int": "1, 2",
-        "link": '</buckets/a%2Fb/keys/c+d>; riaktag="t"',
+        "link": '</buckets/a%2Fb/keys/c%20d>; riaktag="t"',
     }
     terms = {
         "x-riak-index-inside_bin": "m,  a, z\t, m",
@@ -312,6 +312,17 @@ async def test_edit_does_not_give_a_permanent_value_the_default_ttl(tab, client)
     await tab.confirm("Store")
     await tab.shows("two", "article.value")
     assert (await cache.get("kept")).ttl_s is None
+
+
+async def test_resolved_conflict_keeps_the_latest_expiry(tab, carts):
+    for key, ttls_s in {"first": (7000, 600), "last": (600, 7000)}.items():
+        for body, ttl_s in zip((b"one", b"two"), ttls_s, strict=True):
+            await carts.put(key, body, content_type="text/plain", ttl_s=ttl_s)
+        await tab.open(f"keys/shop/carts/{key}")
+        await tab.click("Replace all 2 values…")
+        await tab.confirm("Store")
+        await tab.shows("has one value", "h1")
+        assert 6900 < (await carts.get(key)).ttl_s <= 7001
 
 
 async def test_ttl_is_shown_and_kept_on_edit(tab, carts):

@@ -171,8 +171,8 @@ async def test_item_that_stand_ins_lack_stays_until_the_watch_can_tell(tab, scri
     await emit(tab, state("a", False), state("b", False), {"synced": True})
     await tab.page.evaluate("sources[0].onerror()")
     await tab.page.clock.run_for(1000)
-    unknown = {"key": "a", "values": [], "primaries": 0}
-    deleted = state("b") | {"primaries": 0}
+    unknown = {"key": "a", "values": [], "context": "x", "clock": {}, "primaries": 0}
+    deleted = state("b") | {"clock": {"n1": 2}, "primaries": 0}
     await emit(tab, {"unreachable": ["n3"]}, unknown, deleted, {"synced": True})
     await expect(scripted.texts).to_have_text(["a"])
     # If the other side has deleted the key, this connection would never mention it again.

@@ -245,6 +245,8 @@ def test_put_argument_is_sent_as_text(asked: list[tuple[KeyTarget, dict[str, obj
         "ttl_s": None,
         "ttl_jitter": None,
         "indexes": {},
+        "is_type_explicit": False,
+        "keeps_attributes": False,
         "context": "AA==",
         "w": "all",
         "trace": None,

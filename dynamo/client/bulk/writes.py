@@ -54,11 +54,18 @@ async def put_many(
     options: PutOptions,
     codec: Codec[Any],
     put: Callable[..., Awaitable[None]],
+    context_refusal: str | None,
 ) -> None:
-    """Implements `BucketClient.put_many`. `put` stores any value too large for a bulk request."""
+    """Implements `BucketClient.put_many`.
+
+    `put` stores any value too large for a bulk request. If there is a `context_refusal`, each write
+    with a context fails with that message.
+    """
 
     def encode(given: tuple[Name, Any] | Put) -> tuple[bytes, bytes]:
         key, value, context, ttl_s, indexes = _as_put(given)
+        if context is not None and context_refusal:
+            raise BadRequest(context_refusal)
         if ttl_s is not None and (wrong := lifetime_errors({"ttl_s": ttl_s})):
             raise BadRequest(f"ttl_s {wrong['ttl_s']}")
         name = key_bytes(key)

@@ -175,7 +175,7 @@ def _have_same_state(first: Part, second: Part) -> bool:
     with suppress(Exception):  # an application's `__reduce__` can raise anything
         if pickle.dumps(first) == pickle.dumps(second):
             return True
-        if type(first).__eq__ is not object.__eq__:
+        if any("__eq__" in vars(base) for base in type(first).__mro__[:-1]):
             return False
     # Pickles also differ if equal attributes are one object in only one of the instances.
     return hasattr(first, "__dict__") and are_equal(vars(first), vars(second))

@@ -137,18 +137,6 @@ async def test_keep_ttl_applies_given_ttl_only_to_new_key(read, sent):
     assert one.requests[1].query.getall("ttl_s") == [sent]
 
 
-async def test_update_warns_once_if_it_drops_ttl():
-    script = lives("60"), EXPIRES, shows(), STORED, *[lives("60"), STORED] * 4
-    async with node(*script) as one, Client([one.url]) as client:
-        for how in ({}, {}, {"ttl_s": 0}, {"keep_ttl": False}):
-            await client.bucket("b").update("k", lambda _: b"", **how)
-        with pytest.warns(UsageWarning, match="keep_ttl") as warned:
-            await client.bucket("b").update("k", lambda _: b"")
-        await client.bucket("b").update("k", lambda _: b"")
-    assert [warning.filename for warning in warned] == [__file__]
-    assert "ttl_s" not in one.requests[-1].query
-
-
 WARNED_LISTING = says(
     200,
     b'{"keys":["a"],"buckets":["a"]}{"keys":[],"buckets":[]}',

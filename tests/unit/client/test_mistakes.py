@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from dynamo import Client, SyncClient
+from dynamo import BulkError, Client, Put, SyncClient
 from dynamo.errors import BadRequest
 from tests.unit.client.scripted import CONTEXT, STORED, node, refusing_url, says, shows
 
@@ -85,13 +85,14 @@ async def test_parameter_values_are_escaped_and_validated():
 @pytest.mark.parametrize(
     "properties", [has(allow_mult=False), has(allow_mult=True, last_write_wins=True)]
 )
-async def test_a_resolver_in_a_bucket_without_siblings_warns_once(properties):
-    async with node(shows(), properties, STORED, shows(), STORED) as one:
-        async with Client([one.url]) as client:
-            with pytest.warns(UserWarning, match="resolver.*(allow_mult=false|last_write_wins)"):
-                await client.bucket("b", resolve=first).update("k", lambda _: b"1")
-            await client.bucket("b", resolve=first).update("k", lambda _: b"2")
-        assert [request.method for request in one.requests] == ["GET", "GET", "POST", "GET", "POST"]
+async def test_write_that_relies_on_an_unused_resolver_is_rejected(properties):
+    async with node(properties) as one, Client([one.url]) as client:
+        bucket = client.bucket("b", resolve=first)
+        with pytest.raises(BadRequest, match=r"resolver.*(allow_mult=false|last_write_wins)"):
+            await bucket.put("k", b"", context=CONTEXT)
+        with pytest.raises(BulkError, match="resolver"):
+            await bucket.put_many([Put("k", b"", CONTEXT)])
+    assert {request.method for request in one.requests} == {"GET"}
 
 
 async def test_failed_bucket_check_is_retried_without_blocking_write():

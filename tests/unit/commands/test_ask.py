@@ -78,7 +78,7 @@ async def test_get_prints_all_siblings_and_resolution_command(
         "--- sibling 2 of 2: text/plain, 5 bytes",
         "green",
         "--- 2 concurrent writes; a write with this context replaces them:",
-        f"dynamo put --context {CONTEXT} b 'a key' VALUE",
+        f"dynamo put --keep-attributes --context {CONTEXT} b 'a key' VALUE",
     ]
 
 

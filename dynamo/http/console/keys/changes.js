@@ -63,9 +63,10 @@ export function confirmStore(target, { body, type, base, isOutdated }) {
     .flatMap((value) => comparable(value.lines, metadataOf(value)))
     .filter(([id, line]) => line && !kept.has(id));
   const lost = [...lostValues, ...new Map(lostLines).values()];
-  const leftS = base?.expiresAtMs && Math.max(Math.ceil((base.expiresAtMs - Date.now()) / 1000), 1);
-  // An edited value keeps its expiry, including none. Only a new one gets the bucket's default.
-  const expiry = base ? `&ttl_s=${leftS || 0}&ttl_jitter=0` : "";
+  // The value keeps the latest expiry, including none. Only a new key gets the bucket's default.
+  const endMs = Math.max(...values.map((value) => value.expiresAtMs || Infinity));
+  const leftS = Number.isFinite(endMs) ? Math.max(Math.ceil((endMs - Date.now()) / 1000), 1) : 0;
+  const expiry = values.length ? `&ttl_s=${leftS}&ttl_jitter=0` : "";
   confirmChange({
     title: `${storeLabel(values)}?`,
     explanation: [

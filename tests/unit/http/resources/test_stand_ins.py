@@ -185,7 +185,6 @@ async def test_update_succeeds_if_bucket_allows_siblings_or_value_exists(python_
 @pytest.mark.parametrize(
     "ask",
     [
-        lambda client: client.bucket("b", bucket_type="multi").update("k", lambda _: None),
         lambda client: client.bucket("b", bucket_type="sets").set("k").contains("x"),
         lambda client: client.bucket("b", bucket_type="sets").set("k").count(),
         lambda client: client.bucket("b", bucket_type="counters").counter("k").increment(),
