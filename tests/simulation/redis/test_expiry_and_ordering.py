@@ -331,7 +331,7 @@ def test_clock_disagreement_between_two_nodes_rejects_only_ttl_writes():
     @story(replace(THREE, nodes=2))
     async def _(world, *_):
         def put(**options):
-            value, asked = Value(body=b"v"), RequestOptions(**options)
+            value, asked = Value(body=b"v"), RequestOptions(as_object=True, **options)
             return world.ask(
                 "n1", lambda api: api.objects.put(KEY, value, None, asked, RequestScope(5))
             )
@@ -480,6 +480,7 @@ def test_plain_put_over_ordered_write_raises_paxos_promise_floor():
         await asyncio.sleep(0.1)
         stamped_us = latest_timestamp_us(stamps_in(copies_by_node(world, KEY)[first][0]))
         view = await world.ask(first, lambda api: api.objects.get(KEY, NO_OPTIONS, RequestScope(5)))
-        put = KEY, Value(body=b"plain"), view.state.context(), NO_OPTIONS, RequestScope(5)
+        options = RequestOptions(as_object=True)
+        put = KEY, Value(body=b"plain"), view.state.context(), options, RequestScope(5)
         await world.ask(first, lambda api: api.objects.put(*put))
         assert world.node(first).stores.promises.floor_us >= stamped_us > 0

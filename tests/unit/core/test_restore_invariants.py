@@ -28,7 +28,7 @@ FAMILIES = [
     {"n_val": [2, 4, 5], **dict.fromkeys(["pr", "pw", "node_confirms"], (0, *COUNTS))},
     {"ttl_s": [0, 5, 900], "ttl_jitter": [0, 0.5], "eviction": EVICTIONS},
     dict.fromkeys(["sloppy_quorum", "linearizable_reads", "notfound_ok", "basic_quorum"], FLAG),
-    dict.fromkeys(["independent_keys", "linearizable_reads"], FLAG),
+    dict.fromkeys(["independent_keys", "linearizable_reads", "compression"], FLAG),
     dict.fromkeys(["allow_mult", "last_write_wins", "dvv_enabled"], FLAG),
     {"datatype": ["set", "hll"], "hll_precision": [10, 14], "consistent": FLAG, "write_once": FLAG},
     {

@@ -10,6 +10,7 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo.api.api import Api
+from dynamo.api.databases import DATABASES
 from dynamo.api.fairness.delayed_writes import NOTICEABLE_DELAY_S
 from dynamo.api.fairness.workloads import LARGE, MULTI_KEY, SMALL
 from dynamo.api.memory.buffers import Reservation
@@ -46,10 +47,12 @@ each_write = pytest.mark.parametrize("write", WRITES)
 
 
 @asynccontextmanager
-async def crowded(protocol="http"):
+async def crowded(protocol="http", *, independent_keys=False):
     """A node on which an application is active, and the job's seats are taken. It has no beats."""
     clock = SimpleNamespace(stopwatch_s=0, wall_ms=STARTED_AT_MS)
     async with running(wall_ms=lambda: clock.wall_ms) as node:
+        if independent_keys:
+            await node.bucket_properties.change(DATABASES[0], {"independent_keys": True})
         node.stopwatch_s = lambda: clock.stopwatch_s
         api = Api(node)
         http = HttpServer(api)
@@ -268,7 +271,7 @@ def many_writes(protocol):
 
 @pytest.mark.parametrize("protocol", ["http", "redis"])
 async def test_multi_key_requests_divide_their_window_and_pass_stalled_keys(protocol):
-    async with crowded(protocol) as node:
+    async with crowded(protocol, independent_keys=True) as node:
         node.writes.let_go.clear()
         node.client.writer.write(many_writes(protocol))
         await asyncio.sleep(0.1)
@@ -283,7 +286,7 @@ async def test_multi_key_requests_divide_their_window_and_pass_stalled_keys(prot
 @pytest.mark.parametrize("protocol", ["http", "redis"])
 @pytest.mark.parametrize("event", ["close", "freeze"])
 async def test_keys_that_were_held_back_are_not_written_late(protocol, event):
-    async with crowded(protocol) as node:
+    async with crowded(protocol, independent_keys=True) as node:
         node.writes.let_go.clear()
         node.client.writer.write(many_writes(protocol))
         await asyncio.sleep(0.1)
@@ -483,7 +486,7 @@ async def test_late_write_is_rejected_behind_a_slow_http_request():
 async def test_late_write_does_not_join_the_update_of_a_command_that_has_started():
     increments = [("INCR", f"k{number}") for number in range(40)]
     commands = [("MULTI",), *increments, ("EXEC",), increments[-1]]
-    async with crowded("redis") as node:
+    async with crowded("redis", independent_keys=True) as node:
         node.writes.let_go.clear()
         node.client.writer.write(b"".join(encode_command(*words) for words in commands))
         await asyncio.sleep(0.1)
@@ -503,7 +506,7 @@ async def test_command_that_has_started_finishes_after_a_disconnect(is_multi):
     if is_multi:
         commands = [("MULTI",), *(("SET", name, "x") for name in names), ("EXEC",)]
     commands += [("INCR", "k39"), ("MSET", "later1", "x", "later2", "x")]
-    async with crowded("redis") as node:
+    async with crowded("redis", independent_keys=True) as node:
         node.writes.let_go.clear()
         node.client.writer.write(b"".join(encode_command(*words) for words in commands))
         await asyncio.sleep(0.1)
@@ -568,7 +571,7 @@ each_upload = pytest.mark.parametrize("write", ["http upload", "redis upload"])
 @pytest.mark.parametrize(("wait_s", "is_served"), [(3.5, True), (4.5, False)])
 async def test_pipeline_with_unread_input_is_rejected_after_a_long_stall(write, wait_s, is_served):
     request = WRITES[write][0]
-    async with crowded(write) as node:
+    async with crowded(write, independent_keys=True) as node:
         async with waiting_for_memory(node, 8 * request):
             await asyncio.sleep(wait_s)
         *suspect, last = await read_successes(node, write, 8)
@@ -581,7 +584,7 @@ async def test_pipeline_with_unread_input_is_rejected_after_a_long_stall(write, 
 @each_upload
 async def test_pipeline_resumes_once_a_closed_client_would_have_sent_a_reset(write):
     request = WRITES[write][0]
-    async with crowded(write) as node:
+    async with crowded(write, independent_keys=True) as node:
         async with waiting_for_memory(node, 3 * request + request[:100]):
             await asyncio.sleep(5)
         assert not any(await read_successes(node, write, 2))
