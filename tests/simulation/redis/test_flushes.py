@@ -446,11 +446,11 @@ def test_acknowledged_flush_applies_in_all_regions():
         globe.cut("eu", "us")
         with pytest.raises(NotReady, match="region us"):
             await flush(eu, "eu1", DATABASES[0])
-        assert await redis(eu, "eu1", "GET new", "FLUSHDB", "GET new") == ["2", "OK", None]
+        assert (await redis(eu, "eu1", "FLUSHDB"))[0].startswith("TRYAGAIN")
         await redis(us, "us1", "SET later 3")
         globe.heal("eu", "us")
         await globe.wait("eu", "us")
-        assert await redis(us, "us1", "KEYS *") == [["later"]]
+        assert await redis(us, "us1", "MGET new later") == [["2", "3"]]
 
     on_globe(story)
 

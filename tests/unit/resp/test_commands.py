@@ -136,19 +136,12 @@ async def test_tryagain_is_returned_only_without_side_effects(errors, commands, 
             assert await at.client.ask("KEYS", "*") == [b"old"]
 
 
-async def test_sloppy_database_is_flushed_key_by_key_if_atomic_flush_is_unavailable(monkeypatch):
+async def test_sloppy_database_keeps_its_keys_if_the_flush_is_unavailable(monkeypatch):
     async with front_end() as at:
         await at.node.bucket_properties.change(DATABASES[0], {"sloppy_quorum": True})
         monkeypatch.setattr(at.node.flusher, "flush", AsyncMock(side_effect=NotReady("too few")))
-        assert await at.client.pipeline(("SET", "a", 1), ("FLUSHDB",), ("DBSIZE",)) == [
-            "OK",
-            "OK",
-            0,
-        ]
-        await at.client.ask("MSET", "old", 1, "a", 1)
-        fail_updates(at, {b"old": DEFINITE})
-        assert (await at.client.ask("FLUSHDB")).startswith("ERR outcome unknown")
-        assert not at.node.view.generations.known
+        _, flushed, count = await at.client.pipeline(("SET", "a", 1), ("FLUSHDB",), ("DBSIZE",))
+        assert (flushed.split()[0], count) == ("TRYAGAIN", 1)
 
 
 async def test_generation_prefix_is_reserved():
