@@ -73,9 +73,10 @@ def test_sloppy_redis_database_misses_keys_unless_it_requires_a_primary(primarie
         await until(lambda: not world.describe_unfinished_moves(), within_s=30)
         split(world, ["n1"], world.names[1:])
         await until(lambda: world.node("n1").view.reachable == {"n1"}, within_s=30)
-        for line in ("DBSIZE", "EXISTS {}", "EXPIRE {} 99", "DEL {}"):
+        for reply in await send(world, "n1", "DBSIZE", "KEYS *", "SCAN 0 COUNT 99"):
+            assert isinstance(reply, Error)
+        for line in ("EXISTS {}", "EXPIRE {} 99", "DEL {}"):
             replies = await send(world, "n1", *map(line.format, names))
-            right = len(names) if line == "DBSIZE" else 1
-            assert {isinstance(one, Error) for one in replies if one != right} == {bool(primaries)}
+            assert {isinstance(one, Error) for one in replies if one != 1} == {bool(primaries)}
 
     in_world(1, FIVE, story)
