@@ -17,7 +17,6 @@ from dynamo.core.bulk.bulk import (
     DeleteItem,
     PutItem,
     encode_text_or_binary,
-    has_charset_mismatch,
     json_fields_of,
     to_json,
 )
@@ -72,9 +71,6 @@ async def put_many(
         text, binary = encode_text_or_binary(name)
         encoded = with_index_entries(encode_with(value, codec), indexes)
         item = PutItem(text, binary, *json_fields_of(encoded))
-        if has_charset_mismatch(item):  # the bytes are valid UTF-8 only by chance
-            item.value = None
-            item.value_base64 = encoded.body
         item.ttl_s = ttl_s
         item.context = _context_token(context)
         return name, to_json(item)
