@@ -1,8 +1,8 @@
 """Clients claim names that are free, and release them again.
 
 A claim is a write with If-None-Match. It is rejected if the name is taken, and a rejected claim
-must never be observed. The condition is not a lock: racing claims may all be acknowledged, and then
-become siblings.
+must never be observed. A sloppy mode asks for sloppy conditions, so racing claims may all be
+acknowledged, and then become siblings.
 """
 
 from random import Random

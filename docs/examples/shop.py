@@ -32,7 +32,7 @@ class Shop:
     async def cart(self, user: str) -> list[str]:
         return (await self.carts.get(user)).value or []
 
-    # Mistake 2: in a sloppy bucket, each side of a split finds a name free, and misses new users.
+    # Mistake 2: a name has one owner, but a sloppy read on one side of a split misses new users.
 
     async def sign_up(self, user: str) -> None:
         await self.users.put(user, {"name": user}, if_none_match=True)

@@ -10,7 +10,7 @@ from dynamo.node.node import Node
 
 _NAMED_LINKS_MAX = 3
 
-_KEPT_WRITES_WARNINGS = (
+_UPGRADE_WARNINGS = (
     "buckets without a type, on which allow_mult was never set, will keep concurrent writes as"
     " siblings instead of showing only the newest. Existing data reads as before, except that"
     " siblings from an earlier allow_mult=true are shown again. After"
@@ -19,6 +19,9 @@ _KEPT_WRITES_WARNINGS = (
     "in those buckets, a write without a context will first read the key's version. For a cache,"
     " or any bucket in which the newest write should win, first run: dynamo bucket update BUCKET"
     " '{\"last_write_wins\": true}'",
+    "in a bucket that is replicated between regions, conditional writes will be rejected, except in"
+    " the region that decides them. If you use them, first repeat `dynamo region share` with"
+    " --claims REGION, or with --claims each to allow a winner in each region.",
 )
 
 
@@ -93,7 +96,7 @@ class ClusterService:
         level_max = self._upgrade.level_max
         obstacles = await self._upgrade.upgrade_blockers() if level < level_max else {}
         named = {str(node): reason for node, reason in obstacles.items()}
-        warnings = [*_KEPT_WRITES_WARNINGS] if level < CAUSAL_DEFAULT_LEVEL <= level_max else []
+        warnings = [*_UPGRADE_WARNINGS] if level < CAUSAL_DEFAULT_LEVEL <= level_max else []
         if level < MACHINE_DEFAULT_LEVEL <= level_max and self._view.ring.placement:
             warnings += changeover_warnings(self._view.ring.placement)
         return UpgradeStatus(level=level, level_max=level_max, obstacles=named, warnings=warnings)

@@ -3,11 +3,11 @@
 from msgspec.structs import replace
 
 from dynamo.api.contexts import context_for_key
-from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.datatypes.operations import ReplaceObject
 from dynamo.core.encoding.codec import is_tombstone
 from dynamo.core.ids import Key
-from dynamo.core.quorums.quorum import ReadQuorum
+from dynamo.core.quorums.quorum import ReadQuorum, majority
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ALWAYS, Condition, condition_in_consistent_bucket
@@ -23,6 +23,23 @@ def condition_for_key(key: Key, condition: Condition) -> Condition:
     if condition.if_not_modified is None:
         return condition
     return replace(condition, if_not_modified=dict(context_for_key(key, condition.if_not_modified)))
+
+
+def options_for_condition(options: RequestOptions, properties: Properties) -> RequestOptions:
+    """Raise a conditional write's quorums to strict majorities, so that a race has one winner.
+
+    The request can opt out, but its bucket cannot.
+
+    Raises:
+        QuorumTooLarge: an option asks for more than N replicas.
+    """
+    if options.allows_several_winners or properties.consistent:
+        return options
+    read, write = properties.delete_quorums(options)
+    count = majority(properties.n_val)
+    return replace(
+        options, n_val=None, r=max(read.r, count), w=max(write.w, count), sloppy_quorum=False
+    )
 
 
 def make_replace_operation(

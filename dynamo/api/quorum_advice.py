@@ -27,7 +27,8 @@ class Access(enum.Flag):
     WRITE = enum.auto()
     DELETE = enum.auto()  # `rw` applies
     NO_CONTEXT = enum.auto()  # a delete that must find the values to delete
-    CONDITION = enum.auto()
+    STRICT_CONDITION = enum.auto()  # lower quorums would be raised to a majority
+    SLOPPY_CONDITION = enum.auto()
     TOUCH = enum.auto()  # only a primary can change a TTL
     QUERY = enum.auto()  # only primaries count
 
@@ -43,7 +44,7 @@ def weaker_quorums(
         QuorumTooLarge: one of the bucket's own quorums exceeds N.
     """
     properties = view.properties.properties_of(Bucket(key.bucket_type, key.bucket))
-    if properties is None or properties.consistent:
+    if properties is None or properties.consistent or Access.STRICT_CONDITION in access:
         return {}
     n = min(properties.n_val, options.n_val or properties.n_val)
     sloppy = properties.sloppy_quorum if options.sloppy_quorum is None else options.sloppy_quorum
@@ -57,7 +58,9 @@ def weaker_quorums(
         replicas = min(bounds.replicas, 1 if sloppy and counts_primaries else proven)
         bounds = AttainableQuorum(replicas, proven if counts_primaries else 0, replicas)
     # See `ObjectView.refuse_if_absence_unconfirmed`.
-    needs_primary = Access.CONDITION in access and properties.conflicts is not Conflicts.SIBLINGS
+    needs_primary = (
+        Access.SLOPPY_CONDITION in access and properties.conflicts is not Conflicts.SIBLINGS
+    )
     needs_primary = needs_primary or Access.TOUCH in access
     if Access.NO_CONTEXT in access and properties.conflicts is Conflicts.CAUSAL:
         needs_primary = True  # see `DeleteSteps.read`

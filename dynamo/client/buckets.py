@@ -228,7 +228,8 @@ class BucketClient(SingleKeyRequests[T]):
                 without `ttl_s` gets the bucket's default TTL.
             indexes: New secondary index terms by field. Other fields keep their terms.
             conditional: Whether to write only if the key is unchanged since the read. The default
-                is False only with a resolver, in a bucket that keeps siblings.
+                is False only with a resolver, in a bucket that keeps siblings. If you pass True,
+                the write needs a majority of the primaries. Otherwise, its condition is sloppy.
             drop_undeclared: Remove the stored fields that the model class does not declare.
             rewrite: Encode the result as `put` does, for example to migrate a document. Unchanged
                 fields are encoded again, and undeclared fields are removed.
@@ -255,6 +256,8 @@ class BucketClient(SingleKeyRequests[T]):
         retries = UpdateRetries(
             self._client_parts, self._requests.key(key), retry_s, options.get("timeout_s")
         )
+        if conditional is None:
+            options = _with_implied_condition(options)
         if self._requests.on_receipt is None:
             retries.turn.settings = (options, keep_ttl, conditional, self._resolve is None)
         return await retries.retry_until_condition_holds(
@@ -356,6 +359,8 @@ class BucketClient(SingleKeyRequests[T]):
                 put["ttl_s"] = 0
             elif (expires_at_s := read.asked_at_s + seen.ttl_s) <= now_s:
                 return WriteResult(is_stored=False)
+        if not conditional:
+            put.pop("sloppy_condition", None)
         conditions = condition_headers(seen.context, seen if conditional else None)
         send = partial(
             self._write, key, value, conditions, put, returns=returns, expires_at_s=expires_at_s
@@ -422,7 +427,7 @@ class BucketClient(SingleKeyRequests[T]):
                     value,
                     context=seen.context,
                     if_match=seen if self._needs_condition(seen) else None,
-                    **options_declared_by(options, PutOptions),
+                    **options_declared_by(_with_implied_condition(options), PutOptions),
                 )
             except ConditionFailed:  # another process was first
                 seen = await self.get(key, **options_declared_by(options, ReadOptions))
@@ -496,3 +501,8 @@ class BucketClient(SingleKeyRequests[T]):
 def _newest(siblings: Sequence[Value]) -> Value | None:
     values = (sibling for sibling in siblings if not sibling.deleted)
     return max(values, key=lambda value: value.modified_at_ms, default=None)
+
+
+def _with_implied_condition(options: UpdateOptions) -> UpdateOptions:
+    """A condition that the caller has not asked for must not cost the bucket's availability."""
+    return {"sloppy_condition": True, **options}

@@ -50,12 +50,15 @@ class WriteOptions(KeyOptions, total=False):
         pw: The number of primaries that must acknowledge it.
         dw: The number of replicas that must store it durably.
         node_confirms: The number of distinct machines that must acknowledge it.
+        sloppy_condition: Whether a conditional write uses these quorums instead of a majority of
+            the primaries. Each side of a network partition can then have a winner.
     """
 
     w: Quorum | None
     pw: Quorum | None
     dw: Quorum | None
     node_confirms: Quorum | None
+    sloppy_condition: bool | None
 
 
 class DeleteOptions(WriteOptions, total=False):

@@ -76,8 +76,8 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
     ) -> None:
         """Store a value.
 
-        Of several racing conditional writes, one succeeds. Outside a consistent bucket, however,
-        two can succeed during a network partition, or when a node fails or stalls.
+        Of several racing conditional writes, at most one succeeds. Such a write needs a majority
+        of the key's primaries, unless it has `sloppy_condition`.
 
         Args:
             key: The key to write.

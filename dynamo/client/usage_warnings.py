@@ -23,6 +23,7 @@ KEEP_SIBLINGS: Final = (
 _SUPPRESSED_PREFIXES: Final = (
     f"{WarningCode.IGNORED_PARAMETER}: timeout ",
     f"{WarningCode.UNKNOWN_PARAMETER}: timeout ",
+    f"{WarningCode.UNKNOWN_PARAMETER}: sloppy_condition ",  # the only behaviour of 0.13.0
     f"{WarningCode.NO_VALUE_FOUND}:",
 )
 

@@ -82,6 +82,7 @@ def get(
 @options.context
 @options.if_match
 @click.option("--if-absent", is_flag=True, help="Succeed only if the key does not have a value.")
+@options.sloppy_condition
 @options.w
 @options.pw
 @options.strict
@@ -166,6 +167,7 @@ def touch(
 @options.key_target_options
 @options.context
 @options.if_match
+@options.sloppy_condition
 @options.r
 @options.w
 @options.pr

@@ -132,6 +132,12 @@ strict = click.option(
     help="Count only the key's primaries towards the quorum, and fail instead of using stand-ins"
     " (fallback nodes).",
 )
+sloppy_condition = click.option(
+    "--sloppy-condition",
+    is_flag=True,
+    help="Check the condition without requiring a majority of the key's primaries. Each side of a"
+    " network partition can then have a winner.",
+)
 pr = click.option(
     "--pr",
     callback=_parse_quorum,
@@ -188,8 +194,8 @@ def timeout_option(default_s: float) -> Callable[[Command], Command]:
 def key_target_options(command: Command) -> Command:
     """Decorator that adds BUCKET, KEY, and the options for nodes, bucket type and timeout.
 
-    The command receives them as one `KeyTarget`. The options `strict`, `pr`, `pw` and
-    `retry_writes` go into the `KeyTarget` too, if the command has them.
+    The command receives them as one `KeyTarget`. The options `strict`, `sloppy_condition`, `pr`,
+    `pw` and `retry_writes` go into the `KeyTarget` too, if the command has them.
     """
 
     @with_node_options
@@ -205,6 +211,7 @@ def key_target_options(command: Command) -> Command:
         bucket: str,
         key: str,
         strict: bool = False,
+        sloppy_condition: bool = False,
         pr: Quorum | None = None,
         pw: Quorum | None = None,
         retry_writes: bool = False,
@@ -217,6 +224,7 @@ def key_target_options(command: Command) -> Command:
             key=key,
             timeout_s=timeout_s,
             sloppy=False if strict else None,
+            sloppy_condition=sloppy_condition or None,
             pr=pr,
             pw=pw,
             retry_writes=retry_writes,

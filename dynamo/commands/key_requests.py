@@ -57,6 +57,7 @@ class KeyTarget:
     sloppy: bool | None = None
     pr: Quorum | None = None
     pw: Quorum | None = None
+    sloppy_condition: bool | None = None
     retry_writes: bool = False
 
     def new_client(self) -> Client:
@@ -268,7 +269,9 @@ async def put(
     seen = None if context is None else Context.parse(context)
     async with target.open_bucket(trace) as bucket:
         options = put_options_of_flags(w, ttl_s, ttl_jitter)
-        options |= PutOptions(pw=target.pw, sloppy_quorum=target.sloppy)
+        options |= PutOptions(
+            pw=target.pw, sloppy_quorum=target.sloppy, sloppy_condition=target.sloppy_condition
+        )
         value = Value(body=body, content_type=content_type)
         if keeps_attributes:
             found = await bucket.get(target.key, pr=target.pr, sloppy_quorum=target.sloppy)
@@ -353,6 +356,7 @@ async def delete(
                 pr=target.pr,
                 pw=target.pw,
                 sloppy_quorum=target.sloppy,
+                sloppy_condition=target.sloppy_condition,
             )
         except ConditionFailed:
             return _exit_for_condition(expects_value=True)

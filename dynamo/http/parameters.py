@@ -25,7 +25,7 @@ TIMEOUT_S_MAX = 3600.0
 _NUMBER = re.compile(r"[0-9]{1,30}(\.[0-9]{0,30})?([eE][+-]?[0-9]{1,2})?|\.[0-9]{1,30}")
 
 QUORUM_PARAMETERS = ("r", "w", "dw", "rw", "pw", "pr", "node_confirms")
-BOOLEAN_PARAMETERS = ("basic_quorum", "notfound_ok", "asis", "as_object")
+BOOLEAN_PARAMETERS = ("basic_quorum", "notfound_ok", "asis", "as_object", "sloppy_condition")
 SYNC_WORDS = frozenset({"default", "backend", "one", "all"})
 _SLOPPY = {"true": True, "false": False}
 
@@ -149,6 +149,7 @@ def _parameters(query: str) -> ObjectParameters:
         ttl_s=lifetime.get("ttl_s"),
         ttl_jitter=lifetime.get("ttl_jitter"),
         as_object=flags["as_object"],
+        sloppy_condition=flags["sloppy_condition"],
     )
     return ObjectParameters(
         options=NO_OPTIONS if options == NO_OPTIONS else options,

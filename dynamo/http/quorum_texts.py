@@ -11,6 +11,7 @@ def quorum_explanation(
     *,
     is_consistent: bool,
     is_read: bool,
+    is_strict_condition: bool = False,
     counts_machines: bool = False,
     weaker: Mapping[str, int] | None = None,
 ) -> str:
@@ -23,7 +24,7 @@ def quorum_explanation(
     counted = "replicas"
     if name == "node_confirms":
         counted = "replicas on distinct machines"
-    elif is_query or is_consistent or name in ("pr", "pw"):
+    elif is_query or is_consistent or is_strict_condition or name in ("pr", "pw"):
         counted = "primaries"
     if counts_machines and name != "node_confirms":
         counted += " on distinct machines"
@@ -37,6 +38,11 @@ def quorum_explanation(
         f"{name} requires {error.needed} of the {counted}, but {error.got} responded:"
         f" {', or '.join(remedies)}"
     )
+    if is_strict_condition and not is_consistent:
+        return (
+            f"a conditional write needs at least a majority; {text}, or set sloppy_condition=true"
+            " to accept a winner on each side of a network partition"
+        )
     if not is_consistent:
         return text
     if is_read and name in ("w", "pw", "dw"):

@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 
 from dynamo.api.api import Api
 from dynamo.api.fairness.workloads import RequestKind
+from dynamo.api.quorum_advice import Access
 from dynamo.core.support.metrics import Metric
 from dynamo.core.users.permissions import ANY
 from dynamo.errors import AttemptRejected, BadRequest, DeadlineExceeded, NotReady, QuorumError
@@ -149,7 +150,13 @@ class Router:
             access = access_of(request, route.path, route.parameters)
             weaker = weaker_quorums_for(self._api, error, request, target, access)
             explain_quorum_error(
-                self._api, error, target, route.parameters, is_read=is_read, weaker=weaker
+                self._api,
+                error,
+                target,
+                route.parameters,
+                is_read=is_read,
+                weaker=weaker,
+                is_strict_condition=Access.STRICT_CONDITION in access,
             )
 
     def explain_timeout(self, request: HttpRequest, error: DeadlineExceeded) -> None:

@@ -78,7 +78,9 @@ async def test_only_sloppy_reads_without_a_session_see_a_write_that_is_not_durab
 @on_cluster
 async def test_racing_creates_share_a_coordinator_even_if_it_is_slow(cluster):
     cluster.delay("A", "BCDE", 0.3)
-    creates = [cluster.put(node, "v", SIBLINGS, headers=CREATE) for node in "ABC"]
+    creates = [
+        cluster.put(node, "v", SIBLINGS, headers=CREATE, sloppy_condition=True) for node in "ABC"
+    ]
     assert sorted(reply.status for reply in await asyncio.gather(*creates)) == [204, 412, 412]
     assert {line[0] for line in cluster.transcript if "write" in line} == {"A"}
     assert cluster.world.sum_counters()["coordinators_bypassed"] == 0
@@ -99,10 +101,11 @@ async def test_paxos_write_is_not_relayed_without_its_ballot(cluster):
 
 
 @on_cluster
-async def test_strict_create_does_not_bypass_its_stalled_coordinator(cluster):
+async def test_strict_create_fences_off_its_stalled_coordinator(cluster):
     cluster.pause("A", for_s=0.4)
     assert (await cluster.put("E", "v", headers=CREATE, sloppy_quorum=False)).status == 204
-    assert {line[0] for line in cluster.transcript if "write" in line} == {"A"}
+    assert {line[0] for line in cluster.transcript if "write" in line} == {"B"}
+    assert (await cluster.put("A", "v", headers=CREATE)).status == 412
 
 
 @on_cluster

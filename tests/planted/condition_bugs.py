@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from dynamo.api import conditions
 from dynamo.api.bulk import BulkRequests
-from dynamo.api.objects import ObjectService
+from dynamo.api.objects import ObjectService, puts
 from dynamo.client.requests import ClientRequest
 from dynamo.client.retryable.writes import WriteRetrier
 from dynamo.core import consistent_buckets
@@ -16,6 +16,7 @@ from dynamo.core.ids import Dot
 from dynamo.core.versioning.conditions import Condition
 from dynamo.errors import OutcomeUnknown
 from dynamo.node.extensions.coverage import dump_restorer
+from dynamo.node.extensions.paxos import modes
 from dynamo.node.extensions.updates import objects as object_updates
 from dynamo.node.extensions.updates.coordinator import DataTypeCoordinator
 from dynamo.node.extensions.updates.handover import CoordinatorHandover
@@ -248,3 +249,11 @@ def clocks_decide_after_check():
         return lambda key, value, _context, *rest, **more: right(key, value, {}, *rest, **more)
 
     return replaced(object_updates, "PutChange", wrong)
+
+
+def conditions_are_sloppy():
+    return replaced(puts, "options_for_condition", lambda _: lambda options, _properties: options)
+
+
+def conditions_are_not_fenced():
+    return replaced(modes, "FENCED_CONDITIONS_LEVEL", lambda level: level + 1)

@@ -47,6 +47,7 @@ class KeyRequest(KeyName, frozen=True, kw_only=True):
     context: str | None = None
     strict: bool = False
     if_absent: bool = False
+    sloppy_condition: bool = False
     r: Annotated[int, Meta(ge=1)] | None = None
     w: Annotated[int, Meta(ge=1)] | None = None
 
@@ -59,6 +60,8 @@ class KeyRequest(KeyName, frozen=True, kw_only=True):
             options.append("--strict")
         if self.if_absent:
             options.append("--if-absent")
+        if self.sloppy_condition:
+            options.append("--sloppy-condition")
         if self.consistent:
             options += ["--type", CONSISTENT_TYPE]
         if self.action != "get":
@@ -138,6 +141,7 @@ async def _send(bucket: BucketClient, asked: KeyRequest) -> CommandResult:
             content_type=_TEXT,
             context=context,
             if_none_match=asked.if_absent,
+            sloppy_condition=asked.sloppy_condition or None,
             w=w,
             dw=w,
             **how,

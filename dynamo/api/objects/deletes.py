@@ -2,7 +2,7 @@
 
 from msgspec import structs
 
-from dynamo.api.conditions import condition_for_key
+from dynamo.api.conditions import condition_for_key, options_for_condition
 from dynamo.api.contexts import context_for_key, is_context_of_other_key
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects.writes import ObjectWrites
@@ -48,6 +48,8 @@ class ObjectDeletes(ObjectWrites):
                 not the current one.
         """
         properties = self._properties(key.bucket_type, key.bucket)
+        if condition is not None:
+            options = options_for_condition(options, properties)
         read, quorum = properties.delete_quorums(options)
         write = Write(
             key,

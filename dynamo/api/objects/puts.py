@@ -5,7 +5,7 @@ from functools import partial
 from typing import Final
 
 from dynamo.api.client_source import ClientSource
-from dynamo.api.conditions import condition_for_key
+from dynamo.api.conditions import condition_for_key, options_for_condition
 from dynamo.api.contexts import context_for_key, key_hash_for
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.fairness.delayed_writes import NOTICEABLE_DELAY_S
@@ -70,6 +70,8 @@ class ObjectPuts(ObjectWrites):
             raise ObjectTooLarge(
                 f"object size must be at most {self._bytes_max} bytes, got {size_bytes}"
             )
+        if condition is not None:
+            options = options_for_condition(options, properties)
         write = Write(
             key,
             value,

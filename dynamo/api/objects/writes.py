@@ -4,13 +4,19 @@ import asyncio
 from typing import Any
 
 from dynamo.api.client_source import current_client
-from dynamo.api.conditions import condition_for_key, make_replace_operation, with_attempt
+from dynamo.api.conditions import (
+    condition_for_key,
+    make_replace_operation,
+    options_for_condition,
+    with_attempt,
+)
 from dynamo.api.fairness.waits import require_write_is_wanted_after_read
 from dynamo.api.keys import KeyRequest
 from dynamo.api.objects.reads import ObjectReads
 from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.cluster.levels import FENCED_CONDITIONS_LEVEL
 from dynamo.core.encoding.codec import encode_value
-from dynamo.core.ids import Bucket, Key
+from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.objects.write_plan import (
     PriorRead,
     PriorReadResult,
@@ -47,11 +53,13 @@ class ObjectWrites(ObjectReads):
         """
         clock_s = asyncio.get_running_loop().time
         deadline_s = clock_s() + scope.timeout_s
+        properties = self._properties(*key[:2])
+        options = options_for_condition(options, properties)
         view, _ = await self._read_before_write(key, options, scope)
         left_s = deadline_s - clock_s()
         if left_s <= 0:
             raise DeadlineExceeded(definite=True)
-        require_condition_holds(condition_for_key(key, condition), view, self._properties(*key[:2]))
+        require_condition_holds(condition_for_key(key, condition), view, properties)
         return left_s
 
     def _is_late_retry(self, attempt: Attempt, properties: Properties) -> bool:
@@ -100,6 +108,8 @@ class ObjectWrites(ObjectReads):
         scope: RequestScope,
     ) -> AnyUpdateRequest:
         """Make the update in which a key's coordinator checks a condition and writes `value`."""
+        if not write.options.allows_several_winners and self.level >= FENCED_CONDITIONS_LEVEL:
+            self._node.view.regions.check_conditional_writes(encode_key(write.key))
         alias = None if attempt is None or properties.consistent else attempt.alias
         # A condition can hold on both sides of a partition, and by default both writes stay.
         is_causal = properties.conflicts is Conflicts.CAUSAL

@@ -35,6 +35,7 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, cache_hash=True)
         rw: for the read and the write of a delete, if neither `r` nor `w` is given.
         ttl_s: for writes; 0 if the value must not expire.
         as_object: a put may store a plain object in a Redis database.
+        sloppy_condition: a conditional write keeps its usual quorums.
     """
 
     n_val: int | None = None
@@ -51,6 +52,12 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, cache_hash=True)
     ttl_s: float | None = None
     ttl_jitter: float | None = None
     as_object: bool | None = None
+    sloppy_condition: bool | None = None
+
+    @property
+    def allows_several_winners(self) -> bool:
+        """Whether a conditional write has explicitly given up its majority."""
+        return bool(self.sloppy_condition or self.sloppy_quorum)
 
 
 NO_OPTIONS = RequestOptions()

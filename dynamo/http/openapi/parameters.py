@@ -61,6 +61,10 @@ _USES: Final = {
     "as_object": (
         "Whether to store a plain object in a Redis database, where Redis clients cannot read it."
     ),
+    "sloppy_condition": (
+        "Whether a conditional write uses the usual quorums instead of a majority of the primaries."
+        " It then stays available in a network partition, but each side can have a winner."
+    ),
     "asis": "Accepted for compatibility with Riak. It has no effect.",
 }
 
@@ -347,6 +351,7 @@ PARAMETERS: Final[Mapping[str, Json]] = {
 
 CONDITIONS: Final = ("If-None-Match", "If-Match", "If-Unmodified-Since")
 PRECONDITIONS: Final = (*CONDITIONS, IF_NOT_MODIFIED)
+CONDITIONAL_WRITING: Final = (*PRECONDITIONS, "sloppy_condition")
 """The headers that make a write conditional."""
 READING: Final = ("r", "pr", "node_confirms", "basic_quorum", "notfound_ok")
 WRITING: Final = ("w", "dw", "pw", "node_confirms", "sync_on_write", "asis")

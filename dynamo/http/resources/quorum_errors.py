@@ -24,6 +24,7 @@ def explain_quorum_error(
     *,
     is_read: bool,
     weaker: Mapping[str, int] | None = None,
+    is_strict_condition: bool = False,
 ) -> None:
     """Set the error's `explanation`, and its `reason` if the cluster is too small."""
     api.cluster.explain_quorum_error(error)
@@ -36,6 +37,7 @@ def explain_quorum_error(
         parameters,
         is_consistent=is_consistent,
         is_read=is_read,
+        is_strict_condition=is_strict_condition,
         counts_machines=api.cluster.has_counted_machines(error),
         weaker=weaker,
     )
@@ -87,5 +89,7 @@ def access_of(request: HttpRequest, path: str, parameters: Container[str]) -> Ac
     elif "/datatypes" in path or "/counters" in path:
         access |= Access.READ
     elif has_write_conditions(request.headers) or IF_NOT_MODIFIED in request.headers:
-        access |= Access.READ | Access.CONDITION
+        options = parse_parameters(split_query(request.raw_path)[1]).options
+        is_sloppy = options.allows_several_winners
+        access |= Access.READ | (Access.SLOPPY_CONDITION if is_sloppy else Access.STRICT_CONDITION)
     return access

@@ -26,10 +26,10 @@ from dynamo.http.openapi.answers import (
 )
 from dynamo.http.openapi.parameters import (
     ANY_OBJECT,
+    CONDITIONAL_WRITING,
     CONDITIONS,
     DESCRIBING,
     EXPIRING,
-    PRECONDITIONS,
     READING,
     RETRYING,
     WRITING,
@@ -94,7 +94,7 @@ _STORING: Final = (
     "as_object",
     "returnbody",
     VCLOCK,
-    *PRECONDITIONS,
+    *CONDITIONAL_WRITING,
     *DESCRIBING,
     *RETRYING,
 )
@@ -233,7 +233,7 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         " newer values are deleted too; use `If-Match` to prevent this. The context of a missing"
         " key never deletes anything.",
         _DELETED,
-        (*READING, *WRITING, "rw", *ANY_OBJECT, VCLOCK, *PRECONDITIONS, *RETRYING),
+        (*READING, *WRITING, "rw", *ANY_OBJECT, VCLOCK, *CONDITIONAL_WRITING, *RETRYING),
         needs=(Permission.DELETE,),
         tag=OBJECTS,
     )

@@ -18,9 +18,9 @@ from dynamo.http.openapi.answers import (
 )
 from dynamo.http.openapi.parameters import (
     ANY_OBJECT,
+    CONDITIONAL_WRITING,
     CONDITIONS,
     EXPIRING,
-    PRECONDITIONS,
     READING,
     RETRYING,
     WRITING,
@@ -98,7 +98,15 @@ def routes() -> Iterator[HttpRoute]:
             f"store{style}Version",
             "Store a value with its context as JSON. Returns the same document as a read.",
             _STORED,
-            (*WRITING, *READING, *ANY_OBJECT, *EXPIRING, "as_object", *PRECONDITIONS, *RETRYING),
+            (
+                *WRITING,
+                *READING,
+                *ANY_OBJECT,
+                *EXPIRING,
+                "as_object",
+                *CONDITIONAL_WRITING,
+                *RETRYING,
+            ),
             needs=(Permission.PUT, Permission.GET),  # the response shows other clients' values
             tag=OBJECTS,
             body={
@@ -124,7 +132,7 @@ def routes() -> Iterator[HttpRoute]:
             f"delete{style}Versions",
             "Delete the values that a context covers. Returns the same document as a read.",
             _DELETED,
-            (*READING, *WRITING, "rw", *ANY_OBJECT, *PRECONDITIONS, *RETRYING),
+            (*READING, *WRITING, "rw", *ANY_OBJECT, *CONDITIONAL_WRITING, *RETRYING),
             needs=(Permission.DELETE, Permission.GET),
             tag=OBJECTS,
             body={

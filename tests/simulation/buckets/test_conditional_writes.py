@@ -65,8 +65,9 @@ def story(key=KEY, excused=()):
     return run
 
 
-async def winners(world, nodes, key, condition):
-    won = await asyncio.gather(*(write(world, n, key, n.encode(), condition) for n in nodes))
+async def winners(world, nodes, key, condition, **asked):
+    writes = (write(world, node, key, node.encode(), condition, **asked) for node in nodes)
+    won = await asyncio.gather(*writes)
     return [node.encode() for node, has_won in zip(nodes, won, strict=True) if has_won]
 
 
@@ -117,10 +118,11 @@ def test_exactly_one_write_wins_when_primary_disks_are_full(key, full_count):
     async def _(world, *nodes):
         for node in nodes[:full_count]:
             world.machines[node].disk.bytes_max = world.machines[node].disk.held_bytes
-        assert len(await winners(world, nodes, key, ONLY_CREATES)) == 1
+        asked = {"sloppy_condition": full_count > 1}  # a majority of the primaries is full
+        assert len(await winners(world, nodes, key, ONLY_CREATES, **asked)) == 1
         for pause_s in (0, 1.5, 5):
             await asyncio.sleep(pause_s)
-            assert not await winners(world, nodes, key, ONLY_CREATES)
+            assert not await winners(world, nodes, key, ONLY_CREATES, **asked)
 
 
 def test_only_version_specific_condition_replaces_siblings():
@@ -160,14 +162,28 @@ def test_conditional_delete_of_data_type_requires_current_version(bucket):
         assert await redis(world, first, "SCARD k") == [1]
 
 
-def test_one_write_wins_on_each_side_of_network_partition():
+@pytest.mark.parametrize("asked", [{}, {"w": 1, "dw": 1, "r": 1}, {"n_val": 1}], ids=str)
+@in_each_bucket
+def test_minority_rejects_conditional_writes_in_network_partition(key, asked):
+    @story(key)
+    async def _(world, first, second, third, *others):
+        split(world, [first, *others], Cut.REFUSE)
+        await asyncio.sleep(5)
+        for node in (first, *others):
+            with pytest.raises(QuorumError) as refusal:
+                await write(world, node, key, b"x", ONLY_CREATES, **asked)
+            assert refusal.value.definite
+        assert len(await winners(world, [second, third], key, ONLY_CREATES, **asked)) == 1
+
+
+def test_one_sloppy_write_wins_on_each_side_of_network_partition():
     @story()
     async def _(world, *nodes):
         split(world, nodes[3:], Cut.REFUSE)
         await asyncio.sleep(5)
         won = [
-            *await winners(world, nodes[:3], KEY, ONLY_CREATES),
-            *await winners(world, nodes[3:], KEY, ONLY_CREATES),
+            *await winners(world, nodes[:3], KEY, ONLY_CREATES, sloppy_condition=True),
+            *await winners(world, nodes[3:], KEY, ONLY_CREATES, sloppy_quorum=True),
         ]
         assert len(won) == 2
         await world.heal_all()
@@ -186,18 +202,20 @@ def test_stand_ins_alone_cannot_create_key_in_bucket_without_siblings():
         await asyncio.sleep(5)
         for node in nodes[3:]:
             with pytest.raises(QuorumError) as refusal:
-                await write(world, node, key, b"x", ONLY_CREATES)
+                await write(world, node, key, b"x", ONLY_CREATES, sloppy_condition=True)
             assert refusal.value.definite
 
 
 @pytest.mark.parametrize("cut", list(Cut))
-def test_sloppy_bucket_with_siblings_accepts_conditional_writes_in_network_partition(cut):
+def test_sloppy_bucket_with_siblings_accepts_sloppy_conditions_in_network_partition(cut):
     async def refusals(world, *_):
         async def sign_up(number):
             await asyncio.sleep(number * 0.05)
             key, node = Key(b"siblings", b"b", b"%d" % number), world.names[number % 5]
             try:
-                return not await write(world, node, key, b"x", ONLY_CREATES, timeout_s=10)
+                return not await write(
+                    world, node, key, b"x", ONLY_CREATES, timeout_s=10, sloppy_condition=True
+                )
             except RequestError:
                 return True
 

@@ -91,7 +91,8 @@ def test_racing_creates_wait_for_their_slow_coordinator():
         (first, second, third), stand_ins = await start(world)
         delay_links(world, first, [second, third, *stand_ins], 0.3)
         ports = HttpPorts(world)
-        creates = (ports.ask(name, "PUT", path_of(KEY), CREATE, b"v") for name in (first, second))
+        path = f"{path_of(KEY)}?sloppy_condition=true"
+        creates = (ports.ask(name, "PUT", path, CREATE, b"v") for name in (first, second))
         assert sorted(reply.status for reply in await asyncio.gather(*creates)) == [204, 412]
         assert world.sum_counters()["coordinators_bypassed"] == 0
 

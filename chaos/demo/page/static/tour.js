@@ -148,17 +148,18 @@ async function beginSignUp(state) {
 }
 
 /** Register the name for Ann (side 0) or Bob (side 1), if it does not exist yet. */
-async function signUp(side) {
+async function signUp(side, options = {}) {
   const [person, node] = [["Ann", "Bob"][side], tour.sides[side][0]];
   const fields = { action: "put", node, value: person, if_absent: true };
-  return { ...(await request({ ...tour.name, ...fields })), person, side };
+  return { ...(await request({ ...tour.name, ...fields, ...options })), person, side };
 }
 
 async function signUpSloppily() {
-  const answers = [await signUp(0), await signUp(1)];
+  const sloppy = { sloppy_condition: true };
+  const answers = [await signUp(0, sloppy), await signUp(1, sloppy)];
   return answers.some(({ failed }) => failed)
     ? "A sign-up failed, because a single node cannot form a quorum, not even a sloppy one."
-    : "Two winners: the name appeared to be free on both sides. The bucket is available, but not consistent.";
+    : "Two winners: with a sloppy condition, the name appeared to be free on both sides. That is available, but not consistent.";
 }
 
 async function signUpConsistently({ load }) {

@@ -6,8 +6,10 @@ from typing import Final
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import DATABASES
 from dynamo.core.cluster.facts import PROPERTIES, REGIONS, TYPE, Fact
+from dynamo.core.cluster.levels import FENCED_CONDITIONS_LEVEL
 from dynamo.core.datatypes.operations import (
     ObjectOperation,
+    ReplaceObject,
     Update,
     allows_only_one_winner,
     is_on_consistent_bucket,
@@ -27,9 +29,9 @@ class UpdateMode(enum.Enum):
 
     Attributes:
         MERGE: the update is merged with concurrent updates, as in a CRDT.
-        CLAIM: like MERGE, for a conditional write with one winner, such as SET NX. It needs a Paxos
-            term, which keeps it from succeeding concurrently with an ordered update while new
-            bucket properties spread through the cluster.
+        CLAIM: like MERGE, for a write with one winner: SET NX, or a conditional put or delete with
+            strict quorums. It needs a Paxos term, which keeps it from succeeding concurrently with
+            a write of another coordinator.
         OVERWRITE: a plain SET in an ordered (linearizable) database.
         ORDERED: any other update in an ordered database, and each in a consistent bucket.
     """
@@ -84,6 +86,12 @@ class UpdateModeSelector:
             return UpdateMode.OVERWRITE if overwrites else UpdateMode.ORDERED
         if self.conditional_writes_need_term(key) and any(
             map(allows_only_one_winner, update.operations)
+        ):
+            return UpdateMode.CLAIM
+        if (
+            ReplaceObject in map(type, update.operations[:1])
+            and are_strict_majority_quorums(read, write)
+            and self._view.level >= FENCED_CONDITIONS_LEVEL
         ):
             return UpdateMode.CLAIM
         return UpdateMode.MERGE

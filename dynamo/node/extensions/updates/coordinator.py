@@ -163,8 +163,8 @@ class DataTypeCoordinator(Coordinator):
             request.object_operation = first
             needs_first_primary = True
             request.probes_coordinator = write.sloppy
-            request.may_bypass_stragglers = not request.is_ordinary_conditional_write
         request.mode = modes.mode_of(key, update, read, write)
+        request.may_bypass_stragglers = not request.is_unfenced_conditional_write
         request.needs_first_primary = needs_first_primary or request.mode.needs_term
         session = scope.session
         request.known = session.context_with_session_dots(encoded, {}) if session else None

@@ -83,6 +83,15 @@ class UpdateForwarder:
             request, self._view.route(request.encoded, quorum.n, sloppy=quorum.sloppy)
         )
 
+    def would_bounce(self, request: AnyUpdateRequest, sender: NodeId) -> bool:
+        """Whether this node would return an update to a sender that is unaware of its lag."""
+        me = self._ctx.me
+        if me not in self._view.lagging:
+            return False
+        route = self._view.route(request.encoded, request.write.n, sloppy=request.write.sloppy)
+        is_earlier = me in takewhile(sender.__ne__, route.preference.primaries)
+        return is_earlier and primaries_before_me(me, route)[:1] == [sender]
+
     async def _without_silent_nodes(self, route: Route, deadline_s: float) -> Route:
         """Probe the nodes that rank before this one, and return the route without those that fail.
 

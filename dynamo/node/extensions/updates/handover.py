@@ -94,9 +94,10 @@ class CoordinatorHandover:
     async def ask_for_former_winners(
         self, request: AnyUpdateRequest, until_s: float
     ) -> list[LastWinnerReply]:
-        """Ask each former coordinator for its last winner. Only a sloppy write skips a silent one.
+        """Ask each former coordinator for its last winner.
 
-        This comes before the read, so that overlapping quorums find a winner that has ended.
+        This comes before the read, so that overlapping quorums find a winner that has ended. A
+        silent coordinator is skipped only by a sloppy write, or by one whose term fences it off.
 
         Raises:
             BallotTooLow: one does not answer, so the request must begin again.
@@ -104,7 +105,7 @@ class CoordinatorHandover:
         if not (nodes := self.former_coordinators(request.encoded)):
             return []
         requests = dict.fromkeys(nodes, ReadLastWinner(request.encoded, self._view.ring.epoch))
-        is_strict = not request.write.sloppy
+        is_strict = not request.write.sloppy and request.is_unfenced_conditional_write
         if is_strict:
             replies = await call_all(self._send, requests, until_s - self._clock_s())
         else:

@@ -21,6 +21,7 @@ from dynamo.core.versioning.stamps import (
     term_of,
 )
 from dynamo.errors import BallotTooLow, DeadlineExceeded, DynamoError
+from dynamo.node.extensions.paxos.modes import UpdateMode
 from dynamo.node.extensions.paxos.terms import Term, TermRegistry
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
 from dynamo.node.membership.cluster_view import ClusterView
@@ -55,6 +56,8 @@ def take_ballot(terms: TermRegistry, request: AnyUpdateRequest) -> bool:
             return False
         operations = request.change.operations
         may_delete = not NEVER_DELETING.issuperset(map(type, operations))
+        if request.mode is UpdateMode.CLAIM and request.object_operation is not None:
+            may_delete = False  # its key has no stamps
         attempt.ballot = terms.ballot_for_update(term, may_delete=may_delete)
         if operations and type(operations[0]) is RenameLock:
             attempt.hold = operations[0]

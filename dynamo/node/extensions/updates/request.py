@@ -116,6 +116,11 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         return type(operation) is ReplaceObject and not operation.is_ordered
 
     @property
+    def is_unfenced_conditional_write(self) -> bool:
+        """Whether it is a conditional write that no Paxos term protects from other coordinators."""
+        return self.is_ordinary_conditional_write and not self.mode.needs_term
+
+    @property
     def could_lose_data(self) -> bool:
         """Whether it removes whatever its read finds, or overwrites without keeping siblings."""
         if type(operation := self.object_operation) is ReplaceObject:

@@ -230,9 +230,11 @@ class UpdateSteps(WriteSteps[AnyUpdateRequest, ForwardUpdate, UpdateDone]):
         request.read, request.write = quorums_for_update(update, read, quorum)
         if update.operations and isinstance(first := update.operations[0], ObjectOperation):
             request.object_operation = first
-            request.may_bypass_stragglers = not request.is_ordinary_conditional_write
         request.mode = self._modes.mode_of(key, update, request.read, request.write)
-        request.needs_first_primary = request.mode.needs_term
+        request.may_bypass_stragglers = not request.is_unfenced_conditional_write
+        request.needs_first_primary = request.mode.needs_term and not self._forwarder.would_bounce(
+            request, incoming.node
+        )
         return request
 
     # -- 2. the ballot and the read ----------------------------------------------------------------

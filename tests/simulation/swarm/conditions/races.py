@@ -1,4 +1,4 @@
-"""Clients whose conditional writes race in ordinary buckets, over HTTP.
+"""Clients whose sloppy conditional writes race in ordinary buckets, over HTTP.
 
 While all running nodes reach each other and agree on who is up:
 
@@ -109,7 +109,9 @@ class RaceClients(FeatureClients):
         await asyncio.sleep(self.rng.choice([0.0, 10 ** self.rng.uniform(-4, -2)]))
         node, began_s = self._any_node(), self.world.loop.time()
         headers = {"Content-Type": "text/plain", **conditions}
-        reply = await self._ports.ask(node, "PUT", path_of(key), headers, body)
+        reply = await self._ports.ask(
+            node, "PUT", f"{path_of(key)}?sloppy_condition=true", headers, body
+        )
         self.world.trace.note_readable_event(
             f"{key} = {body} if {conditions} at {node} from {began_s}: {reply}"
         )

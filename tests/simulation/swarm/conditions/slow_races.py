@@ -123,7 +123,7 @@ async def _run_race(world, key, race):
 
     async def create(position, delay_s):
         await asyncio.sleep(race.lead_s + delay_s)
-        path = f"{path_of(key)}?timeout={race.timeout_ms}"
+        path = f"{path_of(key)}?timeout={race.timeout_ms}&sloppy_condition=true"
         headers = {"Content-Type": "text/plain", "If-None-Match": "*"}
         body = rng.randbytes(race.value_bytes)
         return (await ports.ask(nodes[position], "PUT", path, headers, body)).status

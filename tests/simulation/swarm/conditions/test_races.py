@@ -154,6 +154,7 @@ def race_with_a_paused_former_coordinator(seed, unreached=()):
     return in_world(seed, SLOW_LINKS, scenario)
 
 
+@pytest.mark.usefixtures("without_terms")
 @pytest.mark.parametrize("seed", range(4))
 def test_strict_write_waits_for_paused_former_coordinator(seed):
     statuses = race_with_a_paused_former_coordinator(seed)
@@ -161,6 +162,14 @@ def test_strict_write_waits_for_paused_former_coordinator(seed):
     assert [204, 204] not in statuses
 
 
+@pytest.mark.parametrize("seed", range(4))
+def test_term_fences_off_a_paused_former_coordinator(seed):
+    statuses = race_with_a_paused_former_coordinator(seed)
+    assert statuses
+    assert all(race.count(204) <= 1 for race in statuses)
+
+
+@pytest.mark.usefixtures("without_terms")
 @pytest.mark.parametrize("seed", range(4))
 def test_only_one_conditional_write_succeeds_when_replica_lookup_times_out(monkeypatch, seed):
     async def ask_after_the_winner_has_ended(*arguments, ask=handover.call_all):
@@ -181,14 +190,14 @@ def without_claims(monkeypatch):
     monkeypatch.setattr(RivalCoordinators, "rivals_of", lambda *_: set())
 
 
-@pytest.mark.usefixtures("without_hedging", "without_claims")
+@pytest.mark.usefixtures("without_hedging", "without_claims", "without_terms")
 def test_two_writes_win_if_the_former_coordinator_is_not_asked():
     assert [204, 204] not in race_with_a_paused_former_coordinator(0)
     with bugs.former_coordinator_is_not_asked():
         assert [204, 204] in race_with_a_paused_former_coordinator(0)
 
 
-@pytest.mark.usefixtures("without_hedging", "without_claims")
+@pytest.mark.usefixtures("without_hedging", "without_claims", "without_terms")
 def test_two_writes_win_if_the_former_coordinator_still_decides():
     with bugs.former_coordinator_still_decides():
         runs = map(race_through_moves, range(4, 24))

@@ -49,7 +49,11 @@ def set_views(world, key, views):
 async def create(world, key, node, delay_s=0.0):
     await asyncio.sleep(delay_s)
     headers = {"Content-Type": "text/plain", "If-None-Match": "*"}
-    return (await HttpPorts(world).ask(node, "PUT", path_of(key), headers, b"x")).status
+    return (
+        await HttpPorts(world).ask(
+            node, "PUT", f"{path_of(key)}?sloppy_condition=true", headers, b"x"
+        )
+    ).status
 
 
 def race_outcomes(bucket_type, views):
@@ -73,6 +77,7 @@ def test_race_has_one_winner_when_nodes_disagree_about_which_are_lagging(bucket_
 
 
 @pytest.mark.parametrize("rule", ["_bypassed_primaries", "_grant_claim", "require_no_new_claim"])
+@pytest.mark.usefixtures("without_terms")
 def test_race_has_two_winners_when_a_rival_coordinator_check_is_disabled(monkeypatch, rule):
     monkeypatch.setattr(RivalCoordinators, rule, lambda *_: set())
     assert (204, 204, 412) in race_outcomes("race-strict", VIEWS["each primary chooses itself"])
@@ -103,7 +108,7 @@ def test_recovered_primary_waits_for_a_rival_that_is_still_sending_its_value(mon
         async def put(node, delay_s, timeout_ms):
             await asyncio.sleep(delay_s)
             headers = {"Content-Type": "text/plain", "If-Match": read.headers["etag"]}
-            path = f"{path_of(key)}?timeout={timeout_ms}&r=1"
+            path = f"{path_of(key)}?timeout={timeout_ms}&r=1&sloppy_condition=true"
             return (await HttpPorts(world).ask(node, "PUT", path, headers, node.encode())).status
 
         await world.start_all()

@@ -1,4 +1,4 @@
-"""A sloppy bucket with siblings accepts conditional writes from the first moment of a partition."""
+"""A sloppy bucket with siblings accepts sloppy conditions from the first moment of a partition."""
 
 import asyncio
 from itertools import product
@@ -38,6 +38,7 @@ def count_failures(seed, cuts, mode):
         async def create(number):
             await asyncio.sleep(number * PAUSE_S)
             node, path = world.names[number % 5], f"/types/carts/buckets/b/keys/k{number}"
+            path += "?sloppy_condition=true"
             headers = {"Content-Type": "text/plain", "If-None-Match": "*"}
             return (await ports.ask(node, "PUT", path, headers, b"x")).status != 204
 

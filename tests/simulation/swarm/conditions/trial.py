@@ -1,5 +1,7 @@
 """The small, hostile world of `ordering/trial.py`, with the keys of a consistent bucket.
 
+Some worlds have the racing conditional writes of `raced_keys.py` instead.
+
 It has the same faults of single messages, events and rules for errors. In some worlds clients begin
 at the previous feature level, and write while the cluster is upgraded.
 """
@@ -16,11 +18,13 @@ from tests.simulation.support.upgrades import upgrade
 from tests.simulation.swarm.conditions.clients import with_bucket_types
 from tests.simulation.swarm.conditions.consistent_keys import CONSISTENT, MIXES, ConsistentKey
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
+from tests.simulation.swarm.conditions.raced_keys import RacedKey
 from tests.simulation.swarm.ordering import plans as ordering
 from tests.simulation.swarm.ordering.messages import FaultyMessages
 from tests.simulation.swarm.ordering.trial import OrderingTrial
 
 BUCKET = Bucket(CONSISTENT.encode(), b"b")
+RACED_BUCKET = Bucket(b"default", b"b")
 PROPERTIES = {"consistent": True, "compression": True}
 
 
@@ -29,6 +33,7 @@ class ConditionsPlan(ordering.OrderingPlan):
     """One world. Its only `past` is "upgrade", and it has no pipelines."""
 
     mixes: tuple[str, ...] = MIXES
+    is_raced: bool = False
 
     @property
     def options(self):
@@ -41,7 +46,9 @@ def draw(seed):
     drawn, rng = ordering.draw(f"{seed}/conditions"), random.Random(f"{seed}/conditions")
     plan = ConditionsPlan(**{field.name: getattr(drawn, field.name) for field in fields(drawn)})
     past = "upgrade" if drawn.past in ("upgrade", "loosen") else None
-    return replace(plan, mixes=rng.sample(MIXES, 3), grouped=0.0, past=past)
+    mixes = rng.sample(MIXES, 3)
+    is_raced = past is None and rng.random() < 0.4
+    return replace(plan, mixes=mixes, grouped=0.0, past=past, is_raced=is_raced)
 
 
 def run_plan(seed, plan, *, keep_all=False, read_s=None):
@@ -81,8 +88,12 @@ class ConditionsTrial(OrderingTrial):
     def _new_key(self):
         """Keys of one partition share a promise and a floor."""
         ring, plan = self.world.node("n1").ring, self.plan
-        keys = (Key(*BUCKET, b"c%d_" % number) for number in self._numbers)
+        bucket = RACED_BUCKET if plan.is_raced else BUCKET
+        keys = (Key(*bucket, b"c%d_" % number) for number in self._numbers)
         name = next(key for key in keys if ring.partition_of(encode_key(key)) == 0)
+        if plan.is_raced:
+            self._all_keys.append(RacedKey(self.world, self._ports, name, self._note_outcome))
+            return self._all_keys[-1]
         mix, note = self._rng.choice(plan.mixes), self._note_reply
         key = ConsistentKey(self.world, self._ports, name, mix, plan.ttls_s, self._flushes, note)
         self._all_keys.append(key)
@@ -94,7 +105,8 @@ class ConditionsTrial(OrderingTrial):
 
     def _note_reply(self, invocation, _began_s, error):
         if invocation.verb not in ("flush", "restore"):
-            prefix = "ERR outcome unknown:" if invocation.outcome is Outcome.UNKNOWN else "TRYAGAIN"
-            self._replies[invocation.node].append(
-                (invocation, error and Error(f"{prefix} {error}"))
-            )
+            self._note_outcome(invocation.node, invocation, invocation.outcome, error)
+
+    def _note_outcome(self, node, request, outcome, error):
+        prefix = "ERR outcome unknown:" if outcome is Outcome.UNKNOWN else "TRYAGAIN"
+        self._replies[node].append((request, error and Error(f"{prefix} {error}")))

@@ -11,6 +11,7 @@ from dynamo.errors import QuorumError
 from tests.support.http_client import PLAIN, serving
 from tests.unit.http.nodes import add_members, running
 
+SLOPPY = "sloppy_condition=true"
 IF_ABSENT = {**PLAIN, "If-None-Match": "*"}
 JSON = {"Content-Type": "application/json"}
 
@@ -37,8 +38,8 @@ async def python_client(node):
         (("DELETE", "/types/lww/buckets/b/keys/k"), 404),
         (("DELETE", "/types/multi/buckets/b/keys/k"), 404),
         (("POST", "/buckets/b/keys/k/touch?ttl_s=9"), 404),
-        (("PUT", "/buckets/b/keys/k", {**PLAIN, "If-Match": "*"}, b"x"), 412),
-        (("PUT", "/types/multi/buckets/b/keys/k", IF_ABSENT, b"x"), 204),
+        (("PUT", f"/buckets/b/keys/k?{SLOPPY}", {**PLAIN, "If-Match": "*"}, b"x"), 412),
+        (("PUT", f"/types/multi/buckets/b/keys/k?{SLOPPY}", IF_ABSENT, b"x"), 204),
         (("POST", "/types/sets/buckets/b/datatypes/k", JSON, b'{"remove":"x"}'), 412),
         (("POST", "/types/counters/buckets/b/datatypes/k?returnbody=true", JSON, b"1"), 200),
         (("POST", "/types/counters/buckets/b/datatypes", JSON, b"1"), 201),
@@ -165,13 +166,25 @@ async def test_precautionary_delete_does_not_report_a_value(python_client):
 
 async def test_writes_that_could_hide_a_value_are_not_applied(python_client):
     bucket = python_client.bucket("b", codec=TEXT)
-    for write in (bucket.update("k", pytest.fail), bucket.put("k", "x", if_none_match=True)):
+    create = bucket.put("k", "x", if_none_match=True, sloppy_condition=True)
+    for write in (bucket.update("k", pytest.fail), create):
         with pytest.raises(QuorumError) as refused:
             await write
         assert (refused.value.what, refused.value.definite) == ("PR", True)
     with pytest.warns(StandInWarning):
         assert await bucket.get_or_load("k", lambda: "loaded") == "loaded"
     assert not await bucket.get("k")
+
+
+async def test_condition_names_its_majority_and_the_way_to_give_it_up(python_client):
+    bucket = python_client.bucket("b", bucket_type="multi", codec=TEXT)
+    for write in (
+        bucket.put("k", "x", if_none_match=True),
+        bucket.update("k", str, conditional=True),
+    ):
+        with pytest.raises(QuorumError, match=r"majority.*sloppy_condition=true") as refused:
+            await write
+        assert refused.value.definite
 
 
 async def test_update_succeeds_if_bucket_allows_siblings_or_value_exists(python_client):
