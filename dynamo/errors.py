@@ -214,6 +214,10 @@ class UnknownBucketType(BadRequest):
         super().__init__(f"Unknown bucket type: {bucket_type.decode('utf-8', 'surrogateescape')}")
 
 
+class TypeNotEmpty(BadRequest):
+    """A bucket type cannot be removed, because it has keys or is shared with another region."""
+
+
 class UnknownUser(BadRequest):
     """There is no user with this name."""
 

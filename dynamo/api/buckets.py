@@ -29,10 +29,12 @@ class BucketService:
 
     Attributes:
         types: lists, creates and activates bucket types.
+        type_remover: removes them.
     """
 
     def __init__(self, node: Node) -> None:
         self.types = node.bucket_types
+        self.type_remover = node.type_remover
         self._registry = node.properties
         self._changes = node.bucket_properties
         self._key_lister = node.key_lister

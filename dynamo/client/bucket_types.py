@@ -133,7 +133,10 @@ class BucketTypeSetup:
             if not is_active:
                 remedy = "or replace the inactive type with create_bucket_type"
             elif fixed := [name for name in _FIXED_DEFAULTS if name in differences]:
-                remedy = f"because {' and '.join(fixed)} cannot be changed after activation"
+                remedy = (
+                    f"because {' and '.join(fixed)} cannot be changed after activation, or call"
+                    " remove_bucket_type if the type has no keys"
+                )
             else:
                 remedy = "or change it with update_bucket_type"
             shown = "; ".join(

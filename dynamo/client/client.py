@@ -427,6 +427,19 @@ class Client:
         path = f"/types/{_quoted_type(name)}/props"
         await put_properties(self._client_parts, path, properties, allow_unknown=allow_unknown)
 
+    async def remove_bucket_type(self, name: str) -> None:
+        """Remove a bucket type that has no keys, so that its name can be used again.
+
+        All nodes must be up. The properties of its buckets are removed too. If the call is
+        interrupted, the type may reject writes until you repeat the call or activate the type.
+
+        Raises:
+            Refused: The type never existed (`status` is 404), has keys or is shared with another
+                region (409), or is built in or defined in the settings (400).
+        """
+        request = ClientRequest(method="DELETE", path=_admin_type_path(name))
+        expect_status(await self._client_parts.exchange(request), 204, read=False)
+
     async def remove(self, node: str, *, even_if_up: bool = False) -> None:
         """Remove a node from the cluster permanently.
 

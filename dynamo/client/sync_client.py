@@ -104,6 +104,7 @@ class SyncSetKey(_Wrapper[SetKey]):
     count = _blocking_method(SetKey.count)
     page = _blocking_method(SetKey.page)
     add = _blocking_method(SetKey.add)
+    remove_bucket_type = _blocking_method(Client.remove_bucket_type)
     remove = _blocking_method(SetKey.remove)
 
 

@@ -115,8 +115,8 @@ def create(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
 def activate(urls: list[str], name: str) -> None:
     """Activate a bucket type so that it can be used.
 
-    Every node must confirm that it has received the type. An active type cannot be recreated or
-    removed.
+    Every node must confirm that it has received the type. To redefine an active type, remove it
+    first.
     """
     _run(_activate(urls, name))
 
@@ -136,6 +136,18 @@ def update(urls: list[str], allow_unknown: bool, name: str, properties: JsonObje
     settings file. The update takes precedence over the file and does not require a restart.
     """
     _run(_update(urls, name, properties, allow_unknown=allow_unknown))
+
+
+@bucket_type.command(epilog=help_examples("dynamo bucket-type remove sessions"))
+@with_node_options
+@_name
+def remove(urls: list[str], name: str) -> None:
+    """Remove a bucket type that has no keys.
+
+    Every node must confirm that it holds no key of the type. The properties of its buckets are
+    removed too, and the name can then be created again.
+    """
+    _run(_remove(urls, name))
 
 
 @bucket_type.command(epilog=help_examples("dynamo bucket-type status sessions"))
@@ -201,6 +213,13 @@ async def _update(
         except Refused as refused:
             raise BadRequest(f"cannot update {name}: {refusal_reason_of(refused)}") from refused
     click.echo(f"{name} updated")
+    return ExitStatus.DONE
+
+
+async def _remove(urls: Sequence[str], name: str) -> ExitStatus:
+    async with Client(urls, timeout_s=ANSWER_S_MAX, **given_credential_options()) as client:
+        await client.remove_bucket_type(name)
+    click.echo(f"{name} removed")
     return ExitStatus.DONE
 
 

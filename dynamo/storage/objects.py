@@ -105,6 +105,8 @@ class ObjectStore(ObjectReader):
             changed a copy, and left values of several actors in it.
         is_flushed: whether a flush of its bucket has made an encoded key obsolete
             (`core/objects/generations.py`), so that a merge need not store it.
+        check_write: called with the encoded key and state of each object that is about to be
+            stored. If it raises, nothing of its batch is stored.
         shortened: the prefixes of the keys whose records may be stored in a compact form
             (`short_forms.py`).
         extra_operations: operations that are added to every commit that changes objects.
@@ -141,6 +143,7 @@ class ObjectStore(ObjectReader):
         self.on_stored: Callable[[bytes, bytes], None] | None = None
         self.on_concurrent: Callable[[bytes, Siblings, Siblings], None] = lambda *_: None
         self.is_flushed: Callable[[bytes], bool] = lambda _key: False
+        self.check_write: Callable[[bytes, bytes], None] | None = None
         self.shortened: tuple[bytes, ...] = ()
         self.extra_operations: tuple[Operation, ...] = ()
         self._pending: dict[bytes, _Pending] = {}
@@ -562,6 +565,8 @@ class ObjectStore(ObjectReader):
             before = change.before
             after = change.after
             if after is not before:
+                if after and self.check_write is not None:
+                    self.check_write(change.key, after)
                 change.is_plain = is_single_plain_value(after) and (
                     not before or is_single_plain_value(before)
                 )

@@ -4,8 +4,16 @@ A type is created, may be redefined by creating it again, and is then activated.
 exist from then on, so an active type never changes; changes to its properties are separate facts.
 An active type wins over every inactive one, so a node that creates it anew before it has heard of
 the activation changes nothing.
+
+A removal (`node/membership/type_removal.py`) first closes the type, which begins its next *cycle*.
+A later cycle wins over an earlier one. Within a cycle, the closing type has the lowest rank,
+removed and re-created ones follow in the order of their revisions, and an active one wins.
+
+    version in cycle 0    active (1 byte), revision
+    in later cycles       2, cycle (4 bytes), rank (1 byte), revision
 """
 
+import struct
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 
@@ -22,6 +30,12 @@ from dynamo.errors import BadRequest, CodecError
 RESERVED = frozenset({DEFAULT_BUCKET_TYPE, b"any"})
 """Names that no new type can have: the default type's, and one that Riak reserves."""
 
+CYCLES_MAX = 2**16
+"""How often a type can be closed. Each definition needs its own range of property revisions."""
+
+_REVISIONS_PER_DEFINITION = 2**30
+_LATER_CYCLE = struct.Struct(">BIB")
+
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class BucketType:
@@ -31,21 +45,44 @@ class BucketType:
         given: the properties that its creator set; the others have the defaults of types.
         active: buckets of this type may exist.
         claimant: the node that created it.
+        closing: it is being removed. Its keys can be read and deleted, but not written.
+        removed: it no longer exists.
+        cycle: how often a type of this name has been closed.
+        removals: how many earlier definitions had been active and were removed.
     """
 
     name: bytes
     given: Mapping[str, object]
     active: bool
     claimant: NodeId
+    closing: bool = False
+    removed: bool = False
+    cycle: int = 0
+    removals: int = 0
 
     @property
     def all_properties(self) -> dict[str, object]:
         """All properties of the type as created, with defaults and without later changes."""
-        return {**with_type_defaults(self.given), "active": self.active, "claimant": self.claimant}
+        has_buckets = self.active or self.closing
+        return {**with_type_defaults(self.given), "active": has_buckets, "claimant": self.claimant}
+
+    @property
+    def first_revision(self) -> Revision:
+        """Property changes with a lower revision were made to a removed definition."""
+        return Revision(self.removals * _REVISIONS_PER_DEFINITION, self.claimant)
 
     def as_active(self) -> "BucketType":
         """The same type, active."""
-        return replace(self, active=True)
+        return replace(self, active=True, closing=False)
+
+    def as_closing(self) -> "BucketType":
+        """This active type at the start of its removal."""
+        return replace(self, active=False, closing=True, cycle=self.cycle + 1)
+
+    def as_removed(self) -> "BucketType":
+        """What remains of this closing or inactive type after its removal."""
+        removals = self.removals + 1 if self.closing else self.removals
+        return replace(self, given={}, closing=False, removed=True, removals=removals)
 
 
 def check_type_name(name: bytes) -> None:
@@ -78,8 +115,10 @@ def encode_type(made: BucketType, by: NodeId, before: Fact | None) -> Fact:
     """
     number = _revision(before.version).number if before else 0
     document = {"props": dict(made.given), "active": made.active, "claimant": made.claimant}
+    if made.cycle or made.removed:
+        document["removal"] = [made.closing, made.removed, made.cycle, made.removals]
     body = encode_fact_body(document, "bucket type properties")
-    version = bytes([made.active]) + Revision(number + 1, by).encode()
+    version = _version_prefix(made) + Revision(number + 1, by).encode()
     return Fact(type_fact_name(made.name), version, body)
 
 
@@ -95,23 +134,45 @@ def decode_type(fact: Fact) -> BucketType:
         check_type_name(name)
     except BadRequest as error:
         raise CodecError(f"invalid bucket type record: {error}") from error
-    match decode_fact_body(fact.body):
+    document = decode_fact_body(fact.body)
+    match document:
         case {"props": dict(given), "active": bool(active), "claimant": str(claimant)} if (
-            is_node_id(claimant) and fact.version[0] == active
+            is_node_id(claimant)
         ):
             good, reasons = coerce_properties(given)
             reasons |= find_contradictions(with_type_defaults(good), typed=True)
             if reasons:
                 raise CodecError(f"bucket type record contains invalid properties: {reasons}")
-            return BucketType(name=name, given=good, active=active, claimant=NodeId(claimant))
+            made = BucketType(name=name, given=good, active=active, claimant=NodeId(claimant))
+            if "removal" in document:
+                made = _with_removal(made, document["removal"])
+            if fact.version.startswith(_version_prefix(made)):
+                return made
     raise CodecError("bucket type record must contain valid props, active and claimant fields")
 
 
+def _with_removal(made: BucketType, fields: object) -> BucketType:
+    match fields:
+        case [bool(closing), bool(removed), int(cycle), int(removals)] if (
+            0 <= removals <= cycle <= CYCLES_MAX and [made.active, closing, removed].count(True) < 2
+        ):
+            return replace(made, closing=closing, removed=removed, cycle=cycle, removals=removals)
+    raise CodecError("bucket type record contains an invalid removal field")
+
+
+def _version_prefix(made: BucketType) -> bytes:
+    if not made.cycle:
+        return bytes([made.active])
+    if made.closing:
+        return _LATER_CYCLE.pack(2, made.cycle, 0)
+    return _LATER_CYCLE.pack(2, made.cycle, 2 if made.active else 1)
+
+
 def _revision(version: bytes) -> Revision:
-    """Decode the revision in a bucket type's fact version, which follows the "active" byte."""
-    if version[:1] not in (b"\0", b"\1"):
-        raise CodecError("bucket type record version must start with 0 or 1")
-    return decode_revision(version[1:])
+    """Decode the revision in a bucket type's fact version."""
+    if version[:1] not in (b"\0", b"\1", b"\2"):
+        raise CodecError("bucket type record version must start with 0, 1 or 2")
+    return decode_revision(version[_LATER_CYCLE.size if version[0] == 2 else 1 :])
 
 
 def _is_text(name: bytes) -> bool:

@@ -9,6 +9,7 @@ its buckets that do not set that property themselves. Types and changes are fact
 import copy
 from collections import ChainMap
 from collections.abc import Mapping, MutableMapping
+from dataclasses import replace
 from typing import NamedTuple, cast
 
 from dynamo.core.buckets.bucket_changes import (
@@ -19,7 +20,13 @@ from dynamo.core.buckets.bucket_changes import (
     encode_changes,
     fact_name_of,
 )
-from dynamo.core.buckets.bucket_types import BucketType, check_type_name, decode_type, encode_type
+from dynamo.core.buckets.bucket_types import (
+    CYCLES_MAX,
+    BucketType,
+    check_type_name,
+    decode_type,
+    encode_type,
+)
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import (
     change_errors,
@@ -38,7 +45,7 @@ from dynamo.core.cluster.fact_json import BODY_BYTES_MAX
 from dynamo.core.cluster.facts import TYPE, Fact
 from dynamo.core.cluster.replica_counts import NVals
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, encode_bucket, type_prefix
-from dynamo.errors import BadRequest, CodecError
+from dynamo.errors import BadRequest, CodecError, UnknownBucketType
 
 CHANGED_BUCKETS_MAX = 4096
 """The most buckets with changed properties. Every node keeps all changes in memory; use a bucket
@@ -171,7 +178,7 @@ class PropertyRegistry:
     def created_type(self, name: bytes) -> BucketType | None:
         """A type as it was created at run time, even if the settings now replace it."""
         created = self._created_types.get(name)
-        return None if created is None else created.bucket_type
+        return None if created is None or created.bucket_type.removed else created.bucket_type
 
     def stored_changes(self, bucket: Bucket) -> Mapping[str, object]:
         """The properties that requests have set on exactly this bucket or type."""
@@ -214,6 +221,7 @@ class PropertyRegistry:
         active = dict.fromkeys(self._visible_types(), True) | dict.fromkeys(
             self._inactive_types, False
         )
+        active |= dict.fromkeys(filter(self.is_type_closing, active), False)
         return {name: active[name] for name in sorted(active, key=_default_first)}
 
     def type_creation_fact(self, name: bytes, given: Mapping[str, object], by: NodeId) -> Fact:
@@ -231,12 +239,19 @@ class PropertyRegistry:
             )
         if self.is_built_in_type(name):
             raise BadRequest(f"bucket type {shown} is built in; it can be updated but not created")
+        if self.is_type_closing(name):
+            raise BadRequest(
+                f"the removal of bucket type {shown} is incomplete; remove it again, or activate it"
+            )
         if name in self._types:
             raise BadRequest(
-                f"bucket type {shown} is already active; it can be updated but not recreated"
+                f"bucket type {shown} is already active; update it, or remove it first"
             )
         if name not in self._created_types and len(self._created_types) >= TYPES_MAX:
-            raise BadRequest(f"the limit of {TYPES_MAX} bucket types has been reached")
+            raise BadRequest(
+                f"the limit of {TYPES_MAX} bucket types has been reached, including removed ones;"
+                " reuse a name"
+            )
         reasons = type_creation_errors(given) | ineffective_property_errors(
             Bucket(name, b""), given
         )
@@ -244,6 +259,8 @@ class PropertyRegistry:
             raise type_creation_refusal(name, reasons)
         good, _ = coerce_properties(given)
         made = BucketType(name=name, given=good, active=False, claimant=by)
+        if known := self._created_types.get(name):
+            made = replace(made, cycle=known.bucket_type.cycle, removals=known.bucket_type.removals)
         return self._type_fact(made, by)
 
     def type_activation_fact(self, name: bytes, by: NodeId) -> Fact:
@@ -252,7 +269,7 @@ class PropertyRegistry:
 
     def is_type_created_at_run_time(self, name: bytes) -> bool:
         """Whether a type was created while the cluster ran, and is not in the settings."""
-        return name in self._created_types and name not in self._settings
+        return self.created_type(name) is not None and name not in self._settings
 
     def created_type_fact(self, name: bytes) -> Fact:
         """The gossiped fact of a bucket type that was created at run time, and so can be activated.
@@ -266,6 +283,50 @@ class PropertyRegistry:
         if name in self._settings:
             raise BadRequest(f"bucket type {shown} is defined in the settings with active = false")
         raise BadRequest(f"{shown} is not an existing bucket type")
+
+    def removable_type_fact(self, name: bytes) -> Fact:
+        """The gossiped fact of a bucket type that can be removed, or has been.
+
+        Raises:
+            BadRequest: the type is built in or defined in the settings.
+            UnknownBucketType: no type ever had this name.
+        """
+        shown = name.decode("utf-8", "backslashreplace")
+        if name == DEFAULT_BUCKET_TYPE or name in self._built_in:
+            raise BadRequest(f"bucket type {shown} is built in, and cannot be removed")
+        if name in self._settings:
+            raise BadRequest(f"bucket type {shown} is defined in the settings; remove it there")
+        if name not in self._created_types:
+            raise UnknownBucketType(name)
+        return self._created_types[name].fact
+
+    def type_closing_fact(self, name: bytes) -> Fact:
+        """The fact to gossip that closes an active type. All nodes compute the same one.
+
+        Raises:
+            BadRequest: it has been closed too often.
+        """
+        closing = self._created_types[name].bucket_type.as_closing()
+        if closing.cycle > CYCLES_MAX:
+            raise BadRequest(f"a bucket type can be removed at most {CYCLES_MAX} times")
+        return encode_type(closing, closing.claimant, None)
+
+    def type_removal_fact(self, name: bytes, by: NodeId) -> Fact:
+        """The fact to gossip that removes a closing or inactive type. Does not apply it."""
+        return self._type_fact(self._created_types[name].bucket_type.as_removed(), by)
+
+    def is_type_closing(self, name: bytes) -> bool:
+        """Whether a type is being removed, and may still have keys."""
+        created = self.created_type(name)
+        return created is not None and created.closing and name not in self._settings
+
+    def closed_types(self) -> list[bytes]:
+        """The types that were closed for removal, and have not been activated since."""
+        return [
+            name
+            for name, (_, created) in self._created_types.items()
+            if created.cycle and not created.active and name not in self._settings
+        ]
 
     def _type_fact(self, made: BucketType, by: NodeId) -> Fact:
         before = self._created_types.get(made.name)
@@ -330,7 +391,15 @@ class PropertyRegistry:
 
     def _changes_of(self, bucket: Bucket, by: NodeId) -> BucketChanges:
         known = self.remembered.get(fact_name_of(bucket))
-        return empty_bucket_changes(by) if known is None else decode_changes(known)
+        changes = empty_bucket_changes(by) if known is None else decode_changes(known)
+        return self._without_removed_changes(bucket, changes)
+
+    def _without_removed_changes(self, bucket: Bucket, changes: BucketChanges) -> BucketChanges:
+        """Drop the changes that were made before a type of the same name was removed."""
+        created = self._created_types.get(bucket.bucket_type)
+        if created is None or not created.bucket_type.removals:
+            return changes
+        return changes.without_changes_before(created.bucket_type.first_revision)
 
     def _fact(self, bucket: Bucket, changes: BucketChanges) -> Fact:
         fact = encode_changes(bucket, changes)
@@ -368,7 +437,7 @@ class PropertyRegistry:
         if fact.name[:1] == TYPE:
             return _CreatedType(fact, decode_type(fact))
         bucket = bucket_of_fact_name(fact.name)
-        changes = decode_changes(fact)
+        changes = self._without_removed_changes(bucket, decode_changes(fact))
         good, reasons = coerce_properties(changes.properties())
         if reasons:
             raise CodecError(f"invalid bucket properties: {reasons}")
@@ -410,8 +479,21 @@ class PropertyRegistry:
             return
         self.size_bytes += news.size_bytes - (known.size_bytes if known else 0)
         self._created_types[name] = news
-        if name not in self._settings:
+        if news.bucket_type.removals != (known.bucket_type.removals if known else 0):
+            prefix = fact_name_of(Bucket(name, b""))
+            for fact in [fact for key, fact in self.remembered.items() if key.startswith(prefix)]:
+                self.apply(self.decode(fact))
+        if name in self._settings:
+            return
+        if news.bucket_type.removed:
+            self._inactive_types.pop(name, None)
+            self._deactivate(name)
+        else:
             self._compute_type(name)
+
+    def _deactivate(self, bucket_type: bytes) -> None:
+        if self._types.pop(bucket_type, None):
+            self._buckets = {k: v for k, v in self._buckets.items() if k[0] != bucket_type}
 
     def _apply_change(self, news: "_PropertyChange") -> None:
         bucket = news.bucket
@@ -433,9 +515,9 @@ class PropertyRegistry:
         """The properties with which a type was created; None if this node does not know it."""
         if (start := self._settings.get(bucket_type)) is not None:
             return start
-        if (created := self._created_types.get(bucket_type)) is None:
+        if (created := self.created_type(bucket_type)) is None:
             return self._built_in.get(bucket_type)
-        return InitialProperties(created.bucket_type.given, created.bucket_type.all_properties)
+        return InitialProperties(created.given, created.all_properties)
 
     def _compute_type(self, bucket_type: bytes) -> None:
         start = self._initial_properties_of(bucket_type)
@@ -453,8 +535,7 @@ class PropertyRegistry:
         )
         if start.everything.get("active", True) is not True:
             self._inactive_types[bucket_type] = properties
-            if self._types.pop(bucket_type, None):  # an inactive type overrides the built-in one
-                self._buckets = {k: v for k, v in self._buckets.items() if k[0] != bucket_type}
+            self._deactivate(bucket_type)  # it may replace a built-in or a removed type
             return
         self._inactive_types.pop(bucket_type, None)
         self._types[bucket_type] = properties

@@ -37,6 +37,9 @@ EXPLICIT_PERMANENCE_LEVEL: Final = 13
 FENCED_CONDITIONS_LEVEL: Final = 13
 """From this level, a strict conditional write in an ordinary bucket runs in a Paxos term."""
 
+TYPE_REMOVAL_LEVEL: Final = 13
+"""From this level, bucket types can be removed."""
+
 _NAMED_MAX: Final = 10
 _Name = TypeVar("_Name", bound=str)
 

@@ -91,7 +91,10 @@ def describe_change(fact: facts.Fact) -> str:
         case facts.LEVEL:
             return f"the cluster is at feature level {decode_level(fact)}"
         case facts.TYPE:
-            state = "activated or updated" if decode_type(fact).active else "created"
+            made = decode_type(fact)
+            state = "activated or updated" if made.active else "created"
+            if made.closing or made.removed:
+                state = "removed" if made.removed else "closed for removal"
             return f"bucket type {fact.name[1:].decode(errors='replace')} was {state}"
         case facts.PROPERTIES:
             name = b"/".join(bucket_of_fact_name(fact.name)).removeprefix(

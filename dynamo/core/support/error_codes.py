@@ -55,6 +55,7 @@ class ErrorCode(StrEnum):
     ATTEMPT_REJECTED = "attempt-rejected", 409, "This attempt of a retryable write is not safe."
     LEVEL_TOO_LOW = "level-too-low", 409, "The request requires a higher feature level."
     SIBLINGS_REQUIRED = "siblings-required", 409, "A legacy counter requires `allow_mult`."
+    TYPE_NOT_EMPTY = "type-not-empty", 409, "The bucket type to remove has keys, or is shared."
     LENGTH_REQUIRED = "length-required", 411, "An HTTP/1.0 write lacks `Content-Length`."
     CONDITION_FAILED = "condition-failed", 412, "The request's condition does not hold."
     NOT_PRESENT = "not-present", 412, "The member or field to change does not exist."

@@ -1,8 +1,9 @@
-"""The handlers for `/admin/bucket-types`, which list, create and activate bucket types.
+"""The handlers for `/admin/bucket-types`, which list, create, activate and remove bucket types.
 
     /admin/bucket-types             GET lists all types, and whether each is active
     /admin/bucket-types/T           GET shows state and properties of type T; PUT creates it from
-                                    {"props":{...those that differ from the defaults of types...}}
+                                    {"props":{...those that differ from the defaults of types...}};
+                                    DELETE removes it, if it has no keys
     /admin/bucket-types/T/activate  POST activates it, once every node knows it
 
 The properties of an active type are changed as in Riak, by PUT to `/types/T/props`.
@@ -13,6 +14,7 @@ from dynamo.core.buckets.property_rules import TYPE_DEFAULTS
 from dynamo.core.ids import Bucket
 from dynamo.core.reports.bucket_types import ListedType, TypeActivated, TypeList
 from dynamo.core.support.error_codes import ErrorCode
+from dynamo.errors import TypeNotEmpty, UnknownBucketType
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.paths import PathNames
 from dynamo.http.property_changes import bad_properties_reply, parse_property_changes
@@ -67,6 +69,16 @@ class BucketTypeHandlers:
         return report_reply(
             TypeActivated(name=name_as_text(target.bucket_type), was_active=not is_new)
         )
+
+    async def remove(self, request: HttpRequest, target: PathNames, query: str) -> HttpReply:
+        """Remove a type that has no keys."""
+        try:
+            await self._buckets.type_remover.remove(target.bucket_type)
+        except UnknownBucketType:
+            return _unknown_type_reply(target)
+        except TypeNotEmpty as error:
+            return coded_reply(ErrorCode.TYPE_NOT_EMPTY, f"{error}\n")
+        return CHANGED
 
 
 def _unknown_type_reply(target: PathNames) -> HttpReply:

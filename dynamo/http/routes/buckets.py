@@ -196,6 +196,22 @@ def _type_routes(types: str) -> Iterator[HttpRoute]:
         body=_CHANGES,
     )
     yield HttpRoute(
+        "DELETE",
+        type_path,
+        lambda on: on.types.remove,
+        "removeType",
+        "Remove a bucket type that has no keys. Every node must be up.",
+        {
+            **WHEN_WRITING,
+            "204": empty_response("The type and the properties of its buckets were removed."),
+            "409": response_object(
+                "The type has keys or is shared, or the feature level is below 13.", TEXT_BODY
+            ),
+            **unknown,
+        },
+        needs=(Permission.SET_BUCKET_TYPE,),
+    )
+    yield HttpRoute(
         "POST",
         f"{type_path}/activate",
         lambda on: on.types.activate,

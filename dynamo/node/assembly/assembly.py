@@ -483,6 +483,7 @@ class NodeAssembly(LowerLayers, ABC):
             index_builder := IndexBuilder(ctx, stores),
             LocalRangeQueryHandler(ctx, view, time, stores),
             self.bucket_types,
+            self.type_remover,
             self.redis_addresses,
             self._lag_monitor,
             *self.broker.parts,

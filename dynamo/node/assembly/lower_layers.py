@@ -26,6 +26,7 @@ from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.membership.removal import NodeRemover
 from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.membership.seed_check import SeedCheck
+from dynamo.node.membership.type_removal import TypeFence, TypeRemover
 from dynamo.node.membership.upgrade import LevelUpgrader, own_release_info
 from dynamo.node.membership.users import UserPublisher
 from dynamo.node.part import HandlerTable
@@ -76,6 +77,7 @@ class LowerLayers:
         upgrade: raises the cluster's feature level.
         bucket_properties: changes the properties of buckets.
         bucket_types: creates and activates bucket types.
+        type_remover: removes bucket types.
         user_publisher: publishes changes of user accounts.
         removal: removes other nodes.
     """
@@ -236,6 +238,10 @@ class LowerLayers:
         self.bucket_properties = BucketPropertyEditor(view, publisher)
         self.bucket_types = BucketTypeManager(
             ctx, view, self._facts, links.peers, links.gossip, publisher
+        )
+        self._type_fence = TypeFence(view, self.stores, self.cluster_ms)
+        self.type_remover = TypeRemover(
+            ctx, view, self.stores, self._facts, send, publisher, self.bucket_types
         )
         self.user_publisher = UserPublisher(view, send, publisher)
         self._lag_monitor = LagMonitor(

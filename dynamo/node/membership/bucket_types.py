@@ -21,7 +21,7 @@ import asyncio
 import logging
 from collections.abc import Mapping
 
-from dynamo.core.buckets.bucket_types import decode_type
+from dynamo.core.buckets.bucket_types import decode_type, type_fact_name
 from dynamo.core.buckets.property_rules import coerce_properties, with_type_defaults
 from dynamo.core.cluster.facts import TYPE, Fact, decode_fact, encode_fact
 from dynamo.core.cluster.membership import member_fact_name
@@ -96,16 +96,16 @@ class BucketTypeManager(Part):
                 version; or the type is not on this node's disk yet.
         """
         registry = self._view.properties
-        is_anew = registry.is_type_created_at_run_time(name)
+        is_anew = self._view.facts.get(type_fact_name(name)) is not None
         fact = registry.type_creation_fact(name, {**self._type_defaults, **given}, self._view.me)
-        self._check_not_activating(fact)
+        self.check_not_activating(fact)
         await self._publisher.publish(fact)
         if is_anew:
             await self._wait_for_confirmations(fact)
 
     async def _wait_for_confirmations(self, fact: Fact) -> None:
         """Ask all nodes to confirm the bucket type `fact`, so that none activates an older one."""
-        unconfirmed = await self._unconfirmed(fact)
+        unconfirmed = await self.ask_to_confirm(fact)
         if unconfirmed and not self._is_activated_meanwhile(fact):
             unknown = OutcomeUnknown(
                 "the bucket type was recreated, but some nodes have not confirmed the change."
@@ -116,7 +116,7 @@ class BucketTypeManager(Part):
             raise unknown
 
     async def activate(self, name: bytes) -> bool:
-        """Activate a type on all nodes. Returns False if it was already active.
+        """Activate a new or closing type on all nodes. Returns False if it was already active.
 
         Raises:
             BadRequest: there is no such type, a node has not confirmed it, or it contradicts
@@ -136,7 +136,7 @@ class BucketTypeManager(Part):
         registry = self._view.properties
         fact = registry.created_type_fact(name)
         await self._fact_store.save_durably(fact.name)
-        unconfirmed = await self._unconfirmed(fact)
+        unconfirmed = await self.ask_to_confirm(fact)
         if self._is_activated_meanwhile(fact):
             return
         if unconfirmed:
@@ -175,8 +175,8 @@ class BucketTypeManager(Part):
                 "the bucket type is already active with different properties; review its properties"
             )
         raise BadRequest(
-            "the bucket type was recreated concurrently; review its properties and activate it"
-            " again"
+            "the bucket type was recreated concurrently, or removed; review its properties and"
+            " activate it again"
         )
 
     async def status(self, name: bytes) -> TypeStatus | None:
@@ -187,7 +187,7 @@ class BucketTypeManager(Part):
         registry = self._view.properties
         unconfirmed: Mapping[NodeId, str] = {}
         if not self._is_active(name) and registry.is_type_created_at_run_time(name):
-            unconfirmed = await self._unconfirmed(registry.created_type_fact(name))
+            unconfirmed = await self.ask_to_confirm(registry.created_type_fact(name))
         properties = registry.properties_even_if_inactive(Bucket(name, b""))
         if properties is None:
             return None
@@ -200,11 +200,13 @@ class BucketTypeManager(Part):
         )
 
     def _is_active(self, name: bytes) -> bool:
-        return self._view.properties.properties_of(Bucket(name, b"")) is not None
+        registry = self._view.properties
+        has_buckets = registry.properties_of(Bucket(name, b"")) is not None
+        return has_buckets and not registry.is_type_closing(name)
 
     # -- confirmations ---------------------------------------------------------------------------
 
-    async def _unconfirmed(self, fact: Fact) -> dict[NodeId, str]:
+    async def ask_to_confirm(self, fact: Fact) -> dict[NodeId, str]:
         """Ask all other nodes to confirm a type. Returns those that did not, with the reasons."""
         asked: dict[NodeId, str | None] = {}
         deadline_s = asyncio.get_running_loop().time() + ASK_S_MAX
@@ -252,7 +254,7 @@ class BucketTypeManager(Part):
     async def _store_and_confirm(self, fact: Fact) -> BucketTypeReply:
         if fact.name[:1] != TYPE:
             raise BadRequest("gossiped record is not a bucket type")
-        self._check_not_activating(fact)
+        self.check_not_activating(fact)
         self._view.merge_fact(fact)
         await self._fact_store.save_durably(fact.name)
         newest = self._view.facts.get(fact.name)
@@ -260,7 +262,7 @@ class BucketTypeManager(Part):
         present = sorted(self._view.peers() | {self._view.me})
         return BucketTypeReply(encode_fact(newest), [member_fact_name(node) for node in present])
 
-    def _check_not_activating(self, fact: Fact) -> None:
+    def check_not_activating(self, fact: Fact) -> None:
         """Reject a new version of a bucket type while this node is storing its activation."""
         if fact.name in self._types_being_activated:
             raise NotReady(f"{self._view.me} is currently activating the bucket type")

@@ -142,6 +142,24 @@ class StoreBucketType(Request[BucketTypeReply]):
     fact: bytes
 
 
+@reply(301)
+class TypeContents(Reply):
+    """The result of a search for the keys of a bucket type.
+
+    Attributes:
+        obstacle: why the type cannot be removed, as a phrase; "" if the node has found nothing.
+    """
+
+    obstacle: str
+
+
+@request(300, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=13)
+class CheckTypeIsEmpty(Request[TypeContents]):
+    """Asks the peer to search its copies, hints and shares for a bucket type."""
+
+    name: bytes
+
+
 @reply(113)
 class LevelPrepared(Reply):
     """The node has durably stored that it is prepared for a feature level.

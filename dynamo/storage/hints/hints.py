@@ -155,6 +155,7 @@ class HintStore(HintReader):
             StorageError: the disk cannot be read.
         """
         self.on_stored: Callable[[bytes, bytes], None] | None = None
+        self.check_write: Callable[[bytes, bytes], None] | None = None  # may refuse a key and state
         self.held_keys = HeldKeys(partition_of)
         totals = HintTotals(on_change, self.held_keys)
         super().__init__(engine, partition_of, totals, self._repair_soon)
@@ -221,6 +222,8 @@ class HintStore(HintReader):
         if not has_one_sibling(incoming):
             decode_siblings(incoming)
         decode_key(key)
+        if self.check_write is not None:
+            self.check_write(key, incoming)
         queued_bytes = self._engine.queued_bytes + self._waiting_bytes
         hint_bytes = len(key) + len(incoming)
         if not (
@@ -241,6 +244,10 @@ class HintStore(HintReader):
             self._large_merges.add(merge.name)
         self._merges.setdefault(merge.name, []).append(merge)
         self._begin_soon()
+
+    def has_waiting_merge(self, prefix: bytes) -> bool:
+        """Whether a write of a key with this prefix has yet to be passed to the engine."""
+        return any(key.startswith(prefix) for _, key in self._merges)
 
     def _fits_beside_large_writes(self, queued_bytes: int, hint_bytes: int) -> bool:
         """Whether a hint is small, and would fit if no large writes were queued."""

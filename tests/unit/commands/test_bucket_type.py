@@ -36,6 +36,14 @@ async def test_create_accepts_wrapped_or_bare_properties(node: FakeNode, given: 
     assert json.loads(node.asked[0][3]) == {"props": {"n_val": 5}}
 
 
+async def test_remove_reports_success_or_the_cause_of_a_refusal(node: FakeNode) -> None:
+    node.says(f"DELETE {CARTS}", status=204)
+    assert (await run(node, "remove", "carts")).output == "carts removed\n"
+    node.says(f"DELETE {CARTS}", status=409, body=b"bucket type carts has keys")
+    refused = await run(node, "remove", "carts")
+    assert (refused.exit_code, "has keys" in refused.stderr) == (1, True)
+
+
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
 async def test_create_reads_properties_from_file(
     node: FakeNode, tmp_path: Path, encoding: str

@@ -192,7 +192,8 @@ class ShareChanger:
     def _properties(self, request: ShareRequest) -> Properties:
         registry = self._view.properties
         names = request.type_and_bucket
-        if (properties := registry.properties_of(names)) is None:
+        properties = registry.properties_of(names)
+        if properties is None or registry.is_type_closing(names.bucket_type):
             raise UnknownBucketType(names.bucket_type)
         if properties.consistent:
             raise BadRequest(
