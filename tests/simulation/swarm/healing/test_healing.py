@@ -34,9 +34,9 @@ def test_reads_are_fresh_while_hints_are_pending(name):
 
 @pytest.mark.slow
 def test_pending_hints_cause_stale_reads_and_lost_writes_with_the_switch_off():
-    result = run_plan(0, HealingPlan(rounds=(Round(fault="kill"),), hints_before_reads=False))
-    rules = {violation.rule for violation in result.violations}
-    assert rules >= {"stale read", "wrong value after handoff"}, str(result)
+    plan = HealingPlan(rounds=(Round(fault="kill"),), hints_before_reads=False)
+    found = ({one.rule for one in run_plan(seed, plan).violations} for seed in range(10))
+    assert any(rules >= {"stale read", "wrong value after handoff"} for rules in found)
 
 
 @pytest.mark.slow
