@@ -203,11 +203,16 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         *,
         prefix: Name | None = None,
         r: Quorum | None = None,
+        allow_partial: bool = False,
         timeout_s: float = LISTING_S,
         on_progress: Callable[[int], None] | None = None,
     ) -> Iterator[tuple[str, Found[T] | DynamoError]]:
         conflicts = self._wrapped.list_conflicts(
-            prefix=prefix, r=r, timeout_s=timeout_s, on_progress=on_progress
+            prefix=prefix,
+            r=r,
+            allow_partial=allow_partial,
+            timeout_s=timeout_s,
+            on_progress=on_progress,
         )
         return iterate_blocking(conflicts)
 
