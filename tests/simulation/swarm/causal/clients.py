@@ -128,7 +128,7 @@ class Client:
         content_type = LONG_TYPE if is_long else "text/plain"
         entry = {"value": text, "content_type": content_type}
         entry |= {"context": context} if context else {}
-        query = f"{self._query}&ttl_s={ttl_s}" if ttl_s else self._query
+        query = self._query_with(condition) + (f"&ttl_s={ttl_s}" if ttl_s else "")
         headers = dict(condition or {})
         if route == "bulk":
             reply = await self._send_in_bulk(write, "put", query, entry)
@@ -151,8 +151,14 @@ class Client:
             reply = await self._send(write, "DELETE", path, JSON, json.dumps(entry))
         else:
             headers = dict(condition or {}) | ({"X-Riak-Vclock": context} if context else {})
-            reply = await self._send(write, "DELETE", f"{self._path}?{self._query}", headers)
+            path = f"{self._path}?{self._query_with(condition)}"
+            reply = await self._send(write, "DELETE", path, headers)
         self._end(write, reply)
+
+    def _query_with(self, condition):
+        """Most conditions are sloppy, because only those can have a winner on each side."""
+        is_sloppy = condition and (self._plan.has_regions or self._rng.random() < 0.7)
+        return f"{self._query}&sloppy_condition=true" if is_sloppy else self._query
 
     def _begin(self, step, value, seen, condition):
         route = "plain" if condition else self._rng.choice(self._plan.routes)
