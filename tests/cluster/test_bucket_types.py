@@ -45,8 +45,7 @@ async def test_bucket_type_lifecycle_waits_for_down_nodes(
         assert (await session.put(key, data=b"1", headers=plain)).status == 204
         refused = await run_command(n1, "create", "carts", status=1)
         assert (
-            refused
-            == "Error: bucket type carts is already active; update it, or remove it first\n"
+            refused == "Error: bucket type carts is already active; update it, or remove it first\n"
         )
         assert await run_command(n2, "update", "carts", '{"r":1}') == "carts updated\n"
         assert "claimant: Cannot" in await run_command(
