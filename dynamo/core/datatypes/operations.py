@@ -150,13 +150,13 @@ class Restore(_Operation, frozen=True):
     content: Content
 
 
-class MergeDumped(_Operation, frozen=True, omit_defaults=True):
+class MergeDumped(_Operation, frozen=True):
     """Restores a key from its state in a dump (`core/dumps/restoring.py`).
 
     It is the only operation of its update. Result: the restore's outcome, in `reason`.
 
     Attributes:
-        roll_back_ms: makes it a roll-back (`core/dumps/roll_back.py`). Sent from feature level 13.
+        roll_back_ms: makes it a roll-back (`core/dumps/roll_back.py`). None below feature level 13.
     """
 
     state: bytes
@@ -391,7 +391,7 @@ class TouchObject(ObjectOperation, frozen=True):
     attempt: Attempt | None = None
 
 
-class RestoreObject(ObjectOperation, frozen=True, omit_defaults=True):
+class RestoreObject(ObjectOperation, frozen=True):
     """Restores the object from its state in a dump. Fields and result as for `MergeDumped`."""
 
     state: bytes

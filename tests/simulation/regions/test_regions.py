@@ -9,7 +9,7 @@ from chaos.simulation.world import until
 from dynamo.api.api import Api
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Delete, Script, SetText, Touch
-from dynamo.core.dumps.contents import KeySelection
+from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.regions.changes import ShareRequest
@@ -21,6 +21,7 @@ from dynamo.rpc.messages.regions import RegionPut, RegionSessionSearch
 from dynamo.rpc.messages.replicas import ReplicaGet
 from dynamo.storage.tree_index import state_digest
 from tests.simulation.regions.globe import CARTS, cart, link_of, on_globe, options_of, redis
+from tests.simulation.support.restoring import take_dump
 from tests.simulation.swarm import runner
 from tests.simulation.swarm.regions.channels import ChannelClients
 from tests.simulation.swarm.regions.clients import MARKER, RESIDENT
@@ -148,6 +149,25 @@ def test_initial_sync_blocks_only_dumps_of_that_bucket():
             with pytest.raises(NotReady, match="initial sync"):
                 await us.ask("us1", lambda api, it=selection: api.dumps.begin_dump(it))
         await us.ask("us1", lambda api: api.dumps.begin_dump(KeySelection(b"default")))
+
+    on_globe(story, CALM)
+
+
+def test_dump_of_another_region_does_not_resurrect_a_collected_key():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us")
+        await globe.put("eu1", KEY, "dumped")
+        dump = await take_dump(globe.worlds["eu"], "eu1")
+        await globe.delete("eu1", KEY)
+        await globe.collected(KEY, "us", within_s=600)
+        [page] = [page for page in dump[1] if page.keys]
+        for undelete, outcome in ((False, "deleted"), (True, "restored")):
+            given = RestorePageRequest(dump[0].origin, page.keys, page.states, undelete)
+            us = globe.worlds["us"]
+            assert await us.ask("us1", lambda api, it=given: api.dumps.restore_page(it)) == [
+                outcome
+            ]
 
     on_globe(story, CALM)
 
