@@ -24,7 +24,7 @@ def why_no_conflicts(properties: Mapping[str, object]) -> str | None:
             f"it has {setting}, so a read returns only one of several concurrent writes."
             f" {KEEP_SIBLINGS}"
         )
-    # A `datatype` does not rule out siblings, because the bucket also accepts ordinary values.
+    # A `datatype` does not rule out siblings, because the bucket may hold older plain values.
     return None
 
 

@@ -104,7 +104,6 @@ class SyncSetKey(_Wrapper[SetKey]):
     count = _blocking_method(SetKey.count)
     page = _blocking_method(SetKey.page)
     add = _blocking_method(SetKey.add)
-    remove_bucket_type = _blocking_method(Client.remove_bucket_type)
     remove = _blocking_method(SetKey.remove)
 
 
@@ -402,6 +401,7 @@ class SyncClient(_Wrapper[Client]):
         return SyncBucketClient(bucket)
 
     close = _blocking_method(Client.close)
+    remove_bucket_type = _blocking_method(Client.remove_bucket_type)
     list_buckets = _iterator_method(Client.list_buckets)
     ping = _blocking_method(Client.ping)
     stats = _blocking_method(Client.stats)

@@ -128,13 +128,12 @@ def test_bucket_without_siblings_is_explained():
     with_both_sides(program)
 
 
-def test_data_type_bucket_lists_only_ordinary_values():
+def test_concurrent_updates_of_a_data_type_are_not_listed():
     async def program(world, left, right):
         async with partitioned(world):
             for member, client in (("a", left), ("b", right)):
                 bucket = client.bucket("b", bucket_type="sets")
                 await bucket.set("merged").add(member)
-                await bucket.put("ordinary", member.encode())
-        assert [key for key, _ in await conflicts_in(bucket)] == ["ordinary"]
+        assert await conflicts_in(bucket) == []
 
     with_both_sides(program)
