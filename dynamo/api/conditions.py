@@ -18,7 +18,8 @@ from dynamo.errors import ConditionFailed
 def condition_for_key(key: Key, condition: Condition) -> Condition:
     """A client's condition, with its `if_not_modified` context checked against `key`.
 
-    A context that was read from another key is replaced by an empty one.
+    Raises:
+        BadRequest: the context was read from another key.
     """
     if condition.if_not_modified is None:
         return condition

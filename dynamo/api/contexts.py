@@ -38,13 +38,6 @@ def bind_to_key(key: Key, encoded: bytes | None) -> bytes | None:
     return encoded and bind_context_to_key(encoded, key_hash_for(key))
 
 
-def is_context_of_other_key(context: Context | None, key: Key) -> bool:
-    """Whether a client's context was read from another key."""
-    return isinstance(context, BoundContext) and not mmh3.hash_bytes(_pack(key)).startswith(
-        context.key_hash
-    )
-
-
 def context_for_key(key: Key, context: Context) -> Context:
     """The dots of `key` that a client's context covers.
 
@@ -53,6 +46,6 @@ def context_for_key(key: Key, context: Context) -> Context:
     """
     if not isinstance(context, BoundContext):
         return context
-    if is_context_of_other_key(context, key):
+    if not mmh3.hash_bytes(_pack(key)).startswith(context.key_hash):
         raise BadRequest(_FOREIGN_CONTEXT)
     return context.unbound

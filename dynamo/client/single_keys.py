@@ -143,7 +143,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         bucket, a delete with the context of a missing key removes nothing.
 
         Returns:
-            False if no value was found, or if the context is that of a missing key or another key.
+            False if no value was found, or if the context is that of a missing key.
 
         Raises:
             ConditionFailed: The condition does not hold, and the key is unchanged.

@@ -193,7 +193,7 @@ def delete(
     last_write_wins, newer values are deleted too; use --if-match to prevent this.
 
     Exits with status 7 if a condition fails. Exits with status 4 if the key is not found or, with
-    --context, if the context is that of a missing key or a different key.
+    --context, if the context is that of a missing key.
     """
     work = key_requests.delete(target, context=context, if_match=if_match, r=r, w=w, trace=trace)
     raise SystemExit(asyncio.run(work))

@@ -3,7 +3,7 @@
 from msgspec import structs
 
 from dynamo.api.conditions import condition_for_key, options_for_condition
-from dynamo.api.contexts import context_for_key, is_context_of_other_key
+from dynamo.api.contexts import context_for_key
 from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects.writes import ObjectWrites
 from dynamo.core.buckets.properties import RequestOptions
@@ -64,8 +64,7 @@ class ObjectDeletes(ObjectWrites):
         # The client has read nothing of this key, so delete nothing. A tombstone would still win
         # against the key's value, or conflict with it.
         has_read_nothing = context is not None and is_context_of_miss(context)
-        is_foreign = is_context_of_other_key(context, key) and not properties.consistent
-        if has_read_nothing or is_foreign:
+        if has_read_nothing:
             if properties.consistent:  # the context is also a condition
                 condition = structs.replace(condition or ALWAYS, if_none_match=(ANY_TAG,))
             if condition is not None:

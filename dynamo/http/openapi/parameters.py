@@ -276,7 +276,7 @@ _HEADERS: Final = (
     _header_parameter(
         ATTEMPT,
         "The attempt number, which starts at 1 and increases after each unknown outcome. It"
-        " requires `Idempotency-Key`, which has no effect without it.",
+        " and `Idempotency-Key` must be sent together.",
         {"type": "integer", "minimum": 1, "maximum": ATTEMPTS_MAX},
     ),
     _header_parameter(

@@ -85,8 +85,8 @@ async def test_if_match_any_replaces_unseen_values_only_without_a_context(client
 async def test_context_of_another_key_replaces_nothing(client):
     await client.put(K, b"a")
     other = await client.put(f"{BUCKET}/keys/other?returnbody=true")
-    await client.put(K, b"b", X_Riak_Vclock=other.headers["x-riak-vclock"])
-    assert await shown(client) == ["a", "b"]
+    assert (await client.put(K, b"b", X_Riak_Vclock=other.headers["x-riak-vclock"])).status == 400
+    assert await shown(client) == ["a"]
 
 
 @pytest.mark.parametrize(
