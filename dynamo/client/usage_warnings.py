@@ -68,24 +68,6 @@ def why_no_siblings(properties: Mapping[str, object]) -> str | None:
     return "allow_mult=false"
 
 
-def warn_of_unused_resolver(bucket: str, properties: Mapping[str, object]) -> None:
-    """Warn if the bucket keeps no siblings, so that its resolver is never called."""
-    if not properties.get("consistent") and (reason := why_no_siblings(properties)):
-        warn_at_caller(
-            f"the resolver for bucket {bucket!r} is never called: the bucket has {reason}, so only"
-            f" one of several concurrent updates is kept and the others are lost. {KEEP_SIBLINGS}"
-        )
-
-
-def warn_of_dropped_expiry(bucket: str) -> None:
-    """Warn that an update has replaced a value that expires by one that does not."""
-    warn_at_caller(
-        f"update() removed the expiry of a value in bucket {bucket!r}, so the value will never"
-        " expire. Pass keep_ttl=True to keep the expiry, ttl_s to set a new one, or ttl_s=0 to"
-        " remove it"
-    )
-
-
 def warn_of_stand_ins(consequence: str) -> None:
     """Warn that no primary answered. `consequence` says what that means for the result."""
     warn_at_caller(
