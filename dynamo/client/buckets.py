@@ -228,8 +228,9 @@ class BucketClient(SingleKeyRequests[T]):
                 without `ttl_s` gets the bucket's default TTL.
             indexes: New secondary index terms by field. Other fields keep their terms.
             conditional: Whether to write only if the key is unchanged since the read. The default
-                is False only with a resolver, in a bucket that keeps siblings. If you pass True,
-                the write needs a majority of the primaries. Otherwise, its condition is sloppy.
+                is False only with a resolver, in a bucket that keeps siblings. The condition
+                needs a majority of the primaries if you pass True or have a resolver, and is
+                otherwise sloppy.
             drop_undeclared: Remove the stored fields that the model class does not declare.
             rewrite: Encode the result as `put` does, for example to migrate a document. Unchanged
                 fields are encoded again, and undeclared fields are removed.
@@ -256,7 +257,8 @@ class BucketClient(SingleKeyRequests[T]):
         retries = UpdateRetries(
             self._client_parts, self._requests.key(key), retry_s, options.get("timeout_s")
         )
-        if conditional is None:
+        # With a resolver, a condition replaces the merge, so it must hold in a partition too.
+        if conditional is None and self._resolve is None:
             options = _with_implied_condition(options)
         if self._requests.on_receipt is None:
             retries.turn.settings = (options, keep_ttl, conditional, self._resolve is None)

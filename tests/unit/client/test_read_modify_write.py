@@ -9,7 +9,7 @@ from dynamo import JSON, BadRequest, Client, QuorumError, Value
 from dynamo.commands import key_requests
 from dynamo.commands.key_requests import KeyTarget
 from tests.support.http_client import serving
-from tests.unit.client.scripted import node, says
+from tests.unit.client.scripted import STORED, node, says
 from tests.unit.http.nodes import running
 
 DEFAULT_TTL_S = 500
@@ -96,3 +96,12 @@ async def test_update_that_finds_nothing_on_stand_ins_does_not_report_success():
         with pytest.raises(QuorumError) as failed:
             await client.bucket("b", codec=JSON).update("k", lambda old: old and old + 1)
     assert failed.value.definite
+
+
+async def test_condition_that_replaces_an_unused_resolver_is_not_sloppy():
+    missing = says(404, X_Dynamo_Error="not-found")
+    without_siblings = says(200, b'{"props": {"allow_mult": false}}')
+    async with node(missing, without_siblings, STORED) as one, Client([one.url]) as client:
+        await client.bucket("b", codec=JSON, resolve=max).update("k", increment)
+    assert one.requests[-1].headers["If-None-Match"] == "*"
+    assert "sloppy_condition" not in one.requests[-1].query

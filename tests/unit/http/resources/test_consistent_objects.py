@@ -88,12 +88,14 @@ async def test_touch_with_context_is_rejected(client):
 
 
 async def test_412_includes_remedy_only_in_consistent_bucket(client):
-    await client.put(K)
-    other, _ = await stale_and_current_context(client, ordinary := "/buckets/b/keys/k")
+    missing = (await client.get(K)).headers["x-dynamo-context"]
+    stale, _ = await stale_and_current_context(client)
+    await client.put(ordinary := "/buckets/b/keys/k")
     for refusal in [
         await client.put(K),
         await client.put(K, If_None_Match="*", Content_Type="nonsense"),  # checked by a read
-        await client.ask("DELETE", K, {"X-Riak-Vclock": other}),
+        await client.ask("DELETE", K, {"X-Riak-Vclock": stale}),
+        await client.ask("DELETE", K, {"X-Riak-Vclock": missing}),
     ]:
         assert (refusal.status, refusal.headers["content-type"]) == (412, "text/plain")
         assert b"current context" in refusal.body
