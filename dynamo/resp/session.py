@@ -121,11 +121,8 @@ class RedisSession:
     @property
     def has_input(self) -> bool:
         """Whether `answer_next_batch` may have something to do."""
-        return self._has_held_command or self._parser.has_input
-
-    @property
-    def _has_held_command(self) -> bool:
-        return self._put_back_words is not None or self._deferred is not None
+        is_held = self._put_back_words is not None or self._deferred is not None
+        return is_held or self._parser.has_input
 
     @property
     def has_pending_commands(self) -> bool:
@@ -167,7 +164,8 @@ class RedisSession:
 
     def has_more_input(self) -> bool:
         """Whether any part of a command has arrived after those of the current batch."""
-        return self._has_held_command or self._parser.has_unparsed_input
+        is_held = self._put_back_words is not None or self._deferred is not None
+        return is_held or self._parser.has_unparsed_input
 
     def _require_fresh_input(self) -> None:
         if self._is_stale():
@@ -317,7 +315,7 @@ class RedisSession:
         self._batch_bytes = 0
         self._refused = {}
         self._ends_with_refused_write = False
-        if not self.has_input:
+        if self._deferred is None and not self._parser.has_input:
             client.work_counter.restart()
 
     def _count_error(self, at: int, reply: bytes) -> None:

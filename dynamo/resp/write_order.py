@@ -13,6 +13,8 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from msgspec import Struct, field
+
 from dynamo.core.commands.command import CommandPlan
 from dynamo.core.datatypes.operations import CheckVersion, Operation, ReadKey, Script
 from dynamo.core.ids import Key
@@ -26,15 +28,12 @@ QUIET_WAITS_MAX: Final = 5
 _STORE_FAILURES: Final = (b"TRYAGAIN", b"OOM", b"UNSUPPORTED", b"ERR outcome unknown")
 
 
-class BatchFootprint:
+class BatchFootprint(Struct):
     """The keys that the commands of one batch use, and whether any of them writes."""
 
-    __slots__ = ("_has_message", "_has_write", "_keys")
-
-    def __init__(self) -> None:
-        self._keys: set[Key] = set()
-        self._has_write = False
-        self._has_message = False
+    _keys: set[Key] = field(default_factory=set)
+    _has_write: bool = False
+    _has_message: bool = False
 
     def admit(self, plan: CommandPlan, *, may_publish: bool) -> bool:
         """Add a command, unless it must wait until the batch has ended. Returns whether it did."""

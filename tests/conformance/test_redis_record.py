@@ -24,7 +24,7 @@ async def test_cluster_matches_recorded_replies_and_survives_node_kill(tmp_path)
         adjust=lambda config: replace(config, redis_port=ports[config.node_id]),
     ) as cluster:
         async with Client(cluster.urls[1:2]) as client:  # one recorded MULTI writes several keys
-            for database in ("14", "15"):
+            for database in ("0", "14", "15"):
                 await client.bucket(database, bucket_type="redis").set_properties(
                     {"independent_keys": True}
                 )

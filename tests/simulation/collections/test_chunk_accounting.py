@@ -6,7 +6,7 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.world import until
-from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Add
@@ -136,7 +136,10 @@ def test_leaving_node_forwards_collection_hint(is_sloppy):
         await change(world, sloppy_quorum=is_sloppy)
         await down(world, third)
         await world.ask(
-            first, lambda api: api.objects.put(KEY, SMALL, None, NO_OPTIONS, RequestScope(5))
+            first,
+            lambda api: api.objects.put(
+                KEY, SMALL, None, RequestOptions(as_object=True), RequestScope(5)
+            ),
         )
         await until(lambda: hints(world, KEY) == [(first, third)], within_s=5)
         await asyncio.sleep(0.1)  # the hint may predate the PUT, and is kept if it changes

@@ -25,10 +25,10 @@ pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
 WRITES = {
     "put beside": lambda objects, _: objects.put(
-        KEY, Value(body=b"v"), None, NO_OPTIONS, RequestScope(5)
+        KEY, Value(body=b"v"), None, RequestOptions(as_object=True), RequestScope(5)
     ),
     "put over": lambda objects, seen: objects.put(
-        KEY, Value(body=b"v"), seen, NO_OPTIONS, RequestScope(5)
+        KEY, Value(body=b"v"), seen, RequestOptions(as_object=True), RequestScope(5)
     ),
     "delete": lambda objects, seen: objects.delete(KEY, seen, NO_OPTIONS, RequestScope(5)),
     "touch": lambda objects, _: objects.touch(KEY, RequestOptions(ttl_s=999), RequestScope(5)),

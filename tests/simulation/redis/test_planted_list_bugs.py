@@ -12,6 +12,7 @@ from tests.simulation.support.service import SETTLED_S
 from tests.simulation.swarm.cluster.plans import draw_steady
 from tests.simulation.swarm.keys.clients import KeyClients
 from tests.simulation.swarm.keys.plans import QUEUES, KeyPlan
+from tests.simulation.swarm.ordering.keys import configure_databases
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -23,6 +24,7 @@ SEEDS_MAX = 20
 def broken_rules(seed, has_cuts):
     async def scenario(world):
         await world.start_all()
+        await configure_databases(world)
         await asyncio.sleep(SETTLED_S)
         clients = KeyClients(world, replace(draw_steady(0), options=SLOW_DISKS, keys=WORKERS))
         working = asyncio.create_task(clients.run(world.loop.time() + 15))

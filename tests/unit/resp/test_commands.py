@@ -9,7 +9,7 @@ import pytest
 
 from dynamo.api import keys
 from dynamo.api.databases import DATABASES
-from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import Bucket, Key, generation_tag
 from dynamo.core.support.metrics import values_by_name
 from dynamo.core.values import Value
@@ -229,7 +229,11 @@ async def test_flushall_empties_only_redis_databases():
         others = [Key(b"redis", b"16", b"k"), Key(b"default", b"0", b"k")]
         for key in [*others, Key(b"redis", b"0", b"plain")]:
             await at.api.objects.put(
-                key, Value(body=b"v", content_type="a/b"), None, NO_OPTIONS, RequestScope(5)
+                key,
+                Value(body=b"v", content_type="a/b"),
+                None,
+                RequestOptions(as_object=True),
+                RequestScope(5),
             )
         assert (await at.client.ask("GET", "plain")).code == "WRONGTYPE"
         replies = await at.client.pipeline(

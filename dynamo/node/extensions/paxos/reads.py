@@ -20,7 +20,7 @@ slower clock from returning the value afterwards.
 """
 
 import asyncio
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -43,7 +43,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.peers.senders import Senders
 from dynamo.node.requests.key_request import AnyKeyRequest
-from dynamo.node.requests.reads.finality import Finality
+from dynamo.node.requests.reads.finality import Finality, Promise
 from dynamo.node.requests.reads.slow_read import SlowPathRead
 from dynamo.node.requests.scope import RequestScope
 from dynamo.rpc.messages.paxos import PromisesReply, ReadPromises
@@ -83,36 +83,36 @@ class LinearizableReads:
         """See `Linearizer.patience_s`."""
         return min(self._senders.stragglers.delay_s, PATIENCE_S_MAX)
 
+    def own_promise(self, key: bytes) -> Promise:
+        """See `Linearizer.own_promise`."""
+        return self._promises.terms[self._view.ring.partition_of(key)], self._promises.floor_us
+
+    def is_outranked(self, state: Siblings, promised: Promise) -> bool:
+        """See `Linearizer.is_outranked`. A value that this cluster has not stamped always is."""
+        cluster = self._terms.cluster_tag
+        highest = b""
+        for _, values in state.entries.values():
+            for value in values:
+                stamp = stamp_of(value)
+                if not (stamp.startswith(cluster) and is_uninherited_stamp(stamp)):
+                    return True
+                highest = max(highest, stamp)
+        return bool(highest) and is_below_promise(highest, *promised)
+
     def finality_of(
-        self,
-        key: bytes,
-        state: Siblings,
-        preference: PreferenceList,
-        holders: Collection[NodeId],
-        promised: tuple[bytes, int] | None,
+        self, state: Siblings, preference: PreferenceList, holders: int, promised: Promise | None
     ) -> Finality:
         """See `Linearizer.finality_of`."""
         if preference.sets:
             return Finality.NEEDS_COORDINATOR
-        stamps = []
         for _, values in state.entries.values():
             for value in values:
                 if self._is_expiring(value):
                     return Finality.NEEDS_COORDINATOR
-                stamps.append(stamp_of(value))
-        if not stamps or len(holders) == len(preference.primaries):
+        if holders == len(preference.primaries) or not state.entries:
             return Finality.FINAL
-        cluster = self._terms.cluster_tag
-        for stamp in stamps:
-            if not (stamp.startswith(cluster) and is_uninherited_stamp(stamp)):
-                return Finality.NEEDS_ALL_PRIMARIES
-        highest = max(stamps)
-        if promised is None or is_below_promise(highest, *promised):
+        if promised is None or self.is_outranked(state, promised):
             return Finality.NEEDS_ALL_PRIMARIES
-        if self._ctx.me in holders:
-            term = self._promises.terms[self._view.ring.partition_of(key)]
-            if is_below_promise(highest, term, self._promises.floor_us):
-                return Finality.NEEDS_ALL_PRIMARIES
         return Finality.FINAL
 
     def _is_expiring(self, value: bytes) -> bool:
@@ -123,27 +123,29 @@ class LinearizableReads:
 
     async def is_final(self, request: AnyKeyRequest, read: SlowPathRead) -> bool:
         """See `Linearizer.is_final`."""
-        key = request.encoded
         state = request.state
         preference = read.route.preference
         holders = read.holders_of(state)
         if len(holders) >= majority(len(preference.primaries)):
-            finality = self.finality_of(key, state, preference, holders, None)
+            finality = self.finality_of(state, preference, len(holders), None)
             if finality is not Finality.NEEDS_ALL_PRIMARIES:
                 return finality is Finality.FINAL
-            if self.finality_of(key, state, preference, holders, _NO_PROMISE) is Finality.FINAL:
-                promised = await self._fetch_promises(request, read, holders - {self._ctx.me})
-                if self.finality_of(key, state, preference, holders, promised) is Finality.FINAL:
+            own = self.own_promise(request.encoded) if self._ctx.me in holders else _NO_PROMISE
+            if not self.is_outranked(state, own):
+                theirs = await self._fetch_promises(request, read, holders - {self._ctx.me})
+                if theirs is not None and not self.is_outranked(state, theirs):
                     return True
         if not read.is_unanimous():
             return False
         await self._wait_for_other_primaries(request, read)
         holders = read.holders_of(state)
-        return self.finality_of(key, state, preference, holders, None) is Finality.FINAL
+        if len(holders) < len(preference.primaries):
+            return False
+        return self.finality_of(state, preference, len(holders), None) is Finality.FINAL
 
     async def _fetch_promises(
         self, request: AnyKeyRequest, read: SlowPathRead, nodes: set[NodeId]
-    ) -> tuple[bytes, int] | None:
+    ) -> Promise | None:
         """The highest term and floor that these nodes have promised; None if one does not reply."""
         message = ReadPromises([self._view.ring.partition_of(request.encoded)], read.route.epoch)
         # The nodes have just answered the read, which shows how long a round trip takes.

@@ -11,6 +11,7 @@ from dynamo.core.receipts import QuorumTrace
 from dynamo.node.context import NodeContext
 from dynamo.node.peers.straggler_detector import StragglerDetector
 from dynamo.node.requests.key_request import AnyKeyRequest
+from dynamo.node.requests.reads.finality import Promise
 from dynamo.node.requests.reads.latencies import ReplicaChoice
 from dynamo.node.requests.reads.slow_read import SlowPathRead
 from dynamo.node.requests.tracing import Replies, trace_of_replies
@@ -31,7 +32,7 @@ class BatchedRead(Struct, eq=False):
         is_open: the batch may still complete this read.
         is_late: a check is waiting for one of its replicas, and must hear of any progress.
         is_unanimous: all answers so far have the same clock.
-        promised: for a linearizable read, the highest Paxos term and floor of the peers that have
+        promised: for a linearizable read, the highest Paxos term and floor of the nodes that have
             answered; None if one of them has not reported its promises.
         fallback_read: the slow-path read of all replicas, which gets all later answers.
     """
@@ -51,7 +52,7 @@ class BatchedRead(Struct, eq=False):
     is_open: bool = True
     is_late: bool = False
     is_unanimous: bool = True
-    promised: tuple[bytes, int] | None = (b"", 0)
+    promised: Promise | None = (b"", 0)
     fallback_read: SlowPathRead | None = None
 
     def asked_nodes(self) -> list[NodeId]:

@@ -1,16 +1,17 @@
 """The interface through which a read becomes linearizable (`extensions/paxos/reads.py`)."""
 
 import enum
-from collections.abc import Collection
-from typing import TYPE_CHECKING, Protocol
+from typing import TYPE_CHECKING, Protocol, TypeAlias
 
 from dynamo.core.cluster.preference_list import PreferenceList
-from dynamo.core.ids import NodeId
 from dynamo.core.versioning.siblings import Siblings
 
 if TYPE_CHECKING:
     from dynamo.node.requests.key_request import AnyKeyRequest
     from dynamo.node.requests.reads.slow_read import SlowPathRead
+
+Promise: TypeAlias = tuple[bytes, int]
+"""A Paxos term, and the time in microseconds up to which plain SETs are refused."""
 
 
 class Finality(enum.Enum):
@@ -28,19 +29,19 @@ class Linearizer(Protocol):
     def patience_s(self) -> float:
         """How long after its start a read may still wait for primaries beyond its quorum."""
 
-    def finality_of(
-        self,
-        key: bytes,
-        state: Siblings,
-        preference: PreferenceList,
-        holders: Collection[NodeId],
-        promised: tuple[bytes, int] | None,
-        /,
-    ) -> Finality:
-        """Judge a state that a majority of primaries, the `holders`, have reported.
+    def own_promise(self, key: bytes, /) -> Promise:
+        """What this node has promised for an encoded key."""
 
-        `promised` is the highest term and floor of the holders other than this node, as of their
-        replies or later. It is None if one of them has not reported its promises.
+    def is_outranked(self, state: Siblings, promised: Promise, /) -> bool:
+        """Whether a write that has missed `state` could replace it, given these promises."""
+
+    def finality_of(
+        self, state: Siblings, preference: PreferenceList, holders: int, promised: Promise | None, /
+    ) -> Finality:
+        """Judge a state that `holders` primaries, at least a majority, have reported.
+
+        `promised` is their highest term and floor, as of their replies or later. It is None if one
+        of them has not reported its promises.
         """
 
     async def is_final(self, request: "AnyKeyRequest", read: "SlowPathRead", /) -> bool:

@@ -160,10 +160,8 @@ class ReadBatches:
                 continue
             elif not clock_replicas:
                 agreed.append(read)
-            elif (linearizer := read.request.linearizer) is not None and (
-                self._finality_of(read, linearizer) is Finality.NEEDS_ALL_PRIMARIES
-            ):
-                self._ask_all_primaries(read, questions)
+            if source == me and (linearizer := read.request.linearizer) is not None:
+                self._check_own_promise(read, linearizer, questions)
             for node in clock_replicas:  # usually one, for which a comprehension is slower
                 questions.append(_Question(node, read, wants_object=False))  # noqa: PERF401
         self._ask_peers(questions)
@@ -335,7 +333,7 @@ class ReadBatches:
             try:
                 if type(request) is ClockRead:
                     request.found = context_of_clocks({clock for clock, _ in answers.values()})
-                elif request.linearizer is None:  # otherwise `_finality_of` has decoded it
+                elif request.linearizer is None:  # otherwise `_confirm` has decoded it
                     request.state = decode_siblings(read.state)
             except CodecError:
                 self.hand_over_to_slow_path(read, FallbackReason.FAILED, needs_object=False)
@@ -364,23 +362,32 @@ class ReadBatches:
 
     # -- linearizable reads ------------------------------------------------------------------------
 
-    def _finality_of(self, read: BatchedRead, linearizer: Linearizer) -> Finality:
-        """Decode the read's state into its request, and judge it by the answers so far."""
+    def _check_own_promise(
+        self, read: BatchedRead, linearizer: Linearizer, questions: list[_Question]
+    ) -> None:
+        """Ask all primaries at once if the local copy shows that a majority will not suffice."""
         request = read.request
+        read.promised = promised = linearizer.own_promise(request.encoded)
         try:
-            if request.state is EMPTY and read.state:
-                request.state = decode_siblings(read.state)
-            return linearizer.finality_of(
-                request.encoded, request.state, read.route.preference, read.answers, read.promised
-            )
+            request.state = decode_siblings(read.state or b"")
         except CodecError:
-            return Finality.NEEDS_COORDINATOR
+            return  # `_confirm` finds it too
+        if linearizer.is_outranked(request.state, promised):
+            self._ask_all_primaries(read, questions)
 
     def _confirm(
         self, read: BatchedRead, linearizer: Linearizer, questions: list[_Question]
     ) -> bool:
         """Whether a read that has its quorum may complete. If not, this takes its next step."""
-        finality = self._finality_of(read, linearizer)
+        request = read.request
+        try:
+            if request.state is EMPTY:  # otherwise it was decoded from the local copy
+                request.state = decode_siblings(read.state or b"")
+            finality = linearizer.finality_of(
+                request.state, read.route.preference, len(read.answers), read.promised
+            )
+        except CodecError:
+            finality = Finality.NEEDS_COORDINATOR
         if finality is Finality.FINAL:
             return True
         if finality is Finality.NEEDS_COORDINATOR or not self._ask_all_primaries(read, questions):

@@ -98,7 +98,7 @@ def test_default_guarantee_is_violated_with_planted_bug(bug, rule):
 @pytest.mark.usefixtures("without_hedging")
 def test_set_reports_unknown_outcome_after_clock_jump():
     seed = 1798451619009
-    result = run_plan(seed, draw(seed), keep_all=True)
+    result = run_plan(seed, replace(draw(seed), sequences=0), keep_all=True)
     assert "outcome unknown: the write was delayed by several seconds" in result.trace
     assert not result.violations
 
