@@ -28,7 +28,7 @@ REAL_NAMES = {parameter["name"] for parameter in PARAMETERS.values()}
 NOT_SAFEGUARDS = {
     *("timeout", "timeout_s", "trace", "stream", "props", "force", "asis", "sync_on_write"),
     *("pagination_sort", "keys", "buckets", "key", "X-Request-Id", "X-Dynamo-Epoch"),
-    *("allow_unknown", "as_object"),
+    *("allow_unknown", "as_object", "sloppy_condition"),
 }
 """Ignoring one of these changes neither the data nor a result, or makes the request fail anyway."""
 

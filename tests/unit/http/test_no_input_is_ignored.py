@@ -38,7 +38,7 @@ PROBES = {
     # An idle node gives these nothing to act on, so an invalid value shows that they are read.
     **dict.fromkeys(("timeout", "timeout_s", "keys_max", "quorum", "pagination_sort"), "invalid"),
     **dict.fromkeys(("ttl_jitter", "max_results", "allow_partial", "allow_unknown"), "invalid"),
-    "as_object": "invalid",
+    **dict.fromkeys(("as_object", "sloppy_condition"), "invalid"),
     "sync_on_write": "all",
     "ttl_s": "60",
     "If-Match": '"other"',
