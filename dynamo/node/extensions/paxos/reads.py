@@ -115,7 +115,7 @@ class LinearizableReads:
             return Finality.NEEDS_ALL_PRIMARIES
         return Finality.FINAL
 
-    def _is_expiring(self, value: bytes) -> bool:
+    def _is_expiring(self, value: bytes | memoryview) -> bool:
         _, expires_at_ms = write_and_expiry_times(value)
         if expires_at_ms is None or is_tombstone(value):
             return False
