@@ -8,7 +8,7 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.world import WorldOptions, until
 from dynamo.api.api import Api
-from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.encoding.codec import decode_context
 from dynamo.core.ids import Bucket, Key, encode_key
@@ -75,7 +75,8 @@ def test_health_includes_redis_type_only_once_it_has_keys(has_key):
         await world.start_all()
         await until(lambda: world.node("n1").view.level == LEVEL_MAX, within_s=10)
         if has_key:
-            write = Key(b"redis", b"0", b"k"), Value(body=b"v"), {}, NO_OPTIONS, RequestScope(5)
+            options = RequestOptions(as_object=True)
+            write = Key(b"redis", b"0", b"k"), Value(body=b"v"), {}, options, RequestScope(5)
             await world.ask("n1", lambda api: api.objects.put(*write))
         world.crash("n4")
         world.crash("n5")

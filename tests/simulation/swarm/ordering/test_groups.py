@@ -7,6 +7,7 @@ from collections import deque
 import pytest
 
 from chaos.simulation.world import WorldOptions, until
+from dynamo.api.databases import DATABASES
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Pop, Update
@@ -124,6 +125,8 @@ class TestMembers:
     def test_full_disks_do_not_lose_elements_or_change_coordinator(self, send, full, rank):
         @story
         async def _(world, nodes):
+            changes = {"independent_keys": True}  # so that a failed push does not stop the pop
+            await world.call("n1", lambda it: it.bucket_properties.change(DATABASES[0], changes))
             await redis(world, "n1", ("RPUSH", "k", *"abcdef"))
             await asyncio.sleep(1)
             for at in full:
