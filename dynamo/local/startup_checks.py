@@ -64,7 +64,7 @@ class _Findings:
 
     def as_error(self) -> DynamoError:
         texts = dict.fromkeys(
-            " ".join([str(problem), *getattr(problem, "__notes__", ())])
+            "\n  ".join([str(problem), *getattr(problem, "__notes__", ())])
             for problem in self.problems
         )
         if len(texts) == 1:

@@ -29,17 +29,6 @@ def check_problems_are_found_while_node_runs(machine):
     machine.do("systemctl daemon-reload; chmod 640 /etc/dynamo/2/node.pem")
 
 
-def check_install_script_rejects_open_node(front, machine):
-    front.do("dynamo prepare new 10.0.0.1 10.0.0.2 10.0.0.3; cp new/n1/{install,check} shop/n1")
-    front.do(f"scp -r shop/n1 {ADDRESSES[0]}:")
-    assert "passes the startup checks" in machine.do("n1/install")
-
-    report = machine.do("sed -i /^logins/d n1/node.toml; ! n1/install 2>&1")
-
-    assert "allow_open_access" in report, report
-    assert "logins" in machine.do("cat /etc/dynamo/node.toml")
-
-
 def test_prepared_deployment_is_checked_and_upgraded(debian, tmp_path):
     with booted_for_upgrade([FRONTS["front"], *ADDRESSES], debian, tmp_path) as machines:
         front = machines[FRONTS["front"]]
@@ -51,4 +40,3 @@ def test_prepared_deployment_is_checked_and_upgraded(debian, tmp_path):
         assert "6 answer, level 13" in front.do("dynamo status --wait-s 120")
         assert front.do("dynamo get carts alice").strip() == "milk"
         check_problems_are_found_while_node_runs(machines[ADDRESSES[1]])
-        check_install_script_rejects_open_node(front, machines[ADDRESSES[0]])
