@@ -3,7 +3,7 @@
 Beside the rules of `register.py`:
 
 intact    an answer has one value, with the body and the index entry that it was written with;
-          a missing key has no ETag and no context, and is not dumped
+          a missing key has no ETag, has a context that names no version, and is not dumped
 indexed   in the calm, a query finds the key under the term of its value, and under no other
 """
 
@@ -15,6 +15,7 @@ from contextlib import suppress
 
 from chaos.checkers.linearizability.compare_and_set import ANY_VALUE, Version
 from chaos.simulation.process import ProcessDied
+from dynamo.client.values import Context, covers_no_write
 from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.objects.conflicts import visible_values
@@ -242,7 +243,10 @@ class ConsistentKey:
         found = reply.body.decode(), headers.get("x-riak-index-v_bin")
         if reply.status != 404 and (not value or found != (_body(value), self._term(value))):
             self._report("intact", f"{reply!s:.600}")
-        version = Version(value, headers.get("etag"), headers.get("x-riak-vclock"))
+        context = headers.get("x-riak-vclock")
+        if not value and context and covers_no_write(Context.parse(context)):
+            context = None  # it is the same for every miss, so it identifies no version
+        version = Version(value, headers.get("etag"), context)
         if version.tokens and not value:
             self._report("intact", f"a missing key is {version}")
         return version
