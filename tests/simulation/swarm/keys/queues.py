@@ -13,6 +13,7 @@ from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Pop
 from tests.simulation.support.redis_clients import Error, answer_of
 from tests.simulation.swarm.cluster.script_clients import evaluate
+from tests.simulation.swarm.ordering.keys import PLAIN_READS
 from tests.simulation.swarm.ordering.operations import POPS
 
 PRODUCERS, WORKERS = 2, 3
@@ -46,11 +47,9 @@ class QueueClients:
         one = queue.begin(clients.any_node(), queue.kinds[0], members=1)
         name = self._data[queue, one.bit] = clients.spare_name(queue)
         data, [push] = f"SET {name} data", one.lines(queue.name)
-        ways = (
-            [data, push],
-            ["MULTI", *self._rng.sample([data, push], 2), "EXEC"],
-            [data, evaluate(CALL, queue.name, one.kind, *one.bit)],
-        )
+        ways = [[data, push], [data, evaluate(CALL, queue.name, one.kind, *one.bit)]]
+        if queue.database == PLAIN_READS:  # it has `independent_keys`
+            ways.insert(1, ["MULTI", *self._rng.sample([data, push], 2), "EXEC"])
         reply = await clients.last_reply(queue, one.node, *(lines := self._rng.choice(ways)))
         queue.end(one, reply[lines.index(push) - 1] if isinstance(reply, list) else reply)
 

@@ -68,7 +68,7 @@ class OrderingTrial:
             self.keys = [self._kept_or_new(key) if number else key for key in self.keys]
             event = rng.choice([None, *plan.events])
             self._counts[f"event {event}"] += bool(event)
-            await self.round(event and getattr(self._events, event))
+            await self.round(event and getattr(self._events, event), plan.sequences)
         violations = [*self._unanswered()]
         self._events.align_clocks()
         await self.settle()
@@ -125,14 +125,14 @@ class OrderingTrial:
         self._all_keys.append(key)
         return key
 
-    async def round(self, event=None):
+    async def round(self, event=None, sequences=0):
         """Some commands for each key, and an event among them. A few more follow it."""
         plan = self.plan
         self._messages.begin(self.world, plan.faults)
         async with asyncio.TaskGroup() as group:
             for key in self.keys:
                 group.create_task(self._work(group, key, plan.commands, plan.pause_s))
-            for _ in range(plan.sequences):
+            for _ in range(sequences):
                 group.create_task(self._sequences.write_one())
             if event:
                 await asyncio.sleep(self._rng.random() * plan.commands * plan.pause_s)
