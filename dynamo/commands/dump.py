@@ -223,7 +223,7 @@ def _to_file(
         raise click.ClickException(
             f"cannot resume: {partial} does not exist; omit --resume to start a new dump"
         )
-    with open_atomic_file(path, overwrite=overwrite) as out:
+    with open_atomic_file(path, overwrite=overwrite, is_leftover=_is_dump) as out:
         if resume:
             _resume_partial_file(out, written)
         written.has_stale_end = True
@@ -239,6 +239,12 @@ def _to_file(
                 error.add_note(f"To continue {partial}, run the command again with --resume.")
             raise
         return out.tell()
+
+
+def _is_dump(file: BinaryIO) -> bool:
+    """Whether a file begins like a dump."""
+    start = file.read(len(FIRST_LINES[1]))
+    return any(line.startswith(start) for line in FIRST_LINES.values())
 
 
 def _resume_partial_file(out: BinaryIO, written: _DumpProgress) -> None:

@@ -1,14 +1,14 @@
 """A command's output: a stream, or a file that is created atomically.
 
 An existing file is replaced only with `--overwrite`, and only once the new one is complete. The
-file is written as FILE.partial. The next run reuses it, so killed runs leave no pile of temporary
-files.
+file is written as FILE.partial. A killed run leaves that file behind, but a user may also have
+chosen its name. So it is reused only with `--overwrite`, or if it is empty or clearly a leftover.
 """
 
 import contextlib
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import BinaryIO
 
@@ -77,14 +77,30 @@ def resolve_output_file(path: Path, *, overwrite: bool) -> Path:
 
 
 @contextlib.contextmanager
-def open_atomic_file(path: Path, *, overwrite: bool = False) -> Iterator[BinaryIO]:
-    """Open and lock FILE.partial without truncating it, and rename it to `path` on success."""
+def open_atomic_file(
+    path: Path, *, overwrite: bool, is_leftover: Callable[[BinaryIO], bool] | None = None
+) -> Iterator[BinaryIO]:
+    """Open and lock FILE.partial without truncating it, and rename it to `path` on success.
+
+    `is_leftover` tells whether an earlier run of the command has written an existing FILE.partial.
+    """
     partial = partial_path_of(path)
     with _errors_of(path), contextlib.ExitStack() as stack:
         try:
             out = stack.enter_context(open_exclusively(partial))
         except BlockingIOError:
             raise click.ClickException(f"another command is writing {partial}") from None
+        status = os.fstat(out.fileno())
+        if status.st_nlink > 1:
+            raise click.ClickException(
+                f"{partial} is a hard link to another file; delete it, or choose a different name"
+            )
+        if status.st_size and not (overwrite or (is_leftover and is_leftover(out))):
+            raise click.ClickException(
+                f"{partial} already exists, perhaps from a run that was killed; choose a different"
+                " name, or pass --overwrite to replace it"
+            )
+        out.seek(0)
         yield out
         out.flush()
         fsync_descriptor(out.fileno())
