@@ -172,22 +172,30 @@ class DumpService:
             RequestError: as for `DumpRestorer.restore_page`.
         """
         behind = []
+        is_continued = False
+        restorer = self._node.dump_restorer
         with self._limit_concurrency():
             if request.roll_back:
                 self._view.require_level(ROLL_BACK_LEVEL, "a roll-back")
                 if request.before_ms is None:
-                    request = replace(request, before_ms=self._node.cluster_ms())
-                if not (request.keys or request.pieces):  # a write to undo may still be in a hint
+                    now_ms = self._node.cluster_ms()
+                    began_ms = await restorer.begin_roll_back(request, now_ms)
+                    is_continued = began_ms is not None
+                    request = replace(request, before_ms=now_ms if began_ms is None else began_ms)
+                if not (request.keys or request.pieces or request.completes):
+                    # A write that is to be undone may still be in a hint.
                     behind = await self._node.dump_reader.wait_for_hints()
             states = await self._validate_states(request)
             if request.dry_run:
                 verdicts = await self._predict(states, request)
             else:
                 verdicts = await self._restore(states, request)
-        is_migration = request.origin != self._origin and not (request.dry_run or request.roll_back)
-        if is_migration and request.completes is not None:
-            self._node.dump_restorer.record_completion(request, request.completes)
-        return RestoredKeys(verdicts, request.before_ms, behind)
+        if request.completes is not None and not request.dry_run:
+            if request.roll_back:
+                await restorer.end_roll_back(request)
+            elif request.origin != self._origin:
+                await restorer.record_completion(request, request.completes)
+        return RestoredKeys(verdicts, request.before_ms, behind, is_continued)
 
     async def _validate_states(self, request: RestoreKeysRequest) -> dict[bytes, DumpedState]:
         """The dumped states, by their keys in the current generation of their buckets."""

@@ -33,7 +33,6 @@ from dynamo.core.reports.wording import pluralize
 from dynamo.errors import CodecError, DynamoError
 from dynamo.terminal.options import (
     RepeatableCommand,
-    current_command_with_option,
     with_node_options,
 )
 
@@ -82,7 +81,7 @@ def _parse_time_ms(_ctx: click.Context, _param: click.Parameter, text: str | Non
     metavar="TIME",
     callback=_parse_time_ms,
     help="With --roll-back, skip keys that were written after this ISO 8601 time. The default is"
-    " the time at which the command starts.",
+    " the time at which the roll-back began.",
 )
 @click.option("--dry-run", is_flag=True, help="Only list the keys that would change, and how.")
 @click.option(
@@ -131,7 +130,8 @@ def restore(
     keys, so you can safely run the command again after an interruption.
 
     With --roll-back, the dumped values replace newer ones. Writes that arrive while the command
-    runs are kept, and no key is deleted.
+    runs are kept, and no key is deleted. After an interruption, the same command continues that
+    roll-back, and keeps the writes made in between.
 
     The command exits with status 3 if it leaves out keys that need your decision: conflicts, keys
     that cannot be rolled back, and keys that are missing although this cluster has had them.
@@ -180,25 +180,16 @@ def restore(
         with _name_file_in_errors(file, ""):
             asyncio.run(run.run(urls, _open_reader(file), buckets))
     except (DynamoError, click.ClickException, KeyboardInterrupt):
-        _print_how_to_resume(run, has_before_option=before_ms is not None)
+        if done := run.report.counts.total():
+            ProgressLine.print_message(
+                f"stopped after {pluralize(done, 'key')}; it is safe to run the command again"
+            )
         raise
     if not file.seekable():  # for a seekable file, the check has already warned
         print_gaps(run.gaps)
         if run.may_lack:
             ProgressLine.print_message(_MAY_LACK)
     run.report.finish()
-
-
-def _print_how_to_resume(run: RestoreRun, *, has_before_option: bool) -> None:
-    stopped = f"stopped after {pluralize(run.report.counts.total(), 'key')}"
-    if run.before_ms is not None and not (has_before_option or run.dry_run):
-        began_at = (_EPOCH + run.before_ms * _MILLISECOND).isoformat(timespec="milliseconds")
-        command = current_command_with_option(f"--before={began_at}")
-        ProgressLine.print_message(
-            f"{stopped}; to continue, and keep the writes since it began, run:\n  {command}"
-        )
-    elif run.report.counts:
-        ProgressLine.print_message(f"{stopped}; it is safe to run the command again")
 
 
 @contextmanager

@@ -1,5 +1,6 @@
 """Sends the selected keys of a dump to the cluster, one page at a time."""
 
+import hashlib
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -9,7 +10,7 @@ from dynamo.client.errors import Refused
 from dynamo.commands.dump_requests import DumpClient, ProgressLine, retry_request
 from dynamo.commands.printing import as_one_line
 from dynamo.commands.restore_properties import PropertyRestorer
-from dynamo.commands.restore_report import RestoreReport
+from dynamo.commands.restore_report import RestoreReport, format_time
 from dynamo.core.dumps.contents import (
     DumpGaps,
     DumpHeader,
@@ -18,6 +19,7 @@ from dynamo.core.dumps.contents import (
     RestoredKeys,
     RestoreKeysRequest,
     RestorePreparation,
+    encode,
 )
 from dynamo.core.dumps.frames import FrameReader
 from dynamo.core.ids import Bucket
@@ -39,6 +41,11 @@ class KeyFilter:
         self._keys = {self._prefix + name for name in names}
         self._unseen = set(self._keys)
         self._has_matched = False
+
+    @property
+    def id(self) -> bytes:
+        """A hash that is equal for equal options."""
+        return hashlib.blake2b(encode((self._prefix, sorted(self._keys))), digest_size=16).digest()
 
     def includes(self, key: bytes) -> bool:
         """Whether an encoded key is selected."""
@@ -67,7 +74,7 @@ class RestoreRun:
     """The options and the progress of one restore.
 
     Attributes:
-        before_ms: the time up to which a roll-back replaces values. By default, a node chooses it.
+        before_ms: the time up to which a roll-back replaces values. If None, a node chooses it.
         may_lack: the pages so far may lack acknowledged writes.
         gaps: the nodes and buckets that they may lack.
     """
@@ -104,7 +111,7 @@ class RestoreRun:
                 self.may_lack |= page.may_lack
                 progress.update(page.cursor.partition, self.report.counts.total())
             self.keys.require_matches()
-            if not (self.keys.names or self.dry_run or self.roll_back):
+            if not self.dry_run and (self.roll_back or not self.keys.names):
                 selections = reader.header.selection, self.keys.selection
                 narrowest = max(selections, key=lambda one: len(one.encoded_key_prefix()))
                 await self._send(client, replace(request, completes=narrowest))
@@ -125,6 +132,7 @@ class RestoreRun:
             replace=self.replaces,
             roll_back=self.roll_back,
             before_ms=self.before_ms,
+            selection_id=self.keys.id,
             dry_run=self.dry_run,
         )
         try:
@@ -135,14 +143,24 @@ class RestoreRun:
                     "The node may run an older release. Pass --node with a node that is upgraded."
                 )
             raise
+        if response.before_ms is not None:
+            self._announce_roll_back(response, format_time(response.before_ms))
+        return replace(request, before_ms=response.before_ms)
+
+    def _announce_roll_back(self, response: RestoredKeys, began_at: str) -> None:
+        if self.before_ms is None and not self.dry_run:
+            self.report.repeat_options = [f"--before={began_at}"]
+        if response.is_continued:
+            ProgressLine.print_message(
+                f"continuing the unfinished roll-back of {began_at}; later writes are kept"
+            )
         if response.behind:
             warning = (
                 f"warning: {', '.join(response.behind)} may have writes that the roll-back cannot"
-                " read, and therefore keeps; run it again when all nodes are up"
+                f" read, and therefore keeps; when all nodes are up, run it again with"
+                f" --before={began_at}"
             )
             ProgressLine.print_message(as_one_line(warning))
-        self.before_ms = response.before_ms
-        return replace(request, before_ms=response.before_ms)
 
     async def _send_page(
         self,

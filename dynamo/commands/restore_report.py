@@ -2,6 +2,7 @@
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 import click
@@ -36,8 +37,8 @@ _COUNTED: Final[dict[tuple[Verdict, ...], tuple[str, str]]] = {
     ),
     ("expired",): ("key has expired since the dump", "keys have expired since the dump"),
     ("deleted",): (
-        "key was deleted after the dump; pass --undelete to restore it",
-        "keys were deleted after the dump; pass --undelete to restore them",
+        "key was deleted after the dump; pass {undelete} to restore it",
+        "keys were deleted after the dump; pass {undelete} to restore them",
     ),
     ("undecided",): ("key may change or conflict", "keys may change or conflict"),
 }
@@ -54,10 +55,12 @@ class RestoreReport:
 
     Attributes:
         counts: the number of keys with each verdict.
+        repeat_options: what a repeated command needs to keep the writes made since this one began.
     """
 
     def __init__(self, *, dry_run: bool, roll_back: bool) -> None:
         self.counts: Counter[Verdict] = Counter()
+        self.repeat_options: list[str] = []
         self._dry_run = dry_run
         self._roll_back = roll_back
         self._labels = _SKIPPED | _PLANNED if dry_run else _SKIPPED
@@ -82,9 +85,10 @@ class RestoreReport:
         )
         total = f"{planned if self._dry_run else done} {pluralize(written, 'key')}"
         ProgressLine.print_message(total, err=False)
+        undelete = " ".join(["--undelete", *self.repeat_options])
         for verdicts, words in _COUNTED.items():
             if count := sum(counts[verdict] for verdict in verdicts):
-                click.echo(pluralize(count, *words))
+                click.echo(pluralize(count, *words).format(undelete=undelete))
         if advice := list(self._advice()):
             raise KeysLeftOut("\n".join(advice))
 
@@ -95,7 +99,7 @@ class RestoreReport:
                 f"{self._keys_were('missing')} left out because this cluster no longer has"
                 f" {'it' if counts['missing'] == 1 else 'them'}. Such keys were deleted, flushed,"
                 " evicted or lost after the dump. To restore all deleted and missing keys, run:\n"
-                f"  {current_command_with_option('--undelete')}"
+                f"  {current_command_with_option('--undelete', *self.repeat_options)}"
             )
         if counts["conflict"]:
             yield (
@@ -123,6 +127,12 @@ class RestoreReport:
         if self._dry_run:
             return f"{pluralize(count, 'key')} would be"
         return pluralize(count, "key was", "keys were")
+
+
+def format_time(time_ms: int) -> str:
+    """A time as `--before` accepts it."""
+    time = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)
+    return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _name_of(key: bytes) -> str:

@@ -227,10 +227,10 @@ class RepeatableCommand(click.Command):
         return super().parse_args(ctx, args)
 
 
-def current_command_with_option(option: str) -> str:
-    """The command line of the running `RepeatableCommand` with `option` added, for a shell."""
+def current_command_with_option(*options: str) -> str:
+    """The command line of the running `RepeatableCommand` with `options` added, for a shell."""
     ctx = click.get_current_context()
-    return shell_command("dynamo", str(ctx.command.name), option, *ctx.meta[_ARGUMENTS_META_KEY])
+    return shell_command("dynamo", str(ctx.command.name), *options, *ctx.meta[_ARGUMENTS_META_KEY])
 
 
 def with_connection_options(advice: str) -> str:

@@ -1,6 +1,6 @@
 """Planted bugs in `dynamo restore --roll-back`."""
 
-from dynamo.core.dumps import decisions, roll_back
+from dynamo.core.dumps import decisions, roll_back, unfinished
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from tests.planted.replacing import replaced
 
@@ -24,3 +24,8 @@ def covers_unread_writes():
         return write
 
     return replaced(roll_back, "_state_after_write", wrong)
+
+
+def forgets_interruption():
+    """The command after an interruption begins a new roll-back."""
+    return replaced(unfinished.RollBackRecord, "began_ms", lambda _right: None)

@@ -323,9 +323,10 @@ class RestoreKeysRequest(Struct, frozen=True, kw_only=True, forbid_unknown_field
         replace: whether the dump wins a conflict with a live key.
         roll_back: replace the values that were written up to `before_ms`.
         before_ms: None in the first request of a roll-back, whose response has the time to use.
+        selection_id: a hash of the options that select keys, which identifies a roll-back.
         dry_run: change nothing.
         with_siblings: for a dry run, as in `RestoreNotes`.
-        completes: all keys of this selection have been restored by earlier requests.
+        completes: all keys of this selection have been restored or rolled back by earlier requests.
     """
 
     origin: DumpOrigin
@@ -337,6 +338,7 @@ class RestoreKeysRequest(Struct, frozen=True, kw_only=True, forbid_unknown_field
     replace: bool = False
     roll_back: bool = False
     before_ms: _Instant | None = None
+    selection_id: Annotated[bytes, Meta(max_length=32)] = b""
     dry_run: bool = False
     with_siblings: Annotated[frozenset[Bucket], Meta(max_length=BUCKETS_MAX)] = frozenset()
     completes: KeySelection | None = None
@@ -349,11 +351,13 @@ class RestoredKeys(Struct, frozen=True):
         verdicts: one for each key. If time ran out, only the first keys have one.
         before_ms: the time up to which a roll-back replaces values.
         behind: when a roll-back begins, the nodes whose latest writes it may fail to read.
+        is_continued: `before_ms` is that of an earlier, unfinished roll-back.
     """
 
     verdicts: list[Verdict]
     before_ms: int | None = None
     behind: list[NodeId] = field(default_factory=list)
+    is_continued: bool = False
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -218,7 +218,11 @@ _QUERY: Final = (
     _query_parameter(
         "props", "Whether to include the bucket's properties in the response.", _TRUE_OR_FALSE
     ),
-    _query_parameter("force", "Remove the node even if it is up.", _TRUE_OR_FALSE),
+    _query_parameter(
+        "force",
+        "Remove the node even if it is up, or holds the last replica of some keys.",
+        _TRUE_OR_FALSE,
+    ),
     _query_parameter(
         "timeout_s",
         "The maximum number of seconds to wait.",

@@ -387,7 +387,7 @@ class NodeAssembly(LowerLayers, ABC):
             view, time, for_dumps, chunks, self._ask_hints, ctx.work_budget
         )
         self.dump_restorer = DumpRestorer(
-            ctx, view, time, for_restores, self.modes, self.coordinator.update
+            ctx, view, time, for_restores, self.modes, self.coordinator.update, self._publisher
         )
 
     def _build_regions(self, wire: RegionWire) -> None:

@@ -56,9 +56,9 @@ def run(scenario, seed=1):
     return in_world(seed, THREE, started)
 
 
-async def begin(world, dump, **options):
+async def begin(world, dump, node="n1", **options):
     request = RestoreKeysRequest(origin=dump[0].origin, dumped_ms=dump[0].began_at_ms, **options)
-    begun = await world.ask("n1", lambda api: api.dumps.restore_keys(request))
+    begun = await world.ask(node, lambda api: api.dumps.restore_keys(request))
     return replace(request, before_ms=begun.before_ms)
 
 
@@ -78,6 +78,7 @@ async def roll_back(world, dump, **options):
     request = await begin(world, dump, roll_back=True, **options)
     predicted = await send(world, dump, replace(request, dry_run=True))
     assert await send(world, dump, request) == predicted
+    await begin(world, dump, roll_back=True, before_ms=request.before_ms, completes=KeySelection())
     return predicted
 
 
@@ -127,10 +128,12 @@ class Trial:
         await asyncio.sleep(self.rng.uniform(0, 0.06))
         self.world.crash(self.any_node())
 
-    async def roll_back_with_interruption(self, dump, request):
+    async def roll_back_with_interruption(self, dump):
+        """Each attempt is a new command, which knows nothing about the earlier ones."""
         for patience_s in (self.rng.uniform(0, 0.05), *[30] * 20):
             with suppress(DynamoError, ProcessDied, TimeoutError):
                 async with asyncio.timeout(patience_s):
+                    request = await begin(self.world, dump, self.any_node(), roll_back=True)
                     return await send(self.world, dump, request, self.any_node())
             await asyncio.sleep(self.rng.uniform(0, patience_s / 30))
         raise AssertionError("the roll-back never succeeded")
@@ -142,17 +145,15 @@ class Trial:
         dump = await take_dump(world)
         assert all(await asyncio.gather(*(self.put(key, b"bad") for key in self.keys)))
         await asyncio.sleep(0.1)
-        request = await begin(world, dump, roll_back=True)
+        await begin(world, dump, roll_back=True)
         writers = map(self.write_meanwhile, self.rng.sample(self.keys, 2 * len(self.keys) // 3))
-        await asyncio.gather(
-            self.roll_back_with_interruption(dump, request), self.crash(), *writers
-        )
+        await asyncio.gather(self.roll_back_with_interruption(dump), self.crash(), *writers)
         await world.heal_all()
         await asyncio.sleep(5)
         shown = {key: await self.shown(key) for key in self.keys}
         broken = {("lost", key) for key in self.acknowledged if b"meanwhile" not in shown[key]}
         broken |= {("undone", key) for key in {*shown} - self.attempted if shown[key] != [b"good"]}
-        await send(world, dump, request)
+        await send(world, dump, await begin(world, dump, self.any_node(), roll_back=True))
         changed = {key for key in self.keys if await self.shown(key) != shown[key]}
         return broken | {("repeated", key) for key in changed}
 
@@ -169,7 +170,12 @@ def test_roll_back_survives_faults_and_keeps_concurrent_writes(seed):
 
 
 @pytest.mark.parametrize(
-    "bug", [roll_back_bugs.replaces_later_writes, roll_back_bugs.covers_unread_writes]
+    "bug",
+    [
+        roll_back_bugs.replaces_later_writes,
+        roll_back_bugs.covers_unread_writes,
+        roll_back_bugs.forgets_interruption,
+    ],
 )
 def test_planted_bug_loses_a_write(bug):
     with bug():

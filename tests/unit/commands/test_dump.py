@@ -124,11 +124,24 @@ async def test_output_appends_to_fifo_or_inherited_descriptor():
     assert Path("log").read_text().startswith('earlier\n{"key":"k"')
 
 
-async def test_export_reuses_leftover_partial_file():
-    Path("out.jsonl.partial").write_text("half\n" * 100)
+@pytest.mark.parametrize("words", [("export", "b"), ("dump",), ("dump", "--resume")])
+async def test_foreign_partial_file_is_replaced_only_with_overwrite(words):
+    PARTIAL.write_text("mine\n" * 1000)
     async with served({"k"}) as source:
-        await source.run("export", "b", "out.jsonl")
-    assert [path.read_text().count("\n") for path in Path().iterdir()] == [1]
+        refused = await source.run(*words, str(DUMP))
+        assert (refused.exit_code, PARTIAL.read_text()) == (1, "mine\n" * 1000)
+        os.link(PARTIAL, "linked")
+        assert (await source.run(*words, "--overwrite", str(DUMP))).exit_code == 1
+        Path("linked").unlink()
+        assert (await source.run(*words, "--overwrite", str(DUMP))).exit_code == 0
+    assert [b"mine" in path.read_bytes() for path in Path().iterdir()] == [False]
+
+
+async def test_dump_replaces_the_partial_file_of_an_earlier_dump():
+    async with served(NAMES) as source:
+        await source.run("dump", str(PARTIAL))
+        await source.run("dump", "--bucket", "b", "--prefix", "k2", str(DUMP))
+        assert "1 key from" in (await source.run("restore", "--check", str(DUMP))).stdout
 
 
 async def test_empty_and_compressed_dumps_are_reported():
@@ -394,7 +407,7 @@ async def test_dry_run_predicts_the_restore_and_changes_nothing(options):
         assert done.stdout.split()[-2:] == planned.stdout.split()[-2:]
 
 
-async def test_interrupted_roll_back_prints_a_command_that_keeps_later_writes():
+async def test_interrupted_roll_back_is_continued_and_a_finished_one_is_not():
     now_ms = STARTED_AT_MS
     async with served(NAMES, wall_ms=lambda: now_ms) as own:
         await own.run("dump", str(DUMP))
@@ -407,13 +420,30 @@ async def test_interrupted_roll_back_prints_a_command_that_keeps_later_writes():
             return []
 
         own.node.dump_restorer.restore_page = failing
-        stopped = await own.run("restore", "--roll-back", "--retry", "0", str(DUMP))
-        [command] = [line for line in stopped.stderr.splitlines() if "--before" in line]
+        words = "restore", "--roll-back", "--retry", "0", str(DUMP)
+        assert (await own.run(*words)).exit_code == 1
         own.node.dump_restorer.restore_page = restore_page
         now_ms += 1
+        await own.bucket.put_many(dict.fromkeys(("k1", "k3"), b"later"))
+        assert (await own.run(*words, "--bucket", "b", "--key", "k3")).exit_code == 0
+        for options in (("--dry-run",), ()):
+            resumed = await own.run(*words, *options)
+            assert (resumed.exit_code, "continuing" in resumed.stderr) == (3, True)
+            assert "began): default/b/k1\n" in resumed.stdout
+        assert [await bodies(own, name) for name in ("k1", "k2")] == [[b"later"], [b"v"]]
+        assert (await own.run(*words)).exit_code == 0
+        assert await bodies(own, "k1") == [b"v"]
+
+
+async def test_advice_to_undelete_keeps_the_writes_since_the_roll_back():
+    now_ms = STARTED_AT_MS
+    async with served(NAMES, wall_ms=lambda: now_ms) as own:
+        await own.run("dump", str(DUMP))
+        await own.run("bucket", "flush", "b", "--yes")
+        advice = (await own.run("restore", "--roll-back", str(DUMP))).stderr.splitlines()[-1]
+        now_ms += 1
         await own.bucket.put("k1", b"later")
-        resumed = await own.run(*shlex.split(command)[1:])
-        assert (resumed.exit_code, resumed.stdout.count("default/b/k1\n")) == (3, 1)
+        await own.run(*shlex.split(advice)[1:])
         assert [await bodies(own, name) for name in ("k1", "k2")] == [[b"later"], [b"v"]]
 
 

@@ -16,10 +16,12 @@ import asyncio
 import dataclasses
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
+from dynamo.core.cluster.facts import Fact
 from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.consistent_buckets import require_single_object
 from dynamo.core.datatypes.operations import MergeDumped, RestoreObject, Update
@@ -28,19 +30,28 @@ from dynamo.core.dumps.decisions import RestoreRules, decide
 from dynamo.core.dumps.origins import completed_restore_fact, restored_until_ms
 from dynamo.core.dumps.roll_back import ROLL_BACK_LEVEL
 from dynamo.core.dumps.states import DumpedState
+from dynamo.core.dumps.unfinished import RollBackRecord
 from dynamo.core.dumps.verdicts import FINAL_VERDICTS, OUTCOMES, Outcome, Verdict, verdict_of_update
 from dynamo.core.encoding.codec import clock_of, decode_siblings
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import Bucket, NodeId, bucket_and_type_prefixes, decode_key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.quorums.tally import QuorumVerdict
-from dynamo.errors import DeadlineExceeded, DynamoError, NotReady, QuorumError, UnknownBucketType
+from dynamo.errors import (
+    DeadlineExceeded,
+    DynamoError,
+    NotReady,
+    OutcomeUnknown,
+    QuorumError,
+    UnknownBucketType,
+)
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.coverage import scans
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient, MergedKeyCopies
 from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.membership.cluster_time import ClusterTime
-from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
+from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, split_batch_reply
 from dynamo.node.requests.key_request import KeyRequest
 from dynamo.node.requests.scope import RequestScope
@@ -80,7 +91,9 @@ class DumpRestorer:
         replica_client: BulkReplicaClient,
         modes: UpdateModeSelector,
         update: Callable[..., KeyRequest[Any]],
+        publisher: FactPublisher,
     ) -> None:
+        self._publisher = publisher
         self._modes = modes
         self._work_budget = ctx.work_budget
         self._update = update
@@ -118,11 +131,27 @@ class DumpRestorer:
             verdicts |= await self._restore_batch(states, groups, request)
         return list(verdicts.values())
 
-    def record_completion(self, request: RestoreKeysRequest, selection: KeySelection) -> None:
+    async def begin_roll_back(self, request: RestoreKeysRequest, now_ms: int) -> int | None:
+        """Return when the same, unfinished roll-back began. If there is none, record a new one."""
+        record = RollBackRecord(self._view.facts.get, request)
+        if record.began_ms is None and not request.dry_run:
+            await self._publish(record.beginning_fact(now_ms))
+        return record.began_ms
+
+    async def end_roll_back(self, request: RestoreKeysRequest) -> None:
+        """Record that a roll-back has ended, so that the same command begins a new one."""
+        for fact in RollBackRecord(self._view.facts.get, request).ending_facts():
+            await self._publish(fact)
+
+    async def record_completion(self, request: RestoreKeysRequest, selection: KeySelection) -> None:
         """Remember that this cluster has had the keys of a dump (`core/dumps/origins.py`)."""
         if not selection.prefix and self._view.level >= ROLL_BACK_LEVEL:
             fact = completed_restore_fact(request.origin, selection, request.dumped_ms)
-            self._view.merge_fact(fact)
+            await self._publish(fact)
+
+    async def _publish(self, fact: Fact) -> None:
+        with suppress(OutcomeUnknown):  # this node's disk is full, but gossip spreads the fact
+            await self._publisher.publish(fact, peers_max=FACTS_MAX)
 
     async def _restore_batch(
         self,
