@@ -199,10 +199,8 @@ def _require_same_text(value: Value, content_type: str) -> None:
 
 def _from_json(data: object) -> Value:
     body = json.dumps(data, separators=(",", ":"), allow_nan=False).encode()
-    if not _is_read_back_equal(data, body):
-        raise ValueError(
-            next(_json_conversions(data, ()), "it would not be read back equal from JSON")
-        )
+    if not (_is_read_back_equal(data, body) or _is_read_back_equal(_with_lists(data), body)):
+        raise ValueError(next(_renamed_keys(data, ()), "it would not be read back equal from JSON"))
     return Value(body=body, content_type="application/json")
 
 
@@ -214,20 +212,25 @@ def _is_read_back_equal(data: object, body: bytes) -> bool:
     return bool(json.loads(body) == data)
 
 
-def _json_conversions(data: object, path: JsonPath) -> Iterator[str]:
-    """Describe each part of `data` that `json.dumps` silently converts to another type."""
+def _with_lists(data: object) -> object:
+    """A copy of `data` with a list in place of each tuple."""
+    if isinstance(data, dict):
+        return {name: _with_lists(item) for name, item in data.items()}
+    return list(map(_with_lists, data)) if isinstance(data, list | tuple) else data
+
+
+def _renamed_keys(data: object, path: JsonPath) -> Iterator[str]:
+    """Describe each dict key in `data` that `json.dumps` silently converts to a string."""
     if not isinstance(data, dict | list | tuple):
         return
     where = f" at {field_path(path)!r:.200}" if path else ""
-    if isinstance(data, tuple):
-        yield f"the tuple{where} would be read back as a list; convert it with list()"
     for step, item in data.items() if isinstance(data, dict) else enumerate(data):
         if isinstance(data, dict) and not isinstance(step, str):
             yield (
                 f"the dict key {step!r:.80}{where} would be read back as a string; convert it with"
                 " str(), or use a typed codec such as dict[int, int]"
             )
-        yield from _json_conversions(item, (*path, step))
+        yield from _renamed_keys(item, (*path, step))
 
 
 def _to_json(value: Value) -> object:
@@ -246,6 +249,5 @@ TEXT: Codec[str] = Codec(_from_text, _to_text)
 JSON: Codec[Any] = Codec(_from_json, _to_json)
 """The codec for dicts, lists, strings, numbers, booleans and None.
 
-It rejects what would not be read back equal, such as a tuple, NaN, or a dict key that is not a
-string.
+A tuple is stored as a list. NaN, and a dict key that is not a string, are rejected.
 """

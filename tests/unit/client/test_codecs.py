@@ -105,7 +105,7 @@ def test_text_is_not_stored_under_a_charset_that_would_change_it(codec):
         ({7: "a", "7": "b"}, "key 7"),
         ({"a": [{None: 1}]}, r"key None at 'a\[0\]'"),
         ({True: 1}, "key True"),
-        ({"a": (1, 2)}, "tuple at 'a'"),
+        ({"a": ({2: 1},)}, r"key 2 at 'a\[0\]'"),
         ("\ud83c\udf4e", "read back equal"),
     ],
     ids=ascii,
@@ -121,7 +121,7 @@ _KEYS = st.none() | st.booleans() | st.integers() | st.floats() | st.text(st.cha
 @given(
     st.recursive(
         _KEYS,
-        lambda inner: st.lists(inner) | st.tuples(inner) | st.dictionaries(_KEYS, inner),
+        lambda inner: st.lists(inner) | st.dictionaries(_KEYS, inner),
         max_leaves=5,
     )
 )
@@ -129,6 +129,10 @@ def test_json_codec_stores_what_it_was_given_or_raises(data):
     with suppress(BadRequest):
         value = encode_with(data, JSON)
         assert json.loads(value.body) == data
+
+
+def test_json_codec_stores_a_tuple_as_a_list():
+    assert json.loads(encode_with({"a": (1, [(2,)])}, JSON).body) == {"a": [1, [[2]]]}
 
 
 def test_codec_name_string_is_rejected():

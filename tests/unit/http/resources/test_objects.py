@@ -421,9 +421,14 @@ async def test_response_from_stand_ins_only_has_primaries_header(node, client, p
         ("GET", other, {"If-None-Match": "*"}, 404),
         ("GET", K, {"Accept": "image/png"}, 406),
         ("GET", K, {"If-Match": '"zzz"'}, 412),
-        ("PUT", K, {"If-None-Match": "*"}, 412),
-        ("PUT", gone, {"X-Riak-If-Not-Modified": seen["X-Riak-Vclock"]}, 409),
-        ("DELETE", K, {"If-Match": '"zzz"'}, 412),
+        ("PUT", f"{K}?sloppy_condition=true", {"If-None-Match": "*"}, 412),
+        (
+            "PUT",
+            f"{gone}?sloppy_condition=true",
+            {"X-Riak-If-Not-Modified": seen["X-Riak-Vclock"]},
+            409,
+        ),
+        ("DELETE", f"{K}?sloppy_condition=true", {"If-Match": '"zzz"'}, 412),
         ("DELETE", "/types/lww/buckets/b/keys/k", {}, 404),
     ):
         response = await client.ask(method, path, {**PLAIN, **headers}, b"x")
@@ -436,7 +441,7 @@ async def test_primaries_header_is_set_on_writes_but_not_errors(node, client):
     add_members(node, n2=tuple(range(7)))
     responses = [
         await client.put(K),
-        await client.put(f"{K}?returnbody=true", If_Match="*"),
+        await client.put(f"{K}?returnbody=true&sloppy_condition=true", If_Match="*"),
         await client.get("/buckets/b/props"),
         await client.get("/types/nosuch/buckets/b/keys/k"),
         await client.get(f"{K}?r=9"),
