@@ -60,6 +60,7 @@ class VirtualLoop(ProcessLoop):
         application_processes: the simulated processes that run an application, and not a node.
         seal: the guard that blocks real IO, and records each attempt.
         limit_s: the time after which the simulation counts as stuck.
+        is_shutting_down: the simulation has ended, and its remaining tasks are being cancelled.
     """
 
     _ready: deque[asyncio.Handle]
@@ -74,6 +75,7 @@ class VirtualLoop(ProcessLoop):
         self.held: list[Process] = []
         self.application_processes: set[Process] = set()
         self.seal = seal
+        self.is_shutting_down = False
         self.next_number = count(1).__next__
         self.limit_s = limit_s
         self._thread = threading.get_ident()
@@ -263,6 +265,7 @@ class VirtualLoop(ProcessLoop):
 
         Killed processes are resumed so that their tasks can end, and may find their disks closed.
         """
+        self.is_shutting_down = True
         self.set_exception_handler(lambda _, __: None)
         for process in list(self.held):
             process.resume()

@@ -36,6 +36,8 @@ class WakeupAuditor:
 
         def tick_and_audit(watcher):
             tick(watcher)
+            if watcher._loop.is_shutting_down:  # its requests have just been cancelled
+                return
             self._tick_count += 1
             if self._tick_count % TICKS_PER_AUDIT == 0 and not watcher._is_review_queued:
                 for check in list(watcher._subjects):
