@@ -15,11 +15,10 @@ from dynamo.core.versioning.stamps import (
     term_of,
     timestamp_us_of,
 )
-from dynamo.node.extensions.paxos import reads
 from dynamo.node.extensions.paxos.acceptor import Acceptor
 from dynamo.node.extensions.paxos.modes import UpdateMode, UpdateModeSelector
 from dynamo.node.extensions.paxos.terms import Term, TermRegistry
-from dynamo.node.extensions.updates import paxos_steps
+from dynamo.node.extensions.updates import linearizable_reads, paxos_steps
 from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.stores.stores import Stores
@@ -363,12 +362,12 @@ def trusts_equal_answers():
 
 def read_ignores_promises():
     """A read returns what a majority holds, although a higher ballot may have missed it."""
-    return _instead(reads, "is_below_promise", lambda *_arguments: False)
+    return _instead(linearizable_reads, "is_below_promise", lambda *_arguments: False)
 
 
 def read_ignores_expiry():
     """A read finds its key expired, and leaves no tombstone."""
-    return _instead(reads.LinearizableReads, "_is_expiring", lambda *_arguments: False)
+    return _instead(linearizable_reads.LinearizableReads, "_is_expiring", lambda *_arguments: False)
 
 
 def write_back_passes_the_promise():

@@ -35,7 +35,6 @@ from dynamo.node.extensions.coverage.query_answers import LocalRangeQueryHandler
 from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.flush.quorum import FlushQuorum
 from dynamo.node.extensions.flush.sweeper import FlushedKeySweeper
-from dynamo.node.extensions.paxos.reads import LinearizableReads
 from dynamo.node.extensions.pubsub.broker import Broker
 from dynamo.node.extensions.regions.link import RegionLink
 from dynamo.node.extensions.regions.local_region import LocalRegion
@@ -50,6 +49,7 @@ from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.handover import CoordinatorHandover
 from dynamo.node.extensions.updates.hooks import WriteRefusalHooks
 from dynamo.node.extensions.updates.last_winners import LastConditionalWrites
+from dynamo.node.extensions.updates.linearizable_reads import LinearizableReads
 from dynamo.node.extensions.updates.object_requests import ObjectRequests
 from dynamo.node.extensions.updates.objects import ObjectUpdater
 from dynamo.node.extensions.updates.rivals import RivalCoordinators

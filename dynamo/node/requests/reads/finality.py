@@ -1,14 +1,13 @@
-"""The interface through which a read becomes linearizable (`extensions/paxos/reads.py`)."""
+"""The interface through which a read becomes linearizable (`linearizable_reads.py`)."""
 
 import enum
-from typing import TYPE_CHECKING, Protocol, TypeAlias
+from typing import Protocol, TypeAlias, TypeVar
 
 from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.versioning.siblings import Siblings
 
-if TYPE_CHECKING:
-    from dynamo.node.requests.key_request import AnyKeyRequest
-    from dynamo.node.requests.reads.slow_read import SlowPathRead
+_Request_contra = TypeVar("_Request_contra", contravariant=True)
+_Read_contra = TypeVar("_Read_contra", contravariant=True)
 
 Promise: TypeAlias = tuple[bytes, int]
 """A Paxos term, and the time in microseconds up to which plain SETs are refused."""
@@ -22,7 +21,7 @@ class Finality(enum.Enum):
     NEEDS_COORDINATOR = enum.auto()
 
 
-class Linearizer(Protocol):
+class Linearizer(Protocol[_Request_contra, _Read_contra]):
     """Decides whether a quorum read may return its state, and replaces the read if it may not."""
 
     @property
@@ -44,8 +43,8 @@ class Linearizer(Protocol):
         of them has not reported its promises.
         """
 
-    async def is_final(self, request: "AnyKeyRequest", read: "SlowPathRead", /) -> bool:
+    async def is_final(self, request: _Request_contra, read: _Read_contra, /) -> bool:
         """Whether the state that a read has found on the slow path may be returned."""
 
-    async def read_in_order(self, request: "AnyKeyRequest", /) -> None:
+    async def read_in_order(self, request: _Request_contra, /) -> None:
         """Read through the key's coordinator into `query_results`, or raise a `DynamoError`."""

@@ -363,7 +363,10 @@ class ReadBatches:
     # -- linearizable reads ------------------------------------------------------------------------
 
     def _check_own_promise(
-        self, read: BatchedRead, linearizer: Linearizer, questions: list[_Question]
+        self,
+        read: BatchedRead,
+        linearizer: Linearizer[AnyKeyRequest, SlowPathRead],
+        questions: list[_Question],
     ) -> None:
         """Ask all primaries at once if the local copy shows that a majority will not suffice."""
         request = read.request
@@ -376,7 +379,10 @@ class ReadBatches:
             self._ask_all_primaries(read, questions)
 
     def _confirm(
-        self, read: BatchedRead, linearizer: Linearizer, questions: list[_Question]
+        self,
+        read: BatchedRead,
+        linearizer: Linearizer[AnyKeyRequest, SlowPathRead],
+        questions: list[_Question],
     ) -> bool:
         """Whether a read that has its quorum may complete. If not, this takes its next step."""
         request = read.request

@@ -2,7 +2,7 @@
 
 A quorum read may return a state only if it is *final*: every later read finds it, and every write
 that replaces it either builds on it or is a plain SET. That a majority holds the state guarantees
-the first, but not the second. Repair ignores promises (rule 8 in `__init__.py`), so it can spread
+the first, but not the second. Repair ignores promises (rule 8 in `../paxos/`), so it can spread
 a failed write X to a majority that has already served the read of a higher ballot. If the write of
 that ballot has failed too, it can surface later, and replace X without building on it.
 
