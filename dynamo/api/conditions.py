@@ -26,7 +26,9 @@ def condition_for_key(key: Key, condition: Condition) -> Condition:
     return replace(condition, if_not_modified=dict(context_for_key(key, condition.if_not_modified)))
 
 
-def options_for_condition(options: RequestOptions, properties: Properties) -> RequestOptions:
+def options_for_condition(
+    options: RequestOptions, properties: Properties, *, is_delete: bool = False
+) -> RequestOptions:
     """Raise a conditional write's quorums to strict majorities, so that a race has one winner.
 
     The request can opt out, but its bucket cannot.
@@ -34,9 +36,12 @@ def options_for_condition(options: RequestOptions, properties: Properties) -> Re
     Raises:
         QuorumTooLarge: an option asks for more than N replicas.
     """
-    if options.allows_several_winners or properties.consistent:
+    if properties.allows_several_winners(options) or properties.consistent:
         return options
-    read, write = properties.delete_quorums(options)
+    if is_delete:
+        read, write = properties.delete_quorums(options)
+    else:
+        read, write = properties.read_quorum(options), properties.write_quorum(options)
     count = majority(properties.n_val)
     return replace(
         options, n_val=None, r=max(read.r, count), w=max(write.w, count), sloppy_quorum=False

@@ -70,6 +70,9 @@ def weaker_quorums(
     lowered: dict[str, int] = {}
     while change := _next_change(properties, replace(options, **lowered), access, bounds):
         lowered.update(change)
+    if options.rw is not None and lowered.keys() & {"r", "w"}:  # only both may accompany `rw`
+        read, write = properties.delete_quorums(replace(options, **lowered))
+        lowered.update(r=read.r, w=write.w)
     return lowered
 
 

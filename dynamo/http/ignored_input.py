@@ -73,7 +73,8 @@ _CHECKED_BY_HANDLERS: Final = frozenset(
 )
 """Their handlers reject an invalid value, mostly with Riak's error text."""
 _CASE_INSENSITIVE: Final = frozenset(
-    {"allow_partial", "include_context", "returnbody", "returnvalue", "sloppy_quorum", "trace"}
+    {"allow_partial", "include_context", "returnbody", "returnvalue", "trace"}
+    | {"sloppy_condition", "sloppy_quorum"}
 )
 _REPEATABLE: Final = frozenset({"key", "member"})
 _SELECTORS: Final = ("vtag", "member", "prefix")
@@ -417,10 +418,16 @@ def _why_value_is_unusable(used: dict[str, str]) -> str:
             expected = " or ".join(choice for choice in _CHOICES[name] if choice != "default")
         elif name == "n_val" and parse_n_val(used) is None:
             expected = "a positive integer"
+        elif name == "rw" and _count_r_and_w(used) == 1:
+            return "rw has no effect together with r or w: send only rw, or both r and w"
         else:
             continue
         return f'{name} query parameter must be {expected}, got "{printable_name(text)}"'
     return ""
+
+
+def _count_r_and_w(used: dict[str, str]) -> int:
+    return sum(used.get(name, "default") != "default" for name in ("r", "w"))
 
 
 def _parameter_value_warnings(used: dict[str, str]) -> Iterator[str]:
@@ -430,5 +437,5 @@ def _parameter_value_warnings(used: dict[str, str]) -> Iterator[str]:
             continue
         if name in _RIAK_ONLY and value.lower() != _RIAK_ONLY[name]:
             yield ignored_parameter(name, "in this store")
-        elif name == "rw" and any(used.get(other, "default") != "default" for other in "rw"):
-            yield ignored_parameter(name, "together with r or w")
+        elif name == "rw" and _count_r_and_w(used):
+            yield ignored_parameter(name, "together with r and w")

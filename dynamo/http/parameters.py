@@ -10,7 +10,13 @@ from functools import lru_cache
 
 import msgspec
 
-from dynamo.core.buckets.properties import NO_OPTIONS, Count, RequestOptions
+from dynamo.core.buckets.properties import (
+    NO_OPTIONS,
+    WITH_SIBLINGS,
+    Count,
+    RequestOptions,
+    SloppyCondition,
+)
 from dynamo.core.buckets.property_rules import COUNT_MAX, QUORUM_WORDS
 from dynamo.core.encoding.header_values import WHOLE_NUMBER as WHOLE_NUMBER
 from dynamo.core.encoding.session_tokens import SessionState
@@ -25,9 +31,10 @@ TIMEOUT_S_MAX = 3600.0
 _NUMBER = re.compile(r"[0-9]{1,30}(\.[0-9]{0,30})?([eE][+-]?[0-9]{1,2})?|\.[0-9]{1,30}")
 
 QUORUM_PARAMETERS = ("r", "w", "dw", "rw", "pw", "pr", "node_confirms")
-BOOLEAN_PARAMETERS = ("basic_quorum", "notfound_ok", "asis", "as_object", "sloppy_condition")
+BOOLEAN_PARAMETERS = ("basic_quorum", "notfound_ok", "asis", "as_object")
 SYNC_WORDS = frozenset({"default", "backend", "one", "all"})
 _SLOPPY = {"true": True, "false": False}
+_SLOPPY_CONDITIONS: dict[str, SloppyCondition] = {**_SLOPPY, WITH_SIBLINGS: WITH_SIBLINGS}
 
 _BAD_SYNC = (
     "sync_on_write query parameter must be one of the following words: [default,\n"
@@ -149,7 +156,7 @@ def _parameters(query: str) -> ObjectParameters:
         ttl_s=lifetime.get("ttl_s"),
         ttl_jitter=lifetime.get("ttl_jitter"),
         as_object=flags["as_object"],
-        sloppy_condition=flags["sloppy_condition"],
+        sloppy_condition=_SLOPPY_CONDITIONS.get(given.get("sloppy_condition", "").lower()),
     )
     return ObjectParameters(
         options=NO_OPTIONS if options == NO_OPTIONS else options,

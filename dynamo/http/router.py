@@ -147,7 +147,7 @@ class Router:
             methods, target = found
             route = methods[request.method].route
             is_read = route.method == "GET"
-            access = access_of(request, route.path, route.parameters)
+            access = access_of(self._api, request, target, route.path, route.parameters)
             weaker = weaker_quorums_for(self._api, error, request, target, access)
             explain_quorum_error(
                 self._api,

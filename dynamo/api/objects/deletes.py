@@ -49,7 +49,7 @@ class ObjectDeletes(ObjectWrites):
         """
         properties = self._properties(key.bucket_type, key.bucket)
         if condition is not None:
-            options = options_for_condition(options, properties)
+            options = options_for_condition(options, properties, is_delete=True)
         read, quorum = properties.delete_quorums(options)
         write = Write(
             key,

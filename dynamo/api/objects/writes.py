@@ -108,7 +108,8 @@ class ObjectWrites(ObjectReads):
         scope: RequestScope,
     ) -> AnyUpdateRequest:
         """Make the update in which a key's coordinator checks a condition and writes `value`."""
-        if not write.options.allows_several_winners and self.level >= FENCED_CONDITIONS_LEVEL:
+        is_strict = not properties.allows_several_winners(write.options)
+        if is_strict and self.level >= FENCED_CONDITIONS_LEVEL:
             self._node.view.regions.check_conditional_writes(encode_key(write.key))
         alias = None if attempt is None or properties.consistent else attempt.alias
         # A condition can hold on both sides of a partition, and by default both writes stay.

@@ -7,7 +7,7 @@ combines the layers that a bucket's properties come from.
 from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import TypeVar, cast
+from typing import Final, Literal, TypeVar, cast
 
 import msgspec
 
@@ -25,6 +25,11 @@ from dynamo.errors import BadRequest, QuorumTooLarge
 
 Count = int | str
 """A number of replicas, or one of `one`, `quorum`, `all`."""
+
+SloppyCondition = bool | Literal["with_siblings"]
+
+WITH_SIBLINGS: Final = "with_siblings"
+"""Makes a condition sloppy only in a bucket that keeps the values of all its winners."""
 
 
 class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, cache_hash=True):
@@ -52,12 +57,7 @@ class RequestOptions(msgspec.Struct, frozen=True, kw_only=True, cache_hash=True)
     ttl_s: float | None = None
     ttl_jitter: float | None = None
     as_object: bool | None = None
-    sloppy_condition: bool | None = None
-
-    @property
-    def allows_several_winners(self) -> bool:
-        """Whether a conditional write has explicitly given up its majority."""
-        return bool(self.sloppy_condition or self.sloppy_quorum)
+    sloppy_condition: SloppyCondition | None = None
 
 
 NO_OPTIONS = RequestOptions()
@@ -244,6 +244,14 @@ class Properties:
         n = self._effective_n(options)
         _check_against_n(n, rw=quorum_to_replica_count(both, n))
         return self._compute_read_quorum(options, both), self._compute_write_quorum(options, both)
+
+    def allows_several_winners(self, options: RequestOptions) -> bool:
+        """Whether a conditional write has explicitly given up its majority."""
+        if options.sloppy_condition is None:
+            return bool(options.sloppy_quorum)
+        if options.sloppy_condition == WITH_SIBLINGS:
+            return self.conflicts in (Conflicts.SIBLINGS, Conflicts.CAUSAL)
+        return options.sloppy_condition
 
     @cached_property
     def _read_quorum_cache(self) -> dict[RequestOptions, ReadQuorum]:

@@ -47,7 +47,7 @@ _USES: Final = {
         "The number of replicas that must commit a write to disk. If it is not set anywhere, a"
         " write waits for a majority while one is available, but needs only `w`."
     ),
-    "rw": "Sets both quorums of a delete, unless `r` or `w` is given.",
+    "rw": "Sets both quorums of a delete, unless both `r` and `w` are given.",
     "pw": ("The number of primaries that must store a write. Stand-ins do not count."),
     "pr": ("The number of primaries that must respond to a read. Stand-ins do not count."),
     "node_confirms": (
@@ -60,10 +60,6 @@ _USES: Final = {
     "notfound_ok": ("Whether a replica's 'not found' reply counts towards the read quorum."),
     "as_object": (
         "Whether to store a plain object in a Redis database, where Redis clients cannot read it."
-    ),
-    "sloppy_condition": (
-        "Whether a conditional write uses the usual quorums instead of a majority of the primaries."
-        " It then stays available in a network partition, but each side can have a winner."
     ),
     "asis": "Accepted for compatibility with Riak. It has no effect.",
 }
@@ -130,6 +126,13 @@ _QUERY: Final = (
         _TRUE_OR_FALSE,
     ),
     _query_parameter(
+        "sloppy_condition",
+        "Whether a conditional write uses the usual quorums instead of a majority of the primaries."
+        " It then stays available in a network partition, but each side can have a winner."
+        " `with_siblings` means `true` only in a bucket that keeps siblings.",
+        {"type": "string", "enum": ["true", "false", "with_siblings", "default"]},
+    ),
+    _query_parameter(
         "trace",
         "Whether to return a request trace in `X-Dynamo-Replicas`. A traced request"
         " waits for all contacted replicas except stragglers.",
@@ -137,8 +140,8 @@ _QUERY: Final = (
     ),
     _query_parameter(
         "n_val",
-        "Use only the first N replicas of the key. A value above the bucket's `n_val`"
-        " has no effect.",
+        "Use only the first N replicas of the key. A write is rejected if this exceeds"
+        " the bucket's `n_val`.",
         WHOLE,
     ),
     _query_parameter(

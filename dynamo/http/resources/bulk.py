@@ -55,7 +55,7 @@ from dynamo.http.paths import PathNames
 from dynamo.http.reply import JSON, VARY, HttpReply, text_reply
 from dynamo.http.request import HttpRequest
 from dynamo.http.resources.object_view import with_datatype_rendered
-from dynamo.http.resources.objects import warn_if_n_val_is_ignored
+from dynamo.http.resources.objects import check_n_val
 from dynamo.http.resources.quorum_errors import explain_quorum_error, name_slow_links
 from dynamo.http.value_headers import SESSION, VCLOCK
 
@@ -135,7 +135,7 @@ class BulkHandlers:
             parameters.reject_ttl_parameters()
         if _is_for_one_key(request, parameters):
             return _ONLY_FOR_ONE_KEY
-        warn_if_n_val_is_ignored(self._api, request, target, parameters)
+        check_n_val(self._api, request, target, parameters, kind.method)
         timeout_s = parameters.request_timeout_s(self._api.config.request_timeout_s)
         deadline_s = self._clock_s() + timeout_s
         body = await self._bodies.read(request, within_s=timeout_s)

@@ -21,7 +21,7 @@ from dynamo.api.api import Api
 from dynamo.api.objects import Trace
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.receipts import encode_receipt
-from dynamo.errors import ConditionFailed, DynamoError
+from dynamo.errors import BadRequest, ConditionFailed, DynamoError
 from dynamo.http.failures import reply_for_error
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import NO_PARAMETERS, ObjectParameters, parse_parameters
@@ -39,19 +39,25 @@ Handle = Callable[[HttpRequest, PathNames, ObjectParameters, Trace | None], Awai
 """Answers a request for an object; a trace, if there is one, records the answers of replicas."""
 
 
-def warn_if_n_val_is_ignored(
-    api: Api, request: HttpRequest, target: PathNames, parameters: ObjectParameters
+def check_n_val(
+    api: Api, request: HttpRequest, target: PathNames, parameters: ObjectParameters, method: str
 ) -> None:
-    """Add a warning if a request asks for more replicas than its bucket has."""
-    if parameters.options.n_val is None:
-        return
+    """Check that a request asks for no more replicas than its bucket has. A read gets a warning.
+
+    Raises:
+        BadRequest: a write would be stored on fewer replicas than it asks for.
+    """
     bucket = Bucket(target.bucket_type, target.bucket)
-    if api.buckets.is_type_active(bucket):
-        n_val = api.buckets.properties(*bucket).n_val
-        if parameters.options.n_val > n_val:
-            request.warnings += (
-                ignored_parameter("n_val", f"above the bucket's n_val of {n_val}"),
-            )
+    if parameters.options.n_val is None or not api.buckets.is_type_active(bucket):
+        return
+    n_val = api.buckets.properties(*bucket).n_val
+    if parameters.options.n_val <= n_val:
+        return
+    if method not in ("GET", "HEAD"):
+        raise BadRequest(
+            f"n_val must be at most the bucket's n_val of {n_val}: remove it, or raise the bucket's"
+        )
+    request.warnings += (ignored_parameter("n_val", f"above the bucket's n_val of {n_val}"),)
 
 
 class ObjectHandlers:
@@ -94,7 +100,7 @@ class ObjectHandlers:
             parameters = parse_parameters(query)
             if not takes_ttl:
                 parameters.reject_ttl_parameters()
-            warn_if_n_val_is_ignored(self._api, request, target, parameters)
+            check_n_val(self._api, request, target, parameters, request.method)
         if request.waited_s:
             parameters = replace(parameters, waited_s=request.waited_s)
         if SESSION in request.headers:

@@ -71,7 +71,9 @@ def weaker_quorums_for(
     return api.cluster.weaker_quorums(error, key, options, access)
 
 
-def access_of(request: HttpRequest, path: str, parameters: Container[str]) -> Access:
+def access_of(
+    api: Api, request: HttpRequest, target: PathNames, path: str, parameters: Container[str]
+) -> Access:
     """What a request to the route with this path template does; empty if it gets no advice."""
     if "allow_partial" in parameters:
         return Access.READ | Access.QUERY if "r" in parameters else Access(0)
@@ -90,6 +92,9 @@ def access_of(request: HttpRequest, path: str, parameters: Container[str]) -> Ac
         access |= Access.READ
     elif has_write_conditions(request.headers) or IF_NOT_MODIFIED in request.headers:
         options = parse_parameters(split_query(request.raw_path)[1]).options
-        is_sloppy = options.allows_several_winners
+        bucket = Bucket(target.bucket_type, target.bucket)
+        is_sloppy = api.buckets.is_type_active(bucket) and api.buckets.properties(
+            *bucket
+        ).allows_several_winners(options)
         access |= Access.READ | (Access.SLOPPY_CONDITION if is_sloppy else Access.STRICT_CONDITION)
     return access

@@ -36,7 +36,7 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.resources.bulk import render_failure
 from dynamo.http.resources.dumps import MEDIA_TYPE
 from dynamo.http.resources.members import continuation_of, parse_member_query, require_member_limit
-from dynamo.http.resources.objects import warn_if_n_val_is_ignored
+from dynamo.http.resources.objects import check_n_val
 
 _HEAD: Final = f"Content-Type: {MEDIA_TYPE}\r\n{VARY}"
 
@@ -165,7 +165,7 @@ class ImportExportHandlers:
     ) -> tuple[ObjectParameters, float]:
         parameters = parse_parameters(query)
         parameters.reject_ttl_parameters()
-        warn_if_n_val_is_ignored(self._api, request, target, parameters)
+        check_n_val(self._api, request, target, parameters, request.method)
         if not self._is_database(target):
             raise BadRequest(
                 "not a Redis database: expected bucket type redis and a bucket from 0 to 15"

@@ -112,11 +112,11 @@ async def test_lowering_only_w_suggests_dw(client):
 @pytest.mark.parametrize(
     ("method", "path", "headers", "named"),
     [
-        ("PUT", f"{K}?n_val=2", {}, "above the bucket's n_val of 1"),
+        ("GET", f"{K}?n_val=2", {}, "above the bucket's n_val of 1"),
         ("PUT", f"{K}?r=1", {}, "r has no effect on an unconditional write"),
         ("PUT", K, {"If-Match": 'W/"tag"'}, "remove W/"),
         ("GET", K, {"If-None-Match": "tag"}, "double quotes"),
-        ("DELETE", f"{K}?rw=1&w=1", {}, "rw has no effect"),
+        ("DELETE", f"{K}?rw=1&r=1&w=1", {}, "rw has no effect"),
         ("GET", "/types/counters/buckets/b/datatypes/k?member=x", {}, "on a counter"),
     ],
 )
@@ -230,3 +230,12 @@ async def test_update_to_quorum_above_n_val_is_accepted_with_a_warning(client, p
     response = await put_json(client, path, {"r": 2})
     assert response.status == 204
     assert response.headers["x-dynamo-warning"].startswith("unattainable-quorum: r ")
+
+
+@pytest.mark.parametrize(
+    ("method", "query", "named"),
+    [("PUT", "n_val=2", "n_val of 1"), ("DELETE", "rw=all&r=1", "both r and w")],
+)
+async def test_write_that_would_get_fewer_replicas_is_rejected(client, method, query, named):
+    response = await client.ask(method, f"{K}?{query}", PLAIN, b"")
+    assert (response.status, named in response.text) == (400, True)
