@@ -85,7 +85,8 @@ def state_after_touch(
     touches = {
         toucher: seen for toucher, seen in state.version_vector().items() if toucher not in writers
     }
-    made = encode_value(replace(asked, body=encode_expiry_times(instants)))
+    # The time decides no conflict. It tells a roll-back that the key has changed since it began.
+    made = encode_value(replace(asked, body=encode_expiry_times(instants), modified_at_ms=now_ms))
     return state.write(_touch_actor(state, actor, minted_count), made, touches, minted_count)
 
 

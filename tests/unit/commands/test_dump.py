@@ -18,6 +18,7 @@ from msgspec.structs import replace
 from dynamo.cli import main
 from dynamo.client.client import Client
 from dynamo.commands import dump_requests
+from dynamo.commands.restore_report import format_time
 from dynamo.core.dumps.contents import BucketEntry, DumpCursor, DumpGaps
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.errors import NotReady
@@ -433,6 +434,18 @@ async def test_interrupted_roll_back_is_continued_and_a_finished_one_is_not():
         assert [await bodies(own, name) for name in ("k1", "k2")] == [[b"later"], [b"v"]]
         assert (await own.run(*words)).exit_code == 0
         assert await bodies(own, "k1") == [b"v"]
+
+
+async def test_roll_back_keeps_a_later_change_of_the_expiry():
+    now_ms = STARTED_AT_MS
+    async with served({"early", "late"}, wall_ms=lambda: now_ms) as own:
+        await own.run("dump", str(DUMP))
+        await own.bucket.touch("early", ttl_s=900)
+        before = f"--before={format_time(now_ms)}"
+        now_ms += 1
+        await own.bucket.touch("late", ttl_s=900)
+        done = await own.run("restore", "--roll-back", before, str(DUMP))
+        assert done.stdout.endswith("began): default/b/late\nrolled back 1 key\n")
 
 
 async def test_advice_to_undelete_keeps_the_writes_since_the_roll_back():
