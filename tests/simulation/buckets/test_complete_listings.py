@@ -10,11 +10,14 @@ import pytest
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.ids import Bucket
+from dynamo.core.rebalancing.changes import MembershipChanges
+from dynamo.node.extensions.coverage.empty_gateways import CHECK_INTERVAL_S
 from dynamo.node.extensions.coverage.hint_survey import WAIT_S_MAX
 from dynamo.node.repair.hint_finder import HintFinder
 from dynamo.rpc.messages.hints import FindHints
 from tests.planted import healing_bugs
 from tests.planted.replacing import replaced
+from tests.simulation.support.reshaping import change_membership
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
 
@@ -85,6 +88,39 @@ def test_listing_waits_for_hints_and_fails_if_they_stay(level):
         assert await ask_all(ports, "n1") == RESULTS
 
     with_cluster(program, level=level)
+
+
+@pytest.mark.parametrize("level", [LEVEL_MIN, LEVEL_MAX])
+def test_listing_does_without_gateways_that_are_down(level):
+    async def program(world, ports):
+        await write_without(world, ports, [])
+        gateways = [world.add_machine(weight=0) for _ in range(2)]
+        for name in gateways:
+            world.machines[name].level_max = level
+            await world.start(name)
+        await asyncio.sleep(4 * CHECK_INTERVAL_S)
+        for name in ["n1", *gateways]:
+            world.crash(name)
+        await asyncio.sleep(NOTICED_S)
+        assert await ask_all(ports, "n2") == RESULTS
+
+    with_cluster(program, level=level)
+
+
+def test_listing_needs_gateways_that_still_hold_the_hints_of_a_stand_in():
+    async def program(world, ports):
+        await write_without(world, ports, ["n1", "n2", "n3"])
+        await change_membership(world, MembershipChanges(weight={"n4": 0, "n5": 0}))
+        view = world.node("n1").view
+        await until(lambda: view.placement.replica_nodes == {"n1", "n2", "n3"}, within_s=300)
+        await asyncio.sleep(4 * CHECK_INTERVAL_S)
+        for name in ("n4", "n5"):
+            assert not world.node(name).stores.hints.is_empty
+            world.crash(name)
+        await asyncio.sleep(NOTICED_S)
+        assert set((await ask_all(ports, "n1")).values()) == {"quorum-not-met"}
+
+    with_cluster(program)
 
 
 def test_hints_of_other_buckets_do_not_delay_a_listing():

@@ -22,16 +22,14 @@ had any such hint since the listing began.
 
 import asyncio
 from collections.abc import AsyncGenerator, Callable, Mapping, Set
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from typing import Any, Final, TypeVar
 
-import msgspec
-
 from dynamo.core.ids import NodeId, bucket_and_type_prefixes, decode_bucket
-from dynamo.core.reports.local_copies import Hints
 from dynamo.core.reports.wording import list_nodes, subject_and_verb
 from dynamo.errors import DynamoError, NotReady, QuorumError
 from dynamo.node.calls import call_all
+from dynamo.node.extensions.coverage.empty_gateways import targets_in_report
 from dynamo.node.extensions.coverage.scans import ListingContext
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.hints import FindHints, HintsFound
@@ -113,7 +111,9 @@ class HintSurvey:
         self._has_find_hints = view.level >= FindHints.level
         # Leaving nodes and new gateways may hold hints too.
         self._members = placement.replica_nodes.union(
-            node for node in placement.members if not view.is_removed(node)
+            node
+            for node in placement.members
+            if not (view.is_removed(node) or node in coverage.empty_gateways)
         )
         coverage.has_stand_ins = len(self._members) > coverage.quorum.n
         self._targets_by_holder: dict[NodeId, set[NodeId]] = {}
@@ -227,8 +227,4 @@ def _targets_in(reply: HintsFound | ReportReply | DynamoError) -> set[NodeId] | 
     """The nodes for which the sender holds hints; None if it has not said."""
     if isinstance(reply, HintsFound):
         return set(reply.targets)
-    if isinstance(reply, ReportReply):  # the previous feature level reports all buckets together
-        with suppress(msgspec.DecodeError):
-            report = msgspec.json.decode(reply.body, type=Hints)
-            return {kept.target for kept in report.hints if kept.hints}
-    return None
+    return targets_in_report(reply)  # the previous feature level reports all buckets together

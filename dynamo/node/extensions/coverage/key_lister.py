@@ -21,6 +21,7 @@ from collections.abc import (
     Callable,
     Generator,
     Iterator,
+    Mapping,
     Sequence,
     Set,
 )
@@ -50,6 +51,7 @@ from dynamo.core.versioning.siblings import Siblings
 from dynamo.errors import BadRequest, DeadlineExceeded, Overloaded, QuorumError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.coverage.empty_gateways import EmptyGateways
 from dynamo.node.extensions.coverage.hint_survey import (
     TooManySilentNodes,
     complete_pages,
@@ -60,7 +62,7 @@ from dynamo.node.extensions.coverage.scans import ListingContext, PartitionScan
 from dynamo.node.extensions.coverage.term_encodings import find_in_both_encodings
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.node.part import Part
+from dynamo.node.part import Job, Part
 from dynamo.node.work_budget import BYTES_PER_STEP
 
 log = logging.getLogger(__name__)
@@ -118,6 +120,10 @@ class KeyLister(Part):
         self._cluster_ms = time.synchronised_now_ms
         self._replica_timeout_s = ctx.config.replica_timeout_s
         self._running_count = 0
+        self._empty_gateways = EmptyGateways(view, send)
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"gateway check": self._empty_gateways.check}
 
     def metrics(self) -> Sequence[Metric]:
         return [Gauge("list_fsm_active", "key listings in progress", lambda: self._running_count)]
@@ -408,6 +414,7 @@ class KeyLister(Part):
             deadline_s=self._clock_s() + timeout_s,
             replica_timeout_s=self._replica_timeout_s,
             completeness=completeness,
+            empty_gateways=self._empty_gateways.nodes,
         )
 
     def _scans(
