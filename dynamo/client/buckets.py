@@ -48,6 +48,7 @@ from dynamo.client.usage_warnings import warn_at_caller, warn_of_stand_ins
 from dynamo.client.values import Context, Found, has_conflict
 from dynamo.client.watches.status import WatchStatus
 from dynamo.client.watches.watch import ReconnectingWatch
+from dynamo.core.buckets.properties import WITH_SIBLINGS
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, only_stand_ins
 
@@ -229,8 +230,8 @@ class BucketClient(SingleKeyRequests[T]):
             indexes: New secondary index terms by field. Other fields keep their terms.
             conditional: Whether to write only if the key is unchanged since the read. The default
                 is False only with a resolver, in a bucket that keeps siblings. The condition
-                needs a majority of the primaries if you pass True or have a resolver, and is
-                otherwise sloppy.
+                needs a majority of the primaries if you pass True or the bucket keeps no siblings,
+                and is otherwise sloppy.
             drop_undeclared: Remove the stored fields that the model class does not declare.
             rewrite: Encode the result as `put` does, for example to migrate a document. Unchanged
                 fields are encoded again, and undeclared fields are removed.
@@ -257,9 +258,8 @@ class BucketClient(SingleKeyRequests[T]):
         retries = UpdateRetries(
             self._client_parts, self._requests.key(key), retry_s, options.get("timeout_s")
         )
-        # With a resolver, a condition replaces the merge, so it must hold in a partition too.
-        if conditional is None and self._resolve is None:
-            options = _with_implied_condition(options)
+        if conditional is None:  # where a second winner would be lost, the condition is strict
+            options = {"sloppy_condition": WITH_SIBLINGS, **options}
         if self._requests.on_receipt is None:
             retries.turn.settings = (options, keep_ttl, conditional, self._resolve is None)
         return await retries.retry_until_condition_holds(
@@ -423,13 +423,15 @@ class BucketClient(SingleKeyRequests[T]):
                 )
                 return value
             await self._check_resolver(options.get("timeout_s"))
+            # Either of two loaded values will do, so the condition need not cost availability.
+            available: UpdateOptions = {"sloppy_condition": True, **options}
             try:
                 await self.put(
                     key,
                     value,
                     context=seen.context,
                     if_match=seen if self._needs_condition(seen) else None,
-                    **options_declared_by(_with_implied_condition(options), PutOptions),
+                    **options_declared_by(available, PutOptions),
                 )
             except ConditionFailed:  # another process was first
                 seen = await self.get(key, **options_declared_by(options, ReadOptions))
@@ -503,8 +505,3 @@ class BucketClient(SingleKeyRequests[T]):
 def _newest(siblings: Sequence[Value]) -> Value | None:
     values = (sibling for sibling in siblings if not sibling.deleted)
     return max(values, key=lambda value: value.modified_at_ms, default=None)
-
-
-def _with_implied_condition(options: UpdateOptions) -> UpdateOptions:
-    """A condition that the caller has not asked for must not cost the bucket's availability."""
-    return {"sloppy_condition": True, **options}

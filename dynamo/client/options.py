@@ -1,6 +1,6 @@
 """The keyword arguments of requests for a key, and the query parameters that they become."""
 
-from typing import TypedDict, TypeVar, cast
+from typing import Literal, TypedDict, TypeVar, cast
 
 from dynamo.client.paths import Option, Quorum
 from dynamo.client.sessions import Session
@@ -52,13 +52,14 @@ class WriteOptions(KeyOptions, total=False):
         node_confirms: The number of distinct machines that must acknowledge it.
         sloppy_condition: Whether a conditional write uses these quorums instead of a majority of
             the primaries. Each side of a network partition can then have a winner.
+            `"with_siblings"` means True only in a bucket that keeps siblings.
     """
 
     w: Quorum | None
     pw: Quorum | None
     dw: Quorum | None
     node_confirms: Quorum | None
-    sloppy_condition: bool | None
+    sloppy_condition: bool | Literal["with_siblings"] | None
 
 
 class DeleteOptions(WriteOptions, total=False):

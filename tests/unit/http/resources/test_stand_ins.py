@@ -187,6 +187,15 @@ async def test_condition_names_its_majority_and_the_way_to_give_it_up(python_cli
         assert refused.value.definite
 
 
+async def test_update_needs_a_majority_if_the_bucket_would_discard_a_second_winner(python_client):
+    bucket = python_client.bucket("b", bucket_type="lww", codec=TEXT)
+    await bucket.put_returning("k", "x")
+    with pytest.raises(QuorumError, match="majority") as refused:
+        await bucket.update("k", str.upper)
+    assert refused.value.definite
+    assert await bucket.update("k", str.upper, sloppy_condition=True) == "X"
+
+
 async def test_update_succeeds_if_bucket_allows_siblings_or_value_exists(python_client):
     assert (
         await python_client.bucket("b", bucket_type="multi", codec=TEXT).update("k", str) == "None"
