@@ -9,7 +9,9 @@ from tests.planted.replacing import replaced
 def applies_the_default_ttl():
     def wrong(options_with_ttl):
         def without_zero(put, options, *rest):
-            return options_with_ttl(put._replace(ttl_s=put.ttl_s or None), options, *rest)
+            if put.is_sent_back and not put.ttl_s:
+                return options
+            return options_with_ttl(put, options, *rest)
 
         return without_zero
 

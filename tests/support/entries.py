@@ -28,6 +28,8 @@ def random_entry(rng):
     }
     entry = rng.choice([{"value": text}, {"value_base64": binary}])
     entry |= dict(rng.sample(list(optional.items()), rng.randrange(len(optional) + 1)))
+    if "value" in entry and "ISO" in entry.get("content_type", ""):  # `value` must be UTF-8
+        entry["value_base64"] = b64encode(entry.pop("value").encode()).decode()
     return entry | rng.choice([{}, {"ttl_s": 0}, {"ttl_s": random_ttl_s(rng)}])
 
 

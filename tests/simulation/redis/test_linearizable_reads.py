@@ -5,8 +5,8 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo.node.extensions.paxos import reads
 from dynamo.node.extensions.paxos.terms import FLOOR_LAG_US
+from dynamo.node.extensions.updates.linearizable_reads import LinearizableReads
 from dynamo.node.requests.reads.finality import Finality
 from tests.simulation.support.copies import copies_by_node, primaries
 from tests.simulation.support.redis_clients import redis
@@ -20,13 +20,13 @@ FOUR = replace(THREE, nodes=4)
 @pytest.fixture
 def ordered_reads(monkeypatch):
     """The keys of the reads that have gone through a coordinator."""
-    keys, read_in_order = [], reads.LinearizableReads.read_in_order
+    keys, read_in_order = [], LinearizableReads.read_in_order
 
     async def counted(linearizer, request):
         keys.append(request.key)
         await read_in_order(linearizer, request)
 
-    monkeypatch.setattr(reads.LinearizableReads, "read_in_order", counted)
+    monkeypatch.setattr(LinearizableReads, "read_in_order", counted)
     return keys
 
 
@@ -81,7 +81,7 @@ def test_old_value_is_rewritten_once_while_primary_is_frozen(ordered_reads):
 @pytest.mark.parametrize("members", [3, 2000], ids=["small", "chunked"])
 def test_ordered_read_answers_all_queries_of_a_pipeline(members, monkeypatch, ordered_reads):
     monkeypatch.setattr(
-        reads.LinearizableReads, "finality_of", lambda *_arguments: Finality.NEEDS_COORDINATOR
+        LinearizableReads, "finality_of", lambda *_arguments: Finality.NEEDS_COORDINATOR
     )
 
     @story(THREE)

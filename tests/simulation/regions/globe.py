@@ -206,7 +206,7 @@ class Globe:
         return self.worlds[machine.rstrip("0123456789")]
 
     async def put(self, at, key, text, context=None, *, ttl_s=None, session=None):
-        value, asked = Value(body=text.encode()), RequestOptions(ttl_s=ttl_s)
+        value, asked = Value(body=text.encode()), RequestOptions(ttl_s=ttl_s, as_object=True)
         await self.world_of(at).ask(
             at,
             lambda api: api.objects.put(

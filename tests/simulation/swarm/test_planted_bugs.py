@@ -37,6 +37,7 @@ from tests.simulation.swarm.cluster.plans import (
     with_small_limits,
 )
 from tests.simulation.swarm.cluster.trial import run_plan
+from tests.simulation.swarm.conditions.clients import with_bucket_types
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -206,6 +207,9 @@ def with_seekers(plan: Plan) -> Plan:
     """The same with clients that query, and replicas that lag."""
     plan = with_bucket(with_troubles(with_quorums(plan, 2, sloppy=False), "isolate"), "siblings")
     plan = with_settings(plan, read_repair=False, anti_entropy_interval_s=10.0)
+    # In a sloppy bucket, most queries would fail, because the isolated nodes might have hints.
+    strict = {"siblings": {"allow_mult": True, "sloppy_quorum": False}}
+    plan = replace(plan, options=with_bucket_types(plan.options, strict))
     keys = [f"siblings/i:{number}" for number in range(8)]
     return replace(plan, sought_keys=keys, mix=replace(plan.mix, clients=0))
 

@@ -132,7 +132,8 @@ class UnseenClients(FeatureClients):
 
     async def _create(self, api, name):
         key = Key(*NEWEST, name)
-        await api.objects.require_condition(key, ONLY_CREATES, *USUAL)
+        sloppy = RequestOptions(sloppy_condition=True)  # a strict one never asks stand-ins
+        await api.objects.require_condition(key, ONLY_CREATES, sloppy, USUAL[1])
         await api.objects.put(key, Value(body=b"new", modified_at_ms=api.wall_ms()), None, *USUAL)
 
     async def _misuse(self, api, name):

@@ -13,6 +13,7 @@ from chaos.simulation.application import application
 from chaos.simulation.front_ends import serve_clients
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
+from dynamo.api.databases import DATABASES
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.neighbours.clients import NODE, ApplicationClient, JobClient
@@ -70,6 +71,11 @@ class _Trial:
         serve_clients(world)
         with self._writes.watching(), self._releases.watching():
             await world.start_all()
+            # The keys of a job's pipeline must start together, as those of a bulk request do.
+            changes = {"independent_keys": True}
+            await world.call(
+                NODE, lambda node: node.bucket_properties.change(DATABASES[0], changes)
+            )
             machine = world.machines[NODE]
             machine.api.gate.scheduler.on_queued = lambda: None  # the real timer gives the beats
             machine.process.context.run(machine.api.start)
