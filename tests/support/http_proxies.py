@@ -27,7 +27,7 @@ upstream dynamo {
     server 10.0.0.3:8098 fail_timeout=1s;
 }
 server {
-    listen 127.0.0.1:8080;
+    listen 8080;
     location / { proxy_pass http://dynamo; proxy_set_header Host $http_host; }
 }
 """
@@ -36,7 +36,7 @@ server {
 def _nginx(text, home, port):
     kinds = ("client_body", "proxy", "fastcgi", "uwsgi", "scgi")
     paths = "".join(f"{kind}_temp_path temp;" for kind in kinds)
-    text = text.replace("listen 127.0.0.1:8080", f"listen 127.0.0.1:{port}")
+    text = text.replace("listen 8080", f"listen 127.0.0.1:{port}")
     main = "daemon off; master_process off; pid pid; events {}"
     text = f"{main} http {{ access_log off; {paths}\n{text} }}"
     return text, ("nginx", "-p", home, "-e", "stderr", "-c")
