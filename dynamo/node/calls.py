@@ -11,6 +11,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.versioning.siblings import DottedVersionVector
 from dynamo.errors import Corrupted, DynamoError, StorageError
 from dynamo.rpc.caller import OnReply
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import Done, R, Request
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet, ReplicaPut
 from dynamo.storage.engine import OnCommit
@@ -25,8 +26,29 @@ class Send(Protocol):
     """Sends a request to a node, also to this one. `on_reply` gets its reply or an error, once."""
 
     def __call__(
-        self, node: NodeId, request: Request[R], timeout_s: float, on_reply: OnReply[R], /
+        self,
+        node: NodeId,
+        request: Request[R],
+        timeout_s: float,
+        on_reply: OnReply[R],
+        lane: Lane = Lane.CLIENT,
+        /,
     ) -> None: ...
+
+
+def in_background(send: Send) -> Send:
+    """Return a function like `send` whose calls all travel in the background lane."""
+
+    def send_in_background(
+        node: NodeId,
+        request: Request[R],
+        timeout_s: float,
+        on_reply: OnReply[R],
+        _lane: Lane = Lane.BACKGROUND,
+    ) -> None:
+        send(node, request, timeout_s, on_reply, Lane.BACKGROUND)
+
+    return send_in_background
 
 
 def raise_if_error(outcome: _T | DynamoError) -> _T:

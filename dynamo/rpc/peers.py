@@ -26,6 +26,7 @@ from dynamo.rpc.caller import (
 )
 from dynamo.rpc.handshake import HandshakeParty
 from dynamo.rpc.instances import PeerProcessRegistry
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.link import REDIAL_S_MAX, REDIALS_AT_ONCE, PeerLink
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.wire import Wire
@@ -34,7 +35,7 @@ log = logging.getLogger(__name__)
 
 DEFAULT_LIMITS = PeersLimits()
 
-_Send = Callable[[NodeId, Request[Any], float, OnReply[Any]], None]
+_Send = Callable[[NodeId, Request[Any], float, OnReply[Any], Lane], None]
 
 
 class Peers(OutgoingConnections):
@@ -99,7 +100,12 @@ class Peers(OutgoingConnections):
         return self._callers.keys()
 
     def send(
-        self, node: NodeId, request: Request[R], timeout_s: float, on_reply: OnReply[R]
+        self,
+        node: NodeId,
+        request: Request[R],
+        timeout_s: float,
+        on_reply: OnReply[R],
+        lane: Lane = Lane.CLIENT,
     ) -> None:
         """Call a peer. `on_reply` is called exactly once, after this method has returned.
 
@@ -108,7 +114,7 @@ class Peers(OutgoingConnections):
         connection), `HandshakeRefused`, `Overloaded`, or `BadRequest` if the request is too large.
         """
         if node in self._diverted_peers:
-            self._send_diverted(node, request, timeout_s, on_reply)
+            self._send_diverted(node, request, timeout_s, on_reply, lane)
         elif (caller := self._callers.get(node)) is not None:
             caller.send(request, timeout_s, on_reply)  # as `send_whole` does, but saves a call
         else:
@@ -120,16 +126,23 @@ class Peers(OutgoingConnections):
         self._send_diverted = send
 
     def send_whole(
-        self, node: NodeId, request: Request[R], timeout_s: float, on_reply: OnReply[R]
+        self,
+        node: NodeId,
+        request: Request[R],
+        timeout_s: float,
+        on_reply: OnReply[R],
+        lane: Lane = Lane.CLIENT,
     ) -> None:
-        """Like `send`, but always as one message that is sent immediately."""
+        """Like `send`, but always as one message that is sent immediately, in either lane."""
         caller = self._callers.get(node)
         if caller is not None:
             caller.send(request, timeout_s, on_reply)
         else:
             asyncio.get_running_loop().call_soon(on_reply, node, self._why_not_connected(node))
 
-    async def call(self, node: NodeId, request: Request[R], timeout_s: float) -> R:
+    async def call(
+        self, node: NodeId, request: Request[R], timeout_s: float, lane: Lane = Lane.CLIENT
+    ) -> R:
         """Call a peer and wait for the reply. Waits for a dial in progress first.
 
         Raises:
@@ -144,7 +157,7 @@ class Peers(OutgoingConnections):
             await self.wait_for_dial(node, timeout_s)
             timeout_s = deadline_s - loop.time()
         answer: asyncio.Future[R] = loop.create_future()
-        self.send(node, request, timeout_s, partial(_resolve_future, answer))
+        self.send(node, request, timeout_s, partial(_resolve_future, answer), lane)
         try:
             return await answer
         finally:

@@ -37,7 +37,14 @@ from dynamo.node.anti_entropy.comparison import (
     HashTreeRequestHandler,
     TreeComparison,
 )
-from dynamo.node.calls import Send, call, decode_clock_reply, raise_if_error, send_state
+from dynamo.node.calls import (
+    Send,
+    call,
+    decode_clock_reply,
+    in_background,
+    raise_if_error,
+    send_state,
+)
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
@@ -46,7 +53,6 @@ from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.large_transfers import LargeTransferQueue
 from dynamo.node.streaming.state_puller import StatePuller
 from dynamo.node.tasks import wait_for_event
-from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.messages.anti_entropy import ListTreeKeys, ReadTrees, TreeDigests
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import ReplicaGet
@@ -90,14 +96,14 @@ class AntiEntropy(Part):
         self._answers = answers
         self._objects = stores.objects
         self._puller = puller
-        self._send = send
+        self._send = in_background(send)
         self._pacer = ctx.pacer
         self._counters = ctx.counters
         self._rng = ctx.rng
         self._switches = ctx.repairs
         self._is_serving = is_serving
         self._interval_s = ctx.config.anti_entropy_interval_s
-        self._call_timeout_s = RepairTimeout(ctx.config.replica_timeout_s)
+        self._call_timeout_s = ctx.config.replica_timeout_s
         self._slow_links = ctx.slow_links
         self._wake = asyncio.Event()
         self._reachable: set[NodeId] = set()

@@ -16,6 +16,7 @@ from dynamo.node.anti_entropy.divergence import DivergenceChecker
 from dynamo.node.assembly.lower_layers import LowerLayers
 from dynamo.node.assembly.maintenance import MaintenanceJobs
 from dynamo.node.assembly.rebalancing import RebalancingParts
+from dynamo.node.calls import in_background
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.blocking_pops.wait_queues import WaitQueues
 from dynamo.node.extensions.blocking_pops.waiters import BlockedPopRegistry
@@ -97,7 +98,6 @@ from dynamo.node.requests.writes.put import PutSteps
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.requests.writes.writer import Writer
 from dynamo.node.stores.actor_tickets import ActorTokenHolder
-from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.regions.wire import RegionWire
 from dynamo.rpc.wire import Wire
 from dynamo.storage.disk.lineage import LineageStore
@@ -377,11 +377,14 @@ class NodeAssembly(LowerLayers, ABC):
         )
         self.key_counter = KeyCounter(ctx, view, time, self.stores, send, self.key_lister)
         replica_client = partial(
-            BulkReplicaClient, ctx.me, send, is_link_limited=ctx.slow_links.by_peer.__contains__
+            BulkReplicaClient,
+            ctx.me,
+            replica_timeout_s=ctx.config.replica_timeout_s,
+            is_link_limited=ctx.slow_links.by_peer.__contains__,
         )
         # A dump waits for a slow link. A restore must not, since it writes back what it has read.
-        for_dumps = replica_client(replica_timeout_s=RepairTimeout(ctx.config.replica_timeout_s))
-        for_restores = replica_client(replica_timeout_s=ctx.config.replica_timeout_s)
+        for_dumps = replica_client(in_background(send))
+        for_restores = replica_client(send)
         chunks = ChunkDumper(view, self.chunks)
         self.dump_reader = DumpReader(
             view, time, for_dumps, chunks, self._ask_hints, ctx.work_budget

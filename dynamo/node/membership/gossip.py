@@ -35,8 +35,8 @@ from dynamo.errors import BadRequest, CodecError, DynamoError, Overloaded, Proto
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.connection import PeerWarnings
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import R, Reply, Request
 from dynamo.rpc.messages.membership import (
     GossipCompare,
@@ -174,7 +174,7 @@ class Gossip(Part):
         self, node: NodeId, request: Request[R], timeout_s: float, deadline_s: float
     ) -> R:
         left_s = deadline_s - asyncio.get_running_loop().time()
-        return await self._peers.call(node, request, RepairTimeout(min(timeout_s, left_s)))
+        return await self._peers.call(node, request, min(timeout_s, left_s), Lane.BACKGROUND)
 
     @property
     def _timeout_s(self) -> float:

@@ -27,6 +27,7 @@ from dynamo.node.peers.cold_reads import defer_if_space_short, handle_when_fetch
 from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.node.peers.hint_wait import HintWait
 from dynamo.rpc.caller import OnReply
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import Request
 from dynamo.storage.objects import ObjectStore
 
@@ -58,7 +59,12 @@ class RequestDispatcher:
         self._loop = asyncio.get_running_loop()
 
     def send(
-        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+        self,
+        node: NodeId,
+        request: Request[Any],
+        timeout_s: float,
+        on_reply: OnReply[Any],
+        lane: Lane = Lane.CLIENT,
     ) -> None:
         """Send a request to a node. For a local read, `on_reply` may run before this returns."""
         rollback_check = self._rollback_check
@@ -69,7 +75,7 @@ class RequestDispatcher:
             self._loop.call_soon(on_reply, node, rollback_check.refusal_error())
             return
         if not is_mine:
-            self._send_to_peer(node, request, timeout_s, on_reply)
+            self._send_to_peer(node, request, timeout_s, on_reply, lane)
             return
         incoming = IncomingCall(node, self._loop.time() + timeout_s, partial(on_reply, node))
         hints = self.awaited_hints

@@ -37,8 +37,8 @@ from dynamo.node.calls import DONE
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
-from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.caller import OnReply
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import ANY_EPOCH, EpochCheck, R, Reply, Request
 from dynamo.rpc.messages.placement import LearnPlacement, PlacementReply, ReadPlacement
 from dynamo.rpc.peers import Peers
@@ -205,7 +205,12 @@ class EpochSynchroniser(Part):
     # -- outgoing requests -----------------------------------------------------------------------
 
     def send(
-        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+        self,
+        node: NodeId,
+        request: Request[Any],
+        timeout_s: float,
+        on_reply: OnReply[Any],
+        lane: Lane = Lane.CLIENT,
     ) -> None:
         """Send a request. If the peer's placement is outdated, send it ours and retry.
 
@@ -213,12 +218,15 @@ class EpochSynchroniser(Part):
         """
         if getattr(request, "epoch", ANY_EPOCH) != ANY_EPOCH:
             until_s = self._clock_s() + timeout_s
-            on_reply = partial(self._on_reply, request, until_s, PLACEMENT_SENDS_MAX, on_reply)
-        self._peers.send(node, request, timeout_s, on_reply)
+            on_reply = partial(
+                self._on_reply, request, lane, until_s, PLACEMENT_SENDS_MAX, on_reply
+            )
+        self._peers.send(node, request, timeout_s, on_reply, lane)
 
     def _on_reply(
         self,
         request: Request[Any],
+        lane: Lane,
         until_s: float,
         sends_left: int,
         on_reply: OnReply[Any],
@@ -226,8 +234,8 @@ class EpochSynchroniser(Part):
         reply: Reply | DynamoError,
     ) -> None:
         if type(reply) is UnknownEpoch and sends_left:
-            again = partial(self._on_reply, request, until_s, sends_left - 1, on_reply)
-            waiting = [partial(self._send_again, node, request, until_s, again)]
+            again = partial(self._on_reply, request, lane, until_s, sends_left - 1, on_reply)
+            waiting = [partial(self._send_again, node, request, lane, until_s, again)]
 
             def told(error: DynamoError | None) -> None:
                 timer.cancel()
@@ -246,13 +254,14 @@ class EpochSynchroniser(Part):
         self,
         node: NodeId,
         request: Request[Any],
+        lane: Lane,
         until_s: float,
         on_reply: OnReply[Any],
         error: DynamoError | None,
     ) -> None:
         remaining_s = until_s - self._clock_s()
         if error is None and remaining_s > 0:
-            self._peers.send(node, request, remaining_s, on_reply)
+            self._peers.send(node, request, remaining_s, on_reply, lane)
         else:
             on_reply(node, error or UnknownEpoch(f"{node} received the placement too late"))
 
@@ -306,7 +315,7 @@ class EpochSynchroniser(Part):
                 told(error)
 
         request = LearnPlacement(encode_fact(placement.to_fact()))
-        self._peers.send(node, request, RepairTimeout(LEARN_S_MAX), learnt)
+        self._peers.send(node, request, LEARN_S_MAX, learnt, Lane.BACKGROUND)
 
     def _catch_up(self, node: NodeId, refused: Request[Any]) -> None:
         """Fetch the newer placement from a node that rejected a request, unless it has arrived."""
@@ -327,4 +336,4 @@ class EpochSynchroniser(Part):
             except (CodecError, Overloaded) as error:
                 log.error("placement rejected", extra={"peer": node, "reason": str(error)})
 
-        self._peers.send(node, ReadPlacement(), RepairTimeout(LEARN_S_MAX), read)
+        self._peers.send(node, ReadPlacement(), LEARN_S_MAX, read, Lane.BACKGROUND)

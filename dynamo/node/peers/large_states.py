@@ -32,11 +32,11 @@ from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
 from dynamo.errors import BadRequest, DynamoError, Overloaded, PeerLost
 from dynamo.node.calls import DONE, Send
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
-from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.node.transfers.staging import TRANSFER_BYTES_MAX, StagingArea
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.connection import BYTES_PER_S_MIN as BYTES_PER_S_MIN
-from dynamo.rpc.messages.base import ANY_EPOCH, Done, Reply, Request
+from dynamo.rpc.lanes import Lane
+from dynamo.rpc.messages.base import Done, Reply, Request
 from dynamo.rpc.messages.replicas import (
     CopyAfterHintWait,
     CopyPartReply,
@@ -92,16 +92,21 @@ class LargeStateTransfer:
         self._numbers: Iterator[int] = count(1)
 
     def send(
-        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+        self,
+        node: NodeId,
+        request: Request[Any],
+        timeout_s: float,
+        on_reply: OnReply[Any],
+        lane: Lane = Lane.CLIENT,
     ) -> None:
         """Send a request to a peer. `on_reply` is called once, as if there was only one message."""
         if type(request) is ReplicaPut:
             if len(request.state) > self._plain_bytes_max:
-                self._put(node, request, timeout_s, on_reply)
+                self._put(node, request, timeout_s, on_reply, lane)
                 return
         elif type(request) is ReplicaGet:
-            on_reply = self._fetch_parts_if_large(request, timeout_s, on_reply)
-        self._send(node, request, timeout_s, on_reply)
+            on_reply = self._fetch_parts_if_large(request, timeout_s, on_reply, lane)
+        self._send(node, request, timeout_s, on_reply, lane)
 
     def fits_one_message(self, state: bytes) -> bool:
         """Whether an encoded state is small enough to be sent in one message."""
@@ -123,19 +128,26 @@ class LargeStateTransfer:
             )
 
     def _send_repair(
-        self, node: NodeId, timeout_s: RepairTimeout, request: Request[Any], on_reply: OnReply[Any]
+        self, node: NodeId, timeout_s: float, request: Request[Any], on_reply: OnReply[Any]
     ) -> None:
-        self._send(node, request, timeout_s, on_reply)
+        self._send(node, request, timeout_s, on_reply, Lane.BACKGROUND)
 
     # -- writing ---------------------------------------------------------------------------------
 
     def _put(
-        self, node: NodeId, request: ReplicaPut, timeout_s: float, on_reply: OnReply[Any]
+        self,
+        node: NodeId,
+        request: ReplicaPut,
+        timeout_s: float,
+        on_reply: OnReply[Any],
+        lane: Lane,
     ) -> None:
         key, state, stands_in_for, epoch, stamp = astuple(request)
         timeout_s = self._timeout_s(timeout_s, len(state))
-        if self.fits_one_message(state) or (epoch == ANY_EPOCH and self._can_split_repairs(node)):
-            self._send(node, request, timeout_s, on_reply)
+        if self.fits_one_message(state) or (
+            lane is Lane.BACKGROUND and self._can_split_repairs(node)
+        ):
+            self._send(node, request, timeout_s, on_reply, lane)
             return
         until_s = _now_s() + timeout_s
         number = next(self._numbers)
@@ -160,7 +172,7 @@ class LargeStateTransfer:
     # -- reading ---------------------------------------------------------------------------------
 
     def _fetch_parts_if_large(
-        self, request: ReplicaGet, timeout_s: float, on_reply: OnReply[Any]
+        self, request: ReplicaGet, timeout_s: float, on_reply: OnReply[Any], lane: Lane
     ) -> OnReply[Any]:
         """Wrap a read's `on_reply` so that it runs only after a large state is fully fetched."""
 
@@ -175,8 +187,8 @@ class LargeStateTransfer:
                 return
             fetch_s = self._timeout_s(timeout_s, reply.size_bytes)
             # The last part confirms the earlier ones, so a repair needs only a limit for each part.
-            if isinstance(timeout_s, RepairTimeout):
-                send_part = partial(self._send_repair, node, RepairTimeout(fetch_s))
+            if lane is Lane.BACKGROUND:
+                send_part = partial(self._send_repair, node, fetch_s)
             else:
                 send_part = partial(self._send_until, node, _now_s() + fetch_s)
             on_fetched = on_reply

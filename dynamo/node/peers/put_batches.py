@@ -16,7 +16,8 @@ from dynamo.errors import DynamoError, PeerLost, PeerUnreachable
 from dynamo.node.calls import DONE, Send
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.failures import to_error, to_failed
-from dynamo.rpc.messages.base import ANY_EPOCH, Done, Failed, Reply, Request
+from dynamo.rpc.lanes import Lane
+from dynamo.rpc.messages.base import Done, Failed, Reply, Request
 from dynamo.rpc.messages.replicas import (
     KEYS_MAX,
     HintPuts,
@@ -31,12 +32,13 @@ BATCH_BYTES_MAX = 256 * 2**10
 
 
 class _PutBatch:
-    """Writes to one node that share a placement epoch."""
+    """Writes to one node that share a placement epoch and a lane."""
 
-    __slots__ = ("callbacks", "epoch", "puts", "size_bytes", "until_s")
+    __slots__ = ("callbacks", "epoch", "lane", "puts", "size_bytes", "until_s")
 
-    def __init__(self, epoch: int, until_s: float) -> None:
+    def __init__(self, epoch: int, lane: Lane, until_s: float) -> None:
         self.epoch = epoch
+        self.lane = lane
         self.until_s = until_s
         self.size_bytes = 0
         self.puts: list[ReplicaPut] = []
@@ -74,20 +76,26 @@ class ReplicaPutBatcher:
         self._open: dict[NodeId, _PutBatch] = {}
 
     def send(
-        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+        self,
+        node: NodeId,
+        request: Request[Any],
+        timeout_s: float,
+        on_reply: OnReply[Any],
+        lane: Lane = Lane.CLIENT,
     ) -> None:
         """Send a request. A batch uses the timeout of its first write."""
         if type(request) is not ReplicaPut or request.stands_in_for or node == self._me:
-            self._send(node, request, timeout_s, on_reply)
+            self._send(node, request, timeout_s, on_reply, lane)
             return
         size_bytes = len(request.key) + len(request.state)
         bytes_max = self._bytes_max
-        if request.epoch == ANY_EPOCH:
+        if lane is Lane.BACKGROUND:
             bytes_max = self._repair_bytes(node, bytes_max)
         batch = self._open.get(node)
         if (
             batch is None
             or batch.epoch != request.epoch
+            or batch.lane is not lane
             or batch.size_bytes + size_bytes > bytes_max
             or len(batch.puts) >= KEYS_MAX
         ):
@@ -95,7 +103,7 @@ class ReplicaPutBatcher:
                 self._send_batch(node, batch)
             elif not self._open:
                 self._loop.call_soon(self._flush)
-            batch = self._open[node] = _PutBatch(request.epoch, self._loop.time() + timeout_s)
+            batch = self._open[node] = _PutBatch(request.epoch, lane, self._loop.time() + timeout_s)
         batch.size_bytes += size_bytes
         batch.puts.append(request)
         batch.callbacks.append(on_reply)
@@ -114,12 +122,12 @@ class ReplicaPutBatcher:
             late = PeerUnreachable(f"timed out before the request was sent to {node}")
             self._loop.call_soon(batch.on_reply, node, late)
         elif len(puts) == 1:
-            self._send(node, puts[0], remaining_s, batch.callbacks[0])
+            self._send(node, puts[0], remaining_s, batch.callbacks[0], batch.lane)
         else:
             keys = [put.key for put in puts]
             states = [put.state for put in puts]
             request = make_put_message(keys, states, "", batch.epoch, [put.stamp for put in puts])
-            self._send(node, request, remaining_s, batch.on_reply)
+            self._send(node, request, remaining_s, batch.on_reply, batch.lane)
 
 
 def make_put_message(

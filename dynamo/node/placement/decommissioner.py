@@ -18,7 +18,7 @@ from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
-from dynamo.node.calls import Send, await_commit, call
+from dynamo.node.calls import Send, await_commit, call, in_background
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
@@ -155,7 +155,7 @@ class Decommissioner(Part):
             if node != target and root_chunk_ids_in_encoded(state):
                 request = StoreCollectionHint(key, state, target)
             with contextlib.suppress(DynamoError):  # the next node is asked
-                await call(self._send, node, request, self._call_timeout_s)
+                await call(in_background(self._send), node, request, self._call_timeout_s)
                 missing = 0 if node == target else missing - 1
                 holding_units.add(units.unit_of(node))
             if not missing:

@@ -34,7 +34,7 @@ from dynamo.core.ids import NodeId
 from dynamo.core.reports.local_copies import HandoffWaitResult, StallCause
 from dynamo.core.users.rates import RateLimiter
 from dynamo.errors import DynamoError, Overloaded, PeerError
-from dynamo.node.calls import Send, has_stored_state
+from dynamo.node.calls import Send, has_stored_state, in_background
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
@@ -146,7 +146,7 @@ class Handoff(Part):
         self._view = view
         self._hints = stores.hints
         self._steps = stores.hints.steps
-        self._send = send
+        self._send = in_background(send)
         self._deliver_collection_hint = deliver_collection_hint
         self._pacer = ctx.pacer
         self._slow_links = ctx.slow_links

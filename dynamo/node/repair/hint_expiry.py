@@ -27,12 +27,11 @@ from dynamo.core.encoding.codec import clock_of, decode_clock
 from dynamo.core.ids import NodeId
 from dynamo.core.sizes import SLOW_PATH_BYTES_MIN
 from dynamo.errors import Corrupted, DynamoError, Overloaded
-from dynamo.node.calls import Send, call, send_state
+from dynamo.node.calls import Send, call, in_background, send_state
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
-from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.messages.replicas import MISSING, ReplicaGet
 from dynamo.storage.hints.hint_format import HintRow
 
@@ -106,7 +105,7 @@ class HintExpiry(Part):
         self._view = view
         self._hints = stores.hints
         self._steps = stores.hints.steps
-        self._send = send
+        self._send = in_background(send)
         self._pacer = ctx.pacer
         self._tasks = ctx.tasks
         self._clock_s = ctx.clock_s
@@ -255,8 +254,6 @@ class HintExpiry(Part):
         """Read a node's own copy of a key, or only its clock; `MISSING` if absent or damaged."""
         request = ReplicaGet(key, stands_in_for="", version_only=version_only)
         try:
-            return (
-                await call(self._send, node, request, RepairTimeout(self._replica_timeout_s))
-            ).data
+            return (await call(self._send, node, request, self._replica_timeout_s)).data
         except Corrupted:
             return MISSING

@@ -17,6 +17,7 @@ from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.rpc.caller import OnReply
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.reports import AskReport, ReportReply
 
@@ -104,7 +105,12 @@ class ReportCollector(Part):
         return _decode_report(replies.get(node), shape)
 
     def _send_timed(
-        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+        self,
+        node: NodeId,
+        request: Request[Any],
+        timeout_s: float,
+        on_reply: OnReply[Any],
+        lane: Lane = Lane.CLIENT,
     ) -> None:
         sent_s = self._clock_s()
 
@@ -113,7 +119,7 @@ class ReportCollector(Part):
             times_s.append((sent_s, self._clock_s()))
             on_reply(node, reply)
 
-        self._send(node, request, timeout_s, answered)
+        self._send(node, request, timeout_s, answered, lane)
 
     def best_response_time_ms(self, node: NodeId) -> float | None:
         """The shortest of a node's recent response times, so that one pause does not count."""

@@ -26,14 +26,20 @@ from operator import xor
 from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import Gauge, Metric
 from dynamo.errors import DynamoError, NotReady, Overloaded, PeerError, ProtocolError, StorageError
-from dynamo.node.calls import Send, await_commit, await_commit_after_reads, call, send_state
+from dynamo.node.calls import (
+    Send,
+    await_commit,
+    await_commit_after_reads,
+    call,
+    in_background,
+    send_state,
+)
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Job, Part, immediate_handler
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.partition_inventory import durable_digests, partition_root_digest
 from dynamo.node.streaming.primaries import primaries_of
-from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.messages.anti_entropy import DigestsReply, ReadDigests, ReadPartitionDigest
 from dynamo.storage.engine import OnCommit
 from dynamo.storage.ranges import (
@@ -77,10 +83,10 @@ class OrphanCleaner(Part):
         self._view = view
         self._trees = stores.trees
         self._objects = stores.objects
-        self._send = send
+        self._send = in_background(send)
         self._pacer = ctx.pacer
         self._counters = ctx.counters
-        self._call_timeout_s = RepairTimeout(ctx.config.replica_timeout_s)
+        self._call_timeout_s = ctx.config.replica_timeout_s
         self._bytes_max = page_bytes_max // 2
         self._clock_s = ctx.clock_s
         self._pending_drops: set[int] = set()  # partitions whose drop is not committed yet

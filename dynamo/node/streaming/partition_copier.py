@@ -15,7 +15,7 @@ from itertools import compress
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import NotReady, ProtocolError
-from dynamo.node.calls import Send, await_commit, call
+from dynamo.node.calls import Send, await_commit, call, in_background
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
@@ -28,7 +28,6 @@ from dynamo.node.streaming.partition_inventory import (
 from dynamo.node.streaming.primaries import is_primary_per_key
 from dynamo.node.streaming.range_streamer import RangeStreamer, range_to_stream
 from dynamo.node.streaming.state_puller import StatePuller
-from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.messages.anti_entropy import ListPartition, PartitionPage
 from dynamo.storage.ranges import StorageKeyRange, range_with_prefix
 from dynamo.storage.records import partition_prefix
@@ -75,8 +74,8 @@ class PartitionCopier:
         self._streamer = streaming
         self._budget = budget
         self._fetch_promises = fetch_promises
-        self._send = send
-        self._call_timeout_s = RepairTimeout(ctx.config.replica_timeout_s)
+        self._send = in_background(send)
+        self._call_timeout_s = ctx.config.replica_timeout_s
 
     async def copy(
         self,

@@ -23,11 +23,10 @@ from dynamo.errors import (
     Overloaded,
     ProtocolError,
 )
-from dynamo.node.calls import Send, call, has_stored_state, raise_if_error
+from dynamo.node.calls import Send, call, has_stored_state, in_background, raise_if_error
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.streaming.large_transfers import LargeTransferQueue
-from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.messages.anti_entropy import ReadStates, StatesReply
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.chunks import TransferKind
@@ -81,8 +80,8 @@ class StatePuller(Part):
         self.on_chunks: list[Callable[[], None]] = []
         self._ctx = ctx
         self._objects = objects
-        self._send = send
-        self._call_timeout_s = RepairTimeout(ctx.config.replica_timeout_s)
+        self._send = in_background(send)
+        self._call_timeout_s = ctx.config.replica_timeout_s
         self._slow_links = ctx.slow_links
         self._fetch_chunks_and_merge = merge_chunked
 

@@ -15,14 +15,6 @@ from dynamo.node.transfers.measured_link import MeasuredLink
 from dynamo.node.transfers.staging import StagedTransfer, StagingArea
 
 
-class RepairTimeout(float):
-    """A timeout that applies to each message of a call, however many a slow link requires.
-
-    The call may therefore take as long as it makes progress. Its caller must not keep any other
-    state of a key in memory meanwhile (`node/tombstones/collector.py`).
-    """
-
-
 class SlowLinks(Part):
     """The measured links of a node. `node/peers/slow_link_sender.py` sends on them.
 

@@ -157,11 +157,13 @@ def test_blocking_pop_is_not_retried_after_lost_reply():
     lost = []
 
     def losing_one_reply(send):
-        def sent(peers, node, request, timeout_s, on_reply):
+        def sent(peers, node, request, timeout_s, on_reply, *lane):
             if type(request) is not ForwardUpdate or lost:
-                return send(peers, node, request, timeout_s, on_reply)
+                return send(peers, node, request, timeout_s, on_reply, *lane)
             lost.append(request)
-            return send(peers, node, request, timeout_s, lambda *_: on_reply(node, PeerLost("cut")))
+            return send(
+                peers, node, request, timeout_s, lambda *_: on_reply(node, PeerLost("cut")), *lane
+            )
 
         return sent
 

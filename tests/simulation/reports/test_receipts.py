@@ -112,13 +112,15 @@ def forwarding_to_a_liar(world: World, garbled: Callable[[Reply], Reply]) -> tup
         reply = garbled(reply) if isinstance(request, ForwardPut) else reply
         return to_error(reply) if isinstance(reply, Failed) else reply
 
-    async def lied_to(to: NodeId, request: Request, timeout_s: float) -> Reply:
-        if isinstance(reply := heard(request, await call(to, request, timeout_s)), Exception):
+    async def lied_to(to: NodeId, request: Request, timeout_s: float, *lane) -> Reply:
+        if isinstance(
+            reply := heard(request, await call(to, request, timeout_s, *lane)), Exception
+        ):
             raise reply
         return reply
 
-    def batch_lied_to(to, request, timeout_s, on_reply):
-        send(to, request, timeout_s, lambda by, reply: on_reply(by, heard(request, reply)))
+    def batch_lied_to(to, request, timeout_s, on_reply, *lane):
+        send(to, request, timeout_s, lambda by, reply: on_reply(by, heard(request, reply)), *lane)
 
     peers.call, peers.send = lied_to, batch_lied_to
     return node.view.me, key

@@ -134,11 +134,11 @@ def test_read_fails_instead_of_replacing_overloaded_primaries(monkeypatch):
         overloaded.update(others)
         assert (await HttpPorts(world).ask(first, "GET", path_of(KEY))).status == 503
 
-    def reject_reads(peers, node, request, timeout_s, on_reply):
+    def reject_reads(peers, node, request, timeout_s, on_reply, *lane):
         if node in overloaded and isinstance(request, ReplicaGet | ReplicaGets):
             asyncio.get_running_loop().call_soon(on_reply, node, Overloaded("too many requests"))
         else:
-            send(peers, node, request, timeout_s, on_reply)
+            send(peers, node, request, timeout_s, on_reply, *lane)
 
     overloaded, send = set(), Peers.send
     monkeypatch.setattr(Peers, "send", reject_reads)

@@ -30,11 +30,11 @@ def error_of(write, *, replicas_answer):
     others = []
 
     def refusing(send):
-        def refuse(peers, node, request, timeout_s, on_reply):
+        def refuse(peers, node, request, timeout_s, on_reply, *lane):
             if isinstance(request, ReplicaPut) and node in others:
                 asyncio.get_running_loop().call_later(0.05, on_reply, node, replicas_answer("no"))
             else:
-                send(peers, node, request, timeout_s, on_reply)
+                send(peers, node, request, timeout_s, on_reply, *lane)
 
         return refuse
 

@@ -108,7 +108,9 @@ class Replicas:
     asked: list[tuple[NodeId, Request, OnReply]] = field(default_factory=list)
     _changed: asyncio.Event = field(default_factory=asyncio.Event)
 
-    def send(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:
+    def send(
+        self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply, _lane=None
+    ) -> None:
         assert timeout_s > 0
         self.asked.append((node, request, on_reply))
         self._changed.set()

@@ -19,12 +19,13 @@ from typing import Any, Final
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.ids import NodeId
 from dynamo.errors import ChunksMissing, DynamoError, NoDiskSpace, Overloaded
-from dynamo.node.calls import Send, call_all
+from dynamo.node.calls import Send, call_all, in_background
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.peers.put_batches import join_batch_replies, split_batch_reply
 from dynamo.rpc.caller import OnReply
-from dynamo.rpc.messages.base import ANY_EPOCH, Done, Reply, Request
+from dynamo.rpc.lanes import Lane
+from dynamo.rpc.messages.base import Done, Reply, Request
 from dynamo.rpc.messages.chunks import OfferChunks, TransferKind
 from dynamo.rpc.messages.replicas import PutsFailed, ReplicaPut, ReplicaPuts
 from dynamo.storage.objects import ObjectStore
@@ -55,7 +56,12 @@ class ChunkSupplyingSender:
         self._deferred_heads: set[tuple[NodeId, bytes]] = set()
 
     def send(
-        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+        self,
+        node: NodeId,
+        request: Request[Any],
+        timeout_s: float,
+        on_reply: OnReply[Any],
+        lane: Lane = Lane.CLIENT,
     ) -> None:
         """Send a request, and with a write also the chunks that the replica lacks for it.
 
@@ -73,13 +79,14 @@ class ChunkSupplyingSender:
                 if chunks := self._cache.take_unsent_chunks(
                     roots, node, self._copier.page_bytes_max
                 ):
-                    self._send(node, OfferChunks(chunks), timeout_s, _ignore)
-            on_reply = partial(self._received, request, self._clock_s(), timeout_s, on_reply)
-        self._send(node, request, timeout_s, on_reply)
+                    self._send(node, OfferChunks(chunks), timeout_s, _ignore, lane)
+            on_reply = partial(self._received, request, lane, self._clock_s(), timeout_s, on_reply)
+        self._send(node, request, timeout_s, on_reply, lane)
 
     def _received(
         self,
         request: _AnyPut,
+        lane: Lane,
         sent_s: float,
         timeout_s: float,
         on_reply: OnReply[Any],
@@ -90,7 +97,9 @@ class ChunkSupplyingSender:
             outcomes = split_batch_reply(reply, len(list(_writes(request))))
             if any(type(outcome) is ChunksMissing for outcome in outcomes):
                 with suppress(Overloaded):
-                    again = self._put_again(node, request, outcomes, sent_s, timeout_s, on_reply)
+                    again = self._put_again(
+                        node, request, lane, outcomes, sent_s, timeout_s, on_reply
+                    )
                     self._tasks.spawn(again, "a write that waits for chunks")
                     self._waiting += 1
                     return
@@ -100,13 +109,15 @@ class ChunkSupplyingSender:
         self,
         node: NodeId,
         request: _AnyPut,
+        lane: Lane,
         outcomes: _Outcomes,
         sent_s: float,
         timeout_s: float,
         on_reply: OnReply[Any],
     ) -> None:
-        pace = TransferKind.REPAIR if request.epoch == ANY_EPOCH else TransferKind.NONE
+        pace = TransferKind.REPAIR if lane is Lane.BACKGROUND else TransferKind.NONE
         supply = partial(self._supply, node, pace, sent_s + timeout_s * 3 / 4, timeout_s)
+        send = in_background(self._send) if lane is Lane.BACKGROUND else self._send
         writes = list(_writes(request))
         try:
             for _ in range(SENDS_MAX):
@@ -122,7 +133,7 @@ class ChunkSupplyingSender:
                     outcomes[at] = errors[writes[at][0]] or outcomes[at]
                 if all(supplied) or (left_s := sent_s + timeout_s - self._clock_s()) <= 0:
                     break
-                reply = (await call_all(self._send, {node: request}, left_s))[node]
+                reply = (await call_all(send, {node: request}, left_s))[node]
                 outcomes = list(
                     map(_combined_outcome, outcomes, split_batch_reply(reply, len(writes)))
                 )
@@ -172,7 +183,7 @@ class ChunkSupplyingSender:
         has_chunks = await self._copier.wait_for_copy(node, key)
         self._deferred_heads.remove((node, key))
         if has_chunks and (state := await self._objects.steps.run(self._objects.get, key)):
-            self.send(node, ReplicaPut(key, state, ""), timeout_s, _ignore)
+            self.send(node, ReplicaPut(key, state, ""), timeout_s, _ignore, Lane.BACKGROUND)
 
 
 def _writes(request: _AnyPut) -> Iterator[tuple[bytes, bytes]]:

@@ -26,14 +26,13 @@ from dynamo.core.chunks.chunk import ChunkId, chunk_id_of
 from dynamo.core.ids import NodeId
 from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import ChunksMissing, DynamoError
-from dynamo.node.calls import Send, call, raise_if_error
+from dynamo.node.calls import Send, call, in_background, raise_if_error
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.answers import PAGE_BYTES_MAX, PIN_S_MAX, PIN_S_MIN, pin_chunks
 from dynamo.node.extensions.chunks.paced_copy import ChunkCopyRateLimiter
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
 from dynamo.node.tasks import wait_for_event
-from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.messages.chunks import (
     ChunksReply,
     MissingChunksReply,
@@ -89,9 +88,9 @@ class ChunkCopier(Part):
         self.on_pulled: Callable[[int], None] = lambda _size_bytes: None
         self._ctx = ctx
         self._view = view
-        self._send = send
+        self._send = in_background(send)
         self._tasks = ctx.tasks
-        self._call_timeout_s = RepairTimeout(ctx.config.replica_timeout_s)
+        self._call_timeout_s = ctx.config.replica_timeout_s
         self._slow_links = ctx.slow_links
         self._clock_s = asyncio.get_running_loop().time
         self._running: dict[tuple[NodeId, bytes], _RunningCopy] = {}

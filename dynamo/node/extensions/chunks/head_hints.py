@@ -14,7 +14,7 @@ from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId, is_node_id
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import BadRequest, ChunksMissing, Corrupted, DynamoError, NotReady
-from dynamo.node.calls import Send, call_all, send_state
+from dynamo.node.calls import Send, call_all, in_background, send_state
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.membership.cluster_view import ClusterView
@@ -82,7 +82,7 @@ class CollectionHints(Part):
                 )
             if clock_s() <= until_s:
                 return await send_state(
-                    self._send, node, key, encode_siblings(state), self._timeout_s
+                    in_background(self._send), node, key, encode_siblings(state), self._timeout_s
                 )
         raise ChunksMissing("timed out waiting for the primaries of a large collection")
 

@@ -19,6 +19,7 @@ from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handler, IncomingCall
 from dynamo.rpc.caller import OnReply
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.coverage import (
     CountKeys,
@@ -46,12 +47,17 @@ class PageScheduler:
         self._estimated_keys: OrderedDict[tuple[type, bytes], int] = OrderedDict()
 
     def send(
-        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+        self,
+        node: NodeId,
+        request: Request[Any],
+        timeout_s: float,
+        on_reply: OnReply[Any],
+        lane: Lane = Lane.CLIENT,
     ) -> None:
         """Send any request. If it asks this node for a page, it waits for its turn first."""
         ctx = self._ctx
         if node != ctx.me or not isinstance(request, PAGE_REQUESTS):
-            self._send(node, request, timeout_s, on_reply)
+            self._send(node, request, timeout_s, on_reply, lane)
             return
         incoming = IncomingCall(node, ctx.clock_s() + timeout_s, partial(on_reply, node))
         try:

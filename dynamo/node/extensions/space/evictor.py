@@ -40,6 +40,7 @@ from dynamo.node.extensions.space.victims import SMALL_BYTES, Victim, VictimSele
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.replicas import ReplicaPut
 from dynamo.storage.tables import Table
 
@@ -143,7 +144,9 @@ class Evictor:
             else:
                 counters.expired_keys_replaced += 1
             for node in self._survey.other_primaries(key):
-                self._send(node, ReplicaPut(key, state, ""), self._timeout_s, _ignore)
+                self._send(
+                    node, ReplicaPut(key, state, ""), self._timeout_s, _ignore, Lane.BACKGROUND
+                )
         elif has_non_tombstone_value(own):  # another node has written the tombstone
             commits.begin(partial(objects.merge, key, state))
         for target in sorted(hints.counts_by_target()):

@@ -21,10 +21,9 @@ from dynamo.node.peers.slow_links.calls import SlowLinkCall, may_have_large_repl
 from dynamo.node.peers.slow_links.held_keys import KeyHolder, keys_in
 from dynamo.node.transfers.measured_link import MeasuredLink
 from dynamo.node.transfers.message_sizes import payload_bytes
-from dynamo.node.transfers.slow_links import RepairTimeout
 from dynamo.rpc.caller import OnReply
-from dynamo.rpc.messages.base import ANY_EPOCH, Reply, Request
-from dynamo.rpc.messages.replicas import ReplicaPut, ReplicaPuts
+from dynamo.rpc.lanes import Lane
+from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.peers import Peers
 
 UNQUEUED_BYTES_MAX: Final = 512
@@ -32,13 +31,6 @@ UNQUEUED_BYTES_MAX: Final = 512
 
 CALLS_MAX: Final = 256
 """The most calls in progress on one link, for repairs and for clients each."""
-
-
-def is_repair(request: Request[Any], timeout_s: float) -> bool:
-    """Whether no client waits for a request. A write without an epoch counts towards no quorum."""
-    if isinstance(request, ReplicaPut | ReplicaPuts):
-        return request.epoch == ANY_EPOCH
-    return isinstance(timeout_s, RepairTimeout)
 
 
 class SlowLinkSender:
@@ -78,11 +70,16 @@ class SlowLinkSender:
         return self._links.link_to(node) is not None
 
     def send(
-        self, node: NodeId, request: Request[Any], timeout_s: float, on_reply: OnReply[Any]
+        self,
+        node: NodeId,
+        request: Request[Any],
+        timeout_s: float,
+        on_reply: OnReply[Any],
+        lane: Lane = Lane.CLIENT,
     ) -> None:
         """Like `Peers.send`, for a peer whose link is being measured."""
         link = self._links.link_to(node)
-        for_repair = is_repair(request, timeout_s)
+        for_repair = lane is Lane.BACKGROUND
         if link is None or timeout_s <= 0 or self._is_sent_as_usual(link, request, for_repair):
             self._send_whole(node, request, timeout_s, on_reply)
             return

@@ -10,6 +10,7 @@ from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
 from dynamo.node.requests.tracing import TraceRecorder
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import Reply
 from dynamo.rpc.messages.replicas import MISSING, ReplicaPut
 
@@ -53,6 +54,7 @@ def repair_primaries(
             request,
             ctx.config.replica_timeout_s,
             _ignore if trace_recorder is None else trace_recorder.record_repair_answer,
+            Lane.BACKGROUND,
         )
 
 

@@ -52,6 +52,7 @@ from dynamo.node.requests.tracing import Replies, TraceRecorder, trace_of_replie
 from dynamo.node.requests.writes.coordinator_hints import CheckFreeSpace, CoordinatorHints
 from dynamo.node.requests.writes.hooks import WriteHooks
 from dynamo.node.requests.writes.write_failures import WriteFailures, too_few_nodes
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import RelayPut, ReplicaPut
 
@@ -308,7 +309,7 @@ class SlowPathWrite:
             self.done.set_exception(StaleEpoch("the placement has changed"))
         elif action is Action.RESEND_UNCOUNTED:
             request = ReplicaPut(self._key, self._state, "")
-            self._send(node, request, self._ctx.config.replica_timeout_s, _ignore)
+            self._send(node, request, self._ctx.config.replica_timeout_s, _ignore, Lane.BACKGROUND)
         else:
             self._tally.record_failure(node)
             self._failures.record(node, error, self._stamp)

@@ -48,9 +48,9 @@ class FaultyMessages:
     def end(self):
         self._faults = None
 
-    def _send(self, send, peers, node, request, timeout_s, on_reply):
+    def _send(self, send, peers, node, request, timeout_s, on_reply, *lane):
         if self._faults is None or request.fence not in (EpochCheck.KEY, EpochCheck.KEYS):
-            send(peers, node, request, timeout_s, on_reply)
+            send(peers, node, request, timeout_s, on_reply, *lane)
             return
         later, source = self._world.loop.call_later, peers.identity.node_id
         delay_s = min(10 ** self._rng.uniform(-2.3, -0.7), timeout_s / 2)
@@ -66,20 +66,27 @@ class FaultyMessages:
             case "stranded" | "lost":
                 later(delay_s / 10, on_reply, node, lost)
             case "unanswered":
-                send(peers, node, request, timeout_s, lambda *_: on_reply(node, lost))
+                send(peers, node, request, timeout_s, lambda *_: on_reply(node, lost), *lane)
             case "slow":
-                self._hold(delay_s, timeout_s, send, peers, node, request, on_reply)
+                self._hold(delay_s, timeout_s, send, peers, node, request, on_reply, *lane)
             case "answered late":
-                send(peers, node, request, timeout_s, lambda *got: later(delay_s, on_reply, *got))
+                send(
+                    peers,
+                    node,
+                    request,
+                    timeout_s,
+                    lambda *got: later(delay_s, on_reply, *got),
+                    *lane,
+                )
             case _:
-                send(peers, node, request, timeout_s, on_reply)
+                send(peers, node, request, timeout_s, on_reply, *lane)
 
-    def _hold(self, delay_s, timeout_s, send, peers, node, request, on_reply):
+    def _hold(self, delay_s, timeout_s, send, peers, node, request, on_reply, *lane):
         """The deadline stays, also if the sender is frozen meanwhile."""
         loop = self._world.loop
         until_s = loop.time() + timeout_s
         loop.call_later(
-            delay_s, lambda: send(peers, node, request, until_s - loop.time(), on_reply)
+            delay_s, lambda: send(peers, node, request, until_s - loop.time(), on_reply, *lane)
         )
 
     def _draw(self, source, request):

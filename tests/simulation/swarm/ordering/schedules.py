@@ -136,11 +136,11 @@ class SchedulePlayer:
         if "loosen" not in schedule:
             key.judge(self._error_s)
 
-    def send(self, send, peers, node, request, timeout_s, on_reply):
+    def send(self, send, peers, node, request, timeout_s, on_reply, *lane):
         """In the place of `Peers.send`."""
         source, kind = peers.identity.node_id, type(request)
         go, soon = (
-            partial(send, peers, node, request, timeout_s),
+            lambda reply_to: send(peers, node, request, timeout_s, reply_to, *lane),
             asyncio.get_running_loop().call_soon,
         )
         is_write = kind in (ReplicaPut, ReplicaPuts)

@@ -57,9 +57,9 @@ class Peer(Replicas):
         self.replies = []
         self.timeouts_s = []
 
-    def send(self, node, request, timeout_s, on_reply):
+    def send(self, node, request, timeout_s, on_reply, *lane):
         self.timeouts_s.append(timeout_s)
-        super().send(node, request, timeout_s, on_reply)
+        super().send(node, request, timeout_s, on_reply, *lane)
 
     def store(self, request, respond):
         self.stored.append(request)

@@ -8,15 +8,16 @@ from types import SimpleNamespace
 import pytest
 
 from dynamo.errors import DynamoError, Overloaded, PeerLost, PeerUnreachable
-from dynamo.node.calls import DONE, call
+from dynamo.node.calls import DONE, call, in_background
 from dynamo.node.part import IncomingCall
 from dynamo.node.peers.slow_links.handler import KEPT_S, SlowLinkRequestHandler
 from dynamo.node.peers.slow_links.sender import CALLS_MAX, SlowLinkSender
 from dynamo.node.tasks import Tasks
 from dynamo.node.transfers.message_sizes import payload_bytes
-from dynamo.node.transfers.slow_links import RepairTimeout, SlowLinks
+from dynamo.node.transfers.slow_links import SlowLinks
 from dynamo.node.transfers.staging import StagingArea
 from dynamo.rpc.frames import encode_enclosed
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.messages.replicas import CopyReply, ForwardPut, PutDone, ReplicaGet, ReplicaPut
 from dynamo.rpc.messages.transfers import EnclosedCall, ReadPiece, StorePiece
@@ -104,8 +105,9 @@ class Pair:
         for on_reply in calls.values():
             on_reply(N2, PeerLost("connection closed"))
 
-    async def call(self, request, timeout_s):
-        return await call(self.sender.send, N2, request, timeout_s)
+    async def call(self, request, timeout_s, lane=Lane.CLIENT):
+        send = in_background(self.sender.send) if lane is Lane.BACKGROUND else self.sender.send
+        return await call(send, N2, request, timeout_s)
 
     async def assert_nothing_is_left(self):
         await asyncio.sleep(KEPT_S + 1)
@@ -124,11 +126,11 @@ READ = ReplicaGet(KEY, "", version_only=False)
 async def test_request_is_handled_at_most_once_and_never_after_a_definite_error(seed):
     rng = random.Random(seed)
     pair = Pair()
-    request = rng.choice([REPAIR, CLIENT_WRITE])
+    request, lane = rng.choice([(REPAIR, Lane.BACKGROUND), (CLIENT_WRITE, Lane.CLIENT)])
     for _ in range(rng.randrange(3)):
         asyncio.get_running_loop().call_later(rng.uniform(0, 3), pair.reset)
     try:
-        outcome = await pair.call(request, rng.uniform(0.5, 4))
+        outcome = await pair.call(request, rng.uniform(0.5, 4), lane)
     except DynamoError as error:
         outcome = error
     await pair.assert_nothing_is_left()
@@ -144,7 +146,7 @@ async def test_repair_outlasts_its_timeout_and_resumes_after_resets(request_):
     pair = Pair()
     for at_s in (0.5, 1.4):
         asyncio.get_running_loop().call_later(at_s, pair.reset)
-    assert await pair.call(request_, RepairTimeout(0.5)) in (DONE, CopyReply(STATE))
+    assert await pair.call(request_, 0.5, Lane.BACKGROUND) in (DONE, CopyReply(STATE))
     pieces = [sent for sent in pair.sent if isinstance(sent, StorePiece | ReadPiece)]
     offsets = [piece.offset for piece in pieces if getattr(piece, "data", True)]
     assert offsets != sorted(set(offsets)), "no piece was in flight during a reset"
@@ -155,7 +157,7 @@ async def test_repair_outlasts_its_timeout_and_resumes_after_resets(request_):
 
 async def test_source_holds_the_key_until_its_staged_reply_has_been_fetched():
     pair = Pair()
-    reading = asyncio.ensure_future(pair.call(READ, RepairTimeout(2)))
+    reading = asyncio.ensure_future(pair.call(READ, 2, Lane.BACKGROUND))
     await asyncio.sleep(0.5)
     assert pair.callee_keys.held[KEY] == 1
     await reading
@@ -192,17 +194,17 @@ async def test_client_write_is_split_once_the_connection_has_been_blocked_twice(
 
 async def test_small_requests_do_not_lower_the_speed_that_repair_has_measured():
     pair = Pair()
-    await pair.call(ReplicaPut(KEY, 5 * STATE, ""), 2)
+    await pair.call(ReplicaPut(KEY, 5 * STATE, ""), 2, Lane.BACKGROUND)
     assert pair.link.bytes_per_s == pytest.approx(BYTES_PER_S, rel=0.2)
     for _ in range(100):
-        await pair.call(ReplicaPut(KEY, bytes(600), ""), 2)
+        await pair.call(ReplicaPut(KEY, bytes(600), ""), 2, Lane.BACKGROUND)
         await asyncio.sleep(1)
     assert pair.link.bytes_per_s == pytest.approx(BYTES_PER_S, rel=0.2)
 
 
 async def test_only_one_transfer_of_a_key_is_accepted_at_once():
     pair = Pair()
-    calls = [pair.call(REPAIR, 2) for _ in range(2)]
+    calls = [pair.call(REPAIR, 2, Lane.BACKGROUND) for _ in range(2)]
     first, second = await asyncio.gather(*calls, return_exceptions=True)
     assert first == DONE
     assert isinstance(second, Overloaded)
@@ -211,7 +213,10 @@ async def test_only_one_transfer_of_a_key_is_accepted_at_once():
 
 async def test_calls_that_wait_for_one_link_are_limited():
     pair = Pair()
-    calls = [pair.call(ReplicaPut(KEY, bytes(1000), ""), 2) for _ in range(CALLS_MAX + 1)]
+    calls = [
+        pair.call(ReplicaPut(KEY, bytes(1000), ""), 2, Lane.BACKGROUND)
+        for _ in range(CALLS_MAX + 1)
+    ]
     outcomes = await asyncio.gather(*calls, return_exceptions=True)
     assert outcomes[:-1] == [DONE] * CALLS_MAX
     assert isinstance(outcomes[-1], Overloaded)

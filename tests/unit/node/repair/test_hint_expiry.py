@@ -84,7 +84,7 @@ class Keeper:
     def wall_ms(self):
         return int(self.now_s * 1000) + self.ahead_ms
 
-    def send(self, node, request, timeout_s, on_reply):
+    def send(self, node, request, timeout_s, on_reply, _lane):
         self.asked.append((node, type(request)))
         if self.when_asked is not None:
             self.when_asked()
