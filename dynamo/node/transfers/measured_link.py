@@ -8,8 +8,9 @@ suffer, and the window keeps that delay near its target.
 
 import asyncio
 import math
-from collections import defaultdict, deque
+from collections import deque
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from typing import Any, Final
 
@@ -19,6 +20,7 @@ from dynamo.node.calls import Send, raise_if_error
 from dynamo.node.transfers.message_sizes import payload_bytes
 from dynamo.node.transfers.pieces import PieceTransfer
 from dynamo.node.transfers.window import BYTES_MAX, CongestionWindow, MessageInFlight, TrafficLane
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import Done, R, Reply, Request
 from dynamo.rpc.messages.membership import Heartbeat
 from dynamo.rpc.messages.transfers import PieceStored
@@ -62,6 +64,19 @@ _PINGS_KEPT: Final = 128
 _SPEED_DECAY: Final = 0.99  # per ping interval, so the speed covers about ten busy seconds
 
 
+@dataclass(slots=True)
+class RepairInProgress:
+    """A read repair that is waiting for a link or crossing it.
+
+    Attributes:
+        clock: the encoded clock of its state.
+        is_outdated: a later read has found a different state.
+    """
+
+    clock: bytes
+    is_outdated: bool = False
+
+
 class MeasuredLink:
     """The link to a peer on which a transfer has been late or has failed.
 
@@ -71,7 +86,9 @@ class MeasuredLink:
         transfers: the transfers that are under way in pieces.
         piece_arrived_s: when a repair in pieces was last seen to advance.
         transfer_slots: limit those transfers, by class of traffic.
-        call_counts: the calls that have begun and not ended, by class of traffic.
+        call_counts: the calls that have begun and not ended, by lane.
+        call_bytes: the size of their requests.
+        read_repairs: by encoded key, the read repairs among those calls.
         reply_bytes: the size of the latest reply, by type of request.
     """
 
@@ -94,7 +111,9 @@ class MeasuredLink:
         self.transfers: list[PieceTransfer[Any]] = []
         self.piece_arrived_s = -math.inf
         self.transfer_slots = {lane: asyncio.Semaphore(TRANSFERS_AT_ONCE) for lane in TrafficLane}
-        self.call_counts = defaultdict[TrafficLane, int](int)
+        self.call_counts = dict.fromkeys(Lane, 0)
+        self.call_bytes = dict.fromkeys(Lane, 0)
+        self.read_repairs: dict[bytes, RepairInProgress] = {}
         self.reply_bytes: dict[type[Request[Any]], int] = {}
         self._suspected_s = self._loop.time()
         self._reset_s = -math.inf

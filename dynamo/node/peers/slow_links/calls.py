@@ -27,6 +27,7 @@ from dynamo.node.transfers.message_sizes import payload_bytes
 from dynamo.node.transfers.staging import StagedTransfer
 from dynamo.node.transfers.window import TrafficLane
 from dynamo.rpc.frames import encode_enclosed, parse_enclosed_reply
+from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import R, Reply, Request
 from dynamo.rpc.messages.replicas import ReplicaGet, ReplicaGetPart, ReplicaPut
 from dynamo.rpc.messages.transfers import DropTransfer, EnclosedCall, EnclosedReply
@@ -36,6 +37,12 @@ YIELD_S: Final = 5.0
 
 Without the wait, its caller would keep reading the large state from the disk to try again.
 """
+
+_TRAFFIC_LANES: Final = {
+    Lane.CLIENT: (TrafficLane.WRITES, TrafficLane.WRITES),
+    Lane.BACKGROUND: (TrafficLane.REPAIR, TrafficLane.LARGE),
+}
+"""The parts of the window that each lane's whole messages and pieces occupy."""
 
 
 def may_have_large_reply(request: Request[Any]) -> bool:
@@ -55,18 +62,17 @@ class SlowLinkCall:
         request: Request[Any],
         timeout_s: float,
         transfer_id: int,
-        *,
-        is_repair: bool,
+        lane: Lane,
     ) -> None:
         self.request = request
-        self.is_repair = is_repair
-        self.lane = TrafficLane.REPAIR if is_repair else TrafficLane.WRITES
+        self.lane = lane
+        self._is_background = lane is Lane.BACKGROUND
         self._ctx = ctx
         self._link = link
         self._timeout_s = timeout_s
         self._until_s = ctx.clock_s() + timeout_s
         self._transfer_id = transfer_id
-        self._piece_lane = TrafficLane.LARGE if is_repair else TrafficLane.WRITES
+        self._whole_lane, self._piece_lane = _TRAFFIC_LANES[lane]
         self._may_have_effect = False
 
     async def run(self) -> Reply:
@@ -75,7 +81,7 @@ class SlowLinkCall:
         Raises:
             DynamoError: the call has failed. The error is `definite` only if it had no effect.
         """
-        if self.is_repair:
+        if self._is_background:
             return await self._call()
         with suppress(TimeoutError):
             async with asyncio.timeout_at(self._until_s):
@@ -100,7 +106,7 @@ class SlowLinkCall:
         return payload_bytes(self.request) > self._whole_bytes_max()
 
     def _whole_bytes_max(self) -> int:
-        bytes_max = self._link.whole_bytes_max(is_repair=self.is_repair)
+        bytes_max = self._link.whole_bytes_max(is_repair=self._is_background)
         return min(bytes_max, self._ctx.config.siblings_bytes_max // 2)
 
     # -- the message that has an effect ----------------------------------------------------------
@@ -110,18 +116,18 @@ class SlowLinkCall:
 
     async def _send_whole(self, message: Request[R]) -> R:
         link = self._link
-        if self.is_repair:
+        if self._is_background:
             async with self._waiting_for_link():
-                await link.window.admit(self.lane)
+                await link.window.admit(self._whole_lane)
         kind = type(self.request)
         size_bytes = payload_bytes(message)
         if may_have_large_reply(self.request):
             size_bytes += link.reply_bytes.get(kind, link.window.size_bytes)
-        timeout_s = self._timeout_s if self.is_repair else self._until_s - self._ctx.clock_s()
+        timeout_s = self._timeout_s if self._is_background else self._until_s - self._ctx.clock_s()
         could_have_effect = self._may_have_effect
         self._may_have_effect = True
         try:
-            reply = await link.call(message, timeout_s, self.lane, size_bytes)
+            reply = await link.call(message, timeout_s, self._whole_lane, size_bytes)
         except DynamoError as error:
             if could_have_effect and error.definite:
                 raise PeerLost(f"{link.node} did not reply to a request: {error}") from None
@@ -189,7 +195,7 @@ class SlowLinkCall:
     def _repaired_key(self) -> bytes:
         """The key whose whole state this call repairs; b"" if it does something else."""
         request = self.request
-        if self.is_repair and isinstance(request, ReplicaPut | ReplicaGet | ReplicaGetPart):
+        if self._is_background and isinstance(request, ReplicaPut | ReplicaGet | ReplicaGetPart):
             return request.key
         return b""
 

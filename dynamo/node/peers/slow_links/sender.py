@@ -30,7 +30,10 @@ UNQUEUED_BYTES_MAX: Final = 512
 """A repair up to this size costs no more than a client's small request, and does not wait."""
 
 CALLS_MAX: Final = 256
-"""The most calls in progress on one link, for repairs and for clients each."""
+"""The most calls in progress on one link, in each lane."""
+
+CALL_BYTES_MAX: Final = 64 * 2**20
+"""The size of those calls' requests. The last call that is accepted may exceed it."""
 
 
 class SlowLinkSender:
@@ -79,27 +82,25 @@ class SlowLinkSender:
     ) -> None:
         """Like `Peers.send`, for a peer whose link is being measured."""
         link = self._links.link_to(node)
-        for_repair = lane is Lane.BACKGROUND
-        if link is None or timeout_s <= 0 or self._is_sent_as_usual(link, request, for_repair):
+        if link is None or timeout_s <= 0 or self._is_sent_as_usual(link, request, lane):
             self._send_whole(node, request, timeout_s, on_reply)
             return
         transfer_id = next(self._transfer_ids)
-        call = SlowLinkCall(self._ctx, link, request, timeout_s, transfer_id, is_repair=for_repair)
+        call = SlowLinkCall(self._ctx, link, request, timeout_s, transfer_id, lane)
         try:
             self._begin(link, call, on_reply)
         except Overloaded as error:
             self._ctx.loop.call_soon(on_reply, node, error.with_traceback(None))
 
-    def _is_sent_as_usual(
-        self, link: MeasuredLink, request: Request[Any], for_repair: bool
-    ) -> bool:
+    def _is_sent_as_usual(self, link: MeasuredLink, request: Request[Any], lane: Lane) -> bool:
+        for_repair = lane is Lane.BACKGROUND
         if not for_repair and not link.splits_client_calls:
             return True
         bytes_max = UNQUEUED_BYTES_MAX if for_repair else link.whole_bytes_max(is_repair=False)
         return not may_have_large_reply(request) and payload_bytes(request) <= bytes_max
 
     def _begin(self, link: MeasuredLink, call: SlowLinkCall, on_reply: OnReply[Any]) -> None:
-        if link.call_counts[call.lane] >= CALLS_MAX:
+        if link.call_counts[call.lane] >= CALLS_MAX or link.call_bytes[call.lane] >= CALL_BYTES_MAX:
             raise Overloaded(f"too many requests are waiting for {link.describe()}")
         self._ctx.tasks.spawn(self._run(link, call, on_reply), f"slow call to {link.node}")
         self._count(link, call, 1)
@@ -116,7 +117,8 @@ class SlowLinkSender:
 
     def _count(self, link: MeasuredLink, call: SlowLinkCall, change: int) -> None:
         link.call_counts[call.lane] += change
+        link.call_bytes[call.lane] += change * payload_bytes(call.request)
         if call.request.is_write:
             self._holder.record_keys_in_transit(keys_in(call.request), change)
-            if not call.is_repair:
+            if call.lane is Lane.CLIENT:
                 self._links.writes_in_pieces[link.node] += change

@@ -16,6 +16,7 @@ causes no read repair.
 import asyncio
 import logging
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -468,6 +469,9 @@ class SlowPathRead:
                 slots=slots,
                 clocks=clocks,
                 trace_recorder=self._trace_recorder,
+                read_again=partial(
+                    _read_for_repair, self._ctx, self._time, self._senders, self._key, self.route
+                ),
             )
 
     def context(self) -> Context:
@@ -530,3 +534,14 @@ class SlowPathRead:
         if not self.done.done():
             self._trace_lost_quorum()
             self.done.set_exception(DeadlineExceeded(definite=True))
+
+
+def _read_for_repair(
+    ctx: NodeContext, time: ClusterTime, senders: Senders, key: bytes, route: Route
+) -> None:
+    """Read a key only to repair it. A read that fails still repairs the primaries that answered."""
+    node_count = len(route.slots)
+    with suppress(QuorumError):
+        read = SlowPathRead(ctx, time, senders, key, route, ReadQuorum(n=node_count, r=node_count))
+        read.done.add_done_callback(asyncio.Future.exception)
+        read.start()

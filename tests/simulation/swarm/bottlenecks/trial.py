@@ -8,8 +8,8 @@ from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.rebalancing.changes import MembershipChanges
-from dynamo.node.transfers.window import TrafficLane
 from dynamo.rpc.caller import OutgoingConnection
+from dynamo.rpc.lanes import Lane
 from dynamo.settings.schema import ClusterConfig
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of
@@ -245,7 +245,7 @@ class _Trial:
     def _has_no_repairs(self):
         """Whether the link is known to carry no repair, even if overwrites keep it busy."""
         links = [node.ctx.slow_links.by_peer.get(SLOW_NODE) for node in self._world.running_nodes()]
-        repair_counts = [link.call_counts[TrafficLane.REPAIR] for link in links if link]
+        repair_counts = [link.call_counts[Lane.BACKGROUND] for link in links if link]
         return bool(repair_counts) and not any(repair_counts)
 
     async def _repair(self):
