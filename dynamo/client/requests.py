@@ -4,7 +4,7 @@ import asyncio
 import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Protocol
 
 from dynamo.client.paths import Option
 from dynamo.core.ids import Bucket
@@ -47,6 +47,27 @@ class RetryState:
         self.unknown = error
 
 
+class EndlessReader(Protocol):
+    """Receives a response that stays open, as it arrives, even while the application is busy.
+
+    Attributes:
+        is_reconnect: a node has accepted the same request before.
+    """
+
+    is_reconnect: bool
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether the application has taken everything."""
+
+    @property
+    def is_full(self) -> bool:
+        """Whether reading must pause."""
+
+    def feed(self, chunk: bytes) -> None:
+        """Add a chunk. An exception ends the response."""
+
+
 @dataclass(slots=True, kw_only=True)
 class ClientRequest:
     """One request. Treat it as immutable: it is not frozen only because that is slower.
@@ -54,7 +75,7 @@ class ClientRequest:
     Attributes:
         is_query: a POST that only reads.
         is_idempotent: a write that may be done twice.
-        is_endless: a read whose response stays open, such as a watch.
+        endless_reader: receives the response of a read that stays open, such as a watch.
         encoded_key: the key of the object that it is for; None for other requests.
         expires_at_s: when the written value expires, by `time.monotonic`. Each attempt sends the
             time that is left then.
@@ -70,7 +91,7 @@ class ClientRequest:
     body: bytes | None = field(default=None, repr=False)
     is_query: bool = False
     is_idempotent: bool = False
-    is_endless: bool = False
+    endless_reader: EndlessReader | None = None
     encoded_key: bytes | None = None
     expires_at_s: float | None = None
     retry_bucket: Bucket | None = None
@@ -86,7 +107,7 @@ class ClientRequest:
             body=self.body,
             is_query=self.is_query,
             is_idempotent=self.is_idempotent,
-            is_endless=self.is_endless,
+            endless_reader=self.endless_reader,
             encoded_key=encoded_key,
             expires_at_s=self.expires_at_s,
             retry_bucket=self.retry_bucket,

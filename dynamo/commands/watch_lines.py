@@ -26,19 +26,19 @@ class ReadableLines:
     """The lines for a person. Those about the watch itself begin with `---`."""
 
     def __init__(self, keys: Iterable[Name]) -> None:
-        self._unreported_keys = set(keys)
+        self._never_found = set(keys)
         self._status = WatchStatus()
 
     def format_change(self, key: Name, found: Found[Value]) -> str:
         """The line for a key's new state."""
         if not found:
-            is_first = key in self._unreported_keys
-            state = "was not found" if is_first else "was deleted or has expired"
+            state = "was not found" if key in self._never_found else "was deleted or has expired"
         elif len(found.siblings) == 1:
             state = f"= {_format_value(found.siblings[0])}"
         else:
             state = _format_siblings(found.siblings)
-        self._unreported_keys.discard(key)
+        if found:
+            self._never_found.discard(key)
         if found.ttl_s is not None:
             state += f" ({expiry_text(found.ttl_s)})"
         if not found.reached_primary:

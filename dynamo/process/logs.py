@@ -18,6 +18,11 @@ from dynamo.settings.schema import LogFormat, LogLevel
 # The attributes that `logging` itself gives a record. Any other attribute came from `extra`.
 _STANDARD = frozenset(vars(logging.makeLogRecord({}))) | {"message", "asctime"}
 
+_LINE_BREAKS = {
+    ord(char): json.dumps(char)[1:-1] for char in "\n\r\v\f\x1c\x1d\x1e\x85\u2028\u2029"
+}
+"""The escape of each character at which `str.splitlines` splits."""
+
 
 def log_to_stderr(node_id: NodeId, level: LogLevel, form: LogFormat) -> None:
     """Send the log of this process, from `level` up, to standard error."""
@@ -42,10 +47,13 @@ class TextFormatter(logging.Formatter):
         fields = "".join(
             f" {name}={_quote_if_needed(value)}" for name, value in _extra_fields(record).items()
         )
-        message = record.getMessage().replace("\n", "\\n")
+        message = record.getMessage().translate(_LINE_BREAKS)
         at = _utc_time(record)
         line = f"{at} {record.levelname} {self._node_id} {record.name}: {message}{fields}"
-        return f"{line}\n{self.formatException(record.exc_info)}" if record.exc_info else line
+        if not record.exc_info:
+            return line
+        traceback_lines = self.formatException(record.exc_info).split("\n")
+        return "\n".join([line, *(text.translate(_LINE_BREAKS) for text in traceback_lines)])
 
 
 class JsonFormatter(logging.Formatter):

@@ -28,6 +28,13 @@ def enable_keepalive(port: socket.socket, *, idle_s: int, interval_s: int, probe
             port.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
+def limit_unsent_bytes(port: socket.socket, size_bytes: int) -> None:
+    """Limit the output that waits in the kernel, if the system can. Data in flight is exempt."""
+    if hasattr(socket, "TCP_NOTSENT_LOWAT"):
+        with suppress(OSError):  # the socket may have been closed just now
+            port.setsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT, size_bytes)
+
+
 def count_unacknowledged_bytes(descriptor: int) -> int:
     """The output that the kernel still holds for a connection, or 0 if that is unknown."""
     if sys.platform == "linux":

@@ -75,7 +75,7 @@ async def test_redis_string_keeps_typed_text_until_it_is_stored(tab):
     await expect(field).to_have_value("third")
 
 
-@pytest.mark.parametrize("status", [403, 503])
+@pytest.mark.parametrize("status", [403, 404, 503])
 async def test_key_view_loads_on_request_while_its_watch_is_refused(tab, client, status):
     tab.excused = [str(status)]
     fruit, key = client.bucket("fruit"), f"refused-{status}"
@@ -86,6 +86,6 @@ async def test_key_view_loads_on_request_while_its_watch_is_refused(tab, client,
     await tab.shows("ripe", ".value")
     await expect(tab.page.locator("main")).not_to_contain_text(LIVE)
     await tab.page.unroute("**/watch?*")
-    if status == 403:  # only temporary refusals are retried automatically
+    if status == 403:  # the others stand for a proxy's responses, which are retried automatically
         await tab.click("Refresh")
     await tab.shows(LIVE)

@@ -85,7 +85,7 @@ async def _copy_reply(reply: aiohttp.ClientResponse) -> web.Response:
 
 async def _stream_events(reply: aiohttp.ClientResponse, request: web.Request) -> web.StreamResponse:
     """Copy events until the node or the browser closes its connection."""
-    response = web.StreamResponse(headers=HEADERS | {"Content-Type": _EVENT_STREAM})
+    response = web.StreamResponse(headers=HEADERS | {"Content-Type": reply.headers["Content-Type"]})
     with suppress(aiohttp.ClientError, ConnectionError, TimeoutError):
         await response.prepare(request)
         # aiohttp does not cancel a handler whose client has left.

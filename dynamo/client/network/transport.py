@@ -22,7 +22,7 @@ from dynamo.client.answers import (
 from dynamo.client.errors import BadAnswer, Lost, NoAnswer, Unavailable, Unreachable
 from dynamo.client.headers import ATTEMPT, EPOCH, IDEMPOTENCY_KEY, RECEIPT
 from dynamo.client.network.deadlines import WriteDeadlines
-from dynamo.client.network.endless_streams import EndlessStreams
+from dynamo.client.network.endless_streams import EndlessStreams, require_node_as_sender
 from dynamo.client.network.endpoints import EndpointSelector
 from dynamo.client.network.failover import Failover
 from dynamo.client.network.names import ThreadedDnsResolver
@@ -249,7 +249,8 @@ class Transport:
     ) -> AsyncGenerator[HttpAnswer, None]:
         """The first answer with status 200 from any endpoint, once for each chunk of its body.
 
-        For an endless request, `timeout_s` applies only to the headers, and chunks can be empty.
+        For an endless request, `timeout_s` applies only to the headers. The body goes to its
+        reader, and an empty chunk is yielded whenever the caller should look there.
 
         Raises:
             Refused: the server rejected the request.
@@ -265,15 +266,18 @@ class Transport:
                 with TimeLimit(attempt.answer_s):
                     response = await self._open(request, attempt)
                     if response.status != 200:
-                        expect_status(await _read(request, response), 200, read=True)
+                        answer = await _read(request, response)
+                        if request.endless_reader and request.endless_reader.is_reconnect:
+                            require_node_as_sender(answer)
+                        expect_status(answer, 200, read=True)
                     return response, attempt
             except _NETWORK_ERRORS as error:
                 _raise_translated(error, request, attempt)
 
         response, attempt = await self._failover.send_with_failover(request, deadline_s, opened)
         headers = _headers_of(response)
-        if request.is_endless:
-            chunks = self._endless_streams.chunks(attempt.url, response.content.readany)
+        if reader := request.endless_reader:
+            chunks = self._endless_streams.turns(attempt.url, response.content.readany, reader)
         else:
             chunks = self._chunks_until(response, deadline_s)
         try:
@@ -289,7 +293,11 @@ class Transport:
         finally:
             # A graceful TLS shutdown would keep the socket open until the peer has answered it.
             connection = response.connection
-            if request.is_endless and connection is not None and connection.transport is not None:
+            if (
+                request.endless_reader
+                and connection is not None
+                and connection.transport is not None
+            ):
                 connection.transport.abort()
             response.close()
 
@@ -326,7 +334,7 @@ class Transport:
     ) -> aiohttp.ClientResponse:
         """Send the request, with the placement's `epoch` if given, and wait for the headers."""
         session = self._retries if attempt.needs_new_connection else self._session
-        if request.is_endless:
+        if request.endless_reader:
             session = self._watches
         if session.closed:
             raise Unreachable("the client was closed before the request was sent")
@@ -353,7 +361,7 @@ class Transport:
 def _url_of(request: ClientRequest, attempt: EndpointAttempt) -> URL:
     """The URL of an attempt, built from its parts so that it need not be parsed."""
     query = query_text([*request.options, *_time_left(request)])
-    if not request.is_endless:
+    if not request.endless_reader:
         timeout = f"timeout={max(1, int(attempt.answer_s * _SERVER_FRACTION * 1000))}"
         query = f"{query}&{timeout}" if query else timeout
     scheme, _, authority = attempt.url.partition("://")

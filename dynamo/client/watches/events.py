@@ -31,6 +31,7 @@ class WatchEvent(Struct, gc=False):
     type: str | None = None
     value: Raw = Raw()
     ttl_s: float | None = None
+    modified_at_ms: int = 0
     too_large: bool = False
     synced: bool = False
     partial: bool = False
@@ -51,13 +52,17 @@ class WatchEvent(Struct, gc=False):
             BadAnswer: a value is malformed.
         """
         reached_primary = self.primaries != 0
+        context = None if self.context is None else Context(self.context)
         if self.type is not None:
-            # The event's context is for operations on the data type, and not for a `put`.
-            rendered = Value(body=bytes(self.value), content_type="application/json")
+            rendered = Value(
+                body=bytes(self.value),
+                content_type=f"application/riak_{self.type}",
+                modified_at_ms=self.modified_at_ms,
+            )
             return Found(
                 siblings=(rendered,),
                 ttls_s=(self.ttl_s,),
-                context=None,
+                context=context,
                 reached_primary=reached_primary,
             )
         siblings = self.values or ()
@@ -68,7 +73,7 @@ class WatchEvent(Struct, gc=False):
         return Found(
             siblings=values,
             ttls_s=tuple(sibling.ttl_s or None for sibling in siblings),
-            context=None if self.context is None else Context(self.context),
+            context=context,
             accepts_equal_siblings=self.conflict_policy is None,
             reached_primary=reached_primary,
         )
@@ -91,8 +96,8 @@ class WatchEventParser:
     def __init__(self) -> None:
         self._unfinished = bytearray()
 
-    def feed(self, chunk: bytes) -> list[WatchEvent]:
-        """Add a chunk, and return the events that are now complete.
+    def feed(self, chunk: bytes) -> list[tuple[WatchEvent, int]]:
+        """Add a chunk, and return the events that are now complete, each with its size.
 
         Raises:
             BadAnswer: a line is malformed or too long.
@@ -105,6 +110,6 @@ class WatchEventParser:
         if len(self._unfinished) > LINE_BYTES_MAX:
             raise BadAnswer("a watch contains a line that is too long", definite=True)
         try:
-            return [_DECODER.decode(line) for line in lines if line]
+            return [(_DECODER.decode(line), len(line)) for line in lines if line]
         except (DecodeError, UnicodeDecodeError, RecursionError) as error:
             raise BadAnswer(f"invalid event in a watch: {error}", definite=True) from error

@@ -64,6 +64,7 @@ class ReportedStates:
         self._is_prefix = is_prefix
         self._fingerprints: dict[bytes, int] = {}
         self._unconfirmed: set[bytes] = set()
+        self._from_stand_ins: set[bytes] = set()
 
     @property
     def is_synced(self) -> bool:
@@ -125,11 +126,17 @@ class ReportedStates:
         return sorted(due, key=lambda item: item[1].due_s)
 
     def record_state(self, key: bytes, found: Found[Value]) -> bool:
-        """Remember a state, and return whether it differs from the reported one."""
+        """Remember a state, and return whether it is new, or is newly confirmed by a primary."""
         self.key_errors.pop(key, None)
-        if self._is_prefix and not found:
-            return self._fingerprints.pop(key, None) is not None
         fingerprint = hash((found.context, found.siblings)) if found else _MISSING
-        is_new = self._fingerprints.get(key) != fingerprint
-        self._fingerprints[key] = fingerprint
+        reported = self._fingerprints.get(key, _MISSING if self._is_prefix else None)
+        is_new = fingerprint != reported or (found.reached_primary and key in self._from_stand_ins)
+        if found.reached_primary:
+            self._from_stand_ins.discard(key)
+        elif is_new:
+            self._from_stand_ins.add(key)
+        if found or not self._is_prefix or key in self._from_stand_ins:
+            self._fingerprints[key] = fingerprint
+        else:
+            self._fingerprints.pop(key, None)
         return is_new

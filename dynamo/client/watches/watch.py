@@ -2,19 +2,21 @@
 
 import random
 import time
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
 from contextlib import aclosing, suppress
+from dataclasses import replace
 from itertools import islice
 from typing import Final
 
 from dynamo.client.bucket_requests import BucketRequestSender
-from dynamo.client.errors import Denied, Lost, NoAnswer, RateLimited, Unreachable
+from dynamo.client.errors import Lost, NoAnswer, RateLimited, Unreachable
 from dynamo.client.paths import Name, Option, bucket_path, name_bytes
 from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Found
-from dynamo.client.watches.events import WatchEventParser
 from dynamo.client.watches.reported import NeededRead, ReportedStates
 from dynamo.client.watches.status import WatchStatus
+from dynamo.client.watches.unread import UnreadEvents
 from dynamo.core.values import Value
 from dynamo.core.watches.limits import KEYS_MAX
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
@@ -22,6 +24,12 @@ from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
 FIRST_PAUSE_S: Final = 0.25
 PAUSE_S_MAX: Final = 4.0
 """The pause before a reconnect is random, and its upper limit doubles up to this."""
+
+TURN_S: Final = 0.02
+"""After yielding events for this long, the watch lets its connection catch up."""
+
+SLOW_RESULT_S: Final = 0.1
+"""If the application needs longer for a result, keys are not read ahead of their turn."""
 
 READS_AT_ONCE: Final = 8
 
@@ -60,7 +68,7 @@ class ReconnectingWatch:
         if prefix is not None:
             options = [("prefix", name_bytes(prefix))]
         path = f"{bucket_path(requests.bucket)}/watch"
-        self._request = ClientRequest(method="GET", path=path, options=options, is_endless=True)
+        self._request = ClientRequest(method="GET", path=path, options=options)
         self._connections = requests.client_parts.connections
         self._timeout_s = requests.client_parts.timeout_s
         self._get = get
@@ -70,6 +78,8 @@ class ReconnectingWatch:
         self._has_connected = False
         self._pause_s = FIRST_PAUSE_S
         self._reads_resume_s = 0.0
+        self._due_keys = deque[bytes]()
+        self._is_slow = False
 
     async def changes(self) -> AsyncGenerator[_Change, None]:
         """Yield the current states, and then each new one.
@@ -88,23 +98,25 @@ class ReconnectingWatch:
                     elif result is None:
                         self._report_progress()
                     else:
+                        yielded_s = time.monotonic()
                         yield result
+                        self._is_slow = time.monotonic() - yielded_s > SLOW_RESULT_S
             self._require_open_client(lifetime)
 
     async def _follow_connection(self) -> AsyncGenerator[_Change | DynamoError | None, None]:
         """Yield changes, None whenever the status may have changed, and finally an error."""
-        parser = WatchEventParser()
+        unread = UnreadEvents(is_reconnect=self._has_connected)
+        request = replace(self._request, endless_reader=unread)
         try:
-            async with aclosing(self._connections.stream(self._request, self._timeout_s)) as chunks:
-                async for chunk in chunks:
+            async with aclosing(self._connections.stream(request, self._timeout_s)) as turns:
+                async for _ in turns:
                     self._has_connected = True
-                    for event in parser.feed(chunk.body):
-                        if event.ended:
-                            raise event.as_error()
+                    turn_end_s = time.monotonic() + TURN_S
+                    while time.monotonic() < turn_end_s and (event := unread.take()):
                         found = self._reported.on_event(event)
                         if found is not None and (key := event.key_bytes) is not None:
                             yield self._name_of(key), found
-                    async with aclosing(self._read_due_keys()) as changes:
+                    async with aclosing(self._read_due_keys(unread)) as changes:
                         async for change in changes:
                             yield change
                     yield None
@@ -158,23 +170,35 @@ class ReconnectingWatch:
 
     # -- keys whose states the connection does not provide ---------------------------------------
 
-    async def _read_due_keys(self) -> AsyncGenerator[_Change, None]:
+    async def _read_due_keys(self, unread: UnreadEvents) -> AsyncGenerator[_Change, None]:
+        """Read keys until none is due, or until it is the turn of the connection's events."""
         now_s = time.monotonic()
         if now_s < self._reads_resume_s:
             return
-        due = iter(self._reported.reads_due_at(now_s))
-        while batch := list(islice(due, READS_AT_ONCE)):
+        if not self._due_keys:
+            self._due_keys.extend(key for key, _ in self._reported.reads_due_at(now_s))
+        while batch := self._take_due_reads():
             results = await self._connections.gather(self._read(*item) for item in batch)
             for (key, _), result in zip(batch, results, strict=True):
-                if isinstance(result, Denied):
-                    raise result
                 if isinstance(result, DynamoError):
                     self._reported.key_errors[key] = str(result)
+                elif self._is_slow and len(batch) > 1 and key in unread:
+                    continue  # it has changed again while the application was busy
                 elif result is not None and self._reported.record_state(key, result):
                     yield self._name_of(key), result
             if all(isinstance(result, Unreachable | Lost | NoAnswer) for result in results):
                 self._reads_resume_s = time.monotonic() + READ_PAUSE_S
                 return
+            if not unread.is_empty:
+                return
+
+    def _take_due_reads(self) -> list[tuple[bytes, NeededRead]]:
+        batch: list[tuple[bytes, NeededRead]] = []
+        while self._due_keys and len(batch) < (1 if self._is_slow else READS_AT_ONCE):
+            key = self._due_keys.popleft()
+            if needed := self._reported.needed_reads.get(key):
+                batch.append((key, needed))
+        return batch
 
     async def _read(self, key: bytes, needed: NeededRead) -> Found[Value] | DynamoError | None:
         """Read a key, and plan another read unless the result is conclusive.

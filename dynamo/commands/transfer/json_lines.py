@@ -15,6 +15,7 @@ from msgspec.json import Decoder
 from dynamo.commands.transfer.lines import MARK, BadLine, Line
 from dynamo.commands.transfer.records import JSON_TYPE, OTHER_LAYOUT, KeyValueFields, Record
 from dynamo.core.bulk.bulk import from_json, to_json
+from dynamo.core.support.lines import escape_line_breaks
 from dynamo.shell import shell_command
 
 SHORT_CHARS_MAX: Final = 2**20
@@ -37,7 +38,7 @@ class _Null(str):
 
 def encode_json_line(record: Record) -> bytes:
     """Encode a record as one line of JSON, with its line end."""
-    return to_json(record) + b"\n"
+    return escape_line_breaks(to_json(record)) + b"\n"
 
 
 def read_json_lines(

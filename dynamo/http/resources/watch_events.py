@@ -5,14 +5,13 @@ from collections.abc import Sequence
 from msgspec import Raw
 
 from dynamo.api.api import Api
-from dynamo.api.datatypes import DatatypeView
 from dynamo.core.bulk.bulk import bulk_sibling_of, encode_text_or_binary, to_json
 from dynamo.core.datatypes.as_objects import as_json_value
 from dynamo.core.datatypes.as_objects import to_json as datatype_to_json
-from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.members.chunked import is_chunked
 from dynamo.core.ids import Key, NodeId
 from dynamo.core.objects.views import ObjectView
+from dynamo.core.support.lines import escape_line_breaks
 from dynamo.core.values import value_bytes
 from dynamo.core.watches.limits import EVENT_BYTES_MAX
 from dynamo.errors import DynamoError
@@ -37,13 +36,13 @@ class JsonEventRenderer:
         if not view.exists:
             context = {"context": view.context}
             expired = {"expired": True} if view.expired else {}
-            return to_json(name | {"values": []} | expired | context | rest)
+            return _encode(name | {"values": []} | expired | context | rest)
         if not _is_large(view):
-            event = to_json(name | self._content_of(key, view) | rest)
+            event = _encode(name | self._content_of(key, view) | rest)
             if len(event) <= EVENT_BYTES_MAX:
                 return event
         # No context, since a write with it would replace values that the client has not seen.
-        return to_json(name | {"too_large": True} | rest)
+        return _encode(name | {"too_large": True} | rest)
 
     def _content_of(self, key: Key, view: ObjectView) -> _Document:
         properties = self._api.buckets.properties(key.bucket_type, key.bucket)
@@ -54,22 +53,21 @@ class JsonEventRenderer:
             policy = {"conflict_policy": "causal"} if len(values) > 1 and view.is_causal else {}
             return {"values": values, "context": view.context, **policy}
         value = datatype_to_json(as_json_value(content.root.visible_value(content.kind)))
-        document: _Document = {"type": content.kind, "value": Raw(value.strip())}
-        if content.kind in (Kind.SET, Kind.MAP):
-            found = DatatypeView(content, view.state.version_vector())
-            document["context"] = self._api.datatypes.encoded_context(key, found)
-        left_ms = [one.left_ms(view.now_ms) for _, one in view.values if one.datatype_state]
-        if left_ms and left_ms[0] is not None:
-            document["ttl_s"] = left_ms[0] / 1000
+        document: _Document = {"type": content.kind, "value": Raw(value), "context": view.context}
+        for _, stored in view.values:
+            if stored.datatype_state:
+                document["modified_at_ms"] = stored.modified_at_ms
+                if (left_ms := stored.left_ms(view.now_ms)) is not None:
+                    document["ttl_s"] = left_ms / 1000
         return document
 
     def key_error(self, key: Key, error: DynamoError) -> bytes:
         """Why a key cannot be read."""
-        return to_json(_name_of(key) | _error_fields(error))
+        return _encode(_name_of(key) | _error_fields(error))
 
     def listing_error(self, error: DynamoError) -> bytes:
         """Why the keys of a prefix cannot be listed."""
-        return to_json(_error_fields(error))
+        return _encode(_error_fields(error))
 
     def synced(self, *, is_partial: bool) -> bytes:
         """The end of the initial states."""
@@ -77,11 +75,15 @@ class JsonEventRenderer:
 
     def status(self, unreachable: Sequence[NodeId]) -> bytes:
         """The nodes that cannot be reached."""
-        return to_json({"unreachable": unreachable})
+        return _encode({"unreachable": unreachable})
 
     def ended(self, error: DynamoError) -> bytes:
         """Why the watch ends."""
-        return to_json({"ended": True} | _error_fields(error))
+        return _encode({"ended": True} | _error_fields(error))
+
+
+def _encode(document: object) -> bytes:
+    return escape_line_breaks(to_json(document))
 
 
 def _name_of(key: Key) -> _Document:

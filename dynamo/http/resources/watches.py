@@ -56,7 +56,7 @@ class WatchHandlers:
         else:
             media_type, chunks = JSON_LINES, _as_lines(events)
         request.cache_line = _UNCOMPRESSED
-        head = f"Content-Type: {media_type}\r\nVary: Accept\r\n{_UNBUFFERED}"
+        head = f"Content-Type: {media_type}; charset=utf-8\r\nVary: Accept\r\n{_UNBUFFERED}"
         return StreamedReply(head, chunks, is_long_lived=True)
 
 

@@ -10,11 +10,15 @@ from dynamo.api.memory.buffers import READ_PROGRESS_BYTES_MIN
 from dynamo.core.support.error_codes import ERROR_HEADER, ErrorCode
 from dynamo.http.reply import STATUS_LINES, HttpReply, StreamedReply
 from dynamo.net.writer import PIECE_BYTES, PacedWriter
+from dynamo.system.sockets import limit_unsent_bytes
 
 log = logging.getLogger(__name__)
 
 SEND_S_MAX = 60.0
 """How long a client may take to read an answer, or the next `READ_PROGRESS_BYTES_MIN` of it."""
+
+UNSENT_IN_KERNEL_BYTES: Final = 16 * 2**10
+"""For a watch. The default of several megabytes would keep old states for a slow reader."""
 
 _BODILESS: Final = frozenset({204, 304})
 
@@ -112,6 +116,8 @@ class ReplySender:
             self._write(head.encode("utf-8", "surrogateescape"))
             if method == "HEAD":
                 return
+            if stream.is_long_lived and (port := self._transport.get_extra_info("socket")):
+                limit_unsent_bytes(port, UNSENT_IN_KERNEL_BYTES)
             async for chunk in stream.chunks:
                 if self._transport.is_closing():
                     return

@@ -6,7 +6,7 @@ import random
 import re
 import threading
 import time
-from contextlib import asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 
 import aiohttp
 import pytest
@@ -23,6 +23,7 @@ from dynamo import (
 )
 from dynamo.client.network import endless_streams
 from dynamo.client.single_keys import SingleKeyRequests
+from dynamo.client.watches import unread
 from dynamo.client.watches.reported import ReportedStates
 from dynamo.client.watches.watch import ReconnectingWatch
 from dynamo.core.watches import limits
@@ -294,6 +295,55 @@ def test_data_types_and_consistent_buckets_are_followed_across_a_reconnect(prope
                 await eventually(lambda: set(mirror.items) == {"small", "large"}, 15)
                 assert not mirror.statuses[-1].key_errors
 
+    passes(test)
+
+
+def test_data_types_have_the_form_and_the_context_of_a_read():
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+            for kind in ("counter", "set", "map"):
+                await client.ensure_bucket_type(kind, {"datatype": kind})
+            counters, sets, maps = (
+                client.bucket("b", bucket_type=kind) for kind in ("counter", "set", "map")
+            )
+            await counters.counter("k").increment(5)
+            await sets.set("k").add("thé")
+            await maps.map("k").update({"city": "Oslo"})
+            for bucket in (counters, sets, maps):
+                async with mirror_of(bucket, "k") as mirror:
+                    assert [mirror.changes[0][1]] == await bucket.get_many(["k"])
+
+    passes(test)
+
+
+@pytest.mark.parametrize("padding", ["", LARGE], ids=["small", "large"])
+@pytest.mark.parametrize("bytes_max", [unread.STATES_BYTES_MAX, 600])
+def test_slow_loop_skips_to_the_current_states(monkeypatch, padding, bytes_max):
+    written = {}
+
+    async def write(bucket):
+        for number in itertools.count():
+            key = KEYS[number % 2]
+            await bucket.update(key, lambda _, number=number: f"{number} {padding}")
+            written[key] = number
+            await asyncio.sleep(0.2)
+
+    async def test(cluster):
+        async with cluster.client("n1") as client, asyncio.TaskGroup() as tasks:
+            bucket = client.bucket("b", codec=TEXT)
+            writing = tasks.create_task(write(bucket))
+            await asyncio.sleep(1)
+            keys = []
+            async with aclosing(bucket.watch(prefix="")) as changes:
+                for _ in range(8):
+                    key, found = await anext(changes)
+                    assert written[key] - int(found.value.split()[0]) <= 2
+                    keys.append(key)
+                    await asyncio.sleep(2)
+            assert min(map(keys.count, KEYS[:2])) >= 3
+            writing.cancel()
+
+    monkeypatch.setattr(unread, "STATES_BYTES_MAX", bytes_max)
     passes(test)
 
 

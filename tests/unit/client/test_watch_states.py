@@ -1,7 +1,10 @@
 """A watch does not claim to have caught up while it still has to read some keys."""
 
+import json
+
 import pytest
 
+from dynamo.client.watches import unread
 from dynamo.client.watches.events import WatchEvent
 from dynamo.client.watches.reported import ReportedStates
 from dynamo.core.bulk.bulk import BulkSibling
@@ -33,3 +36,43 @@ def test_stand_ins_prove_a_delete_only_with_a_tombstone(context, is_deleted):
     state = reported.on_event(WatchEvent(key="k", values=[], context=context, primaries=0))
     assert (state is not None) == is_deleted
     assert (b"k" in reported.needed_reads) != is_deleted
+
+
+@pytest.mark.parametrize("is_prefix", [False, True])
+@pytest.mark.parametrize("values", [[], [BulkSibling(value="new")]], ids=["deleted", "changed"])
+def test_state_from_stand_ins_is_reported_again_once_a_primary_confirms_it(values, is_prefix):
+    reported = ReportedStates(is_prefix=is_prefix)
+    reported.on_event(WatchEvent(key="k", values=[BulkSibling(value="old")]))
+    states = [
+        reported.on_event(WatchEvent(key="k", values=values, primaries=primaries))
+        for primaries in (0, 0, None, None, 0)
+    ]
+    reached = [None if state is None else state.reached_primary for state in states]
+    assert reached == [False, None, True, None, None]
+
+
+def unread_after(*events):
+    waiting = unread.UnreadEvents(is_reconnect=False)
+    waiting.feed(b"".join(json.dumps(event).encode() + b"\n" for event in events))
+    return waiting
+
+
+def state(key, value):
+    return {"key": key, "values": [{"value": value}]}
+
+
+def test_later_state_takes_the_place_of_an_unread_one():
+    events = [state("a", "1"), state("b", "1"), {"synced": True}, state("a", "2")]
+    waiting = unread_after(*events, {"unreachable": ["n2"]})
+    status, first, second, synced = iter(waiting.take, None)
+    assert status.unreachable == ("n2",)
+    assert (first.key, first.values[0].value, second.key, synced.synced) == ("a", "2", "b", True)
+
+
+def test_unread_states_are_bounded_in_bytes(monkeypatch):
+    monkeypatch.setattr(unread, "STATES_BYTES_MAX", 25_000)
+    monkeypatch.setattr(unread, "BYTES_MAX", 50_000)
+    waiting = unread_after(*(state(key, "x" * 10_000) for key in "abcd"))
+    assert not waiting.is_full
+    assert [event.too_large for event in iter(waiting.take, None)] == [False, False, True, True]
+    assert unread_after(*(state(str(number), "x") for number in range(100))).is_full

@@ -18,7 +18,7 @@ from dynamo.commands.transfer.files import read_entries
 from dynamo.commands.transfer.instants import format_timestamp, parse_timestamp_s
 from dynamo.commands.transfer.json_lines import encode_json_line
 from dynamo.commands.transfer.lines import BadLine, read_numbered_lines
-from dynamo.commands.transfer.records import KeyValueFields, records_of_siblings
+from dynamo.commands.transfer.records import KeyValueFields, Record, records_of_siblings
 from dynamo.commands.transfer.redis_values import as_record_value, as_redis_value
 from dynamo.commands.transfer.tables import encode_row, escape_formula, header_row
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -363,3 +363,9 @@ def test_exported_records_round_trip(key, values, tombstones, separator):
     [entry] = entries(data)
     assert (entry.key, [sibling.value for sibling in entry.siblings]) == (key, values)
     assert entry.siblings[0].expires_at_s == NOW + 60
+
+
+def test_exported_line_has_no_unicode_line_break():
+    text = "é\x85\u2028\u2029"
+    [line] = encode_json_line(Record(key=text, value=text)).decode().splitlines()
+    assert json.loads(line) == {"key": text, "value": text}

@@ -110,7 +110,9 @@ class StreamingNode(FakeNode):
         self.asked.append(request.path_qs)
         if not self.connections:
             # Otherwise, a command that reconnects by mistake would never end.
-            return web.Response(status=400, text="unexpected connection")
+            return web.Response(status=400, headers={"X-Dynamo-Error": "bad-request"})
+        if isinstance(self.connections[0], web.Response):
+            return self.connections.pop(0)
         response = web.StreamResponse(headers={"Content-Type": "application/x-ndjson"})
         await response.prepare(request)
         events = self.connections.pop(0)
@@ -156,6 +158,15 @@ async def test_unknown_bucket_type_gets_advice_to_activate_it(node):
     node.says("GET /types/t/buckets/b/watch", status=404, code="unknown-bucket-type")
     result = await run(node, "watch", "b", "--type", "t")
     assert (result.exit_code, "bucket-type activate" in result.stderr) == (1, True)
+
+
+@pytest.mark.parametrize("status", [400, 401, 403, 404])
+async def test_rejection_by_a_proxy_does_not_end_a_running_watch(status):
+    tea = {"key": "bob", "values": [{"value": "tea"}]}
+    async with streaming_node([MILK], web.Response(status=status), [tea, REVOKED]) as node:
+        result = await run(node, "watch", "b")
+    assert f"{status} came from a proxy" in result.stdout
+    assert "bob = 'tea'" in result.stdout
 
 
 async def test_reconnect_is_reported_and_repeats_no_state():

@@ -35,8 +35,10 @@ def test_a_field_with_spaces_is_quoted(value: str) -> None:
     assert line.endswith(f" reason={json.dumps(value)}")
 
 
-def test_a_message_with_a_line_break_stays_on_one_line() -> None:
-    assert "\n" not in TextFormatter(ME).format(record("one\ntwo"))
+@pytest.mark.parametrize("formatter", [TextFormatter(ME), JsonFormatter(ME)], ids=["text", "json"])
+def test_a_message_with_a_line_break_stays_on_one_line(formatter: logging.Formatter) -> None:
+    text = "a\nb\rc\x85d\u2028e\u2029f"
+    assert len(formatter.format(record(text, reason=text)).splitlines()) == 1
 
 
 def test_json_formatter_output() -> None:

@@ -1,9 +1,9 @@
 // Keeps a key's report up to date with a watch. An event has no replicas, so it only prompts a new
-// request for the report. If the watch is refused, the report is loaded only on request.
+// request for the report. If a node rejects the watch, the report is loaded only on request.
 
 import { answer, askAgain, whileShown } from "../lib/answers.js";
 import { redraw } from "../lib/dom.js";
-import { readJson, readLines } from "../lib/http.js";
+import { readJson, readLines, Unsent } from "../lib/http.js";
 import { bucketPath, encode, shortPath } from "../lib/names.js";
 
 const LOAD_INTERVAL_MS = 500;
@@ -87,8 +87,8 @@ class FollowedKey {
     if (connection !== this.#connection) return;
     this.#disconnect();
     redraw();
-    const status = failure?.status;
-    if (status >= 400 && status < 500 && status !== 429) return; // only `refresh` tries again
+    const isRejected = failure?.isFromNode && failure.status < 500 && failure.status !== 429;
+    if (isRejected || failure instanceof Unsent) return; // only `refresh` tries again
     this.#retryTimer = setTimeout(() => this.#connect(), this.#retryMs);
     this.#retryMs = Math.min(2 * this.#retryMs, RETRY_MAX_MS);
   }

@@ -54,7 +54,9 @@ export async function send({ path, timeoutMs = TIMEOUT_MS, as = login, ...option
   const text = (await response.text()).trim().slice(0, 500);
   const stated = headers.get("X-Dynamo-Definite");
   const reason = !text || text.startsWith("<") ? statusText : text;
-  throw new Failure(`${status}: ${reason}`, status, stated ? stated === "true" : status < 500);
+  const definite = stated ? stated === "true" : status < 500;
+  const failure = new Failure(`${status}: ${reason}`, status, definite);
+  throw Object.assign(failure, { isFromNode: headers.has("X-Dynamo-Error") });
 }
 
 export const readJson = async (path, timeoutMs) => (await send({ path, timeoutMs })).json();

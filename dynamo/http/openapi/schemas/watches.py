@@ -34,6 +34,9 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         type=_DATATYPE["type"],
         value=described_schema("The value of a data type.", _DATATYPE["value"]),
         ttl_s=described_schema("The number of seconds until a data type expires.", NUMBER),
+        modified_at_ms=described_schema(
+            "When a data type was last changed, in milliseconds since 1970.", {"type": "integer"}
+        ),
         context=described_schema(
             "The causal context, for a write that replaces these values or removes these members.",
             BASE64,

@@ -107,7 +107,7 @@ def keys_query(count):
 async def test_watch_of_keys_sends_initial_and_later_states(store, media_type):
     await store.client.put(f"{B}/keys/ann", b"two\nlines")
     async with store.watch("key=ann&key=bob&key=ann", {"Accept": media_type}) as stream:
-        assert stream.headers["Content-Type"] == media_type
+        assert stream.headers["Content-Type"] == f"{media_type}; charset=utf-8"
         assert "X-Dynamo-Warning" not in stream.headers
         absent = (await store.client.get(f"{B}/keys/bob")).headers["x-dynamo-context"]
         assert sorted(await stream.initial(), key=lambda event: event["key"]) == [
@@ -199,9 +199,11 @@ async def test_data_type_has_the_form_of_a_read(store, kind, update):
         ]
         await store.send("POST", f"{bucket}/datatypes/k", update)
         event = await stream.next()
+        assert event.pop("modified_at_ms") > 0
         assert event == {
             "key": "k",
             "clock": {"n1": 1},
+            "context": (await store.client.get(f"{bucket}/keys/k")).headers["x-riak-vclock"],
             **await store.read(f"{bucket}/datatypes/k"),
         }
 
@@ -237,6 +239,19 @@ async def test_large_value_is_announced_without_content_or_context(store, value)
             assert await stream.next() == {"key": "k", "too_large": True, "clock": {"n1": count}}
         await store.client.put(f"{B}/keys/k", b"x" * 60_000)
         assert values_of(await stream.next()) == ["x" * 60_000]
+
+
+@pytest.mark.parametrize("media_type", FORMATS)
+async def test_stream_declares_utf_8_and_escapes_unicode_line_breaks(store, media_type):
+    text = "Å\x85\u2028\u2029"
+    await store.client.put(f"{B}/keys/%E2%80%A8", text.encode())
+    async with store.watch("prefix=", {"Accept": media_type}) as stream:
+        assert stream.response.charset == "utf-8"
+        while b"key" not in (raw := await stream.response.content.readline()):
+            pass
+    [line] = raw.decode().splitlines()
+    event = json.loads(line.removeprefix("data:"))
+    assert (event["key"], values_of(event)) == ("\u2028", [text])
 
 
 async def test_large_collection_is_announced_without_its_members(store):
@@ -343,7 +358,10 @@ async def test_unused_parameter_gets_a_warning(store):
 
 async def test_head_opens_no_watch_and_keeps_the_connection(store):
     response = await store.client.ask("HEAD", f"{B}/watch?key=k")
-    assert (response.status, response.headers["content-type"]) == (200, FORMATS[0])
+    assert (response.status, response.headers["content-type"]) == (
+        200,
+        f"{FORMATS[0]}; charset=utf-8",
+    )
     assert (await store.metrics())["watches"] == 0
 
 
