@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from dynamo.api.watches import followed_keys
 from dynamo.api.watches.followed_keys import KeyFollower
 from dynamo.api.watches.topics import WatchTopics
+from dynamo.core.watches import key_states
 from dynamo.core.watches.key_states import KeyProgress
 from dynamo.core.watches.pending_changes import PendingChanges
 from dynamo.node.extensions.watches.hint_search import HintSearch
@@ -96,7 +97,38 @@ def ignores_returning_peers():
 
 
 def has_no_expiry_timer():
-    return patch.object(followed_keys, "_time_to_expiry_s", lambda _view: None)
+    return patch.object(followed_keys, "_next_expiry_ms", lambda _view: None)
+
+
+def ignores_jumps_of_the_time():
+    return patch.object(KeyFollower, "follow_cluster_time", lambda _follower: None)
+
+
+def does_not_confirm_stand_ins():
+    return patch.object(key_states, "_is_first_from_primaries", lambda _last, _found: False)
+
+
+def counts_deleted_keys():
+    def wrong(on_read):
+        return lambda topics, key, _exists: on_read(topics, key, True)
+
+    return replaced(WatchTopics, "_on_read", wrong)
+
+
+def keeps_all_deleted_keys():
+    return patch.object(WatchTopics, "_limit_deleted_keys", lambda _topics: None)
+
+
+def retries_while_a_primary_is_down():
+    return patch.object(KeyFollower, "_reaches_all_primaries", lambda _follower, _key: True)
+
+
+def never_backs_off():
+    return patch.object(key_states, "BACKOFF_FACTOR", 1)
+
+
+def fetches_large_values():
+    return patch.object(KeyFollower, "_may_fetch_large_value", lambda *_arguments: False)
 
 
 def ignores_flushes_and_properties():

@@ -16,17 +16,20 @@ from dynamo.api.watches.watch import EventRenderer, Watch
 from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.ids import Bucket, Key, decode_key
 from dynamo.core.objects.views import ObjectView
+from dynamo.core.values import value_bytes
 from dynamo.core.versioning.siblings import DottedVersionVector
 from dynamo.core.watches.key_states import (
     KeyProgress,
     KeyState,
     Showing,
     ShownState,
+    backoff_s,
     choose_showing,
     incarnation_expiries_ms,
     key_state_of,
 )
-from dynamo.errors import DynamoError
+from dynamo.core.watches.limits import EVENT_BYTES_MAX
+from dynamo.errors import DynamoError, QuorumError
 from dynamo.node.node import Node
 from dynamo.node.requests.scope import RequestScope
 
@@ -45,7 +48,8 @@ SLOW_RETRIES_PER_S_MAX: Final = 500
 FORGET_AFTER_S: Final = 2.0
 """After this long, a prefix forgets a deleted key, if all primaries confirm the deletion."""
 
-_EXPIRY_CHECK_S_MAX: Final = 3600.0
+CLOCK_JUMP_MS: Final = 500
+"""Expiry timers are set again once the cluster time has gained this much on the timers' clock."""
 
 
 class FollowedKey:
@@ -55,11 +59,16 @@ class FollowedKey:
         watch_groups: the watches of each interest that includes the key.
         newcomers: the watches that need an event even if the key has not changed.
         is_named: a watch names the key itself, so it is never forgotten.
+        is_counted: it counts towards the limits on keys, because it is named or has a value.
+        is_large: whether its values exceed an event; None if it had none, or a read has failed.
     """
 
     __slots__ = (
+        "confirmation_count",
         "due_s",
+        "is_counted",
         "is_deleted",
+        "is_large",
         "is_named",
         "is_reading",
         "is_unshown",
@@ -77,14 +86,22 @@ class FollowedKey:
         self.watch_groups: list[dict[Watch, None]] = []
         self.newcomers: dict[Watch, None] = {}
         self.is_named = False
+        self.is_counted = False
+        self.is_large: bool | None = None
         self.progress = KeyProgress()
         self.is_reading = False
         self.next_urgency: Urgency | None = None  # set if a further read must follow this one
         self.is_unshown = False  # some watch may not have the latest result
         self.is_deleted = False  # the next read is to confirm that it can be forgotten
+        self.confirmation_count = 0  # the attempts to do so
         self.rest_until_s = -math.inf
         self.due_s = math.inf
         self.timer: asyncio.TimerHandle | None = None
+
+    @property
+    def is_certainly_absent(self) -> bool:
+        """Whether it was read as deleted, nothing newer was reported, and no watch names it."""
+        return self.is_deleted and self.progress.is_settled and not self.is_counted
 
     @property
     def bucket(self) -> Bucket:
@@ -107,8 +124,12 @@ class KeyFollower:
         buckets: BucketService,
         renderer: EventRenderer,
         on_gone: Callable[[bytes], None],
+        on_read: Callable[[bytes, bool], None],
     ) -> None:
-        """`on_gone` is called with a key that only prefixes include, once it is certainly gone."""
+        """`on_gone` is called with a key that only prefixes include, once it is certainly gone.
+
+        `on_read` is called with a key and whether it has a value, before that is shown.
+        """
         self.keys: dict[bytes, FollowedKey] = {}
         self.read_count = 0
         self._view = node.view
@@ -116,15 +137,22 @@ class KeyFollower:
         self._properties = buckets.properties
         self._renderer = renderer
         self._on_gone = on_gone
+        self._on_read = on_read
+        self._cluster_ms = node.time.now_ms
         self._loop = asyncio.get_running_loop()
         self._queue = ReadQueue(node.ctx.tasks, self._refresh)
         self._unsettled: dict[bytes, None] = {}
+        self._unconfirmed: dict[bytes, None] = {}  # deleted keys that wait for a primary's return
+        self._expiries_ms: dict[bytes, int] = {}
+        self._clock_offset_ms = math.inf  # the lowest with which an expiry timer may have been set
 
     def drop(self, key: bytes) -> None:
         """Stop following a key."""
         followed = self.keys.pop(key)
         self._queue.discard(followed.bucket, key)
         self._unsettled.pop(key, None)
+        self._unconfirmed.pop(key, None)
+        self._expiries_ms.pop(key, None)
         self._cancel_timer(followed)
 
     # -- reasons to read -------------------------------------------------------------------------
@@ -151,9 +179,33 @@ class KeyFollower:
                 self.request_read(key, Urgency.NEWCOMER)
 
     def check_unsettled(self) -> None:
-        """Read the unsettled keys now, because a node has returned."""
+        """Read the unsettled keys now, because a node has returned or the ring has changed."""
         for key in self._unsettled:
+            self.keys[key].progress.restart_backoff()
+            self.keys[key].confirmation_count = 0
             self.request_read(key, Urgency.CHECK)
+        for key in self._unconfirmed:
+            if self._reaches_all_primaries(key):
+                self.request_read(key, Urgency.CHECK)
+
+    def follow_cluster_time(self) -> None:
+        """Advance the expiry timers if the cluster time has jumped, as it does after a suspend."""
+        now_ms = self._cluster_ms()
+        offset_ms = now_ms - 1000 * self._loop.time()
+        if offset_ms - self._clock_offset_ms > CLOCK_JUMP_MS:
+            self._clock_offset_ms = offset_ms
+            for key in self._expiries_ms:
+                self._read_at_expiry(key, now_ms)
+
+    def _read_at_expiry(self, key: bytes, now_ms: int) -> None:
+        followed = self.keys[key]
+        now_s = self._loop.time()
+        self._clock_offset_ms = min(self._clock_offset_ms, now_ms - 1000 * now_s)
+        due_s = now_s + (self._expiries_ms[key] - now_ms) / 1000
+        self._read_at(key, followed, max(due_s, followed.rest_until_s), Urgency.CHANGE)
+
+    def _reaches_all_primaries(self, key: bytes) -> bool:
+        return self._view.reachable.issuperset(self._view.primaries(key))
 
     def request_read(self, key: bytes, urgency: Urgency) -> None:
         """Start a read of a key, after any that is running."""
@@ -197,18 +249,32 @@ class KeyFollower:
         followed.rest_until_s = began_s + interval_s
         view: ObjectView | None = None
         is_confirmed = False
+        needed_count = 1
         try:
             view = await self._read(key, followed, NO_OPTIONS, READ_TIMEOUT_S)
             if followed.progress.needs_all_primaries or (followed.is_deleted and not view.exists):
                 timeout_s = max(CONFIRMATION_S_MIN, 4 * (self._loop.time() - began_s))
                 view, is_confirmed = await self._try_all_primaries(key, followed, view, timeout_s)
         except DynamoError as error:
+            followed.is_large = None
+            needed_count = self._primaries_needed_after(error, followed)
+            # Reads that time out must not keep a slow link busy.
+            followed.rest_until_s = max(followed.rest_until_s, 2 * self._loop.time() - began_s)
             if followed.progress.on_failure():
                 self._show_error(key, followed, error)
         finally:
             followed.is_reading = False
         if self.keys.get(key) is followed:
-            self._plan_next_read(key, followed, view, is_confirmed=is_confirmed)
+            self._plan_next_read(key, followed, view, needed_count, is_confirmed=is_confirmed)
+
+    def _primaries_needed_after(self, error: DynamoError, followed: FollowedKey) -> int:
+        """How many primaries a failed read needs; 0 if it may succeed with the nodes it had."""
+        if not isinstance(error, QuorumError):
+            return 0
+        properties = self._view.properties.properties_of(followed.bucket)
+        is_strict = properties is not None and not properties.read_quorum().sloppy
+        lacks_stand_ins = len(self._view.reachable) < error.needed
+        return error.needed if is_strict or lacks_stand_ins or error.what == "PR" else 0
 
     async def _try_all_primaries(
         self, key: bytes, followed: FollowedKey, view: ObjectView, timeout_s: float
@@ -216,6 +282,8 @@ class KeyFollower:
         properties = self._properties(*followed.bucket)
         if properties.consistent:
             return view, True
+        if not self._reaches_all_primaries(key):
+            return view, False
         count = min(properties.n_val, len(self._view.ring.nodes))
         everyone = RequestOptions(r=count, pr=count)
         try:
@@ -231,19 +299,39 @@ class KeyFollower:
         reports_before = progress.report_count
         is_consistent = self._properties(*followed.bucket).consistent
         scope = RequestScope(timeout_s)
-        generation, view = await self._objects.read_for_watch(followed.name, options, scope)
+        generation, view = await self._fetch(key, followed, options, scope)
         if not self._view.generations.is_in_current_generation(generation):
             # The bucket was flushed during the read, so the result may be of either generation.
-            generation, view = await self._objects.read_for_watch(followed.name, options, scope)
+            generation, view = await self._fetch(key, followed, options, scope)
         found = key_state_of(view, generation, is_consistent=is_consistent)
         # A state that was reported during the read may be newer than what the primaries confirmed.
         is_confirmed = options is not NO_OPTIONS and progress.report_count == reports_before
         is_changed = found != progress.latest
         progress.on_read(found, is_from_stand_ins=view.is_from_stand_ins, is_confirmed=is_confirmed)
         if self.keys.get(key) is followed:
+            self._on_read(key, view.exists)
+        if self.keys.get(key) is followed:  # its watches may have exceeded a limit
             watches = self._take_watches(followed, is_changed=is_changed)
             self._show(key, followed, watches, found, view, is_confirmed=is_confirmed)
         return view
+
+    async def _fetch(
+        self, key: bytes, followed: FollowedKey, options: RequestOptions, scope: RequestScope
+    ) -> tuple[bytes, ObjectView]:
+        """Read a key, if possible without the bodies that its event would omit."""
+        read = None
+        if self._may_fetch_large_value(key, followed):
+            read = await self._objects.read_outline_for_watch(followed.name, options, scope)
+        generation, view = read or await self._objects.read_for_watch(followed.name, options, scope)
+        size_bytes = sum(value_bytes(value) for _, value in view.values)
+        followed.is_large = size_bytes > EVENT_BYTES_MAX if view.exists else None
+        return generation, view
+
+    def _may_fetch_large_value(self, key: bytes, followed: FollowedKey) -> bool:
+        if followed.is_large is not None:
+            return followed.is_large
+        # A primary reads its own copy, unless that is outdated.
+        return followed.progress.has_failed or self._view.me not in self._view.primaries(key)
 
     def _take_watches(self, followed: FollowedKey, *, is_changed: bool) -> Iterable[Watch]:
         """The watches that may need an event."""
@@ -283,6 +371,9 @@ class KeyFollower:
                 if not watch.offer(key, render()):
                     continue
                 watch.failing.pop(key, None)
+                if found.is_from_stand_ins and not showing.shown.state.is_from_stand_ins:
+                    state = showing.shown.state._replace(is_from_stand_ins=True)
+                    showing = showing._replace(shown=showing.shown._replace(state=state))
             watch.shown[key] = showing.shown
             watch.mark_current(key)
 
@@ -313,8 +404,15 @@ class KeyFollower:
                     watch.failing[key] = None
 
     def _plan_next_read(
-        self, key: bytes, followed: FollowedKey, view: ObjectView | None, *, is_confirmed: bool
+        self,
+        key: bytes,
+        followed: FollowedKey,
+        view: ObjectView | None,
+        needed_count: int,
+        *,
+        is_confirmed: bool,
     ) -> None:
+        """`needed_count` is the number of primaries without which another read is useless."""
         now_s = self._loop.time()
         urgency = followed.next_urgency
         followed.next_urgency = None
@@ -326,23 +424,43 @@ class KeyFollower:
         if followed.is_deleted and is_confirmed and urgency is None:
             self._on_gone(key)
             return
+        self._unsettled.pop(key, None)
+        self._unconfirmed.pop(key, None)
         if retry_s is not None:
             self._unsettled[key] = None
-            due_s = max(now_s + retry_s, followed.rest_until_s)
-            self._read_at(key, followed, due_s, Urgency.CHANGE if is_new_report else Urgency.CHECK)
+            if not (followed.progress.is_slow and self._awaits_return(key, needed_count)):
+                due_s = max(now_s + retry_s, followed.rest_until_s)
+                retry_urgency = Urgency.CHANGE if is_new_report else Urgency.CHECK
+                self._read_at(key, followed, due_s, retry_urgency)
         elif followed.is_deleted:
-            self._unsettled[key] = None
-            self._read_at(key, followed, now_s + max(FORGET_AFTER_S, slow_retry_s), Urgency.CHECK)
+            self._plan_confirmation(key, followed, max(FORGET_AFTER_S, slow_retry_s))
         else:
-            self._unsettled.pop(key, None)
-        if view is not None and (left_s := _time_to_expiry_s(view)) is not None:
-            self._read_at(key, followed, max(now_s + left_s, followed.rest_until_s), Urgency.CHANGE)
+            followed.confirmation_count = 0
+        self._expiries_ms.pop(key, None)
+        if view is not None and (expiry_ms := _next_expiry_ms(view)) is not None:
+            self._expiries_ms[key] = expiry_ms
+            self._read_at_expiry(key, view.now_ms)
         if urgency is not None:
             self.request_read(key, urgency)
 
+    def _awaits_return(self, key: bytes, needed_count: int) -> bool:
+        """Whether too few primaries are reachable. `check_unsettled` ends the wait."""
+        primaries = self._view.primaries(key)
+        reachable_count = len(self._view.reachable.intersection(primaries))
+        return reachable_count < min(needed_count, len(primaries))
 
-def _time_to_expiry_s(view: ObjectView) -> float | None:
+    def _plan_confirmation(self, key: bytes, followed: FollowedKey, first_s: float) -> None:
+        if not self._reaches_all_primaries(key):
+            self._unconfirmed[key] = None
+            return
+        self._unsettled[key] = None
+        pause_s = backoff_s(first_s, followed.confirmation_count)
+        followed.confirmation_count += 1
+        self._read_at(key, followed, self._loop.time() + pause_s, Urgency.CHECK)
+
+
+def _next_expiry_ms(view: ObjectView) -> int | None:
     left_ms = [value.left_ms(view.now_ms) for _, value in view.values if not value.deleted]
-    expiring_ms = [ms for ms in left_ms if ms is not None]
-    expiring_ms += [ms - view.now_ms for ms in incarnation_expiries_ms(view) if ms > view.now_ms]
-    return min(min(expiring_ms) / 1000, _EXPIRY_CHECK_S_MAX) if expiring_ms else None
+    expiries_ms = [view.now_ms + ms for ms in left_ms if ms is not None]
+    expiries_ms += [at_ms for at_ms in incarnation_expiries_ms(view) if at_ms > view.now_ms]
+    return min(expiries_ms, default=None)

@@ -14,7 +14,7 @@ from dynamo.api.buckets import BucketService
 from dynamo.api.logins import LoginChecker, LoginCredentials
 from dynamo.api.objects import ObjectService
 from dynamo.api.watches.topics import WatchTopics
-from dynamo.api.watches.watch import EventRenderer, Watch
+from dynamo.api.watches.watch import EventRenderer, UnsentEvents, Watch
 from dynamo.core.cluster.facts import GENERATION, PROPERTIES, REGIONS, TYPE, USER, Fact
 from dynamo.core.ids import Bucket, NodeId, encode_bucket
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
@@ -63,6 +63,7 @@ class WatchService:
         self._renderer = renderer
         self._loop = asyncio.get_running_loop()
         self._topics = WatchTopics(node, objects, buckets, renderer, self._end)
+        self._unsent = UnsentEvents()
         self._slots_by_watch: dict[Watch, int] = {}
         self._watches_by_slot: list[dict[Watch, None]] = [{} for _ in range(_SLOTS)]
         self._new_slots = count()
@@ -81,6 +82,7 @@ class WatchService:
         node.traffic.read_watch_count = lambda: self.watch_count
         node.view.on_change.append(self._on_fact)
         node.view.on_return.append(self._topics.check_unsettled)
+        node.view.on_placement.append(self._topics.check_unsettled)
 
     @property
     def watch_count(self) -> int:
@@ -130,7 +132,8 @@ class WatchService:
         except DynamoError as error:
             yield [self._renderer.ended(error)]
             return
-        watch = Watch(bucket, interests, credentials, self._topics.follower.show_current_states)
+        on_room = self._topics.follower.show_current_states
+        watch = Watch(bucket, interests, credentials, on_room, self._unsent)
         self._add(watch)
         try:
             await self._begin(watch)
@@ -198,7 +201,7 @@ class WatchService:
             self._topics.detach(watch)
 
     def _remove(self, watch: Watch) -> None:
-        watch.has_ended = True
+        watch.close()
         self._topics.detach(watch)
         self._subscriber.unsubscribe(watch.interests)
         del self._watches_by_slot[self._slots_by_watch.pop(watch)][watch]
@@ -214,6 +217,7 @@ class WatchService:
 
     def _on_tick(self) -> None:
         self._timer = self._loop.call_later(TICK_S, self._on_tick)
+        self._topics.follower.follow_cluster_time()
         unreachable = self._subscriber.silent_nodes()
         is_changed = unreachable != self._unreachable
         self._unreachable = unreachable

@@ -16,6 +16,7 @@ from dynamo.core.ids import Bucket, encode_bucket, without_generation_tag
 from dynamo.core.queries.query import Completeness
 from dynamo.core.watches import limits
 from dynamo.core.watches.interests import Interest, InterestIndex
+from dynamo.core.watches.key_states import backoff_s
 from dynamo.core.watches.pending_changes import ANY_CLOCK
 from dynamo.errors import DynamoError, ObjectTooLarge, Overloaded
 from dynamo.node.node import Node
@@ -29,6 +30,9 @@ LISTINGS_MAX: Final = 8
 LISTING_TIMEOUT_S: Final = 60.0
 LISTING_RETRIES_PER_S_MAX: Final = 50
 
+_DELETED_KEY_BYTES: Final = 1500  # the memory of a deleted key, apart from its name and watches
+_SHOWN_KEY_BYTES: Final = 50
+
 
 class _Topic:
     """One interest, with its watches and keys.
@@ -37,9 +41,23 @@ class _Topic:
         is_listed: a listing has succeeded, or none is needed.
         is_partial: the latest listing has failed, or may have missed keys.
         error: the event about the latest listing, if it has failed.
+        counted: how many of its keys count towards the limits.
+        deleted_bytes: the memory of the other keys, apart from their watches.
+        retry_count: the partial listings in a row.
     """
 
-    __slots__ = ("bucket", "error", "interest", "is_listed", "is_partial", "keys", "watches")
+    __slots__ = (
+        "bucket",
+        "counted",
+        "deleted_bytes",
+        "error",
+        "interest",
+        "is_listed",
+        "is_partial",
+        "keys",
+        "retry_count",
+        "watches",
+    )
 
     def __init__(self, bucket: Bucket, interest: Interest) -> None:
         self.bucket = bucket
@@ -49,15 +67,36 @@ class _Topic:
         self.is_listed = not interest.is_prefix
         self.is_partial = False
         self.error = b""
+        self.counted = 0
+        self.deleted_bytes = 0
+        self.retry_count = 0
+
+    @property
+    def all_deleted_bytes(self) -> int:
+        """The memory of the keys that do not count, including what its watches know of them."""
+        shown_count = (len(self.keys) - self.counted) * len(self.watches)
+        return self.deleted_bytes + _SHOWN_KEY_BYTES * shown_count
+
+
+def _add_to_topic(topic: _Topic, key: bytes, sign: int, *, is_counted: bool) -> None:
+    if is_counted:
+        topic.counted += sign
+    else:
+        topic.deleted_bytes += sign * (_DELETED_KEY_BYTES + 2 * len(key))
 
 
 class WatchTopics:
     """Attaches watches to keys. Keys are encoded, and have no generation tag.
 
+    The limits on keys count those that are named or have a value. A deleted key below a prefix is
+    kept only so that an outdated replica cannot bring its value back, within a limit on memory.
+
     Attributes:
         follower: reads the keys.
+        counted: the distinct keys.
         shown_count: the keys of all watches, counting each once for every watch.
         names_bytes: the size of all keys and prefixes.
+        deleted_bytes: the memory of the deleted keys, which the other totals leave out.
     """
 
     def __init__(
@@ -69,7 +108,9 @@ class WatchTopics:
         end_watch: Callable[[Watch, DynamoError], None],
     ) -> None:
         """`end_watch` must call `detach`."""
-        self.follower = KeyFollower(node, objects, buckets, renderer, self._forget)
+        self.follower = KeyFollower(node, objects, buckets, renderer, self._forget, self._on_read)
+        self.counted = 0
+        self.deleted_bytes = 0
         self.shown_count = 0
         self.names_bytes = 0
         self._buckets = buckets
@@ -90,7 +131,7 @@ class WatchTopics:
         """The error if the node's watches cannot include this many more keys."""
         if (
             self.shown_count + added_count <= limits.SHOWN_KEYS_MAX
-            and len(self.follower.keys) < limits.FOLLOWED_KEYS_MAX
+            and self.counted < limits.FOLLOWED_KEYS_MAX
             and self.names_bytes < limits.NAMES_BYTES_MAX
         ):
             return None
@@ -109,12 +150,13 @@ class WatchTopics:
             Overloaded: a limit would be exceeded.
         """
         known = map(self._index.by_interest.get, watch.interests)
-        if error := self.limit_error(sum(len(topic.keys) if topic else 1 for topic in known)):
+        if error := self.limit_error(sum(topic.counted if topic else 1 for topic in known)):
             raise error
         topics = [self._topic(watch.bucket, interest) for interest in watch.interests]
         for topic in topics:
+            self._add_to_totals(topic, -1)
             topic.watches[watch] = None
-            self.shown_count += len(topic.keys)
+            self._add_to_totals(topic, 1)
         if topics[0].error:
             watch.set_notice("listing", topics[0].error)
         if topics[0].is_listed:
@@ -127,8 +169,9 @@ class WatchTopics:
             topic = self._index.by_interest.get(interest)
             if topic is None or watch not in topic.watches:
                 continue
+            self._add_to_totals(topic, -1)
             del topic.watches[watch]
-            self.shown_count -= len(topic.keys)
+            self._add_to_totals(topic, 1)
             if not topic.watches:
                 for key in list(topic.keys):
                     self._exclude(topic, key)
@@ -147,10 +190,15 @@ class WatchTopics:
                 self._list_soon(topic)
             else:
                 self._include(topic, interest.name).is_named = True
+                self._set_counted(interest.name, is_counted=True)
         return topic
 
     def _synchronize(self, watch: Watch, keys: Iterable[bytes], *, is_partial: bool) -> None:
-        unshown = [key for key in keys if key not in watch.shown]
+        followed = self.follower.keys
+        # A key that was read as deleted needs no event, and is read again when it changes.
+        unshown = [
+            key for key in keys if key not in watch.shown and not followed[key].is_certainly_absent
+        ]
         watch.announce_after(unshown, self._renderer.synced(is_partial=is_partial))
         self.follower.show_current_states(watch, unshown)
 
@@ -160,11 +208,12 @@ class WatchTopics:
         followed = self.follower.keys.get(key)
         if followed is None:
             followed = self.follower.keys[key] = FollowedKey(key)
-            self.names_bytes += len(key)
         followed.watch_groups.append(topic.watches)
         followed.is_unshown |= bool(topic.watches)
+        self._add_to_totals(topic, -1)
         topic.keys[key] = None
-        self.shown_count += len(topic.watches)
+        _add_to_topic(topic, key, 1, is_counted=followed.is_counted)
+        self._add_to_totals(topic, 1)
         return followed
 
     def _exclude(self, topic: _Topic, key: bytes) -> None:
@@ -172,31 +221,83 @@ class WatchTopics:
         groups = followed.watch_groups
         followed.watch_groups = [group for group in groups if group is not topic.watches]
         followed.is_named &= topic.interest.is_prefix
+        self._add_to_totals(topic, -1)
         del topic.keys[key]
-        self.shown_count -= len(topic.watches)
+        _add_to_topic(topic, key, -1, is_counted=followed.is_counted)
+        self._add_to_totals(topic, 1)
         if not followed.watch_groups:
+            self._set_counted(key, is_counted=False)
             self.follower.drop(key)
-            self.names_bytes -= len(key)
         elif not (topic.interest.is_prefix or followed.is_named):
             self.follower.request_read(key, Urgency.CHECK)  # it may now be forgotten
 
+    def _topics_with(self, key: bytes) -> list[_Topic]:
+        return [topic for topic in self._index.matching(key) if key in topic.keys]
+
     def _add_found_key(self, topic: _Topic, key: bytes, urgency: Urgency) -> None:
-        """Add a key to a prefix, or end the prefix's watches if that would exceed a limit."""
-        if len(topic.keys) >= limits.PREFIX_KEYS_MAX:
-            error: DynamoError | None = ObjectTooLarge(
-                f"the prefix has more than {limits.PREFIX_KEYS_MAX} keys; watch a longer prefix"
-            )
-        else:
-            error = self.limit_error(len(topic.watches))
-        if error is None:
-            self._include(topic, key)
-            self.follower.request_read(key, urgency)
+        """Add a key to a prefix. Unless a listing has found it, it counts only after its read."""
+        followed = self._include(topic, key)
+        self.follower.request_read(key, urgency)
+        if followed.is_counted or urgency is Urgency.NEWCOMER:
+            self._count_within_limits(key)
+        self._limit_deleted_keys()
+
+    def _on_read(self, key: bytes, exists: bool) -> None:
+        followed = self.follower.keys[key]
+        if followed.is_named or followed.is_counted == exists:
             return
+        if exists:
+            self._count_within_limits(key)
+        else:
+            self._set_counted(key, is_counted=False)
+            self._limit_deleted_keys()
+
+    # -- limits ----------------------------------------------------------------------------------
+
+    def _add_to_totals(self, topic: _Topic, sign: int) -> None:
+        self.shown_count += sign * topic.counted * len(topic.watches)
+        self.deleted_bytes += sign * topic.all_deleted_bytes
+
+    def _set_counted(self, key: bytes, *, is_counted: bool) -> None:
+        followed = self.follower.keys[key]
+        if followed.is_counted == is_counted:
+            return
+        followed.is_counted = is_counted
+        sign = 1 if is_counted else -1
+        self.counted += sign
+        self.names_bytes += sign * len(key)
+        for topic in self._topics_with(key):
+            self._add_to_totals(topic, -1)
+            _add_to_topic(topic, key, -1, is_counted=not is_counted)
+            _add_to_topic(topic, key, 1, is_counted=is_counted)
+            self._add_to_totals(topic, 1)
+
+    def _count_within_limits(self, key: bytes) -> None:
+        """Count a key, and end the watches of each prefix that then exceeds a limit."""
+        node_error = self.limit_error(0)
+        self._set_counted(key, is_counted=True)
+        for topic in self._topics_with(key):
+            if topic.counted > limits.PREFIX_KEYS_MAX:
+                text = f"the prefix has more than {limits.PREFIX_KEYS_MAX} keys"
+                self._end_topic(topic, ObjectTooLarge(f"{text}; watch a longer prefix"))
+            elif node_error is not None and topic.interest.is_prefix:
+                self._end_topic(topic, node_error)
+
+    def _limit_deleted_keys(self) -> None:
+        if self.deleted_bytes > limits.DELETED_BYTES_MAX:
+            topic = max(self._index.by_interest.values(), key=lambda one: one.all_deleted_bytes)
+            error = Overloaded(
+                "this node has no memory left for deletions that some primaries have not confirmed;"
+                " reconnect, which starts from the current states"
+            )
+            self._end_topic(topic, error)
+
+    def _end_topic(self, topic: _Topic, error: DynamoError) -> None:
         for watch in list(topic.watches):
             self._end_watch(watch, error)
 
     def _forget(self, key: bytes) -> None:
-        topics = [topic for topic in self._index.matching(key) if key in topic.keys]
+        topics = self._topics_with(key)
         watches = [watch for topic in topics for watch in topic.watches]
         if not all(watch.can_forget(key) for watch in watches):
             return  # a slow client has not been sent the deletion yet, and will ask for it
@@ -213,7 +314,7 @@ class WatchTopics:
             key = without_generation_tag(generation)
             decoded = None if clock == ANY_CLOCK else decode_clock(clock)
             for topic in self._index.matching(key):
-                if key not in topic.keys:
+                if topic.watches and key not in topic.keys:
                     self._add_found_key(topic, key, Urgency.CHANGE)
         except (DynamoError, IndexError) as error:
             log.error("change report does not decode", extra={"reason": str(error)})
@@ -232,6 +333,8 @@ class WatchTopics:
     def check_unsettled(self) -> None:
         """Repeat the incomplete reads and listings now, because a node has returned."""
         self.follower.check_unsettled()
+        for topic in (*self._retries, *self._listing):
+            topic.retry_count = 0
         for topic in self._retries:
             self._list_soon(topic)
 
@@ -277,7 +380,11 @@ class WatchTopics:
         self._cancel_retry(topic)
         if topic.is_partial and topic.watches:
             retry_s = max(SLOW_RETRY_S, len(self._retries) / LISTING_RETRIES_PER_S_MAX)
+            retry_s = backoff_s(retry_s, topic.retry_count)
+            topic.retry_count += 1
             self._retries[topic] = self._loop.call_later(retry_s, self._list_soon, topic)
+        else:
+            topic.retry_count = 0
 
     def _cancel_retry(self, topic: _Topic) -> None:
         if timer := self._retries.pop(topic, None):

@@ -7,6 +7,7 @@ from typing import Final, Protocol
 from dynamo.api.logins import LoginCredentials
 from dynamo.core.ids import Bucket, Key, NodeId
 from dynamo.core.objects.views import ObjectView
+from dynamo.core.watches import limits
 from dynamo.core.watches.interests import Interest
 from dynamo.core.watches.key_states import ShownState
 from dynamo.core.watches.limits import EVENT_BYTES_MAX
@@ -38,6 +39,13 @@ class EventRenderer(Protocol):
         """Why the watch ends."""
 
 
+class UnsentEvents:
+    """The size of the events that all watches of a node hold."""
+
+    def __init__(self) -> None:
+        self.size_bytes = 0
+
+
 class Watch:
     """The state of one watch. Keys are encoded, and have no generation tag.
 
@@ -48,6 +56,7 @@ class Watch:
     """
 
     __slots__ = (
+        "_all_unsent",
         "_deferred",
         "_notices",
         "_on_room",
@@ -71,6 +80,7 @@ class Watch:
         interests: Sequence[Interest],
         credentials: LoginCredentials | None,
         on_room: Callable[["Watch", Iterable[bytes]], None],
+        all_unsent: UnsentEvents,
     ) -> None:
         """`on_room` is called with keys whose events were dropped, once there is room for them."""
         self.bucket = bucket
@@ -81,6 +91,7 @@ class Watch:
         self.failing: dict[bytes, None] = {}
         self.has_ended = False
         self._on_room = on_room
+        self._all_unsent = all_unsent
         self._unsent: dict[bytes, bytes] = {}
         self._unsent_bytes = 0
         self._deferred: dict[bytes, int] = {}  # the size of each dropped event
@@ -93,15 +104,23 @@ class Watch:
 
     def offer(self, key: bytes, event: bytes) -> bool:
         """Queue a key's event in place of its earlier one. Returns False if there is no room."""
-        size_bytes = self._unsent_bytes + len(event) - len(self._unsent.get(key, b""))
-        if size_bytes > UNSENT_BYTES_MAX and self._unsent:
+        added_bytes = len(event) - len(self._unsent.get(key, b""))
+        is_full = (
+            self._unsent_bytes + added_bytes > UNSENT_BYTES_MAX
+            or self._all_unsent.size_bytes + added_bytes > limits.UNSENT_BYTES_MAX
+        )
+        if is_full and added_bytes > 0 and len(self._unsent) > int(key in self._unsent):
             self._deferred[key] = len(event)
             return False
         self._unsent[key] = event
-        self._unsent_bytes = size_bytes
+        self._count_unsent(added_bytes)
         self.mark_current(key)
         self._notify()
         return True
+
+    def _count_unsent(self, added_bytes: int) -> None:
+        self._unsent_bytes += added_bytes
+        self._all_unsent.size_bytes += added_bytes
 
     def mark_current(self, key: bytes) -> None:
         """Record that a key needs no further event for the time being."""
@@ -132,11 +151,16 @@ class Watch:
     def end(self, event: bytes) -> None:
         """Drop the unsent events, and make this one the last."""
         if not self.has_ended:
-            self._unsent.clear()
+            self.close()
             self._synced_event = b""
             self._notices = {"end": event}
-            self.has_ended = True
             self._notify()
+
+    def close(self) -> None:
+        """Drop the unsent events, and accept no others."""
+        self.has_ended = True
+        self._unsent.clear()
+        self._count_unsent(-self._unsent_bytes)
 
     def _notify(self) -> None:
         if self._wake is not None and not self._wake.done():
@@ -159,7 +183,7 @@ class Watch:
         while self._unsent and size_bytes < EVENT_BYTES_MAX:
             events.append(self._unsent.pop(next(iter(self._unsent))))
             size_bytes += len(events[-1])
-        self._unsent_bytes -= size_bytes
+        self._count_unsent(-size_bytes)
         if self._synced_event and not (self._unsynced or self._unsent):
             events.append(self._synced_event)
             self._synced_event = b""

@@ -2,8 +2,8 @@
 
 A summary is itself an encoded state. It has the clock, expiry times, stamps, chunk references and
 index entries of the original, so code that needs only those accepts either, and a whole state can
-always take the place of its summary. A summary must never be merged, stored as an object or sent to
-a peer, because it has the same clock as the original but different values.
+always take the place of its summary. A summary must never be merged, or stored or sent as an
+object, because it has the same clock as the original but different values.
 """
 
 from collections import Counter

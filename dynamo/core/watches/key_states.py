@@ -2,9 +2,11 @@
 
 1. A reported change causes a read, unless the latest read already included it.
 2. A client is shown a result that differs from what it was shown last, unless it is older. A
-   concurrent result is not older: on a side without primaries, it has that side's writes.
+   concurrent result is not older: on a side without primaries, it has that side's writes. A
+   result from stand-ins is shown again once a primary confirms it.
 3. A key is *unsettled* while its latest read has failed, reached no primary, or lacked a state that
-   was reported or shown. It is read again, first quickly and then slowly.
+   was reported or shown. It is read again, first quickly and then ever more slowly. If only the
+   return of a node can settle it, it waits for that instead.
 4. After the quick reads, all primaries are asked. Their result settles the key even if it is older,
    because the newer state is then gone: for example, its tombstone has been collected.
 
@@ -25,10 +27,18 @@ from dynamo.core.versioning.siblings import DottedVersionVector
 RETRY_DELAYS_S: Final = (0.02, 0.1, 0.25, 0.5, 0.5, 0.5, 1.0, 1.0)
 """The pauses before the quick reads of an unsettled key."""
 
+BACKOFF_FACTOR: Final = 1.2
+RETRY_S_MAX: Final = 30.0
+
 FAILURES_BEFORE_EVENT: Final = 2
 """A single failed read is not worth an event, since a restart or a brief overload can cause it."""
 
 AWAITED_MAX: Final = 8
+
+
+def backoff_s(first_s: float, retry_count: int) -> float:
+    """The pause after this many slow retries."""
+    return max(first_s, min(first_s * BACKOFF_FACTOR ** min(retry_count, 100), RETRY_S_MAX))
 
 
 class KeyState(NamedTuple):
@@ -38,11 +48,13 @@ class KeyState(NamedTuple):
         generation: the encoded key, whose tag changes with each flush. Clocks start again then.
         clock: None in a consistent bucket.
         appearance: equal for states that a client cannot tell apart; None if there is no value.
+        is_from_stand_ins: no primary has answered.
     """
 
     generation: bytes
     clock: DottedVersionVector | None
     appearance: Hashable
+    is_from_stand_ins: bool = False
 
     @property
     def exists(self) -> bool:
@@ -60,10 +72,11 @@ def key_state_of(view: ObjectView, generation: bytes, *, is_consistent: bool) ->
     """Summarize the result of a read."""
     clock = None if is_consistent else view.state.clock()
     if not view.exists:
-        return KeyState(generation, clock, None)
+        return KeyState(generation, clock, None, view.is_from_stand_ins)
     shown = tuple((dot, value.expires_at_ms) for dot, value in view.values)
     seen = None if clock is None else frozenset(clock.entries.items())
-    return KeyState(generation, clock, (generation, shown, seen, _unexpired_content(view)))
+    appearance = generation, shown, seen, _unexpired_content(view)
+    return KeyState(generation, clock, appearance, view.is_from_stand_ins)
 
 
 def incarnation_expiries_ms(view: ObjectView) -> list[int]:
@@ -123,7 +136,9 @@ def choose_showing(shown: ShownState, found: KeyState, *, is_confirmed: bool) ->
     """Apply rule 2. With `is_confirmed`, all primaries have answered the read."""
     last = shown.state
     horizon = shown.horizon
-    is_different = found.appearance != last.appearance
+    is_different = found.appearance != last.appearance or _is_first_from_primaries(last, found)
+    if found.is_from_stand_ins and not (is_different or last.is_from_stand_ins):
+        found = found._replace(is_from_stand_ins=False)  # the client keeps its earlier event
     if (
         is_confirmed
         or horizon is None
@@ -135,6 +150,10 @@ def choose_showing(shown: ShownState, found: KeyState, *, is_confirmed: bool) ->
         return Showing(is_new=False, is_withheld=is_different, shown=shown)
     horizon = found.clock if found.clock.covers(horizon) else horizon.merge(found.clock)
     return Showing(is_different, is_withheld=False, shown=ShownState(found, horizon))
+
+
+def _is_first_from_primaries(last: KeyState, found: KeyState) -> bool:
+    return last.is_from_stand_ins and not found.is_from_stand_ins
 
 
 class KeyProgress:
@@ -173,6 +192,16 @@ class KeyProgress:
         return self._retries == 0
 
     @property
+    def has_failed(self) -> bool:
+        """Whether the latest read has failed."""
+        return self._failures > 0
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether the quick reads are used up."""
+        return self._retries > len(RETRY_DELAYS_S)
+
+    @property
     def needs_all_primaries(self) -> bool:
         """Whether the quick reads have failed to find an awaited state (rule 4)."""
         return bool(self._awaited) and self._retries >= len(RETRY_DELAYS_S)
@@ -209,12 +238,16 @@ class KeyProgress:
         self._failures += 1
         return self._failures >= FAILURES_BEFORE_EVENT
 
+    def restart_backoff(self) -> None:
+        """Make the next pause the shortest slow one, because the cluster has changed."""
+        self._retries = min(self._retries, len(RETRY_DELAYS_S))
+
     def next_retry_s(self, slow_retry_s: float) -> float | None:
         """The pause before the next read of an unsettled key (rule 3); None if it is settled."""
         if self.is_settled:
             self._retries = 0
             return None
         self._retries += 1
-        if self._retries > len(RETRY_DELAYS_S):
-            return slow_retry_s
+        if self.is_slow:
+            return backoff_s(slow_retry_s, self._retries - len(RETRY_DELAYS_S) - 1)
         return RETRY_DELAYS_S[self._retries - 1]

@@ -6,7 +6,7 @@ KEYS_MAX: Final = 256
 """The most keys that one watch can name."""
 
 PREFIX_KEYS_MAX = 20_000
-"""The most keys below a watched prefix, including those that were deleted in the last seconds."""
+"""The most keys below a watched prefix. No limit on keys counts the deleted ones."""
 
 WATCHES_MAX = 10_000
 """The most watches on one node."""
@@ -19,6 +19,12 @@ NAMES_BYTES_MAX = 64 * 2**20
 
 SHOWN_KEYS_MAX = 1_000_000
 """The most keys of all watches of one node, counting each key once for every watch."""
+
+DELETED_BYTES_MAX = 128 * 2**20
+"""The memory for the deleted keys of prefixes, which are kept until all primaries confirm them."""
+
+UNSENT_BYTES_MAX = 64 * 2**20
+"""The unsent events of all watches of one node, apart from one event for each watch."""
 
 EVENT_BYTES_MAX: Final = 64 * 2**10
 """A larger state is announced without its content."""

@@ -58,3 +58,17 @@ class PollChanges(Request[ChangeReport | UnknownWatchSession]):
 
     session: int
     sequence: int
+
+
+@reply(275)
+class Outlines(Reply):
+    """The outline of each requested key; b"" unless the peer's copy is too large for an event."""
+
+    outlines: Items[bytes]
+
+
+@request(276, fence=EpochCheck.NONE, is_write=False, awaits=Precondition.NOTHING, level=13)
+class ReadOutlines(Request[Outlines]):
+    """Reads large copies without their bodies (`node/extensions/watches/outlines.py`)."""
+
+    keys: Items[bytes]

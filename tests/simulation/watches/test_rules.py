@@ -8,6 +8,7 @@ import pytest
 from chaos.simulation.links import Cut
 from dynamo.api.watches import followed_keys
 from dynamo.core.watches import pending_changes
+from dynamo.errors import DeadlineExceeded
 from tests.planted import watch_bugs
 from tests.simulation.swarm.healing.faults import HandoffThrottle
 from tests.simulation.watches.scene import play
@@ -204,6 +205,33 @@ def failed_key_gets_one_error_and_its_state_when_its_replicas_return():
         play(story, sloppy_quorum=False)
 
 
+def state_from_stand_ins_is_repeated_once_a_primary_confirms_it():
+    async def story(scene):
+        watch = await scene.watch(scene.others[0])
+        scene.cut_off(*scene.others)
+        await asyncio.sleep(2)
+        await scene.put(scene.others[1], "a")
+        await scene.heal()
+        assert watch.history_of("k") == [[], ["a"], ["a"]]
+        assert [event.get("primaries") for event in watch.events_of("k")] == [None, 0, None]
+
+    play(story)
+
+
+def reads_that_keep_failing_become_rare():
+    async def story(scene):
+        async def fail(*_arguments):
+            raise DeadlineExceeded(definite=True)
+
+        follower = scene.world.machines["n1"].api._watches._topics.follower
+        with patch.object(follower, "_fetch", fail):
+            await scene.watch("n1")
+            await asyncio.sleep(60)
+        assert follower.read_count < 30
+
+    play(story)
+
+
 def expiry_is_shown():
     async def story(scene):
         watch = await scene.watch(scene.others[0])
@@ -271,6 +299,10 @@ BUGS_BY_SCENARIO = {
     failed_key_gets_one_error_and_its_state_when_its_replicas_return: (
         watch_bugs.ignores_returning_peers
     ),
+    state_from_stand_ins_is_repeated_once_a_primary_confirms_it: (
+        watch_bugs.does_not_confirm_stand_ins
+    ),
+    reads_that_keep_failing_become_rare: watch_bugs.never_backs_off,
     expiry_is_shown: watch_bugs.has_no_expiry_timer,
     flush_is_shown: watch_bugs.ignores_flushes_and_properties,
     change_of_the_conflict_policy_is_shown: watch_bugs.ignores_flushes_and_properties,

@@ -7,6 +7,7 @@ that could hold a report back. Nothing is stored on disk.
 
 import asyncio
 from collections.abc import Iterable
+from functools import partial
 from typing import Final
 
 from dynamo.core.encoding.codec import clock_of
@@ -16,6 +17,7 @@ from dynamo.core.watches.pending_changes import ANY_CLOCK, PendingChanges
 from dynamo.errors import NotReady, Overloaded
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.watches.hint_search import HintSearch
+from dynamo.node.extensions.watches.outlines import outlines_of
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
 from dynamo.node.stores.stores import Stores
@@ -23,6 +25,7 @@ from dynamo.rpc.messages.watches import (
     ChangeReport,
     InterestsUpdated,
     PollChanges,
+    ReadOutlines,
     UnknownWatchSession,
     UpdateInterests,
 )
@@ -80,7 +83,15 @@ class ChangeReporter(Part):
         view.on_return.append(self._report_hints_again)
 
     def handlers(self) -> Handlers:
-        return {UpdateInterests: self._on_update, PollChanges: self._on_poll}
+        return {
+            UpdateInterests: self._on_update,
+            PollChanges: self._on_poll,
+            ReadOutlines: self._on_read_outlines,
+        }
+
+    def _on_read_outlines(self, request: ReadOutlines, incoming: IncomingCall) -> None:
+        step = partial(outlines_of, self._objects, request)
+        self._objects.steps.run_and_respond(step, incoming.respond)
 
     def close(self) -> None:
         """End all sessions, or a stopping node would wait for their open polls."""

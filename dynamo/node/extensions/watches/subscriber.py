@@ -15,6 +15,7 @@ from dynamo.core.watches.interests import Interest
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.watches.outlines import OutlineReader
 from dynamo.node.extensions.watches.reporter import POLL_S
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.rpc.messages.watches import (
@@ -66,6 +67,7 @@ class ChangeSubscriber:
         on_change: called with the encoded key and clock of each reported change.
         on_gap: called with interests whose changes may have been missed.
         on_confirmed: called after a node has confirmed an update.
+        outlines: describes the changed values that are too large for an event.
     """
 
     def __init__(self, ctx: NodeContext, view: ClusterView, send: Send, process: int) -> None:
@@ -74,6 +76,7 @@ class ChangeSubscriber:
         self.on_change: list[Callable[[bytes, bytes], None]] = []
         self.on_gap: list[Callable[[Collection[Interest]], None]] = []
         self.on_confirmed: list[Callable[[], None]] = []
+        self.outlines = OutlineReader(ctx, view, send)
         self._loop = ctx.loop
         self._timeout_s = ctx.config.replica_timeout_s
         self._view = view

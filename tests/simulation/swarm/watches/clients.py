@@ -19,6 +19,7 @@ class WatchClient:
     Attributes:
         states: the latest state of each key on the current connection.
         failing: the keys whose latest event is an error.
+        from_stand_ins: the keys whose latest state has `primaries: 0`.
         synced: `partial` or `complete`, after such an event.
         is_slow: it stops reading at times, so events do not arrive when they are sent.
     """
@@ -43,7 +44,7 @@ class WatchClient:
         self.synced = None
         self.unreachable = []
         self._holders = {}
-        self._from_stand_ins = set()
+        self.from_stand_ins = set()
         self._arrivals_s = defaultdict(list)
         self._heard_s = self._world.loop.time()
 
@@ -100,7 +101,7 @@ class WatchClient:
         if not self.is_prefix:
             missing = [name for name in NAMES if name not in self.states]
         elif self.bucket.keeps_permanent_keys and not is_partial:
-            confirmed = [name for name in PERMANENT if name not in self._from_stand_ins]
+            confirmed = [name for name in PERMANENT if name not in self.from_stand_ins]
             missing = [name for name in confirmed if self.state_of(name).content == ()]
         else:
             return
@@ -114,16 +115,18 @@ class WatchClient:
         if not is_number and {*(state.content or ())} - self.bucket.written[name]:
             self.report("invented", f"nobody wrote {state.content}", name)
         if last := self.states.get(name):
-            if state == last and name not in self.failing and self._is_comparable(state):
+            is_confirmation = name in self.from_stand_ins and "primaries" not in event
+            is_news = is_confirmation or name in self.failing
+            if state == last and not is_news and self._is_comparable(state):
                 self.report("repeated", str(state), name)
             if self._is_backwards(name, last, state):
                 self.report("backwards", f"{state} after {last}", name)
         self._check_rate(name)
         self.states[name] = state
         self.failing.discard(name)
-        self._from_stand_ins.discard(name)
+        self.from_stand_ins.discard(name)
         if event.get("primaries") == 0:
-            self._from_stand_ins.add(name)
+            self.from_stand_ins.add(name)
         self._holders[name] = self._primaries_with(name, state.clock)
 
     def _is_comparable(self, state):

@@ -54,6 +54,25 @@ class Round:
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
+class Hardship:
+    """A lasting condition after the rounds (`hardship.py`).
+
+    Attributes:
+        link_bytes_per_s: the bandwidth between the watching node and its peers; 0 for no limit.
+        heavy_readers: the clients that keep reading a large value through that node.
+        has_little_memory: a node keeps only a few deleted keys.
+        has_suspend: all machines sleep until a watched value has expired.
+    """
+
+    has_absent_node: bool = True
+    link_bytes_per_s: int = 0
+    round_trip_s: float = 0.0
+    heavy_readers: int = 0
+    has_little_memory: bool = False
+    has_suspend: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
 class WatchPlan:
     """One simulation.
 
@@ -79,6 +98,7 @@ class WatchPlan:
     has_slow_readers: bool = False
     reports_overflow: bool = False
     has_short_sessions: bool = True
+    hardship: Hardship | None = None
     settings: Combination = field(default_factory=Combination)
     properties: dict = field(default_factory=dict)
 
@@ -99,7 +119,19 @@ def draw(seed):
     settings = FEATURE.draw(rng, among=ENTRIES - PROPERTIES, accepts=partial(_has_room, plan))
     further = PROPERTIES - {"consistent", "datatype"}
     properties = {kind: FEATURE.draw(rng, KINDS[kind], among=further).values for kind in plan.kinds}
-    return replace(plan, settings=settings, properties=properties)
+    hardship = _draw_hardship(rng) if not plan.has_regions and rng.random() < 0.5 else None
+    return replace(plan, settings=settings, properties=properties, hardship=hardship)
+
+
+def _draw_hardship(rng):
+    return Hardship(
+        has_absent_node=rng.random() < 0.7,
+        link_bytes_per_s=rng.choice((0, 100_000, 400_000)),
+        round_trip_s=rng.choice((0.0, 0.1, 0.3)),
+        heavy_readers=rng.choice((0, 0, 2)),
+        has_little_memory=rng.random() < 0.3,
+        has_suspend=rng.random() < 0.3,
+    )
 
 
 def _has_room(plan, settings):

@@ -4,7 +4,15 @@ import pytest
 
 from tests.planted import watch_bugs
 from tests.search import SEARCH, sized
-from tests.simulation.swarm.watches.plans import EVENTS, FAULTS, KINDS, Round, WatchPlan, draw
+from tests.simulation.swarm.watches.plans import (
+    EVENTS,
+    FAULTS,
+    KINDS,
+    Hardship,
+    Round,
+    WatchPlan,
+    draw,
+)
 from tests.simulation.swarm.watches.trial import run_plan
 
 pytestmark = pytest.mark.simulation
@@ -36,6 +44,11 @@ PLANS = {
         reports_overflow=True,
     ),
     "regions": WatchPlan(nodes=3, rounds=(Round(fault="region_cut"),), has_regions=True),
+    "a node stays down": WatchPlan(rounds=(), hardship=Hardship(has_suspend=True)),
+    "little memory": WatchPlan(rounds=(), hardship=Hardship(has_little_memory=True)),
+    "slow link": WatchPlan(
+        rounds=(), hardship=Hardship(link_bytes_per_s=100_000, round_trip_s=0.3, heavy_readers=2)
+    ),
 }
 
 
@@ -61,6 +74,12 @@ def test_watches_keep_their_guarantees_in_a_random_plan(offset):
         (watch_bugs.shows_older_states, "partition with a backlog", "backwards"),
         (watch_bugs.has_no_expiry_timer, "expiry and eviction", "diverged"),
         (watch_bugs.ignores_flushes_and_properties, "flush and restore", "diverged"),
+        (watch_bugs.does_not_confirm_stand_ins, "partition with a backlog", "unconfirmed"),
+        (watch_bugs.counts_deleted_keys, "a node stays down", "ended"),
+        (watch_bugs.retries_while_a_primary_is_down, "a node stays down", "idle reads"),
+        (watch_bugs.ignores_jumps_of_the_time, "a node stays down", "diverged"),
+        (watch_bugs.keeps_all_deleted_keys, "little memory", "memory"),
+        (watch_bugs.fetches_large_values, "slow link", "fetched"),
     ],
 )
 def test_planted_bug_is_detected(bug, name, rule):

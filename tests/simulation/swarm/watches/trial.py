@@ -24,6 +24,7 @@ from tests.simulation.swarm.conditions.http_ports import HttpPorts
 from tests.simulation.swarm.healing.faults import HandoffThrottle
 from tests.simulation.swarm.watches.clients import WatchClient
 from tests.simulation.swarm.watches.faults import Fault, Operator
+from tests.simulation.swarm.watches.hardship import BUCKET_TYPE, HardshipTrial
 from tests.simulation.swarm.watches.keys import CHANGING, NAMES, PERMANENT, UNWRITTEN, WatchedBucket
 from tests.simulation.swarm.watches.leftovers import leftovers
 from tests.simulation.swarm.watches.plans import SHORT_POLL_S, SHORT_SESSION_S
@@ -49,6 +50,8 @@ LOGGED_ERRORS = {"evict": "failed to store a write", "wipe": "key listing failed
 def run_plan(seed, plan, *, keep_all=False):
     """Run and check a plan. The seed determines everything that the plan leaves open."""
     bucket_types = {kind: plan.combination_of(kind).properties for kind in plan.kinds}
+    if plan.hardship:
+        bucket_types[BUCKET_TYPE] = {"allow_mult": True}
     options = WorldOptions(
         nodes=plan.nodes,
         seeds=plan.nodes,
@@ -122,6 +125,8 @@ class _Trial:
                 for task in self._clients.values():
                     task.cancel()
             await self._check_nothing_was_written(clocks)
+            if hardship := self._plan.hardship:
+                await HardshipTrial(world, hardship, self._ask, self._report, self._seen).run()
             await self._check_leftovers()
         return Result(
             violations=self._violations,
@@ -295,6 +300,8 @@ class _Trial:
                 client.report("not synced", f"its state is {client.synced}")
             if client.unreachable:
                 client.report("false partition", str(client.unreachable))
+            for name in sorted(client.from_stand_ins - client.failing):
+                client.report("unconfirmed", "the last event is from stand-ins only", name)
             for name in sorted(client.failing):
                 # Without `notfound_ok`, a read fails for as long as too few replicas have the key.
                 needs_copies = client.bucket.properties.get("notfound_ok") is False

@@ -1,0 +1,178 @@
+"""Checks what a watch costs and shows while a node stays down, or its own node has a slow link."""
+
+import asyncio
+import json
+from unittest.mock import patch
+
+from chaos.simulation.links import BandwidthLimit
+from dynamo.api.objects import ObjectService
+from dynamo.core.ids import Key
+from dynamo.core.watches import limits
+from tests.simulation.support.watching import WatchConnection, values_in
+from tests.simulation.swarm.watches.keys import JSON
+
+BUCKET_TYPE = "hardship"
+PATH = f"/types/{BUCKET_TYPE}/buckets/b"
+
+LIVE_KEYS_MAX = 12
+DELETED_KEYS = 20
+DELETED_BYTES_MAX = 20_000
+"""With `has_little_memory`, this holds about 12 deleted keys."""
+
+LARGE_BYTES = 70_000
+TTL_S = 3000
+SETTLING_S = 12.0
+IDLE_S = 35.0
+"""Longer than the longest pause between two retries."""
+
+
+class HardshipTrial:
+    """One watch of a prefix, which reconnects when it is told to, beside writers and readers."""
+
+    def __init__(self, world, hardship, ask, report, seen):
+        self._world = world
+        self._hardship = hardship
+        self._ask = ask
+        self._report = report
+        self._seen = seen
+        self._rng = world.rng("hardship")
+        self._node, self._entry, self._absent = self._rng.sample(world.names, 3)
+        self._service = world.machines[self._node].api._watches
+        self._shown = {}
+        self._written = []
+        self._fetched = []
+
+    async def run(self):
+        hardship = self._hardship
+        deleted_bytes_max = DELETED_BYTES_MAX if hardship.has_little_memory else 2**20
+        with (
+            patch.multiple(
+                limits, PREFIX_KEYS_MAX=LIVE_KEYS_MAX, DELETED_BYTES_MAX=deleted_bytes_max
+            ),
+            patch.object(ObjectService, "read_for_watch", self._recording_fetches()),
+        ):
+            await self._put("unwatched", "x" * LARGE_BYTES)
+            for name in "k-large0", "k-large1":
+                await self._put(name, "x" * LARGE_BYTES)
+            await self._put("k-expiring", "a", f"?ttl_s={TTL_S}")
+            if hardship.has_absent_node:
+                await self._world.stop(self._absent)
+            self._slow_down_links()
+            await asyncio.sleep(4)
+            following = asyncio.create_task(self._follow())
+            try:
+                await self._change_keys()
+                await self._check_rest()
+            finally:
+                following.cancel()
+        if hardship.has_absent_node:
+            await self._world.start(self._absent)
+
+    def _slow_down_links(self):
+        world = self._world
+        rate = self._hardship.link_bytes_per_s
+        inward, outward = (BandwidthLimit(world.loop, rate) if rate else None for _ in range(2))
+        for other in sorted({*world.names} - {self._node}):
+            for ends, limit in ((other, self._node), inward), ((self._node, other), outward):
+                link = world.network.link(*ends)
+                link.bottleneck = limit
+                link.base_s = self._hardship.round_trip_s / 2 or link.base_s
+
+    def _recording_fetches(self):
+        read_for_watch = ObjectService.read_for_watch
+
+        async def recording(objects, key, *arguments):
+            generation, view = await read_for_watch(objects, key, *arguments)
+            if key.key.startswith(b"k-large") and view.exists:
+                self._fetched.append(key.key.decode())
+            return generation, view
+
+        return recording
+
+    # -- clients -----------------------------------------------------------------------------------
+
+    async def _follow(self):
+        while True:
+            self._shown = {}
+            path = f"{PATH}/watch?prefix=k"
+            connection = await WatchConnection.open(self._node, path, self._on_event)
+            try:
+                await connection.closed
+            finally:
+                connection.transport.abort()
+            await asyncio.sleep(0.2)
+
+    def _on_event(self, event):
+        if event.get("ended"):
+            self._seen["watches: ended by their deleted keys"] += 1
+            if not (self._hardship.has_little_memory and event["code"] == "overloaded"):
+                self._report("ended", event["error"])
+        elif "key" in event:
+            self._shown[event["key"]] = event
+
+    async def _put(self, name, value, query=""):
+        if name.startswith("k") and name not in self._written:
+            self._written.append(name)
+        body = json.dumps({"value": value}).encode()
+        await self._ask(self._entry, "PUT", f"{PATH}/keys/{name}/versions{query}", JSON, body)
+
+    async def _read_heavily(self):
+        while True:
+            await self._ask(self._node, "GET", f"{PATH}/keys/unwatched")
+            await asyncio.sleep(0.05)
+
+    async def _change_keys(self):
+        count = self._hardship.heavy_readers
+        readers = [asyncio.create_task(self._read_heavily()) for _ in range(count)]
+        try:
+            for number in range(DELETED_KEYS):
+                await self._put(f"k{number}", "a")
+                await asyncio.sleep(0.3)
+                await self._ask(self._entry, "DELETE", f"{PATH}/keys/k{number}")
+                await asyncio.sleep(self._hardship.round_trip_s + 0.2 * count)
+                self._check_memory()
+            await self._put("k-last", "a")
+        finally:
+            for reader in readers:
+                reader.cancel()
+
+    # -- checks ------------------------------------------------------------------------------------
+
+    def _check_memory(self):
+        keys = self._service._topics.follower.keys.values()
+        deleted_count = sum(not followed.is_counted for followed in keys)
+        if 1500 * deleted_count > limits.DELETED_BYTES_MAX:
+            self._report("memory", f"{self._node} keeps {deleted_count} deleted keys")
+
+    async def _check_rest(self):
+        await asyncio.sleep(SETTLING_S)
+        if self._hardship.has_suspend:
+            self._world.suspend_all(2 * TTL_S)
+            await asyncio.sleep(SETTLING_S)
+        follower = self._service._topics.follower
+        read_count = follower.read_count
+        await asyncio.sleep(IDLE_S)
+        shown = dict(self._shown)
+        idle_count = follower.read_count - read_count
+        is_readable = True
+        for name in self._written:
+            reply = await self._ask(self._entry, "GET", f"{PATH}/keys/{name}/versions")
+            event = shown.get(name, {"values": []})
+            if reply.status not in (200, 404):
+                is_readable = False
+                continue
+            values = values_in(json.loads(reply.body))
+            expected = "too large" if name.startswith("k-large") and values else values
+            actual = "too large" if "too_large" in event else event.get("error") or values_in(event)
+            if actual != expected:
+                self._report("diverged", f"{actual!s:.80} instead of {expected}", name)
+        if idle_count and is_readable:
+            self._report("idle reads", f"{idle_count} reads in {IDLE_S} s without a change")
+        self._check_fetches()
+
+    def _check_fetches(self):
+        view = self._world.node(self._node).view
+        for name in sorted({*self._fetched}):
+            key = view.generations.encode_key(Key(BUCKET_TYPE.encode(), b"b", name.encode()))
+            if self._node not in view.primaries(key):
+                self._report("fetched", "a value that is only announced was fetched", name)
