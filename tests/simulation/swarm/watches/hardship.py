@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from base64 import b85encode
 from unittest.mock import patch
 
 from chaos.simulation.links import BandwidthLimit
@@ -51,9 +52,9 @@ class HardshipTrial:
             ),
             patch.object(ObjectService, "read_for_watch", self._recording_fetches()),
         ):
-            await self._put("unwatched", "x" * LARGE_BYTES)
+            await self._put("unwatched", self._large_value())
             for name in "k-large0", "k-large1":
-                await self._put(name, "x" * LARGE_BYTES)
+                await self._put(name, self._large_value())
             await self._put("k-expiring", "a", f"?ttl_s={TTL_S}")
             if hardship.has_absent_node:
                 await self._world.stop(self._absent)
@@ -67,6 +68,10 @@ class HardshipTrial:
                 following.cancel()
         if hardship.has_absent_node:
             await self._world.start(self._absent)
+
+    def _large_value(self):
+        """It exceeds an event even if it is stored compressed."""
+        return b85encode(self._rng.randbytes(LARGE_BYTES)).decode()
 
     def _slow_down_links(self):
         world = self._world
