@@ -44,6 +44,8 @@ class WatchClient:
         self.synced = None
         self.unreachable = []
         self._holders = {}
+        self._generations = self._known_generations()
+        self._flush_seen_s = 0.0
         self.from_stand_ins = set()
         self._arrivals_s = defaultdict(list)
         self._heard_s = self._world.loop.time()
@@ -127,7 +129,16 @@ class WatchClient:
         self.from_stand_ins.discard(name)
         if event.get("primaries") == 0:
             self.from_stand_ins.add(name)
-        self._holders[name] = self._primaries_with(name, state.clock)
+        # An event that arrives just after a flush may have been sent before it.
+        if self._generations != (generations := self._known_generations()):
+            self._generations = generations
+            self._flush_seen_s = self._heard_s
+        is_current = self._heard_s > self._flush_seen_s
+        self._holders[name] = self._primaries_with(name, state.clock) if is_current else set()
+
+    def _known_generations(self):
+        node = self._world.machines[self.node].node
+        return node and dict(node.view.generations.known)
 
     def _is_comparable(self, state):
         """Whether an equal state would certainly be a repetition.
