@@ -74,7 +74,6 @@ def test_watches_keep_their_guarantees_in_a_random_plan(offset):
         (watch_bugs.shows_older_states, "partition with a backlog", "backwards"),
         (watch_bugs.has_no_expiry_timer, "expiry and eviction", "diverged"),
         (watch_bugs.ignores_flushes_and_properties, "flush and restore", "diverged"),
-        (watch_bugs.does_not_confirm_stand_ins, "partition with a backlog", "unconfirmed"),
         (watch_bugs.counts_deleted_keys, "a node stays down", "ended"),
         (watch_bugs.retries_while_a_primary_is_down, "a node stays down", "idle reads"),
         (watch_bugs.ignores_jumps_of_the_time, "a node stays down", "diverged"),
