@@ -46,6 +46,9 @@ from dynamo.tls.certificates import NodeCertificates
 
 _IDLE_TICK_S: Final = 0.5
 
+_ON_LOOPBACK = frozenset({"localhost", "127.0.0.1", "::1", "0.0.0.0", "::"})
+"""A node that listens on one of these hosts is reached through the loopback interface."""
+
 
 class Api:
     """The interface of one node for all its front ends.
@@ -184,9 +187,24 @@ class Api:
         """The node's watches. The first call decides how their events are rendered."""
         if self._watches is None:
             node = self._node
-            self._watches = WatchService(node, self.objects, self.buckets, self.logins, renderer)
+            self._watches = WatchService(
+                node,
+                self.objects,
+                self.buckets,
+                self.logins,
+                renderer,
+                self.readiness.is_in_minority,
+            )
             node.statistics.add(self._watches.metrics())
         return self._watches
+
+    def own_http_address(self) -> tuple[frozenset[str], int]:
+        """The host names under which clients reach this node without a proxy, and its HTTP port."""
+        config = self._node.config
+        hosts = {self._node.view.me, config.http_host, config.advertised_http.host}
+        if config.http_host in _ON_LOOPBACK:
+            hosts |= _ON_LOOPBACK
+        return frozenset(map(str.lower, hosts)), config.http_port
 
     def new_client_source(self, protocol: ClientProtocol, host: str) -> ClientSource:
         """Represent a new connection from this IP address in the Traffic report."""

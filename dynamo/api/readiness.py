@@ -117,9 +117,10 @@ class ReadinessCheck:
         }
 
     def _serves_redis(self) -> bool:
-        return not self._why_not_served(FrontEnd.REDIS, with_quorums=self._is_in_minority())
+        return not self._why_not_served(FrontEnd.REDIS, with_quorums=self.is_in_minority())
 
-    def _is_in_minority(self) -> bool:
+    def is_in_minority(self) -> bool:
+        """Whether this node reaches less than half of the storing nodes."""
         return self._share_in_reach() < 1 / 2
 
     def _share_in_reach(self) -> float:
@@ -169,7 +170,7 @@ class ReadinessCheck:
 
     def databases_without_quorum(self, among: Iterable[Bucket] = DATABASES) -> set[Bucket]:
         """The databases whose clients should leave, because this node reaches too few peers."""
-        if not self._is_in_minority():
+        if not self.is_in_minority():
             return set()
         try:
             self._databases.require_usable()

@@ -175,11 +175,12 @@ async def test_item_that_stand_ins_lack_stays_until_the_watch_can_tell(tab, scri
     deleted = state("b") | {"clock": {"n1": 2}, "primaries": 0}
     await emit(tab, {"unreachable": ["n3"]}, unknown, deleted, {"synced": True})
     await expect(scripted.texts).to_have_text(["a"])
-    # If the other side has deleted the key, this connection would never mention it again.
     await emit(tab, {"unreachable": []})
-    assert await tab.page.evaluate("sources.length") == 3
-    await emit(tab, {"synced": True})
+    await expect(scripted.status).to_contain_text("incomplete")
+    await emit(tab, {"key": "a", "values": [], "context": "x", "clock": {}})
     await expect(scripted.texts).to_have_count(0)
+    await expect(scripted.status).to_have_text("Connected.")
+    assert await tab.page.evaluate("sources.length") == 2
 
 
 async def test_silent_watch_is_replaced_after_30_seconds(tab, scripted):

@@ -5,7 +5,7 @@ A watch is not a request in progress: it holds no seat, and has no deadline or t
 
 import asyncio
 from collections import Counter
-from collections.abc import AsyncGenerator, Hashable, Sequence
+from collections.abc import AsyncGenerator, Callable, Hashable, Sequence
 from contextlib import suppress
 from itertools import count
 from typing import Final
@@ -13,6 +13,7 @@ from typing import Final
 from dynamo.api.buckets import BucketService
 from dynamo.api.logins import LoginChecker, LoginCredentials
 from dynamo.api.objects import ObjectService
+from dynamo.api.watches.moves import WatchMoves
 from dynamo.api.watches.topics import WatchTopics
 from dynamo.api.watches.watch import EventRenderer, UnsentEvents, Watch
 from dynamo.core.cluster.facts import GENERATION, PROPERTIES, REGIONS, TYPE, USER, Fact
@@ -54,6 +55,7 @@ class WatchService:
         buckets: BucketService,
         logins: LoginChecker,
         renderer: EventRenderer,
+        is_in_minority: Callable[[], bool],
     ) -> None:
         self.watches_max = limits.WATCHES_MAX
         self._view = node.view
@@ -61,6 +63,8 @@ class WatchService:
         self._buckets = buckets
         self._logins = logins
         self._renderer = renderer
+        self._is_in_minority = is_in_minority
+        self._moves = WatchMoves()
         self._loop = asyncio.get_running_loop()
         self._topics = WatchTopics(node, objects, buckets, renderer, self._end)
         self._unsent = UnsentEvents()
@@ -99,7 +103,7 @@ class WatchService:
             CounterMetric("watch_reads", "reads of watched keys", lambda: follower.read_count),
             CounterMetric(
                 "watches_ended",
-                "watches that this node ended because of a limit, a revoked grant or a stop",
+                "watches that this node ended because of a limit, a grant, a partition or a stop",
                 lambda: self._ended_count,
             ),
         ]
@@ -124,7 +128,12 @@ class WatchService:
             raise error
 
     async def events(
-        self, bucket: Bucket, interests: Sequence[Interest], credentials: LoginCredentials | None
+        self,
+        bucket: Bucket,
+        interests: Sequence[Interest],
+        credentials: LoginCredentials | None,
+        *,
+        is_proxied: bool = False,
     ) -> AsyncGenerator[list[bytes], None]:
         """Watch some keys or one prefix, until the generator is closed or an event says why not."""
         try:
@@ -135,6 +144,8 @@ class WatchService:
         on_room = self._topics.follower.show_current_states
         watch = Watch(bucket, interests, credentials, on_room, self._unsent)
         self._add(watch)
+        if is_proxied:
+            self._moves.add(watch, self._loop.time())
         try:
             await self._begin(watch)
             while events := await watch.take_events():
@@ -203,6 +214,7 @@ class WatchService:
     def _remove(self, watch: Watch) -> None:
         watch.close()
         self._topics.detach(watch)
+        self._moves.discard(watch)
         self._subscriber.unsubscribe(watch.interests)
         del self._watches_by_slot[self._slots_by_watch.pop(watch)][watch]
         self._bucket_counts[watch.bucket] -= 1
@@ -225,6 +237,9 @@ class WatchService:
         event = self._renderer.status(unreachable)
         for watch in self._slots_by_watch if is_changed else due:
             watch.set_notice("status", event)
+        is_in_minority = bool(unreachable) and self._is_in_minority()
+        for watch in self._moves.take_due(self._loop.time(), is_in_minority=is_in_minority):
+            self._end(watch, NotReady("this node is cut off from most of the cluster; reconnect"))
 
     def _on_fact(self, fact: Fact) -> None:
         kind = fact.name[:1]

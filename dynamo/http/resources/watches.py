@@ -3,6 +3,7 @@
 from collections.abc import AsyncGenerator
 from contextlib import aclosing
 from typing import Final
+from urllib.parse import urlsplit
 
 from dynamo.api.api import Api
 from dynamo.api.watches.service import permissions_to_watch
@@ -14,7 +15,7 @@ from dynamo.http.credentials import credentials_in
 from dynamo.http.parameters import query_entries
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import StreamedReply
-from dynamo.http.request import HttpRequest
+from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.watch_events import JsonEventRenderer
 
 JSON_LINES: Final = "application/x-ndjson"
@@ -23,6 +24,8 @@ EVENT_STREAM: Final = "text/event-stream"
 # A proxy that compressed or buffered the stream would hold its events back.
 _UNCOMPRESSED: Final = "Cache-Control: no-store, no-transform\r\n"
 _UNBUFFERED: Final = "X-Accel-Buffering: no\r\n"
+
+_PROXY_HEADERS: Final = ("Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Real-IP")
 
 _RECONNECT: Final = b"retry: 1000\n\n"
 """The milliseconds before a browser reconnects. By default, it waits for three seconds or more."""
@@ -33,6 +36,7 @@ class WatchHandlers:
 
     def __init__(self, api: Api) -> None:
         self._logins = api.logins
+        self._own_address = api.own_http_address()
         self.service = api.watch_service(JsonEventRenderer(api))
 
     async def watch(self, request: HttpRequest, target: PathNames, query: str) -> StreamedReply:
@@ -50,7 +54,8 @@ class WatchHandlers:
             self._logins.charge_finished_request(credentials)
         if not self._logins.is_enforced_for(credentials):
             credentials = None  # they may be unverified, and of any size
-        events = self.service.events(bucket, interests, credentials)
+        is_proxied = may_be_proxied(request.headers, *self._own_address)
+        events = self.service.events(bucket, interests, credentials, is_proxied=is_proxied)
         if EVENT_STREAM in request.headers.get("Accept", "").lower():
             media_type, chunks = EVENT_STREAM, _as_event_stream(events)
         else:
@@ -58,6 +63,17 @@ class WatchHandlers:
         request.cache_line = _UNCOMPRESSED
         head = f"Content-Type: {media_type}; charset=utf-8\r\nVary: Accept\r\n{_UNBUFFERED}"
         return StreamedReply(head, chunks, is_long_lived=True)
+
+
+def may_be_proxied(headers: Headers, own_hosts: frozenset[str], own_port: int) -> bool:
+    """Whether the same URL may lead to another node. A TCP proxy shows only in the `Host`."""
+    if any(name in headers for name in _PROXY_HEADERS):
+        return True
+    try:
+        named = urlsplit(f"//{headers.get('Host', '')}")
+        return named.hostname not in {*own_hosts, None} or named.port not in (own_port, None)
+    except ValueError:
+        return True
 
 
 def _parse_interests(bucket: Bucket, query: str) -> list[Interest]:

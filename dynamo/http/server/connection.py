@@ -413,7 +413,9 @@ class HttpConnection(asyncio.Protocol):
             await wake
 
     async def _send_stream(self, request: HttpRequest, stream: StreamedReply) -> None:
-        lines = self._open_answer(request, closes=request.is_http_1_0)
+        # Behind a TCP proxy, only a new connection can take the next watch to another node.
+        is_last = stream.is_long_lived and request.method != "HEAD"
+        lines = self._open_answer(request, closes=request.is_http_1_0 or is_last)
         chunked = not request.is_http_1_0
         if stream.is_long_lived:
             self._clients.heads.release(request.large_head_bytes)

@@ -23,11 +23,11 @@ class WatchConnection(asyncio.Protocol):
         self._status = None
 
     @classmethod
-    async def open(cls, node, path, on_event=lambda _event: None):
+    async def open(cls, node, path, on_event=lambda _event: None, headers=""):
         loop = asyncio.get_running_loop()
         transport, connection = await loop.create_connection(lambda: cls(on_event), node, HTTP_PORT)
         connection.transport = transport
-        transport.write(f"GET {path} HTTP/1.0\r\nHost: {node}\r\n\r\n".encode())
+        transport.write(f"GET {path} HTTP/1.0\r\nHost: {node}\r\n{headers}\r\n".encode())
         return connection
 
     def events_of(self, key):

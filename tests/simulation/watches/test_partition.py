@@ -49,6 +49,21 @@ def test_later_watch_of_a_prefix_says_that_only_stand_ins_lack_a_key():
     play(story)
 
 
+def test_key_that_stand_ins_lack_is_confirmed_as_deleted_after_healing():
+    async def story(scene):
+        await scene.put(scene.primaries[0], "a")
+        await scene.watch(scene.others[0], "prefix=")
+        scene.cut_off(*scene.others)
+        await asyncio.sleep(2)
+        watch = await scene.watch(scene.others[0], "prefix=")
+        await scene.ask(scene.primaries[0], "DELETE", "keys/k")
+        await asyncio.sleep(20)
+        await scene.heal(10)
+        assert [event.get("primaries") for event in watch.events_of("k")] == [0, None]
+
+    play(story)
+
+
 def test_hints_of_deleted_and_expired_keys_do_not_count_towards_the_limit_of_a_new_prefix():
     async def story(scene):
         absent, entry, _ = scene.primaries
