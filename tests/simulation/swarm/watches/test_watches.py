@@ -44,6 +44,9 @@ PLANS = {
         reports_overflow=True,
     ),
     "regions": WatchPlan(nodes=3, rounds=(Round(fault="region_cut"),), has_regions=True),
+    "only stand-ins": WatchPlan(
+        rounds=(Round(fault="split"),), openings=("during",), properties={"siblings": {"n_val": 1}}
+    ),
     "a node stays down": WatchPlan(rounds=(), hardship=Hardship(has_suspend=True)),
     "little memory": WatchPlan(rounds=(), hardship=Hardship(has_little_memory=True)),
     "slow link": WatchPlan(
@@ -74,6 +77,7 @@ def test_watches_keep_their_guarantees_in_a_random_plan(offset):
         (watch_bugs.shows_older_states, "partition with a backlog", "backwards"),
         (watch_bugs.has_no_expiry_timer, "expiry and eviction", "diverged"),
         (watch_bugs.ignores_flushes_and_properties, "flush and restore", "diverged"),
+        (watch_bugs.does_not_confirm_stand_ins, "only stand-ins", "unconfirmed"),
         (watch_bugs.counts_deleted_keys, "a node stays down", "ended"),
         (watch_bugs.retries_while_a_primary_is_down, "a node stays down", "idle reads"),
         (watch_bugs.ignores_jumps_of_the_time, "a node stays down", "diverged"),

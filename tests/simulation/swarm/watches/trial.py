@@ -293,7 +293,8 @@ class _Trial:
         )
         # Pending hints may hide keys from a listing, and the watch must then say so.
         hints = [node.stores.hints.counts_by_target() for node in world.running_nodes()]
-        has_backlog = self._plan.has_backlog and any(hints)
+        is_handoff_off = self._plan.settings.values.get("hinted_handoff") is False
+        has_backlog = (self._plan.has_backlog or is_handoff_off) and any(hints)
         for client in clients:
             client.check_heartbeat()
             if client.synced != "complete" and not (client.synced and has_backlog):
