@@ -1,0 +1,39 @@
+"""Readers and watches that compete with repair for the slow link."""
+
+import asyncio
+
+from tests.simulation.swarm.conditions.http_ports import bucket_path_of, path_of
+from tests.support.http_client import PLAIN
+
+PAUSE_S = 0.1
+
+
+class Readers:
+    """Clients of the slow node that read or watch keys of which it has no copy."""
+
+    def __init__(self, world, ports, node, keys, plan):
+        self._world = world
+        self._ports = ports
+        self._node = node
+        self._keys = keys
+        self._plan = plan
+
+    async def create_keys(self, entry_node):
+        for key in self._keys:
+            value = self._world.rng("readers").randbytes(self._plan.read_bytes)
+            reply = await self._ports.ask(entry_node, "PUT", path_of(key), PLAIN, value)
+            assert not reply.failure, reply.failure
+
+    async def run(self, is_done):
+        """A watch never completes its reply, so it reconnects whenever the wait for it ends."""
+        keys = self._keys
+        paths = [path_of(keys[number % len(keys)]) for number in range(self._plan.reader_count)]
+        if self._plan.has_watch:
+            query = "&".join(f"key={key.key.decode()}" for key in keys)
+            paths.append(f"{bucket_path_of(keys[0])}/watch?{query}")
+        await asyncio.gather(*(self._repeat(path, is_done) for path in paths))
+
+    async def _repeat(self, path, is_done):
+        while not is_done.is_set():
+            await self._ports.ask(self._node, "GET", path)
+            await asyncio.sleep(PAUSE_S)
