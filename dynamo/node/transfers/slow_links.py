@@ -2,7 +2,7 @@
 
 A link is unlimited until a message on it has been late or lost while bulk data was moving. From
 then on it is measured (`measured_link.py`), until it proves to be fast. A partition or a pause also
-raises the suspicion, which costs a few round trips. A healthy cluster measures nothing.
+raises the suspicion, which costs a few round trips. Repair also measures links to distant peers.
 """
 
 from collections import Counter
