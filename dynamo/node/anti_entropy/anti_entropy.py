@@ -51,11 +51,12 @@ from dynamo.node.part import Job, Part
 from dynamo.node.stores.catch_up import QUIET_S
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.large_transfers import LargeTransferQueue
+from dynamo.node.streaming.pipeline import STEPS_MAX, ConcurrentSteps
 from dynamo.node.streaming.state_puller import StatePuller
 from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.anti_entropy import ListTreeKeys, ReadTrees, TreeDigests
 from dynamo.rpc.messages.base import Reply
-from dynamo.rpc.messages.replicas import ReplicaGet
+from dynamo.rpc.messages.replicas import ReplicaGet, ReplicaPut
 
 log = logging.getLogger(__name__)
 
@@ -97,6 +98,7 @@ class AntiEntropy(Part):
         self._objects = stores.objects
         self._puller = puller
         self._send = in_background(send)
+        self._pipeline = puller.pipeline
         self._pacer = ctx.pacer
         self._counters = ctx.counters
         self._rng = ctx.rng
@@ -193,7 +195,7 @@ class AntiEntropy(Part):
             compared.add(n)
             comparison = self.new_comparison(peer, n)
             pages = comparison.find_differences()
-            async with contextlib.aclosing(pages):
+            async with contextlib.aclosing(pages), ConcurrentSteps() as groups:
                 async for page in pages:
                     if not self._switches.anti_entropy:
                         return True
@@ -202,7 +204,7 @@ class AntiEntropy(Part):
                         for difference in page
                         if not self._objects.is_flushed(difference.key)
                     ]
-                    await self._repair_page(peer, current)
+                    await self._repair_page(peer, current, groups)
                     room -= len(page)
                     if room <= 0:
                         return True
@@ -221,6 +223,7 @@ class AntiEntropy(Part):
             turn=self._rng.randrange(2**32),
             admit=self._pacer.admit,
             epoch=self._view.ring.epoch,
+            requests_at_once=lambda size_bytes: self._pipeline.steps(peer, 1, size_bytes),
             page_bytes=partial(self._slow_links.message_bytes, peer, KEYS_PAGE_BYTES_MAX),
         )
 
@@ -259,18 +262,29 @@ class AntiEntropy(Part):
 
     # -- keys ------------------------------------------------------------------------------------
 
-    async def _repair_page(self, peer: NodeId, differences: list[Difference]) -> None:
-        """Repair a page of keys: in order on a fast link, and in random groups on a slow one.
+    async def _repair_page(
+        self, peer: NodeId, differences: list[Difference], groups: ConcurrentSteps
+    ) -> None:
+        """Repair a page of keys: in order on a fast local link, and otherwise in random groups.
 
         Several exchanges can be repairing the same keys. If each follows its own order, and checks
         a key just before sending it, few values cross the slow link twice.
         """
-        if not self._slow_links.link_to(peer):
+        if not self._slow_links.link_to(peer) and not self._pipeline.is_distant(peer):
             await self._repair_all(peer, differences)
             return
         self._rng.shuffle(differences)
         for group in self._batches_of(differences):
-            await self._resuming(peer, partial(self._repair_group, peer, group))
+            repair = self._resuming(peer, partial(self._repair_group, peer, group))
+            await groups.start(repair, partial(self._groups_at_once, peer, group))
+
+    def _groups_at_once(self, peer: NodeId, group: Sequence[Difference]) -> int:
+        """How many such groups to repair concurrently. The puller limits what it fetches."""
+        held = [difference.key for difference in group if difference.ours]
+        small_bytes = self._pipeline.expected_bytes(peer, ReplicaPut)
+        size_bytes = sum(self._objects.large.size_bytes(key) or small_bytes for key in held)
+        # Each key that is held here needs a call of its own. Missing keys share one.
+        return min(self._pipeline.steps(peer, 1, size_bytes), STEPS_MAX // max(len(held), 1))
 
     async def _repair_group(self, peer: NodeId, group: Sequence[Difference]) -> None:
         """Repair keys. One that was missing here and has arrived meanwhile is compared instead."""
@@ -399,6 +413,7 @@ class AntiEntropy(Part):
         state = self._objects.get(key)
         if state is None:
             return
+        self._pipeline.record_size(peer, ReplicaPut, len(state))
         await send_state(self._send, peer, key, state, self._call_timeout_s)
         self._counters.exchange_keys_pushed += 1
 

@@ -8,8 +8,9 @@ other.
 """
 
 from bisect import bisect_left
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
-from functools import lru_cache
+from functools import lru_cache, partial
 from typing import NamedTuple
 
 from dynamo.core.ids import NodeId
@@ -20,6 +21,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part, immediate_handler
 from dynamo.node.stats import Counters
 from dynamo.node.stores.catch_up import BulkTransferTracker
+from dynamo.node.streaming.pipeline import ConcurrentSteps
 from dynamo.rpc.messages.anti_entropy import ListTreeKeys, ReadTrees, TreeDigests, TreeKeys
 from dynamo.rpc.messages.base import ANY_EPOCH, Reply
 from dynamo.storage.tree_index import TreeEntry
@@ -39,6 +41,7 @@ BREADTH_MAX = 4096
 """The maximum number of tree nodes compared per level. Later comparisons find other differences."""
 
 _TRIES = 3
+_DIGEST_BYTES = 16
 _LISTED_KEY_BYTES = 64  # a typical key with its digest
 
 ANY_N = 3
@@ -256,6 +259,7 @@ class TreeComparison:
         admit: Callable[[int], Awaitable[None]],
         epoch: int = ANY_EPOCH,
         page_bytes: Callable[[], int] = lambda: KEYS_PAGE_BYTES_MAX,
+        requests_at_once: Callable[[int], int] = lambda _size_bytes: 1,
     ) -> None:
         """Prepare the comparison; `find_differences` runs it.
 
@@ -271,6 +275,7 @@ class TreeComparison:
             admit: the rate limiter. It is awaited before messages, with their cost in keys.
             epoch: the epoch of the placement that both sides have to know.
             page_bytes: returns the size that the next page of keys should have.
+            requests_at_once: returns how many requests may be in flight, given a reply's size.
         """
         self.partitions = list(partitions)
         self.ns: set[int] = set()
@@ -281,8 +286,10 @@ class TreeComparison:
         self._storage_key = storage_key
         self._turn = turn
         self._admit = admit
+        self._listed_bytes = KEYS_PAGE_BYTES_MAX  # the size of the latest page, once there is one
         self._epoch = epoch
         self._page_bytes = page_bytes
+        self._requests_at_once = requests_at_once
 
     async def find_differences(self) -> AsyncGenerator[list[Difference], None]:
         """The keys that differ, in pages. Keys that are being written may be among them.
@@ -302,8 +309,10 @@ class TreeComparison:
             for start in range(0, len(differing), LISTED_NODES_MAX)
         ]
         first = self._turn % max(len(chunks), 1)
-        for chunk in chunks[first:] + chunks[:first]:
-            async for page in self._listed(chunk):
+        # Each entry has tree nodes, and the key after which their listing continues.
+        left = deque((chunk, b"") for chunk in chunks[first:] + chunks[:first])
+        while left:
+            for page in await self._next_pages(left):
                 yield page
 
     @property
@@ -326,14 +335,18 @@ class TreeComparison:
 
     async def _read(self, nodes: Sequence[int]) -> tuple[list[int], list[int]]:
         """The digests of tree nodes on both sides."""
-        both: tuple[list[int], list[int]] = [], []
-        for start in range(0, len(nodes), NODES_MAX):
-            for digests, answer in zip(
-                both, await self._answers(nodes[start : start + NODES_MAX]), strict=True
-            ):
+        both = [0] * len(nodes), [0] * len(nodes)
+
+        async def read(part: slice) -> None:
+            for digests, answer in zip(both, await self._answers(nodes[part]), strict=True):
                 if answer.absent:
                     raise NotReady("hash trees are still loading")
-                digests += answer.digests
+                digests[part] = answer.digests
+
+        limit = partial(self._requests_at_once, NODES_MAX * _DIGEST_BYTES)
+        async with ConcurrentSteps() as reads:
+            for start in range(0, len(nodes), NODES_MAX):
+                await reads.start(read(slice(start, start + NODES_MAX)), limit)
         return both
 
     async def _answers(self, nodes: Sequence[int]) -> list[TreeDigests]:
@@ -344,24 +357,38 @@ class TreeComparison:
             answers.append(validate_digests(await ask(request), request))
         return answers
 
-    async def _listed(self, nodes: list[int]) -> AsyncGenerator[list[Difference], None]:
-        """Yield pages of the keys below these hash tree nodes that differ between the replicas."""
-        after = b""
-        while True:
-            await self._admit(1)
-            limit = min(max(self._page_bytes() // _LISTED_KEY_BYTES, 1), KEYS_PAGE_MAX)
-            request = ListTreeKeys(self._n, self._bits, nodes, after, limit, self._epoch)
-            pages = [_checked(await ask(request)) for ask in self._sides]
-            lasts = [(self._storage_key(page.last), page.last) for page in pages if page.last]
-            # The pages of both sides are complete up to this storage key.
-            end, last = min(lasts) if lasts else (None, b"")
-            if last and after and self._storage_key(last) <= self._storage_key(after):
-                raise ProtocolError("key page does not continue from the previous page")
-            ours, theirs = (self._up_to(page, end) for page in pages)
-            yield _differences(ours, theirs)
-            if not last:
-                return
-            after = last
+    async def _next_pages(self, left: deque[tuple[list[int], bytes]]) -> list[list[Difference]]:
+        """List a page for each of the first entries of `left`, and put back those that continue."""
+        pages: list[list[Difference]] = []
+
+        async def list_page(nodes: list[int], after: bytes) -> None:
+            page, last = await self._listed(nodes, after)
+            pages.append(page)
+            if last:
+                left.appendleft((nodes, last))
+
+        count = min(self._requests_at_once(self._listed_bytes), len(left))
+        async with ConcurrentSteps() as listings:
+            for entry in [left.popleft() for _ in range(count)]:
+                await listings.start(list_page(*entry), lambda: count)
+        return pages
+
+    async def _listed(self, nodes: list[int], after: bytes) -> tuple[list[Difference], bytes]:
+        """A page of the differing keys below these tree nodes, and its end unless it is last."""
+        await self._admit(1)
+        limit = min(max(self._page_bytes() // _LISTED_KEY_BYTES, 1), KEYS_PAGE_MAX)
+        request = ListTreeKeys(self._n, self._bits, nodes, after, limit, self._epoch)
+        pages = [_checked(await ask(request)) for ask in self._sides]
+        self._listed_bytes = max(
+            sum(map(len, page.keys)) + _DIGEST_BYTES * len(page.keys) for page in pages
+        )
+        lasts = [(self._storage_key(page.last), page.last) for page in pages if page.last]
+        # The pages of both sides are complete up to this storage key.
+        end, last = min(lasts) if lasts else (None, b"")
+        if last and after and self._storage_key(last) <= self._storage_key(after):
+            raise ProtocolError("key page does not continue from the previous page")
+        ours, theirs = (self._up_to(page, end) for page in pages)
+        return _differences(ours, theirs), last
 
     def _up_to(self, page: TreeKeys, end: bytes | None) -> dict[bytes, int]:
         listed = zip(page.keys, page.digests, strict=True)

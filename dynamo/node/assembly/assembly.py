@@ -207,6 +207,7 @@ class NodeAssembly(LowerLayers, ABC):
             self._is_serving,
             self._versions,
             self._ask_hints,
+            self.links.heartbeats,
         )
         self._chunk_precopier = ChunkPrecopier(ctx, view, stores.objects, self.chunks)
         self.rebalancing = RebalancingParts(

@@ -9,6 +9,7 @@ from functools import partial
 from typing import TypeVar
 
 from dynamo.core.cluster.backups import backup_window_s
+from dynamo.core.ids import NodeId
 from dynamo.node.anti_entropy.anti_entropy import AntiEntropy
 from dynamo.node.anti_entropy.comparison import HashTreeRequestHandler
 from dynamo.node.anti_entropy.divergence import DivergenceChecker
@@ -25,6 +26,7 @@ from dynamo.node.extensions.space.replica_survey import AskHints, EvictionReplic
 from dynamo.node.extensions.space.victims import VictimSelector
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.membership.heartbeats import Heartbeats
 from dynamo.node.pacing import EventDrivenMinimumRate
 from dynamo.node.part import Part
 from dynamo.node.peers.put_batches import ReplicaPutBatcher
@@ -41,6 +43,7 @@ from dynamo.node.reports.transfer_reports import TransferReports
 from dynamo.node.requests.writes.version_generator import VersionGenerator
 from dynamo.node.stores.stores import Stores
 from dynamo.node.streaming.orphans import OrphanCleaner
+from dynamo.node.streaming.pipeline import RepairPipeline
 from dynamo.node.streaming.state_puller import StatePuller
 from dynamo.node.tombstones.answers import TombstoneRequestHandler
 from dynamo.node.tombstones.collector import TombstoneCollector
@@ -52,6 +55,20 @@ from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from dynamo.storage.tombstones import DeadKeyList
 
 _Collector = TypeVar("_Collector", bound=TombstoneCollector)
+
+_LONG_ROUTE_S = 0.1
+
+
+def _link_round_trip_s(heartbeats: Heartbeats, stores: Stores, peer: NodeId) -> float:
+    """The round trip that the link to a peer causes, as far as heartbeats can tell.
+
+    It is the shortest one in the last minutes, which a busy peer does not raise. A route that has
+    become much longer counts sooner, once none of the latest heartbeats has been quick. During a
+    rebuild, the node has only just measured the route, so such a delay is a queue.
+    """
+    recent_s = min(heartbeats.recent_round_trips_s(peer))
+    is_longer = recent_s >= _LONG_ROUTE_S and stores.refill.has_all_data
+    return recent_s if is_longer else heartbeats.usual_round_trip_s(peer)
 
 
 class MaintenanceJobs:
@@ -83,6 +100,7 @@ class MaintenanceJobs:
         is_serving: Callable[[], bool],
         versions: VersionGenerator,
         ask_hints: AskHints,
+        heartbeats: Heartbeats,
     ) -> None:
         """Create the jobs without starting them.
 
@@ -95,7 +113,8 @@ class MaintenanceJobs:
         settle_s = 3 * ctx.cluster.stragglers_s_max + HANDSHAKE_S_MAX
         self.pacer = ctx.pacer
         heads = PulledCollectionMerger(ctx, stores.objects, chunks, send)
-        self.puller = StatePuller(ctx, stores.objects, send, heads.merge)
+        pipeline = RepairPipeline(ctx, partial(_link_round_trip_s, heartbeats, stores))
+        self.puller = StatePuller(ctx, stores.objects, send, heads.merge, pipeline)
         chunks.on_pulled = self.puller.record_chunk_page
         head_hints = CollectionHints(ctx, view, stores, replica, chunks, send)
         self.handoff = Handoff(
@@ -110,6 +129,7 @@ class MaintenanceJobs:
                 repair_bytes=ctx.slow_links.message_bytes,
             ).send,
             head_hints.deliver,
+            pipeline,
         )
         self.transfer_reports = TransferReports(ctx, view, stores.hints, self.handoff)
         self.hint_announcer = HintAnnouncer(

@@ -40,6 +40,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.repair.handoff_progress import HandoffProgress
 from dynamo.node.stores.stores import Stores
+from dynamo.node.streaming.pipeline import ConcurrentSteps, RepairPipeline
 from dynamo.node.streaming.state_puller import UNIT_BYTES
 from dynamo.node.tasks import wait_for_event
 from dynamo.rpc.messages.base import Done, Reply
@@ -49,13 +50,13 @@ from dynamo.storage.hints.hint_format import HintRow, first_rows_within
 log = logging.getLogger(__name__)
 
 BATCH = 64
-"""Maximum number of hints in flight to one target."""
+"""Maximum number of hints in a batch. A nearby target gets one batch at a time."""
 
 IDLE_BATCH = 256
 """Replaces `BATCH` while client load is light, so that more hints share a commit."""
 
 BATCH_BYTES = 2**20
-"""Bounds the memory of the hints in flight to one target, unless a single hint is larger."""
+"""Bounds the memory of a batch, unless a single hint is larger."""
 
 WINDOWS_PER_BATCH = 8
 """A batch fills a slow link's window this many times, because the link idles between batches."""
@@ -132,6 +133,7 @@ class Handoff(Part):
         is_serving: Callable[[], bool],
         send: Send,
         deliver_collection_hint: DeliverCollectionHint,
+        pipeline: RepairPipeline,
     ) -> None:
         """Prepare the deliveries; `start_deliveries` starts them.
 
@@ -142,7 +144,9 @@ class Handoff(Part):
             is_serving: whether this node accepts requests.
             send: sends a request to a node, batching the writes of one event loop iteration.
             deliver_collection_hint: delivers the hint of a large collection.
+            pipeline: decides how many batches are in flight to a target.
         """
+        self._pipeline = pipeline
         self._view = view
         self._hints = stores.hints
         self._steps = stores.hints.steps
@@ -202,40 +206,58 @@ class Handoff(Part):
         if nothing that was sent could be delivered, the next round begins after it. That round
         returns to the skipped hints before it sends new ones, which may never stop coming.
         """
-        delivered = 0
+        delivered = carried_bytes = 0
+        is_answering = True
         after = began_after = self._next.pop(target, 0)
         newest = self._hints.newest_sequence
+
+        async def deliver(rows: Sequence[HintRow]) -> None:
+            nonlocal delivered, carried_bytes, is_answering
+            self.progress.record_attempt(target)
+            outcomes = await self._deliver_paced(rows)
+            if (cause := _STALL_CAUSES.get(max(outcomes))) is not None:
+                self.progress.record_failure(target, cause)
+            delivered += outcomes.count(DeliveryOutcome.DELIVERED)
+            if DeliveryOutcome.UNANSWERED in outcomes:
+                if is_answering and DeliveryOutcome.DELIVERED not in outcomes:
+                    self._next[target] = rows[-1].sequence
+                is_answering = False
+                return
+            if max(outcomes) is DeliveryOutcome.DELIVERED:
+                carried_bytes = min(sum(row.size_bytes for row in rows), BATCH_BYTES)
+            tried = zip(rows, outcomes, strict=True)
+            refused = [row for row, outcome in tried if outcome is DeliveryOutcome.REFUSED]
+            await asyncio.gather(*map(self._drop_if_known, refused))
+
+        def at_once(rows: Sequence[HintRow]) -> int:
+            if not delivered:  # the first batch goes alone, and shows what the link carries
+                return 1
+            size_bytes = sum(row.size_bytes for row in rows)
+            return self._pipeline.steps(target, 1, size_bytes, carried_bytes=carried_bytes)
+
         try:
-            while self._switches.hinted_handoff:
-                limit = IDLE_BATCH if self._pacer.is_load_light else BATCH
-                rows = await self._steps.run(self._hints.rows, target, after, limit)
-                if not rows and not began_after:
-                    break
-                if began_after and (not rows or rows[0].sequence > newest):
-                    after = began_after = 0
-                    continue
-                self.progress.record_attempt(target)
-                outcomes = await self._deliver_some(rows)
-                if (cause := _STALL_CAUSES.get(max(outcomes))) is not None:
-                    self.progress.record_failure(target, cause)
-                delivered += outcomes.count(DeliveryOutcome.DELIVERED)
-                after = rows[len(outcomes) - 1].sequence
-                if DeliveryOutcome.UNANSWERED in outcomes:
-                    if DeliveryOutcome.DELIVERED not in outcomes:
-                        self._next[target] = after
-                    break
-                tried = zip(rows, outcomes, strict=False)
-                refused = [row for row, outcome in tried if outcome is DeliveryOutcome.REFUSED]
-                await asyncio.gather(*map(self._drop_if_known, refused))
+            async with ConcurrentSteps() as batches:
+                while is_answering and self._switches.hinted_handoff:
+                    limit = IDLE_BATCH if self._pacer.is_load_light else BATCH
+                    rows = await self._steps.run(self._hints.rows, target, after, limit)
+                    if rows and not (began_after and rows[0].sequence > newest):
+                        batch = first_rows_within(rows, self.batch_bytes(target))
+                        after = batch[-1].sequence
+                        await batches.start(deliver(batch), partial(at_once, batch))
+                    elif batches:
+                        await batches.finish()  # more hints may arrive meanwhile
+                    elif began_after:
+                        after = began_after = 0
+                    else:
+                        break
         finally:
             self._active_targets.discard(target)
             if delivered:
                 log.info("hints delivered", extra={"target": target, "hints": delivered})
 
-    async def _deliver_some(self, rows: Sequence[HintRow]) -> list[DeliveryOutcome]:
-        """Send as many of `rows` as fit into a batch, at least one, and await the results."""
+    async def _deliver_paced(self, rows: Sequence[HintRow]) -> list[DeliveryOutcome]:
+        """Send a batch of hints when the pacer allows it, and await the results."""
         target = rows[0].target
-        rows = first_rows_within(rows, self.batch_bytes(target))
         count = len(rows)
         size_bytes = sum(row.size_bytes for row in rows)
         await self._pacer.admit(min(max(count / UNIT_HINTS, size_bytes / UNIT_BYTES), count))

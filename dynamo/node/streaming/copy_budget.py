@@ -14,7 +14,7 @@ from dynamo.node.streaming.state_puller import PAUSE_S_MAX, UNIT_BYTES
 from dynamo.rpc.messages.chunks import TransferKind
 
 PARTITIONS_AT_ONCE: Final = 3
-"""How many partitions are copied concurrently. Each has one page in memory."""
+"""The usual count of concurrent partition copies (`pipeline.py`). Each has one page in memory."""
 
 PAGE_BYTES_MAX: Final = 2**20
 """The page size on an idle node. Merging such a page takes the event loop up to 5 ms."""

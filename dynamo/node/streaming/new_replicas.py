@@ -15,9 +15,10 @@ still missing.
 
 import asyncio
 import logging
-from collections import Counter, deque
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Final
 
 from dynamo.core.cluster.placement import Placement
@@ -27,9 +28,9 @@ from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DynamoError, NoDiskSpace
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
-from dynamo.node.streaming.copy_budget import PARTITIONS_AT_ONCE
 from dynamo.node.streaming.copy_rate import MoveMeter
 from dynamo.node.streaming.partition_copier import CopyCursor, PartitionCopier
+from dynamo.node.streaming.pipeline import ConcurrentSteps
 
 log = logging.getLogger(__name__)
 
@@ -163,35 +164,37 @@ class IncomingPartitionCopier(Part):
             return
         replicas = self._view.placement.replicas
         reachable = self._view.reachable
-        queue = deque(sorted(left, key=lambda p: len(reachable.intersection(replicas[p]))))
-        await asyncio.gather(*(self._work(queue) for _ in range(PARTITIONS_AT_ONCE)))
+        async with ConcurrentSteps() as copies:
+            for partition in sorted(left, key=lambda p: len(reachable.intersection(replicas[p]))):
+                if self._changed.is_set():
+                    break
+                copy = self._incoming[partition]
+                limit = partial(self._copier.partitions_at_once, copy.all_sources)
+                await copies.start(self._copy_from_each(partition, copy), limit)
         if not self._changed.is_set() and len(self.copied_partitions) < len(self._incoming):
             await asyncio.sleep(RETRY_S)
             self._pace.record_stall()
 
-    async def _work(self, queue: deque[int]) -> None:
-        while queue and not self._changed.is_set():
-            partition = queue.popleft()
-            copy = self._incoming[partition]
-            for source in self._in_order(copy):
-                if self._changed.is_set():
+    async def _copy_from_each(self, partition: int, copy: _IncomingPartition) -> None:
+        for source in self._in_order(copy):
+            if self._changed.is_set():
+                break
+            self._copies_from[source] += 1
+            try:
+                await self._compare(partition, copy, source)
+                self._failed.discard(source)
+                self.obstacle = ""
+            except DynamoError as error:
+                if isinstance(error, NoDiskSpace) and copy.keeps_place:
+                    copy.sources.clear()
                     break
-                self._copies_from[source] += 1
-                try:
-                    await self._compare(partition, copy, source)
-                    self._failed.discard(source)
-                    self.obstacle = ""
-                except DynamoError as error:
-                    if isinstance(error, NoDiskSpace) and copy.keeps_place:
-                        copy.sources.clear()
-                        break
-                    self._failed.add(source)
-                    self.obstacle = f"cannot copy from {source}: {error}"
-                    log.debug("partition transfer incomplete", extra={"reason": self.obstacle})
-                finally:
-                    self._copies_from[source] -= 1
-            if copy.is_new and not copy.sources:
-                self._pace.record_partition_copied()
+                self._failed.add(source)
+                self.obstacle = f"cannot copy from {source}: {error}"
+                log.debug("partition transfer incomplete", extra={"reason": self.obstacle})
+            finally:
+                self._copies_from[source] -= 1
+        if copy.is_new and not copy.sources:
+            self._pace.record_partition_copied()
 
     def _in_order(self, copy: _IncomingPartition) -> list[NodeId]:
         """The reachable nodes to copy a partition from, in order. The first sends nearly all data.

@@ -9,7 +9,7 @@ the sample's keys in some range of storage keys, it streams that range (`range_s
 then starts the list again.
 """
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import compress
 
@@ -19,7 +19,7 @@ from dynamo.node.calls import Send, await_commit, call, in_background
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.stores.stores import Stores
-from dynamo.node.streaming.copy_budget import CopyBudget
+from dynamo.node.streaming.copy_budget import PARTITIONS_AT_ONCE, CopyBudget
 from dynamo.node.streaming.partition_inventory import (
     PAGE_KEYS_MAX,
     durable_digests,
@@ -70,12 +70,21 @@ class PartitionCopier:
         self._view = view
         self._trees = stores.trees
         self._objects = stores.objects
+        self.pipeline = puller.pipeline
         self._puller = puller
         self._streamer = streaming
         self._budget = budget
         self._fetch_promises = fetch_promises
         self._send = in_background(send)
         self._call_timeout_s = ctx.config.replica_timeout_s
+
+    def partitions_at_once(self, sources: Iterable[NodeId]) -> int:
+        """How many partitions to copy concurrently from these nodes.
+
+        The puller limits the bytes of their pages, whose sizes are not known yet.
+        """
+        counts = (self.pipeline.steps(source, PARTITIONS_AT_ONCE) for source in sources)
+        return max(counts, default=PARTITIONS_AT_ONCE)
 
     async def copy(
         self,

@@ -94,7 +94,6 @@ class RangeStreamer(Part):
         self._objects = objects
         self._puller = puller
         self._budget = budget
-        self._slow_links = ctx.slow_links
         self._page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max // 2)
         self._asked_bytes = PAGE_BYTES_MIN  # doubles with each page that arrives
         self._needed_bytes = 0.0
@@ -148,7 +147,7 @@ class RangeStreamer(Part):
             DynamoError: the source or the disk failed.
         """
         partition = int.from_bytes(key_range.start[:PARTITION_BYTES])
-        link_bytes = self._slow_links.message_bytes(source, self._asked_bytes)
+        link_bytes = self._puller.pipeline.page_bytes(source, self._asked_bytes)
         size_bytes = self._paced(partition, link_bytes, self._needed_bytes)
         request = ReadRange(*key_range, size_bytes, self._view.ring.epoch)
         clock_s = asyncio.get_running_loop().time

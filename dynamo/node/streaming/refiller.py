@@ -2,9 +2,10 @@
 
 import asyncio
 import logging
-from collections import defaultdict, deque
+from collections import defaultdict
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from typing import Final
 
 from dynamo.core.ids import NodeId
@@ -14,9 +15,9 @@ from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
-from dynamo.node.streaming.copy_budget import PARTITIONS_AT_ONCE
 from dynamo.node.streaming.copy_rate import RefillMeter
 from dynamo.node.streaming.partition_copier import CopyCursor, PartitionCopier
+from dynamo.node.streaming.pipeline import ConcurrentSteps
 
 log = logging.getLogger(__name__)
 
@@ -99,6 +100,7 @@ class Refiller(Part):
     async def copy_from_sources(self) -> None:
         """Try once to copy each partition from each source that is not finished yet."""
         left = await self._refill.wait_for_sources()
+        await self._copier.pipeline.wait_for_round_trips(self._view.reachable.intersection(left))
         ring = self._view.ring
         sources = defaultdict[int, list[NodeId]](list)
         for source in left:
@@ -107,18 +109,12 @@ class Refiller(Part):
         if not self._partitions:
             self._meter.reset()
         self._partitions = {partition: self._progress_of(partition) for partition in sources}
-        queue = deque(sorted(sources))
-
-        async def work() -> None:
-            while queue and ring is self._view.ring:
-                nodes = sources[partition := queue.popleft()]
-                # Nearly all data comes from the first source, so rotate the order to spread the
-                # load.
-                first = partition % len(nodes)
-                for node in nodes[first:] + nodes[:first]:
-                    await self._copy(partition, node)
-
-        await asyncio.gather(*(work() for _ in range(PARTITIONS_AT_ONCE)))
+        async with ConcurrentSteps() as copies:
+            for partition, nodes in sorted(sources.items()):
+                if ring is not self._view.ring:
+                    break
+                limit = partial(self._copier.partitions_at_once, nodes)
+                await copies.start(self._copy_from_each(partition, nodes), limit)
         unheard = {
             n for p, nodes in sources.items() for n in set(nodes) - self._partitions[p].copied
         }
@@ -134,6 +130,12 @@ class Refiller(Part):
         stage = self._view.placement.born_ms, self._view.ring.last_change_epoch(partition)
         known = self._partitions.get(partition)
         return known if known and known.stage == stage else _PartitionRefill(stage)
+
+    async def _copy_from_each(self, partition: int, sources: Sequence[NodeId]) -> None:
+        # Nearly all data comes from the first source, so rotate the order to spread the load.
+        first = partition % len(sources)
+        for source in (*sources[first:], *sources[:first]):
+            await self._copy(partition, source)
 
     async def _copy(self, partition: int, source: NodeId) -> None:
         def is_wanted() -> bool:

@@ -10,6 +10,7 @@ instead, the reply says how long to wait before the next request.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from functools import partial
 from itertools import chain, count, takewhile
 from typing import Any, Final
@@ -26,7 +27,9 @@ from dynamo.errors import (
 from dynamo.node.calls import Send, call, has_stored_state, in_background, raise_if_error
 from dynamo.node.context import NodeContext
 from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.peers.large_states import SizeCheckedCallback
 from dynamo.node.streaming.large_transfers import LargeTransferQueue
+from dynamo.node.streaming.pipeline import BYTES_MAX, RepairPipeline
 from dynamo.rpc.messages.anti_entropy import ReadStates, StatesReply
 from dynamo.rpc.messages.base import R, Request
 from dynamo.rpc.messages.chunks import TransferKind
@@ -52,6 +55,12 @@ ARRIVAL_WAIT_S_MAX: Final = 30.0
 
 ARRIVAL_POLL_S: Final = 0.25
 
+PAGES_AT_ONCE: Final = 3
+"""The usual count of requests for states, of each kind, to a distant peer (`pipeline.py`)."""
+
+OVERSIZED_AT_ONCE: Final = 3
+"""The most states above `USUAL_TIMEOUT_BYTES_MAX` that are fetched from distant peers at once."""
+
 _States = list[tuple[bytes, bytes]]
 """Encoded keys with their states."""
 
@@ -67,14 +76,22 @@ class StatePuller(Part):
 
     Attributes:
         page_bytes_max: the size limit for the keys or states in one message.
+        pipeline: decides how many requests are in flight to a peer.
         pulled_bytes: the size of all keys, states and chunks that have arrived.
         on_chunks: called after each page of chunks, to report progress while one large key is being
             copied.
     """
 
     def __init__(
-        self, ctx: NodeContext, objects: ObjectStore, send: Send, merge_chunked: FetchChunksAndMerge
+        self,
+        ctx: NodeContext,
+        objects: ObjectStore,
+        send: Send,
+        merge_chunked: FetchChunksAndMerge,
+        pipeline: RepairPipeline,
     ) -> None:
+        self.pipeline = pipeline
+        self._oversized_slots = asyncio.Semaphore(OVERSIZED_AT_ONCE)
         self.page_bytes_max = min(PAGE_BYTES_MAX, ctx.config.siblings_bytes_max)
         self.pulled_bytes = 0
         self.on_chunks: list[Callable[[], None]] = []
@@ -184,14 +201,18 @@ class StatePuller(Part):
         def states_in(held: CopyReply) -> _States:
             return [] if held.data == MISSING else [(key, held.data)]
 
+        request = ReplicaGet(key, stands_in_for="", version_only=False)
+        fetch = partial(self.ask_and_merge, peer, request, states_in, pace)
         try:
             if self._slow_links.link_to(peer) and await self._has_arrived_otherwise(peer, key):
                 return MISSING
-            return (
-                await self.ask_and_merge(
-                    peer, ReplicaGet(key, stands_in_for="", version_only=False), states_in, pace
-                )
-            ).data
+            if not self.pipeline.is_distant(peer):
+                return (await fetch()).data
+            # Many fetches run at once, and any of them may find a state of the maximum size.
+            with suppress(Overloaded):
+                return (await fetch(declines_oversized=True)).data
+            async with self._oversized_slots:
+                return (await fetch()).data
         except Corrupted:
             return MISSING
 
@@ -225,6 +246,8 @@ class StatePuller(Part):
         request: Request[R],
         states_in: Callable[[R], _States],
         pace: TransferKind,
+        *,
+        declines_oversized: bool = False,
     ) -> R:
         """Ask a peer, and return its reply once the states in it are merged and on disk.
 
@@ -232,8 +255,20 @@ class StatePuller(Part):
         the states themselves as background work.
 
         Raises:
+            Overloaded: with `declines_oversized`, the state exceeds `USUAL_TIMEOUT_BYTES_MAX`.
             DynamoError: the peer did not reply, a state is malformed, or the write failed.
         """
+        async with self.pipeline.slot(peer, type(request), PAGES_AT_ONCE):
+            return await self._ask_and_merge(peer, request, states_in, pace, declines_oversized)
+
+    async def _ask_and_merge(
+        self,
+        peer: NodeId,
+        request: Request[R],
+        states_in: Callable[[R], _States],
+        pace: TransferKind,
+        declines_oversized: bool,
+    ) -> R:
         ended: asyncio.Future[R | DynamoError] = asyncio.get_running_loop().create_future()
         clock_s = asyncio.get_running_loop().time
         until_s = clock_s() + self._call_timeout_s
@@ -255,6 +290,7 @@ class StatePuller(Part):
                 return
             size_bytes = sum(map(len, chain.from_iterable(states)))
             self.pulled_bytes += size_bytes
+            self.pipeline.record_size(peer, type(request), size_bytes)
             step = partial(merge, reply, states, arrived_s := clock_s())
             # A page is late if it has waited for a slow link. It is cheap to fetch again.
             if arrived_s < until_s or size_bytes <= self.page_bytes_max:
@@ -277,9 +313,13 @@ class StatePuller(Part):
             except DynamoError as error:
                 end(error)
 
-        self._send(peer, request, self._call_timeout_s, on_reply)
+        checked = SizeCheckedCallback(on_reply)
+        checked.accepts_size = lambda _size_bytes: not declines_oversized
+        self._send(peer, request, self._call_timeout_s, checked)
         answer = raise_if_error(await ended)
         for reply, arrived_s in refused:
+            # Chunks have no size limit, so they count as the largest possible step.
+            self.pipeline.record_size(peer, type(request), BYTES_MAX)
             await self._fetch_chunks_and_merge(peer, states_in(reply), arrived_s, pace)
         return answer
 

@@ -22,6 +22,7 @@ from dynamo.node.pacing import Pacer
 from dynamo.node.replica.replica import Replica
 from dynamo.node.stats import Counters
 from dynamo.node.stores.catch_up import BulkTransferTracker
+from dynamo.node.streaming.pipeline import RepairPipeline
 from dynamo.node.streaming.state_puller import StatePuller
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.caller import OnReply
@@ -126,12 +127,21 @@ class Node:
         ctx.pacer.rate = 1e6
         stores = stores_with(trees=self.trees, objects=self.objects, hints=hints)
         self.replica = Replica(ctx, cluster_time(), stores, None)
-        self.puller = StatePuller(ctx, self.objects, self._send, None)
+        self.puller = StatePuller(
+            ctx, self.objects, self._send, None, RepairPipeline(ctx, lambda _node: 0.0)
+        )
         self.anti_entropy = AntiEntropy(
             ctx, view, stores, self._send, lambda: True, self.answers, self.puller
         )
 
-    def _send(self, node: NodeId, request: Request, timeout_s: float, on_reply: OnReply) -> None:
+    def _send(
+        self,
+        node: NodeId,
+        request: Request,
+        timeout_s: float,
+        on_reply: OnReply,
+        _lane: object = None,
+    ) -> None:
         assert self.peer is not None
         self._traffic.request(request)
         loop = asyncio.get_running_loop()

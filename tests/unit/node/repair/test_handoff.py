@@ -14,6 +14,7 @@ from dynamo.errors import BadRequest, DynamoError, Overloaded, PeerLost
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.repair.handoff import BATCH, BATCH_BYTES, UNIT_HINTS, WAITERS_MAX, Handoff
 from dynamo.node.stats import Counters
+from dynamo.node.streaming.pipeline import RepairPipeline
 from dynamo.node.tasks import Tasks
 from dynamo.rpc.messages.base import Done
 from dynamo.rpc.messages.replicas import CopyReply, ReplicaGet, ReplicaPut
@@ -53,6 +54,7 @@ class Holder:
             lambda: self.serves,
             self.replicas.send,
             None,
+            RepairPipeline(node_context(), lambda _node: 0.0),
         )
 
     async def keep(self, target: NodeId, *names: bytes, text: bytes = b"x") -> None:
