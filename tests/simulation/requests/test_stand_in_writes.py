@@ -41,7 +41,8 @@ def increment(api, scope, options=THREE):
 
 
 def delete_conditionally(api, scope):
-    return api.objects.delete(KEY, None, THREE, scope, condition=ALWAYS)
+    options = RequestOptions(r=3, w=3, sloppy_condition=True)
+    return api.objects.delete(KEY, None, options, scope, condition=ALWAYS)
 
 
 def touch(api, scope):

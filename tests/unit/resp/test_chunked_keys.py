@@ -90,7 +90,7 @@ async def test_key_emptied_by_merged_siblings_does_not_exist():
         replies = await at.client.pipeline(*asked)
         listed = json.loads((await http.get(f"{BUCKET}/index/$bucket/_")).body)["keys"]
         if_new = {"Content-Type": "text/plain", "If-None-Match": "*"}
-        put = await http.ask("PUT", f"{BUCKET}/keys/k", if_new, b"new")
+        put = await http.ask("PUT", f"{BUCKET}/keys/k?as_object=true", if_new, b"new")
         assert (replies, listed, put.status) == ([0, 0, [], []], [], 204)
 
 

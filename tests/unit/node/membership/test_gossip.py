@@ -26,7 +26,7 @@ def view():
     return view
 
 
-async def reply_with_new_fact(_node, request, _timeout_s):
+async def reply_with_new_fact(_node, request, _timeout_s, _lane):
     if isinstance(request, GossipOffer):
         return GossipDigest([NEW_FACT.name], [NEW_FACT.version])
     return GossipFacts([encode_fact(NEW_FACT)])
