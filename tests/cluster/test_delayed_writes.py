@@ -349,6 +349,8 @@ def expected_result(route, name, protocol_name, ending):
         return "stored", "old"  # the writes are concurrent; this shows that the old one waited
     if ending in DISCONNECTS and (ending != "half-close" or route != "direct"):
         return "no response", "new"  # neither TLS nor the sample HAProxy supports a half-close
+    if (name, protocol_name, ending) == ("key window", "redis", "half-close"):
+        return "stored", "old"  # it has only followed its pipeline, whose client is still reading
     if ending == "freeze" and protocol_name == "http" and name in ("key window", "work queue"):
         return "unknown", "new"  # the request's handler was already running
     return "rejected", "new"

@@ -100,9 +100,9 @@ SECOND_WRITER = """
 from pathlib import Path
 from dynamo.terminal.output_files import open_atomic_file
 
-with open_atomic_file(Path("out")) as first:
+with open_atomic_file(Path("out"), overwrite=False) as first:
     try:
-        open_atomic_file(Path("out")).__enter__()
+        open_atomic_file(Path("out"), overwrite=False).__enter__()
     except Exception as error:
         first.write(str(error).encode())
 """
