@@ -90,7 +90,8 @@ class OutgoingConnections(PeerConnections):
     Attributes:
         requests_out: number of calls sent.
         replies_late: number of replies that came after the call had timed out.
-        on_bulk_delayed: called with a peer whose reply was late while bulk data was moving.
+        on_bulk_delayed: called with a peer whose reply was late while bulk data was moving,
+            and whether its connection is being reset for that reason.
     """
 
     def __init__(
@@ -108,7 +109,7 @@ class OutgoingConnections(PeerConnections):
         self.encoder = FrameEncoder(limits.frame_bytes_max)
         self.requests_out = 0
         self.replies_late = 0
-        self.on_bulk_delayed: Callable[[NodeId], None] = lambda _node: None
+        self.on_bulk_delayed: Callable[[NodeId, bool], None] = lambda _node, _is_reset: None
 
     def on_connection_lost(self, caller: "OutgoingConnection") -> None:
         """The connection of `caller` has ended. Its open calls fail after this."""
@@ -247,10 +248,10 @@ class OutgoingConnection(PeerConnection):
             now_s - self._bulk_sent_s,
         )
 
-    def report_delay(self) -> None:
+    def report_delay(self, *, is_reset: bool = False) -> None:
         """Note that a reply is late. If bulk data has been moving, the link may be slow."""
         if self._loop.time() - self._bulk_moved_s <= BULK_RECENT_S:
-            self._caller_owner.on_bulk_delayed(self.node)
+            self._caller_owner.on_bulk_delayed(self.node, is_reset)
 
     @property
     def _written_id(self) -> int:

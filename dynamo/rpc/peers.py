@@ -170,10 +170,10 @@ class Peers(OutgoingConnections):
         caller = self._callers.get(node)
         return LinkActivity() if caller is None else caller.activity()
 
-    def report_delay(self, node: NodeId) -> None:
+    def report_delay(self, node: NodeId, *, is_reset: bool = False) -> None:
         """Note that a peer's heartbeat is late, which may call `on_bulk_delayed`."""
         if (caller := self._callers.get(node)) is not None:
-            caller.report_delay()
+            caller.report_delay(is_reset=is_reset)
 
     async def wait_for_dial(self, node: NodeId, timeout_s: float | None = None) -> None:
         """Wait until the dial to a peer has ended, if one is in progress."""

@@ -8,10 +8,8 @@ from dynamo.node.peers.slow_links.sender import SlowLinkSender
 from dynamo.node.peers.slow_links.transfers import PeerTransfer
 from dynamo.node.requests.primary_wait import PrimaryWait
 from dynamo.node.stores.removal_tracker import RemovalTracker
-from dynamo.node.transfers.measured_link import MeasuredLink, RepairInProgress
 from dynamo.node.transfers.staging import StagingArea
 from dynamo.node.transfers.window import CongestionWindow
-from dynamo.rpc.lanes import Lane
 from tests.planted.replacing import replaced
 
 
@@ -41,37 +39,6 @@ def never_shrinks_the_window():
 
 def keeps_abandoned_transfers():
     return patch.object(StagingArea, "_expire_later", lambda *_: None)
-
-
-def queues_every_read_repair():
-    class Forgetful(dict):
-        def get(self, _key):
-            return None
-
-        def pop(self, _key):
-            return RepairInProgress(b"")
-
-    def wrong(initialize):
-        def initialize_forgetful(link, *arguments, **options):
-            initialize(link, *arguments, **options)
-            link.read_repairs = Forgetful()
-
-        return initialize_forgetful
-
-    return replaced(MeasuredLink, "__init__", wrong)
-
-
-def lets_clients_bypass_the_window():
-    def wrong(send):
-        def send_clients_whole(link_sender, node, request, timeout_s, on_reply, lane):
-            if lane is Lane.CLIENT:
-                link_sender._send_whole(node, request, timeout_s, on_reply)
-            else:
-                send(link_sender, node, request, timeout_s, on_reply, lane)
-
-        return send_clients_whole
-
-    return replaced(SlowLinkSender, "send", wrong)
 
 
 def counts_writes_whose_pieces_are_outstanding():

@@ -253,7 +253,7 @@ class Heartbeats(Part):
         else:
             self._view.reachable.discard(node)
             if node in self._peers.connected_peers:
-                self._peers.report_delay(node)
+                self._peers.report_delay(node, is_reset=True)
                 self._peers.reset_connection(node)
         if opinion is not before:
             self.changes += 1

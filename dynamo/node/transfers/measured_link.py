@@ -44,11 +44,17 @@ their own to it until heartbeats failed.
 SLOW_AFTER_S: Final = 1.0
 """A link counts as slow once transfers have filled it for this long. One pause is not enough."""
 
+REPEATED_RESET_S: Final = 120.0
+"""A partition resets a connection once. A second reset within this time points to a slow link."""
+
 FULL_S: Final = 10.0
 """A link counts as full for this long after a transfer was last delayed on it."""
 
 FORGOTTEN_AFTER_S: Final = 300.0
 """A link's measurements are discarded if nothing has been delayed on it for this long."""
+
+CLIENT_WHOLE_BYTES_MIN: Final = 16 * 2**10
+"""A client's request or reply up to this size is sent whole, however small the window is."""
 
 TRANSFERS_AT_ONCE: Final = 8
 """The most transfers in pieces per class of traffic. With more, each would advance too rarely."""
@@ -79,7 +85,6 @@ class MeasuredLink:
         is_slow: transfers have filled the link, so a large message would block it.
         transfers: the transfers that are under way in pieces.
         piece_arrived_s: when a repair in pieces was last seen to advance.
-        answered_s: when the peer last answered a ping.
         transfer_slots: limit those transfers, by class of traffic.
         call_counts: the calls that have begun and not ended, by lane.
         call_bytes: the size of their requests.
@@ -105,13 +110,14 @@ class MeasuredLink:
         self.is_slow = False
         self.transfers: list[PieceTransfer[Any]] = []
         self.piece_arrived_s = -math.inf
-        self.answered_s = -math.inf
         self.transfer_slots = {lane: asyncio.Semaphore(TRANSFERS_AT_ONCE) for lane in TrafficLane}
         self.call_counts = dict.fromkeys(Lane, 0)
         self.call_bytes = dict.fromkeys(Lane, 0)
         self.read_repairs: dict[bytes, RepairInProgress] = {}
         self.reply_bytes: dict[type[Request[Any]], int] = {}
         self._suspected_s = self._loop.time()
+        self._reset_s = -math.inf
+        self._is_reset_repeatedly = False
         self._full_since_s = self._full_at_s = -math.inf
         self._flight_count = 0
         self._is_pinging = False
@@ -133,6 +139,14 @@ class MeasuredLink:
         return int(self._carried_bytes / self._busy_s) if self._busy_s else 0
 
     @property
+    def splits_client_calls(self) -> bool:
+        """Whether a client's large request or reply would probably block the link.
+
+        A node without repairs of its own never fills the window, and learns this only from resets.
+        """
+        return self.is_slow or self._is_reset_repeatedly
+
+    @property
     def is_full(self) -> bool:
         """Whether the link's speed is currently what limits repair."""
         return self.is_slow and self._loop.time() < self._full_at_s + FULL_S
@@ -147,18 +161,23 @@ class MeasuredLink:
         """Name this link and its speed, for error messages."""
         return f"the slow link to {self.node} ({self.bytes_per_s // 1000:,} kB/s)"
 
-    def whole_bytes_max(self) -> int:
+    def whole_bytes_max(self, *, is_repair: bool) -> int:
         """The size of the largest request or reply that is not split into pieces."""
         # A batch that was cut to the window must still fit after the window has shrunk a little.
-        return 3 * self.window.size_bytes // 2
+        size_bytes = 3 * self.window.size_bytes // 2
+        return size_bytes if is_repair else max(size_bytes, CLIENT_WHOLE_BYTES_MIN)
 
     def notify(self, request: Request[Done]) -> None:
         """Send a small request whose outcome does not matter."""
         self._send(self.node, request, PING_TIMEOUT_S, lambda _node, _reply: None)
 
-    def record_suspicion(self) -> None:
-        """Note a late or failed message."""
-        self._suspected_s = self._loop.time()
+    def record_suspicion(self, *, is_reset: bool) -> None:
+        """Note a late or failed message. With `is_reset`, the connection was closed for silence."""
+        now_s = self._loop.time()
+        self._suspected_s = now_s
+        if is_reset:
+            self._is_reset_repeatedly |= now_s < self._reset_s + REPEATED_RESET_S
+            self._reset_s = now_s
 
     async def call(
         self, request: Request[R], timeout_s: float, lane: TrafficLane, size_bytes: int
@@ -248,7 +267,6 @@ class MeasuredLink:
         self._unanswered_pings_s.remove(sent_s)
         self._ended_pings.append((now_s, now_s - sent_s))
         if isinstance(reply, Reply):
-            self.answered_s = now_s
             idle_s_max = max(IDLE_ROUND_TRIP_S_MAX, self._usual_round_trip_s())
             self.window.on_ping(min(now_s - sent_s, idle_s_max))
 

@@ -25,7 +25,6 @@ class TrafficLane(enum.Enum):
     WRITES = enum.auto()
     REPAIR = enum.auto()
     LARGE = enum.auto()
-    CLIENT_PIECES = enum.auto()
 
 
 class MessageInFlight(NamedTuple):

@@ -386,7 +386,7 @@ def test_burst_of_large_values_succeeds_on_a_fast_link_after_two_pauses(operatio
             await asyncio.sleep(5)
             world.resume("n3")
             await asyncio.sleep(6)
-        assert world.node("n1").ctx.slow_links.link_to("n3") is not None
+        assert world.node("n1").ctx.slow_links.link_to("n3").splits_client_calls
         if operation == "write":
             await write_all(world)
         else:

@@ -39,7 +39,7 @@ Without the wait, its caller would keep reading the large state from the disk to
 """
 
 _TRAFFIC_LANES: Final = {
-    Lane.CLIENT: (TrafficLane.WRITES, TrafficLane.CLIENT_PIECES),
+    Lane.CLIENT: (TrafficLane.WRITES, TrafficLane.WRITES),
     Lane.BACKGROUND: (TrafficLane.REPAIR, TrafficLane.LARGE),
 }
 """The parts of the window that each lane's whole messages and pieces occupy."""
@@ -87,10 +87,6 @@ class SlowLinkCall:
             async with asyncio.timeout_at(self._until_s):
                 return await self._call()
         text = f"the request did not finish in time over {self._link.describe()}"
-        is_peer_responsive = self._link.answered_s >= self._until_s - self._timeout_s / 2
-        if is_peer_responsive and may_have_large_reply(self.request) and not self.request.is_write:
-            # Otherwise a stand-in, which lacks the key, would replace this peer in the read.
-            raise Overloaded(text)
         raise PeerLost(text) if self._may_have_effect else PeerUnreachable(text)
 
     async def _call(self) -> Reply:
@@ -110,7 +106,7 @@ class SlowLinkCall:
         return payload_bytes(self.request) > self._whole_bytes_max()
 
     def _whole_bytes_max(self) -> int:
-        bytes_max = self._link.whole_bytes_max()
+        bytes_max = self._link.whole_bytes_max(is_repair=self._is_background)
         return min(bytes_max, self._ctx.config.siblings_bytes_max // 2)
 
     # -- the message that has an effect ----------------------------------------------------------
@@ -120,8 +116,9 @@ class SlowLinkCall:
 
     async def _send_whole(self, message: Request[R]) -> R:
         link = self._link
-        async with self._waiting_for_link():
-            await link.window.admit(self._whole_lane)
+        if self._is_background:
+            async with self._waiting_for_link():
+                await link.window.admit(self._whole_lane)
         kind = type(self.request)
         size_bytes = payload_bytes(message)
         if may_have_large_reply(self.request):

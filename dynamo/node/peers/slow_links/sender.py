@@ -1,7 +1,9 @@
 """Decides how a request travels over a link that is slow or suspected to be.
 
-In both lanes (`rpc/lanes.py`), a call that moves states waits for room in the window, and a request
-or reply that exceeds the window travels in pieces (`calls.py`).
+    a repair            waits for room in the window, and may take as long as it makes progress
+    a client's request  is sent as usual unless the link is known to be slow, and keeps its deadline
+
+A request or reply that exceeds the window travels in pieces (`calls.py`).
 
 A request that waits here may contain a value that is deleted meanwhile. Its keys are therefore held
 until the call has ended, which postpones the collection of their tombstones (step 8 in
@@ -22,34 +24,16 @@ from dynamo.node.transfers.message_sizes import payload_bytes
 from dynamo.rpc.caller import OnReply
 from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.base import Reply, Request
-from dynamo.rpc.messages.replicas import HintPuts, ReplicaPut, ReplicaPutPart, ReplicaPuts
 from dynamo.rpc.peers import Peers
 
 UNQUEUED_BYTES_MAX: Final = 512
-"""A call up to this size costs little more than a heartbeat, and does not wait."""
-
-UNSPLIT_BYTES_MAX: Final = 16 * 2**10
-"""A client's call that moves no replica's state is sent as usual up to this size."""
-
-_REPLICA_WRITES: Final = (ReplicaPut, ReplicaPuts, ReplicaPutPart, HintPuts)
+"""A repair up to this size costs no more than a client's small request, and does not wait."""
 
 CALLS_MAX: Final = 256
 """The most calls in progress on one link, in each lane."""
 
 CALL_BYTES_MAX: Final = 64 * 2**20
 """The size of those calls' requests. The last call that is accepted may exceed it."""
-
-
-def _is_sent_as_usual(link: MeasuredLink, request: Request[Any], lane: Lane) -> bool:
-    if may_have_large_reply(request):
-        return False
-    size_bytes = payload_bytes(request)
-    if lane is Lane.BACKGROUND or isinstance(request, _REPLICA_WRITES):
-        return size_bytes <= UNQUEUED_BYTES_MAX
-    # A forwarded write must not occupy the window that replica writes need to complete it, and
-    # published messages must not overtake each other. They are split only to avoid a blockage.
-    may_split = request.is_write or link.is_slow
-    return not may_split or size_bytes <= max(link.whole_bytes_max(), UNSPLIT_BYTES_MAX)
 
 
 class SlowLinkSender:
@@ -72,7 +56,7 @@ class SlowLinkSender:
         self._links.begin_measuring = self.suspect_link
         peers.divert(self._links.by_peer, self.send)
 
-    def suspect_link(self, node: NodeId) -> None:
+    def suspect_link(self, node: NodeId, is_reset: bool = False) -> None:
         """Begin to measure the link to a peer, or continue to do so."""
         link = self._links.link_to(node)
         if link is None:
@@ -82,7 +66,7 @@ class SlowLinkSender:
                 timeout_s=self._ctx.config.replica_timeout_s,
                 usual_round_trip_s=lambda: self._usual_round_trip_s(node),
             )
-        link.record_suspicion()
+        link.record_suspicion(is_reset=is_reset)
 
     def can_split_repairs(self, node: NodeId) -> bool:
         """Whether a repair of any size that is sent to this peer now travels in pieces."""
@@ -98,7 +82,7 @@ class SlowLinkSender:
     ) -> None:
         """Like `Peers.send`, for a peer whose link is being measured."""
         link = self._links.link_to(node)
-        if link is None or timeout_s <= 0 or _is_sent_as_usual(link, request, lane):
+        if link is None or timeout_s <= 0 or self._is_sent_as_usual(link, request, lane):
             self._send_whole(node, request, timeout_s, on_reply)
             return
         transfer_id = next(self._transfer_ids)
@@ -107,6 +91,13 @@ class SlowLinkSender:
             self._begin(link, call, on_reply)
         except Overloaded as error:
             self._ctx.loop.call_soon(on_reply, node, error.with_traceback(None))
+
+    def _is_sent_as_usual(self, link: MeasuredLink, request: Request[Any], lane: Lane) -> bool:
+        for_repair = lane is Lane.BACKGROUND
+        if not for_repair and not link.splits_client_calls:
+            return True
+        bytes_max = UNQUEUED_BYTES_MAX if for_repair else link.whole_bytes_max(is_repair=False)
+        return not may_have_large_reply(request) and payload_bytes(request) <= bytes_max
 
     def _begin(self, link: MeasuredLink, call: SlowLinkCall, on_reply: OnReply[Any]) -> None:
         if link.call_counts[call.lane] >= CALLS_MAX or link.call_bytes[call.lane] >= CALL_BYTES_MAX:

@@ -14,7 +14,9 @@ FAILED_SHARE_MAX = 0.05
 class SmallWrites:
     """Writes one key to all of its primaries, twice a second."""
 
-    def __init__(self, world, ask, key):
+    def __init__(self, world, ask, key, *, has_large_writes):
+        # Clients' large writes are split only after they have blocked the link a second time.
+        self._discovery_s = 2 * BLOCKAGE_S_MAX if has_large_writes else BLOCKAGE_S_MAX
         self._world = world
         self._loop = world.loop
         self._ask = ask
@@ -41,7 +43,7 @@ class SmallWrites:
             links = {(node, peer) for peer in node.ctx.slow_links.by_peer}
             if not links <= self._measured_links:
                 self._measured_links |= links
-                self.excuse(BLOCKAGE_S_MAX, past_s=WRITE_S_MAX)
+                self.excuse(self._discovery_s, past_s=WRITE_S_MAX)
 
     async def _write(self):
         began_s = self._loop.time()

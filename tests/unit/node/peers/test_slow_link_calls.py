@@ -19,7 +19,6 @@ from dynamo.node.transfers.staging import StagingArea
 from dynamo.rpc.frames import encode_enclosed
 from dynamo.rpc.lanes import Lane
 from dynamo.rpc.messages.membership import Heartbeat
-from dynamo.rpc.messages.pubsub import DeliverMessages
 from dynamo.rpc.messages.replicas import CopyReply, ForwardPut, PutDone, ReplicaGet, ReplicaPut
 from dynamo.rpc.messages.transfers import EnclosedCall, ReadPiece, StorePiece
 from tests.unit.node.contexts import node_context
@@ -176,38 +175,21 @@ async def test_client_write_keeps_its_deadline_and_its_error_names_the_link():
     assert (pair.handled, pair.callee.slow_links.staging.reserved_bytes) == ([], 0)
 
 
-async def test_client_write_is_split_even_while_the_link_is_only_suspected():
+async def test_client_write_is_sent_whole_while_the_link_is_only_suspected():
     pair = Pair()
     pair.link.is_slow = False
     await pair.call(CLIENT_WRITE, 10)
-    assert (len(pair.handled), pair.sent.count(CLIENT_WRITE)) == (1, 0)
+    assert pair.sent == [CLIENT_WRITE]
 
 
-async def test_published_messages_keep_their_order_on_a_suspected_link():
+async def test_client_write_is_split_once_the_connection_has_been_blocked_twice():
     pair = Pair()
     pair.link.is_slow = False
-    pair.served[DeliverMessages] = pair.served[ReplicaPut]
-    batches = [
-        DeliverMessages(b"source", 1, [(b"c", STATE)]),
-        DeliverMessages(b"source", 2, [(b"c", b"small")]),
-    ]
-    await asyncio.gather(*(pair.call(batch, 10) for batch in batches))
-    assert pair.sent == batches
-
-
-async def test_client_read_that_a_full_link_delays_does_not_blame_the_peer():
-    with pytest.raises(Overloaded, match="slow link to n2"):
-        await Pair().call(READ, 0.5)
-
-
-async def test_requests_that_wait_for_one_link_are_limited_in_bytes(monkeypatch):
-    monkeypatch.setattr("dynamo.node.peers.slow_links.sender.CALL_BYTES_MAX", 3000)
-    pair = Pair()
-    calls = [pair.call(ReplicaPut(KEY, bytes(2000), ""), 2, Lane.BACKGROUND) for _ in range(3)]
-    outcomes = await asyncio.gather(*calls, return_exceptions=True)
-    assert outcomes[:-1] == [DONE, DONE]
-    assert isinstance(outcomes[-1], Overloaded)
-    assert not any(pair.link.call_bytes.values())
+    pair.sender.suspect_link(N2, is_reset=True)
+    await pair.call(CLIENT_WRITE, 10)
+    pair.sender.suspect_link(N2, is_reset=True)
+    await pair.call(CLIENT_WRITE, 10)
+    assert (len(pair.handled), pair.sent.count(CLIENT_WRITE)) == (2, 1)
 
 
 async def test_small_requests_do_not_lower_the_speed_that_repair_has_measured():
