@@ -334,7 +334,7 @@ def writes_follow_a_failed_write():
 
 
 def multi_writes_several_keys():
-    """A MULTI is accepted, although each of its keys can fail by itself."""
+    """A MULTI is accepted, although each of its keys can fail independently."""
     return _instead(transaction, "_require_single_written_key", lambda *_arguments: None)
 
 

@@ -6,7 +6,7 @@ Requests count machines in both machine states. Dumps and flushes rely on where 
 are, so they count machines only in MACHINE. The middle state is skipped only where the
 units are equivalent: no two members share a machine, or one machine holds all the data.
 
-An upgraded cluster that counts nodes changes over by itself (`is_due_to_count_machines`), but only
+An upgraded cluster that counts nodes switches automatically (`is_due_to_count_machines`), but only
 at `MACHINE_DEFAULT_LEVEL`. The rolling restart is over by then, so it needs no more machines to be
 up than it did before.
 

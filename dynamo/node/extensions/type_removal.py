@@ -24,7 +24,7 @@ order events. The versions of a type are ordered as described in `core/buckets/b
    callers may do both at once, but a removal counts as a re-creation: an activation outranks it,
    and only one definition of a cycle can become active (`bucket_types.py`). So a new definition
    becomes active only if the old one has not accepted a write since 3.
-6. A write that was still under way when its node learnt of the removal is not acknowledged
+6. A write that was still in flight when its node learned of the removal is not acknowledged
    (`node/requests/removed_types.py`).
 
 An interrupted removal leaves the type closing or removed. Repeating it continues from there, and

@@ -35,7 +35,7 @@ WINDOWS: Final = 4
 """A step also waits for disks and for further round trips, so one window would not fill a link."""
 
 _PAGES_PER_WINDOW: Final = 8
-"""A page as large as the window would queue on the link by itself, and shrink the window."""
+"""A page as large as the window would build a queue on the link, and shrink the window."""
 
 _FIRST_BYTES: Final = 64 * 2**10
 """The expected size of a message, until one of its kind has been seen."""
