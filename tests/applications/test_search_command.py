@@ -135,10 +135,16 @@ def test_fault_search_does_not_leak_processes_or_ports(tmp_path, end):
 
 
 @pytest.mark.parametrize(
-    ("flags", "expected_status", "message"),
-    [([], 0, "WARNING: incomplete fault search"), (["--require-complete"], 125, "inconclusive")],
+    ("ci", "flags", "expected_status", "message"),
+    [
+        ("false", [], 0, "WARNING: incomplete fault search"),
+        ("", ["--require-complete"], 125, "inconclusive"),
+        ("true", [], 125, "inconclusive"),
+        ("true", ["--allow-incomplete"], 0, "WARNING: incomplete fault search"),
+    ],
 )
-def test_exhausted_budget_warns_or_fails(search, flags, expected_status, message):
+def test_exhausted_budget_warns_or_fails(search, monkeypatch, ci, flags, expected_status, message):
+    monkeypatch.setenv("CI", ci)
     work = f"{SEND} SET n 1; sleep 1"
     status, output = search(*BRIEF, "--budget", "1", *flags, "--", "sh", "-c", work)
     assert status == expected_status, output

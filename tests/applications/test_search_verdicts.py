@@ -100,6 +100,10 @@ async def test_short(dynamo_simulation):
 @pytest.mark.dynamo_faults(budget_s=1e-6, require_complete=True)
 async def test_required(dynamo_simulation):
     await is_acknowledged(dynamo_simulation)
+
+@pytest.mark.dynamo_faults(budget_s=1e-6, require_complete=False)
+async def test_waived(dynamo_simulation):
+    await is_acknowledged(dynamo_simulation)
 """
 
 
@@ -133,7 +137,10 @@ def test_exhausted_budget_warns_unless_a_complete_search_is_required(tmp_path):
     warning = output.partition("WARNING: incomplete fault search")[2]
     assert "test_short" in warning
     assert "test_complete" not in warning
-    assert failed_tests(pytest_in(tmp_path, "--dynamo-require-complete")) == {"short", "required"}
+    required = pytest_in(tmp_path, "--dynamo-require-complete")
+    assert failed_tests(required) == {"short", "required", "waived"}
+    in_ci = pytest_in(tmp_path, "-k", "short or waived", CI="true")
+    assert failed_tests(in_ci) == {"short"}
 
 
 def test_callers_that_share_a_client_race_only_under_faults():

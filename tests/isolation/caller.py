@@ -17,7 +17,7 @@ _NEEDED = re.compile(
 """All that a quick test inherits: what Python and pytest need to run."""
 
 _NEVER_INHERITED = re.compile(
-    r"DYNAMO_\w+|\w*COLOR\w*|TTY_\w+|TERM|COLUMNS|LINES|GITHUB_ACTIONS|LANG\w*|LC_\w+"
+    r"DYNAMO_\w+|\w*COLOR\w*|TTY_\w+|TERM|COLUMNS|LINES|CI|GITHUB_ACTIONS|LANG\w*|LC_\w+"
 )
 """Other tests inherit the rest, since they fetch programs through proxies and into caches."""
 

@@ -178,7 +178,8 @@ class SimulationFixture(FaultMethods[SimulatedFault]):
     def heal(self, source: str = "", target: str = "") -> Awaitable[None]:
         """End the faults between `source` and `target`, all faults of `source`, or by default all.
 
-        Killed and paused nodes are not affected; use `start` to bring them back.
+        If `source` is a fault, such as "throttle n1", only that fault ends. Killed and paused nodes
+        are not affected; use `start` to bring them back.
         """
         return self.send_order(FaultInjector.heal, source, target)
 

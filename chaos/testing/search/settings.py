@@ -1,7 +1,8 @@
 """Fault search settings and their validation, shared by the pytest marker and the command."""
 
+import os
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
 from chaos.clusters.simulated import why_impossible_in_simulation
@@ -60,6 +61,10 @@ _RULES: Final[Mapping[str, tuple[Callable[[Any], bool], str]]] = {
 """For each argument of the marker `dynamo_faults`: its validator, and the valid values in words."""
 
 
+def _runs_in_ci() -> bool:
+    return os.environ.get("CI", "").lower() not in ("", "0", "false")
+
+
 @dataclass(frozen=True, slots=True, kw_only=True)
 class SearchSettings:
     """The settings of the fault search for one test.
@@ -72,7 +77,8 @@ class SearchSettings:
         seeds: the number of random cases that must pass, regardless of the budget. If None, up to
             `SEEDS_DEFAULT` are tried within the budget.
         budget_s: the real time after which the search starts no new runs.
-        require_complete: fail, instead of warning, if the budget cuts the search short.
+        require_complete: fail, instead of warning, if the budget cuts the search short. This is
+            the default in CI, where nobody reads the output of a test that passes.
         timeout_s: how long a run may take, on the application's clock.
         continues_after_failure: keep searching after a failure, to count all failing runs.
     """
@@ -84,7 +90,7 @@ class SearchSettings:
     pairs: int = 40
     seeds: int | None = None
     budget_s: float = 90.0
-    require_complete: bool = False
+    require_complete: bool = field(default_factory=_runs_in_ci)
     timeout_s: float = 600.0
     first_seed: int = 0
     continues_after_failure: bool = False
