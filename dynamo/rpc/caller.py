@@ -92,6 +92,8 @@ class OutgoingConnections(PeerConnections):
         replies_late: number of replies that came after the call had timed out.
         on_bulk_delayed: called with a peer whose reply was late while bulk data was moving,
             and whether its connection is being reset for that reason.
+        on_crowded_out: called with a peer whose large replies kept arriving while its reply to a
+            heartbeat did not.
     """
 
     def __init__(
@@ -110,6 +112,7 @@ class OutgoingConnections(PeerConnections):
         self.requests_out = 0
         self.replies_late = 0
         self.on_bulk_delayed: Callable[[NodeId, bool], None] = lambda _node, _is_reset: None
+        self.on_crowded_out: Callable[[NodeId], None] = lambda _node: None
 
     def on_connection_lost(self, caller: "OutgoingConnection") -> None:
         """The connection of `caller` has ended. Its open calls fail after this."""
@@ -252,6 +255,10 @@ class OutgoingConnection(PeerConnection):
         """Note that a reply is late. If bulk data has been moving, the link may be slow."""
         if self._loop.time() - self._bulk_moved_s <= BULK_RECENT_S:
             self._caller_owner.on_bulk_delayed(self.node, is_reset)
+
+    def has_received_bulk_within(self, duration_s: float) -> bool:
+        """Whether part of a large reply has arrived that recently."""
+        return self._loop.time() - self._partial_frame_s < duration_s
 
     @property
     def _written_id(self) -> int:

@@ -149,6 +149,7 @@ class PeerConnection(asyncio.Protocol):
         # those that were written should have been transmitted.
         self._bulk_received_s = self._bulk_sent_s = -math.inf
         self._bulk_moved_s = -math.inf
+        self._partial_frame_s = -math.inf
         self.address = "?"
         self.proven: str | None = None
 
@@ -191,7 +192,8 @@ class PeerConnection(asyncio.Protocol):
         try:
             bodies = self._decoder.feed(data)
             if not bodies and size_bytes >= BULK_BYTES_MIN:
-                self._bulk_moved_s = self._loop.time()
+                self._partial_frame_s = self._loop.time()
+                self._bulk_moved_s = self._partial_frame_s
                 if size_bytes >= _BULK_READ_BYTES_MIN:
                     self._bulk_received_s = self._bulk_moved_s
             if bodies and not self._greeted:

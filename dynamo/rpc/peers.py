@@ -175,6 +175,13 @@ class Peers(OutgoingConnections):
         if (caller := self._callers.get(node)) is not None:
             caller.report_delay(is_reset=is_reset)
 
+    def report_lost_heartbeat(self, node: NodeId, waited_s: float) -> None:
+        """Note that a heartbeat was given up after this time, which may call `on_crowded_out`."""
+        caller = self._callers.get(node)
+        # A peer that is paused or cut off has sent nothing for most of that time.
+        if caller is not None and caller.has_received_bulk_within(waited_s / 2):
+            self.on_crowded_out(node)
+
     async def wait_for_dial(self, node: NodeId, timeout_s: float | None = None) -> None:
         """Wait until the dial to a peer has ended, if one is in progress."""
         link = self._link(node)

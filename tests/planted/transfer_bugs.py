@@ -8,8 +8,11 @@ from dynamo.node.peers.slow_links.sender import SlowLinkSender
 from dynamo.node.peers.slow_links.transfers import PeerTransfer
 from dynamo.node.requests.primary_wait import PrimaryWait
 from dynamo.node.stores.removal_tracker import RemovalTracker
+from dynamo.node.transfers import futile_reads
+from dynamo.node.transfers.measured_link import MeasuredLink, RepairInProgress
 from dynamo.node.transfers.staging import StagingArea
 from dynamo.node.transfers.window import CongestionWindow
+from dynamo.rpc.lanes import Lane
 from tests.planted.replacing import replaced
 
 
@@ -39,6 +42,45 @@ def never_shrinks_the_window():
 
 def keeps_abandoned_transfers():
     return patch.object(StagingArea, "_expire_later", lambda *_: None)
+
+
+def queues_every_read_repair():
+    class Forgetful(dict):
+        def get(self, _key):
+            return None
+
+        def pop(self, _key):
+            return RepairInProgress(b"")
+
+    def wrong(initialize):
+        def initialize_forgetful(link, *arguments, **options):
+            initialize(link, *arguments, **options)
+            link.read_repairs = Forgetful()
+
+        return initialize_forgetful
+
+    return replaced(MeasuredLink, "__init__", wrong)
+
+
+def lets_clients_bypass_the_window():
+    def wrong(send):
+        def send_clients_whole(link_sender, node, request, timeout_s, on_reply, lane):
+            if lane is Lane.CLIENT:
+                link_sender._send_whole(node, request, timeout_s, on_reply)
+            else:
+                send(link_sender, node, request, timeout_s, on_reply, lane)
+
+        return send_clients_whole
+
+    return replaced(SlowLinkSender, "send", wrong)
+
+
+def never_pauses_futile_reads():
+    return patch.object(futile_reads, "PAUSE_FACTOR", 0)
+
+
+def never_notices_that_reads_crowd_a_link():
+    return patch.object(SlowLinkSender, "_record_crowding", lambda *_: None)
 
 
 def counts_writes_whose_pieces_are_outstanding():

@@ -368,7 +368,7 @@ class KeyFollower:
                     showings[id(shown)] = shown, self._choose(followed, shown, first, is_confirmed)
                 _, showing = showings[id(shown)]
             if showing.is_new or (key in watch.failing and not showing.is_withheld):
-                if not watch.offer(key, render()):
+                if not watch.offer(key, render(as_json=watch.as_json)):
                     continue
                 watch.failing.pop(key, None)
                 if found.is_from_stand_ins and not showing.shown.state.is_from_stand_ins:

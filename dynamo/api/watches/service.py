@@ -134,6 +134,7 @@ class WatchService:
         credentials: LoginCredentials | None,
         *,
         is_proxied: bool = False,
+        as_json: bool = False,
     ) -> AsyncGenerator[list[bytes], None]:
         """Watch some keys or one prefix, until the generator is closed or an event says why not."""
         try:
@@ -142,7 +143,7 @@ class WatchService:
             yield [self._renderer.ended(error)]
             return
         on_room = self._topics.follower.show_current_states
-        watch = Watch(bucket, interests, credentials, on_room, self._unsent)
+        watch = Watch(bucket, interests, credentials, on_room, self._unsent, as_json=as_json)
         self._add(watch)
         if is_proxied:
             self._moves.add(watch, self._loop.time())

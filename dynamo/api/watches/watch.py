@@ -18,10 +18,10 @@ UNSENT_BYTES_MAX: Final = 4 * EVENT_BYTES_MAX
 
 
 class EventRenderer(Protocol):
-    """Encodes events for a front end. All watches of a key share the result."""
+    """Encodes events for a front end. Watches of a key that want the same form share the result."""
 
-    def state(self, key: Key, view: ObjectView) -> bytes:
-        """A key's state, in at most about `EVENT_BYTES_MAX`."""
+    def state(self, key: Key, view: ObjectView, *, as_json: bool) -> bytes:
+        """A key's state, in at most about `EVENT_BYTES_MAX`. `as_json` embeds JSON values."""
 
     def key_error(self, key: Key, error: DynamoError) -> bytes:
         """Why a key cannot be read."""
@@ -50,6 +50,7 @@ class Watch:
     """The state of one watch. Keys are encoded, and have no generation tag.
 
     Attributes:
+        as_json: the form of its events; see `EventRenderer.state`.
         shown: the latest state of each key that the client has been or is about to be sent.
         failing: the keys whose latest event is an error.
         has_ended: no further event is added.
@@ -65,6 +66,7 @@ class Watch:
         "_unsent_bytes",
         "_unsynced",
         "_wake",
+        "as_json",
         "bucket",
         "credentials",
         "failing",
@@ -81,12 +83,15 @@ class Watch:
         credentials: LoginCredentials | None,
         on_room: Callable[["Watch", Iterable[bytes]], None],
         all_unsent: UnsentEvents,
+        *,
+        as_json: bool = False,
     ) -> None:
         """`on_room` is called with keys whose events were dropped, once there is room for them."""
         self.bucket = bucket
         self.interests = interests
         self.is_prefix = interests[0].is_prefix
         self.credentials = credentials
+        self.as_json = as_json
         self.shown: dict[bytes, ShownState] = {}
         self.failing: dict[bytes, None] = {}
         self.has_ended = False

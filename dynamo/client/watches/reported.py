@@ -15,6 +15,16 @@ FIRST_PAUSE_S: Final = 1.0
 PAUSE_S_MAX: Final = 30.0
 """The pause between two reads of a key doubles up to this."""
 
+OUTAGE_PAUSE_S_MAX: Final = 600.0
+"""Replaces that limit for a large value that has been read, while some nodes are unreachable."""
+
+LARGE_VALUE_QUORUMS: Final[tuple[dict[str, str], ...]] = (
+    {"r": "all", "pr": "all"},
+    {"r": "all"},
+    {},
+)
+"""The reads of a large value, best first. Only the first is certain to find the announced one."""
+
 _MISSING: Final = 0
 
 
@@ -26,17 +36,20 @@ class NeededRead:
         is_too_large: the node announced a change without the content. Otherwise, the key was
             reported earlier, and this connection has omitted it or has asked only stand-ins.
         has_result: some read has succeeded.
+        better_quorums: those of `LARGE_VALUE_QUORUMS` that are better than every successful read.
     """
 
     is_too_large: bool
     due_s: float = 0.0
     pause_s: float = FIRST_PAUSE_S
     has_result: bool = False
+    better_quorums: tuple[dict[str, str], ...] = LARGE_VALUE_QUORUMS
 
-    def postpone(self, now_s: float) -> None:
-        """Plan the next read."""
-        self.due_s = now_s + self.pause_s
-        self.pause_s = min(2 * self.pause_s, PAUSE_S_MAX)
+    def postpone(self, now_s: float, *, is_outage: bool = False) -> None:
+        """Plan the next read. With `is_outage`, it is unlikely to help before a node returns."""
+        pause_s = min(self.pause_s, OUTAGE_PAUSE_S_MAX if is_outage else PAUSE_S_MAX)
+        self.due_s = now_s + pause_s
+        self.pause_s = 2 * pause_s
 
 
 def is_unknown_to_stand_ins(found: Found[Value]) -> bool:
@@ -107,6 +120,10 @@ class ReportedStates:
 
     def _on_notice(self, event: WatchEvent) -> None:
         if event.unreachable is not None:
+            if set(self.unreachable).difference(event.unreachable):  # a node has returned
+                for read in self.needed_reads.values():
+                    read.due_s = 0.0
+                    read.pause_s = FIRST_PAUSE_S
             self.unreachable = event.unreachable
         elif event.error is not None:
             self.listing_error = event.error

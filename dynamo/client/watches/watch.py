@@ -4,7 +4,7 @@ import random
 import time
 from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from dataclasses import replace
 from itertools import islice
 from typing import Final
@@ -203,19 +203,15 @@ class ReconnectingWatch:
     async def _read(self, key: bytes, needed: NeededRead) -> Found[Value] | DynamoError | None:
         """Read a key, and plan another read unless the result is conclusive.
 
-        The node may have seen a large value on a single replica, and does not announce it again. So
-        only a read from all replicas is certain to include it. An omitted key that turns out to
-        exist is read until it is gone, or until the connection reports it.
+        The node may have seen a large value on a single replica, and does not announce it again.
+        The read may also go to a node on the other side of a partition. So only a read from all
+        primaries is certain to include it. An omitted key that turns out to exist is read until it
+        is gone, or until the connection reports it.
         """
-        found: Found[Value] | None = None
-        is_conclusive = False
         try:
             if needed.is_too_large:
-                with suppress(QuorumError, DeadlineExceeded):
-                    found = await self._get(key, r="all")
-                    is_conclusive = True
-                if found is None and not needed.has_result:
-                    found = await self._get(key)
+                found = await self._read_large(key, needed)
+                is_conclusive = not needed.better_quorums
             else:
                 found = await self._get(key, pr=1)
                 is_conclusive = not found
@@ -223,10 +219,28 @@ class ReconnectingWatch:
             needed.postpone(time.monotonic())
             return error
         needed.has_result = True
-        needed.postpone(time.monotonic())
+        is_outage = needed.is_too_large and bool(self._reported.unreachable)
+        needed.postpone(time.monotonic(), is_outage=is_outage)
         if is_conclusive:
             del self._reported.needed_reads[key]
         return found
+
+    async def _read_large(self, key: bytes, needed: NeededRead) -> Found[Value] | None:
+        """Read with the best quorum that can be met; None if an earlier read was as good."""
+        is_late = False
+        for rank, quorum in enumerate(needed.better_quorums):
+            if is_late and quorum:
+                continue  # other keys wait meanwhile, so only the ordinary read follows a timeout
+            try:
+                found = await self._get(key, **quorum)
+            except (QuorumError, DeadlineExceeded) as error:
+                if not quorum:
+                    raise
+                is_late = isinstance(error, DeadlineExceeded)
+            else:
+                needed.better_quorums = needed.better_quorums[:rank]
+                return found
+        return None
 
 
 def _names_by_bytes(keys: Name | Iterable[Name] | None) -> dict[bytes, Name]:

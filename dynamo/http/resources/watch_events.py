@@ -27,7 +27,7 @@ class JsonEventRenderer:
     def __init__(self, api: Api) -> None:
         self._api = api
 
-    def state(self, key: Key, view: ObjectView) -> bytes:
+    def state(self, key: Key, view: ObjectView, *, as_json: bool) -> bytes:
         """What a read of `/versions` or `/datatypes` returns, plus the key."""
         name = _name_of(key)
         rest: _Document = {"clock": self._api.admin.named_clock(view)}
@@ -38,18 +38,18 @@ class JsonEventRenderer:
             expired = {"expired": True} if view.expired else {}
             return _encode(name | {"values": []} | expired | context | rest)
         if not _is_large(view):
-            event = _encode(name | self._content_of(key, view) | rest)
+            event = _encode(name | self._content_of(key, view, as_json) | rest)
             if len(event) <= EVENT_BYTES_MAX:
                 return event
         # No context, since a write with it would replace values that the client has not seen.
         return _encode(name | {"too_large": True} | rest)
 
-    def _content_of(self, key: Key, view: ObjectView) -> _Document:
+    def _content_of(self, key: Key, view: ObjectView, as_json: bool) -> _Document:
         properties = self._api.buckets.properties(key.bucket_type, key.bucket)
         content = view.content
         if content is None or content.kind != properties.everything.get("datatype"):
             view = with_datatype_rendered(view)
-            values = [bulk_sibling_of(one, view.now_ms) for _, one in view.values]
+            values = [bulk_sibling_of(one, view.now_ms, as_json=as_json) for _, one in view.values]
             policy = {"conflict_policy": "causal"} if len(values) > 1 and view.is_causal else {}
             return {"values": values, "context": view.context, **policy}
         value = datatype_to_json(as_json_value(content.root.visible_value(content.kind)))
@@ -83,7 +83,8 @@ class JsonEventRenderer:
 
 
 def _encode(document: object) -> bytes:
-    return escape_line_breaks(to_json(document))
+    # An embedded JSON value may have line breaks, but only between its tokens.
+    return escape_line_breaks(to_json(document).replace(b"\n", b"").replace(b"\r", b""))
 
 
 def _name_of(key: Key) -> _Document:

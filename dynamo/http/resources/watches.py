@@ -12,7 +12,7 @@ from dynamo.core.watches.interests import Interest
 from dynamo.core.watches.limits import KEYS_MAX
 from dynamo.errors import BadRequest
 from dynamo.http.credentials import credentials_in
-from dynamo.http.parameters import query_entries
+from dynamo.http.parameters import parse_query, query_entries, wants_json
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import StreamedReply
 from dynamo.http.request import Headers, HttpRequest
@@ -55,7 +55,13 @@ class WatchHandlers:
         if not self._logins.is_enforced_for(credentials):
             credentials = None  # they may be unverified, and of any size
         is_proxied = may_be_proxied(request.headers, *self._own_address)
-        events = self.service.events(bucket, interests, credentials, is_proxied=is_proxied)
+        events = self.service.events(
+            bucket,
+            interests,
+            credentials,
+            is_proxied=is_proxied,
+            as_json=wants_json(parse_query(query)),
+        )
         if EVENT_STREAM in request.headers.get("Accept", "").lower():
             media_type, chunks = EVENT_STREAM, _as_event_stream(events)
         else:

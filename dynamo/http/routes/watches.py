@@ -34,7 +34,7 @@ def routes() -> Iterator[HttpRoute]:
             " with `prefix`, which also requires the permission to list keys. The response has JSON"
             " lines, or server-sent events if `Accept` asks for `text/event-stream`.",
             _STREAM,
-            (WATCHED_KEY, "prefix"),
+            (WATCHED_KEY, "prefix", "json"),
             needs=(Permission.GET,),
             tag=BUCKETS,
             no_store=True,

@@ -17,6 +17,7 @@ from typing import Any, Final
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError, PeerError, PeerLost
 from dynamo.node.calls import Send, raise_if_error
+from dynamo.node.transfers.futile_reads import FutileReads
 from dynamo.node.transfers.message_sizes import payload_bytes
 from dynamo.node.transfers.pieces import PieceTransfer
 from dynamo.node.transfers.window import BYTES_MAX, CongestionWindow, MessageInFlight, TrafficLane
@@ -83,9 +84,11 @@ class MeasuredLink:
     Attributes:
         node: the peer.
         is_slow: transfers have filled the link, so a large message would block it.
+        is_crowded: large replies have kept the reply to a heartbeat from arriving.
         transfers: the transfers that are under way in pieces.
         piece_arrived_s: when a repair in pieces was last seen to advance.
         transfer_slots: limit those transfers, by class of traffic.
+        futile_reads: paces the transfers of large replies to clients.
         call_counts: the calls that have begun and not ended, by lane.
         call_bytes: the size of their requests.
         read_repairs: by encoded key, the read repairs among those calls.
@@ -108,9 +111,11 @@ class MeasuredLink:
         self._target_s = min(DELAY_S_MAX, timeout_s / 4)
         self.window = CongestionWindow(self._target_s, FIRST_WINDOW_BYTES)
         self.is_slow = False
+        self.is_crowded = False
         self.transfers: list[PieceTransfer[Any]] = []
         self.piece_arrived_s = -math.inf
         self.transfer_slots = {lane: asyncio.Semaphore(TRANSFERS_AT_ONCE) for lane in TrafficLane}
+        self.futile_reads = FutileReads()
         self.call_counts = dict.fromkeys(Lane, 0)
         self.call_bytes = dict.fromkeys(Lane, 0)
         self.read_repairs: dict[bytes, RepairInProgress] = {}
@@ -237,7 +242,9 @@ class MeasuredLink:
         is_limited = flight.is_limited and 2 * size_bytes >= flight.size_bytes
         flight = flight._replace(size_bytes=size_bytes, is_limited=is_limited)
         self.window.on_arrived(flight, round_trip_s)
-        if is_limited and delay_s > self._target_s / 2:
+        # Reads alone must not cause writes to be split, which travel in the other direction.
+        is_evidence = flight.lane is not TrafficLane.WRITES or self.splits_client_calls
+        if is_limited and is_evidence and delay_s > self._target_s / 2:
             self._record_full()
 
     def _record_full(self) -> None:

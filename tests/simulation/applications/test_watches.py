@@ -6,7 +6,7 @@ import random
 import re
 import threading
 import time
-from contextlib import aclosing, asynccontextmanager, suppress
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, suppress
 
 import aiohttp
 import pytest
@@ -365,7 +365,7 @@ def test_large_value_is_read_again_until_all_replicas_have_responded(monkeypatch
                 finally:
                     watch._get = get
 
-            async def stale_get(_key, r=None):
+            async def stale_get(_key, r=None, **_options):
                 if r == "all":
                     raise QuorumError("R", needed=3, got=2, definite=True)
                 return old
@@ -376,6 +376,67 @@ def test_large_value_is_read_again_until_all_replicas_have_responded(monkeypatch
                 await eventually(lambda: mirror.items["k"].startswith("new"))
 
     passes(test)
+
+
+@pytest.mark.parametrize(
+    ("padding", "bytes_max"), [(LARGE, unread.STATES_BYTES_MAX), ("", 0)], ids=["large", "backlog"]
+)
+def test_read_on_the_other_side_of_a_partition_is_not_final(monkeypatch, padding, bytes_max):
+    async def test(cluster):
+        async with (
+            cluster.client("n1", "n3", "n4") as client,
+            cluster.client("n2") as other,
+            AsyncExitStack() as stack,
+        ):
+            writer = other.bucket("b", codec=TEXT)
+            await writer.put_many(dict.fromkeys(KEYS, "old"), w="all")
+            bucket = client.bucket("b", codec=TEXT)
+            mirrors = [await stack.enter_async_context(mirror_of(bucket, KEYS)) for _ in range(6)]
+            async with cluster.fault("split n1,n2 n3,n4,n5"):
+                await asyncio.sleep(5)
+                for key in KEYS:
+                    with suppress(DynamoError):
+                        await writer.update(key, lambda _: "new" + padding)
+                await asyncio.sleep(3)
+                assert any("n3" in mirror.statuses[-1].unreachable for mirror in mirrors)
+            await asyncio.sleep(60)
+            stored = [found.value[:3] for found in await writer.get_many(KEYS, pr="all")]
+            assert "new" in stored
+            for mirror in mirrors:
+                assert [mirror.items[key][:3] for key in KEYS] == stored
+
+    monkeypatch.setattr(unread, "STATES_BYTES_MAX", bytes_max)
+    passes(test)
+
+
+def test_large_value_is_rarely_read_while_a_primary_is_down(monkeypatch):
+    get = SingleKeyRequests.get
+    reads = []
+
+    async def counted_get(requests, key, **options):
+        found = None
+        try:
+            return (found := await get(requests, key, **options))
+        finally:
+            reads.append((options, found))
+
+    async def test(cluster):
+        async with cluster.client("n1") as client:
+            bucket = client.bucket("b", codec=TEXT)
+            await bucket.put_many(dict.fromkeys(KEYS, LARGE), w="all")
+            monkeypatch.setattr(SingleKeyRequests, "get", counted_get)
+            async with AsyncExitStack() as stack:
+                async with cluster.kill("n2"):
+                    await asyncio.sleep(5)
+                    mirror = await stack.enter_async_context(mirror_of(bucket, KEYS))
+                    assert len(mirror.items) == len(KEYS)
+                    await asyncio.sleep(70)
+                    reads.clear()
+                    await asyncio.sleep(50)
+                    assert not reads
+                await eventually(lambda: any(found for _, found in reads), 6)
+
+    passes(test, timeout_s=400)
 
 
 def test_large_values_that_time_out_do_not_block_other_keys(monkeypatch):

@@ -10,7 +10,7 @@
 
 import asyncio
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from typing import Any, Final
 
 from dynamo.errors import DynamoError, Overloaded, PeerLost, PeerUnreachable
@@ -176,7 +176,11 @@ class SlowLinkCall:
         raise self._failure(text)
 
     async def _download(self, transfer_id: int, size_bytes: int) -> Reply:
+        futile_reads = self._link.futile_reads
+        is_paced = not (self._is_background or self.request.is_write)
         try:
+            if is_paced:
+                await futile_reads.admit(size_bytes)
             async with self._transfer_slot():
                 with self._staging(transfer_id, size_bytes) as staged:
                     if key := self._repaired_key():
@@ -184,7 +188,8 @@ class SlowLinkCall:
                     download = ReplyDownload(
                         self._ctx, self._link, self._piece_lane, transfer_id, staged
                     )
-                    with self._running(download, None):
+                    observing = futile_reads.observing(download) if is_paced else nullcontext()
+                    with self._running(download, None), observing:
                         await download.run()
                     return parse_enclosed_reply(staged.data, self.request)
         except DynamoError as error:

@@ -3,7 +3,8 @@
     a repair            waits for room in the window, and may take as long as it makes progress
     a client's request  is sent as usual unless the link is known to be slow, and keeps its deadline
 
-A request or reply that exceeds the window travels in pieces (`calls.py`).
+A request or reply that exceeds the window travels in pieces (`calls.py`). If only large replies are
+known to block the link, clients' reads are split, but their writes are not.
 
 A request that waits here may contain a value that is deleted meanwhile. Its keys are therefore held
 until the call has ended, which postpones the collection of their tombstones (step 8 in
@@ -53,6 +54,7 @@ class SlowLinkSender:
         self._usual_round_trip_s = usual_round_trip_s
         self._transfer_ids = count(holder.process // 2)  # so a restarted node reuses none
         peers.on_bulk_delayed = self.suspect_link
+        peers.on_crowded_out = self._record_crowding
         self._links.begin_measuring = self.suspect_link
         peers.divert(self._links.by_peer, self.send)
 
@@ -67,6 +69,10 @@ class SlowLinkSender:
                 usual_round_trip_s=lambda: self._usual_round_trip_s(node),
             )
         link.record_suspicion(is_reset=is_reset)
+
+    def _record_crowding(self, node: NodeId) -> None:
+        self.suspect_link(node)
+        self._links.by_peer[node].is_crowded = True
 
     def can_split_repairs(self, node: NodeId) -> bool:
         """Whether a repair of any size that is sent to this peer now travels in pieces."""
@@ -95,7 +101,8 @@ class SlowLinkSender:
     def _is_sent_as_usual(self, link: MeasuredLink, request: Request[Any], lane: Lane) -> bool:
         for_repair = lane is Lane.BACKGROUND
         if not for_repair and not link.splits_client_calls:
-            return True
+            is_large_read = link.is_crowded and may_have_large_reply(request)
+            return request.is_write or not is_large_read
         bytes_max = UNQUEUED_BYTES_MAX if for_repair else link.whole_bytes_max(is_repair=False)
         return not may_have_large_reply(request) and payload_bytes(request) <= bytes_max
 

@@ -21,6 +21,9 @@ HINTLESS_MECHANISMS = ("anti_entropy", "read_repair")
 
 VALUES_MAX = 120
 
+READ_KEYS = 4
+"""How many values the readers and the watch request."""
+
 UPDATE_BYTES_MAX = 3_500_000
 """The most members that fit into one update of a data type."""
 
@@ -53,6 +56,11 @@ class BottleneckPlan:
             the cluster is at that release's feature level.
         combination: the settings, and the properties of the transferred keys' bucket.
         sibling_count: how many concurrent values share the bytes of each key.
+        reader_count: how many clients of the slow node keep reading values across its link.
+        has_watch: another of its clients watches those values.
+        read_bytes: the size of each of those values.
+        rereads: a client keeps reading the transferred keys, and each read finds them missing.
+        has_down_node: the last node stays down during the repair. It has none of the keys.
     """
 
     mechanism: str = "anti_entropy"
@@ -68,10 +76,25 @@ class BottleneckPlan:
     stragglers_s_max: float = 2.0
     combination: Combination = field(default_factory=Combination)
     sibling_count: int = 1
+    reader_count: int = 0
+    has_watch: bool = False
+    read_bytes: int = 70_000
+    rereads: bool = False
+    has_down_node: bool = False
 
     @property
     def n_val(self):
         return self.combination.values.get("n_val", 3)
+
+    @property
+    def has_large_requests(self):
+        """Whether clients move values across the slow link during the repair."""
+        return "overwritten" in self.fates or self.requested_bytes > 0
+
+    @property
+    def requested_bytes(self):
+        """The size of the values that the readers and the watch request at once."""
+        return self.read_bytes * (self.reader_count + (READ_KEYS if self.has_watch else 0))
 
     @property
     def total_bytes(self):
@@ -84,7 +107,30 @@ def collection_s(stragglers_s_max):
 
 
 def draw(seed):
-    """The plan for a seed. One in four keeps the default properties and settings."""
+    """The plan for a seed. Clients compete with repair in some of those with default settings."""
+    plan = draw_without_clients(seed)
+    rng = random.Random(f"{seed}/bottlenecks/clients")
+    if rng.random() < 0.25:
+        plan = _draw_transfers(seed)
+    if plan.combination.values or plan.mechanism in MOVES or plan.releases != "current":
+        return plan
+    # Tombstones are collected only while all nodes are up, and events restart nodes.
+    has_down_node = not {*plan.fates} & {*REMOVALS} and rng.random() < 0.5
+    return replace(
+        plan,
+        nodes=4,
+        reader_count=rng.choice((0, 2, 8)),
+        has_watch=rng.random() < 0.5,
+        read_bytes=int(rng.choice((0.1, 0.7, 2.3)) * plan.bytes_per_s),
+        rereads=rng.random() < 0.3,
+        has_down_node=has_down_node,
+        events=() if has_down_node else plan.events,
+        delay_s=rng.choice((plan.delay_s, plan.delay_s, 0.22)),
+    )
+
+
+def draw_without_clients(seed):
+    """One plan in four keeps the default properties and settings."""
     plan = _draw_transfers(seed)
     rng = random.Random(f"{seed}/bottlenecks/crossing")
     if rng.random() < 0.25:

@@ -14,9 +14,13 @@ FAILED_SHARE_MAX = 0.05
 class SmallWrites:
     """Writes one key to all of its primaries, twice a second."""
 
-    def __init__(self, world, ask, key, *, has_large_writes):
-        # Clients' large writes are split only after they have blocked the link a second time.
-        self._discovery_s = 2 * BLOCKAGE_S_MAX if has_large_writes else BLOCKAGE_S_MAX
+    def __init__(self, world, ask, key, plan):
+        # Clients' large requests may be split only after they have blocked the link a second time,
+        # and the replies that were requested before that must still cross it.
+        blockage_count = 2 if plan.has_large_requests else 1
+        self._discovery_s = (
+            blockage_count * BLOCKAGE_S_MAX + plan.requested_bytes / plan.bytes_per_s
+        )
         self._world = world
         self._loop = world.loop
         self._ask = ask

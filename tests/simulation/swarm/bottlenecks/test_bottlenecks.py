@@ -13,6 +13,7 @@ from tests.simulation.swarm.bottlenecks.plans import (
     BottleneckPlan,
     collection_s,
     draw,
+    draw_without_clients,
 )
 from tests.simulation.swarm.bottlenecks.trial import run_plan
 
@@ -49,6 +50,28 @@ PLANS = {
     ),
     "read repair before the level is raised": BottleneckPlan(
         mechanism="read_repair", value_bytes=8000, fates=("kept",) * 32, releases="not_upgraded"
+    ),
+    "reads during a rebuild": BottleneckPlan(mechanism="rebuild", rereads=True),
+    "heavy readers and a watch": BottleneckPlan(
+        mechanism="handoff",
+        nodes=4,
+        bytes_per_s=100_000,
+        value_bytes=10_000,
+        fates=("kept",) * 60,
+        delay_s=0.05,
+        reader_count=8,
+        has_watch=True,
+        has_down_node=True,
+    ),
+    "distant readers whose replies are late": BottleneckPlan(
+        mechanism="handoff",
+        nodes=4,
+        bytes_per_s=100_000,
+        value_bytes=10_000,
+        fates=("kept",) * 60,
+        delay_s=0.22,
+        reader_count=8,
+        read_bytes=40_000,
     ),
     "resets": BottleneckPlan(mechanism="handoff", value_bytes=450_000, reset_every_s=7),
     "restarted sender": BottleneckPlan(mechanism="handoff", events=("restart_peer",)),
@@ -93,12 +116,45 @@ def test_repair_finishes_and_resurrects_nothing(name):
         (transfer_bugs.never_applies_the_window, "small hints", "repair stalls"),
         (transfer_bugs.never_shrinks_the_window, "slowdown", "small requests fail"),
         (transfer_bugs.keeps_abandoned_transfers, "restarted sender", "repair stalls"),
+        (transfer_bugs.queues_every_read_repair, "reads during a rebuild", "waiting bytes"),
+        (
+            transfer_bugs.lets_clients_bypass_the_window,
+            "heavy readers and a watch",
+            "repair stalls",
+        ),
+        (
+            transfer_bugs.never_notices_that_reads_crowd_a_link,
+            "distant readers whose replies are late",
+            "repair stalls",
+        ),
     ],
 )
 def test_planted_bug_is_detected(bug, name, rule):
     with bug():
         results = (run_plan(seed, PLANS[name]) for seed in range(5))
         assert any(found.rule == rule for result in results for found in result.violations)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [73065, 73184, 92017])
+def test_seed_that_has_failed_before_passes(seed):
+    result = run_plan(seed, draw_without_clients(seed))
+    assert not result.violations, str(result)
+
+
+@pytest.mark.slow
+def test_repair_finishes_beside_futile_reads_only_because_they_pause():
+    seed = 92015
+    assert not run_plan(seed, draw(seed)).violations
+    with transfer_bugs.never_pauses_futile_reads():
+        result = run_plan(seed, draw(seed))
+    assert "repair stalls" in {found.rule for found in result.violations}
+
+
+def test_seeds_cover_competing_clients_and_a_node_that_stays_down():
+    plans = [draw(seed) for seed in range(200)]
+    for name in ("reader_count", "has_watch", "rereads", "has_down_node"):
+        assert any(getattr(plan, name) for plan in plans), name
 
 
 def test_seeds_cover_every_mechanism_fate_event_and_mix_of_releases():

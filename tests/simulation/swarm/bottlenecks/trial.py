@@ -3,6 +3,7 @@
 import asyncio
 from collections import Counter
 from contextlib import ExitStack, suppress
+from itertools import islice
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions, until
@@ -24,9 +25,11 @@ from tests.simulation.swarm.bottlenecks.plans import (
     DISK_EVENTS,
     HINTLESS_MECHANISMS,
     MOVES,
+    READ_KEYS,
     TTL_S,
     collection_s,
 )
+from tests.simulation.swarm.bottlenecks.readers import Readers
 from tests.simulation.swarm.bottlenecks.small_writes import SmallWrites
 from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS, Result
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
@@ -34,6 +37,8 @@ from tests.support.http_client import PLAIN
 
 SLOW_NODE = "n3"
 LEAVING_NODES = {"peer_leaves": "n4", "slow_node_leaves": SLOW_NODE}
+DOWN_NODE = "n4"
+REREAD_PAUSE_S = 0.2
 BUCKET_TYPE = "crossed"
 PARTITIONS = 8
 KEYS_TRIED_MAX = 10_000
@@ -52,6 +57,9 @@ SOURCES = 3
 
 STAGED_COPIES_MAX = 8
 """A node may stage each value this often at once: for several peers, senders and versions."""
+
+WAITING_COPIES_MAX = 4
+"""A value may wait for one link this often: as a hint, a read repair, and in two exchanges."""
 
 BEGUN_S_MAX = 20.0
 """The longest that clients and events wait for the transfers to begin."""
@@ -94,6 +102,7 @@ class _Trial:
         self._created_s = 0.0
         self._violations = []
         self._peak_staged_bytes = 0
+        self._peak_waiting_bytes = 0
         self._seen = Counter(f"bottlenecks: {name}" for name in (plan.mechanism, *plan.events))
         if plan.releases != "current":
             patches.enter_context(replaced(OutgoingConnection, "send", self._checking_levels))
@@ -121,9 +130,11 @@ class _Trial:
         await self._start_cluster()
         self._keys = [*self._choose_keys()]
         small_key = next(self._find_keys("small", 3, is_on_slow_node=True))
-        self._small_writes = SmallWrites(
-            world, self._ask, small_key, has_large_writes="overwritten" in plan.fates
-        )
+        self._small_writes = SmallWrites(world, self._ask, small_key, plan)
+        await self._prepare_readers()
+        if plan.has_down_node:
+            await world.stop(DOWN_NODE)
+            await asyncio.sleep(2)
         await self._prepare_backlog()
         self._bottleneck = Bottleneck(world, SLOW_NODE, plan.bytes_per_s)
         self._events = Events(
@@ -165,6 +176,7 @@ class _Trial:
         await world.start_all()
         await asyncio.sleep(1)
         may_drop_hints = bool({"hints_bytes_max", "hint_age_s_max"} & self._values.keys())
+        may_drop_hints |= "all_disks_fill" in plan.events  # hints are the first space to be freed
         has_hints = plan.mechanism not in HINTLESS_MECHANISMS
         world.switch_repairs(
             {
@@ -177,7 +189,10 @@ class _Trial:
         node = self._world.node(ENTRY_NODES[0])
         for number in range(KEYS_TRIED_MAX):
             key = key_of(f"{prefix}{number}")
-            if (SLOW_NODE in primaries(node, key, n_val)) == is_on_slow_node:
+            nodes = primaries(node, key, n_val)
+            if is_on_slow_node and self._plan.has_down_node and DOWN_NODE in nodes:
+                continue
+            if (SLOW_NODE in nodes) == is_on_slow_node:
                 yield key
         raise AssertionError(f"too few keys have {is_on_slow_node=}")
 
@@ -193,6 +208,13 @@ class _Trial:
         for key in self._keys:
             await key.create()
         self._created_s = self._world.loop.time()
+
+    async def _prepare_readers(self):
+        plan = self._plan
+        key_count = READ_KEYS if plan.requested_bytes else 0
+        keys = [*islice(self._find_keys("read", 3, is_on_slow_node=False), key_count)]
+        self._readers = Readers(self._world, self._ports, SLOW_NODE, keys, plan)
+        await self._readers.create_keys(ENTRY_NODES[0])
 
     async def _prepare_backlog(self):
         world = self._world
@@ -232,6 +254,11 @@ class _Trial:
             await asyncio.gather(*(key.trigger_read_repair() for key in batch))
             await self._wait_for_read_repairs(batch, is_done)
 
+    async def _reread(self, is_done):
+        while not is_done.is_set():
+            await self._world.rng("rereads").choice(self._keys).trigger_read_repair()
+            await asyncio.sleep(REREAD_PAUSE_S)
+
     async def _wait_for_read_repairs(self, keys, is_done):
         """Wait until the keys have arrived or their repairs have ended. A read adds a transfer."""
         carried = self._bottleneck.bytes_by_peer
@@ -266,6 +293,9 @@ class _Trial:
 
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._small_writes.run(is_done))
+            tasks.create_task(self._readers.run(is_done))
+            if plan.rereads:
+                tasks.create_task(self._reread(is_done))
             if plan.mechanism == "read_repair":
                 tasks.create_task(self._keep_reading_missing_keys(is_done))
             tasks.create_task(self._events.reset_connections(plan.reset_every_s, is_done))
@@ -277,6 +307,7 @@ class _Trial:
             extra_s = waves_s if plan.mechanism in MOVES else 0.0
             is_repaired = await self._await_transfers(describe_backlog, self._work_bytes(), extra_s)
             is_done.set()
+        self._seen["bottlenecks: reads served beside repair"] += self._readers.outcomes[200]
         return is_repaired
 
     def _work_bytes(self):
@@ -285,8 +316,8 @@ class _Trial:
         if plan.mechanism in MOVES:
             changing = [key for key in self._keys if key.fate in ("overwritten", "expires")]
             size_bytes += (SOURCES - 1) * len(changing) * plan.value_bytes
-        # Overwrites compete with repair for the link, and may take half of it.
-        return 2 * size_bytes if "overwritten" in plan.fates else size_bytes
+        # Clients compete with repair for the link, and may take half of it.
+        return 2 * size_bytes if plan.has_large_requests else size_bytes
 
     def _has_moved(self, first_epoch):
         placements = [node.ring.placement for node in self._world.running_nodes()]
@@ -317,11 +348,11 @@ class _Trial:
         loop = self._world.loop
         events = self._events
         began_s = loop.time()
-        began_bytes = self._bottleneck.capacity_bytes
+        began_bytes = self._spare_bytes()
         carried_s = began_s
         while backlog := describe_backlog():
             allowed_bytes = (SLACK + events.restart_count) * size_bytes
-            if self._bottleneck.capacity_bytes - began_bytes < allowed_bytes:
+            if self._spare_bytes() - began_bytes < allowed_bytes:
                 carried_s = loop.time()
             elif loop.time() > carried_s + SLACK_S + events.lost_s + extra_s:
                 self._report("repair stalls", f"{backlog} after {loop.time() - began_s:.0f} s")
@@ -333,7 +364,19 @@ class _Trial:
                     self._report("resurrected", "a value has returned after collection", key.name)
                     return False
             self._peak_staged_bytes = max(self._peak_staged_bytes, *self._staged_bytes())
+            self._peak_waiting_bytes = max([self._peak_waiting_bytes, *self._waiting_bytes()])
         return True
+
+    def _spare_bytes(self):
+        """What the link could have carried so far, apart from small reads, which take priority."""
+        return self._bottleneck.capacity_bytes - self._readers.unqueued_bytes
+
+    def _waiting_bytes(self):
+        return [
+            link.call_bytes[Lane.BACKGROUND]
+            for node in self._world.running_nodes()
+            for link in node.ctx.slow_links.by_peer.values()
+        ]
 
     def _staged_bytes(self):
         return [node.ctx.slow_links.staging.reserved_bytes for node in self._world.running_nodes()]
@@ -347,6 +390,8 @@ class _Trial:
         """Whether the replicas become equal, and removed keys are collected, on the slow link."""
         world = self._world
         plan = self._plan
+        if plan.has_down_node:
+            await world.start(DOWN_NODE)
         world.switch_repairs({"anti_entropy": True, "hinted_handoff": True})
         changed = [key for key in self._keys if key.fate != "kept" or plan.sibling_count > 1]
         is_collecting = self._values.get("tombstone_collection", True)
@@ -375,6 +420,8 @@ class _Trial:
             self._report("small requests fail", failures)
         if self._peak_staged_bytes > STAGED_COPIES_MAX * plan.total_bytes:
             self._report("staged bytes", f"one node reserved {self._peak_staged_bytes} bytes")
+        if self._peak_waiting_bytes > WAITING_COPIES_MAX * plan.total_bytes:
+            self._report("waiting bytes", f"{self._peak_waiting_bytes} bytes waited for one link")
         return is_settled
 
     async def _check_values(self):

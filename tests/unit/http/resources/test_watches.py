@@ -136,6 +136,25 @@ async def test_watch_of_prefix_sends_existing_and_new_keys(store, media_type, pr
         assert (event["key"], values_of(event)) == ("a/3", ["new"])
 
 
+@pytest.mark.parametrize("media_type", FORMATS)
+async def test_watches_of_one_key_each_get_their_own_form_on_one_line(store, media_type):
+    path = f"{B}/keys/k"
+    accept = {"Accept": media_type}
+    async with (
+        store.watch("key=k", accept) as as_text,
+        store.watch("prefix=&json=true", accept) as as_json,
+    ):
+        await as_text.initial()
+        await as_json.initial()
+        pretty = '{\r\n  "a": [\r1,\n\n"\\n\u2028"]\n}\n'
+        await store.client.ask("PUT", path, JSON, pretty.encode())
+        assert values_of(await as_text.next()) == [pretty]
+        event = await as_json.next()
+        assert event == {"key": "k", **await store.read(f"{path}/versions?json=true")}
+        assert event["values"][0]["json"] == {"a": [1, "\n\u2028"]}
+    assert await store.status("key=k&json=yes") == 400
+
+
 async def test_context_of_an_event_resolves_its_siblings(store):
     for value in (b"milk", b"tea"):
         await store.client.put(f"{MULTI}/keys/k", value)

@@ -64,11 +64,14 @@ class Pair:
         }
         handler = SlowLinkRequestHandler(self.callee, self.served, self.callee_keys, lambda _: None)
         self.served |= handler.handlers()
-        peers = SimpleNamespace(send_whole=self.send_whole, divert=lambda *_: None)
-        self.sender = SlowLinkSender(self.caller, peers, self.caller_keys, lambda _: 0.0)
+        self.peers = SimpleNamespace(send_whole=self.send_whole, divert=lambda *_: None)
+        self.sender = SlowLinkSender(self.caller, self.peers, self.caller_keys, lambda _: 0.0)
         self.sender.suspect_link(N2)
         self.link = self.caller.slow_links.link_to(N2)
         self.link.is_slow = True
+
+    def serve(self, kind, reply):
+        self.served[kind] = self._handler(reply)
 
     def _handler(self, reply):
         def handle(request, incoming):
@@ -190,6 +193,62 @@ async def test_client_write_is_split_once_the_connection_has_been_blocked_twice(
     pair.sender.suspect_link(N2, is_reset=True)
     await pair.call(CLIENT_WRITE, 10)
     assert (len(pair.handled), pair.sent.count(CLIENT_WRITE)) == (2, 1)
+
+
+async def test_link_that_replies_have_crowded_splits_reads_but_not_writes():
+    pair = Pair()
+    pair.link.is_slow = False
+    await pair.call(READ, 10)
+    assert pair.sent == [READ]
+    pair.peers.on_crowded_out(N2)
+    for _ in range(5):
+        assert await pair.call(READ, 10) == CopyReply(STATE)
+    await pair.call(CLIENT_WRITE, 10)
+    assert (pair.sent.count(READ), pair.sent.count(CLIENT_WRITE)) == (1, 1)
+
+
+async def test_futile_reads_leave_the_link_idle_for_most_of_the_time():
+    pair = Pair()
+    read_count = 60
+    timeout_s = 0.2 * len(STATE) / BYTES_PER_S
+    for _ in range(read_count):
+        with pytest.raises(PeerLost):
+            await pair.call(READ, timeout_s)
+    fetched = {piece.transfer_id for piece in pair.sent if isinstance(piece, ReadPiece)}
+    assert 0 < len(fetched) <= 2 * read_count // 3
+    assert await pair.call(READ, 10) == CopyReply(STATE)
+    await pair.assert_nothing_is_left()
+
+
+async def test_futile_read_delays_neither_smaller_reads_nor_repairs_nor_writes():
+    pair = Pair()
+    now_s = asyncio.get_running_loop().time
+    for request, lane, state in (
+        (READ, Lane.CLIENT, STATE),
+        (READ, Lane.BACKGROUND, 20 * STATE),
+        (CLIENT_WRITE, Lane.CLIENT, 20 * STATE),
+    ):
+        pair.serve(ReplicaGet, CopyReply(20 * STATE))
+        with pytest.raises(PeerLost):
+            await pair.call(READ, 8)
+        pair.serve(ReplicaGet, CopyReply(state))
+        pair.serve(ForwardPut, PutDone(2, state, ""))
+        began_s = now_s()
+        await pair.call(request, 60, lane)
+        assert now_s() - began_s < len(state) / BYTES_PER_S + 5
+        await asyncio.sleep(60)
+
+
+@pytest.mark.parametrize("lane", Lane)
+async def test_requests_that_wait_for_one_link_are_limited_in_bytes(monkeypatch, lane):
+    monkeypatch.setattr("dynamo.node.peers.slow_links.sender.CALL_BYTES_MAX", 3 * len(STATE) // 2)
+    pair = Pair()
+    calls = [pair.call(ReplicaPut(key, STATE, ""), 10, lane) for key in (b"a", b"b", b"c")]
+    outcomes = await asyncio.gather(*calls, return_exceptions=True)
+    assert outcomes[:-1] == [DONE, DONE]
+    assert isinstance(outcomes[-1], Overloaded)
+    assert not any(pair.link.call_bytes.values())
+    assert await pair.call(REPAIR, 10, lane) == DONE
 
 
 async def test_small_requests_do_not_lower_the_speed_that_repair_has_measured():
