@@ -31,6 +31,7 @@ from dynamo.api.password_checks import PasswordChecker
 from dynamo.api.pops import PopRunner
 from dynamo.api.pubsub import PubSub
 from dynamo.api.queries import QueryService
+from dynamo.api.ranges import RangeReader
 from dynamo.api.readiness import ReadinessCheck
 from dynamo.api.retries import RetryService
 from dynamo.api.saturation import SaturationMeter
@@ -65,6 +66,7 @@ class Api:
         buckets: bucket properties, bucket types, and listings of keys and buckets.
         keys: runs the single-key requests that make up a multi-key request.
         queries: finds keys by their names or their secondary index terms.
+        ranges: reads the keys that a query finds, with their values.
         cluster: changes of the members and of the feature level.
         regions: links with other regions, and shares buckets with them.
         admin: reports for operators.
@@ -133,6 +135,7 @@ class Api:
         self.objects = ObjectService(node, self.buckets, self.memory)
         self.retries = RetryService(node, self.buckets)
         self.bulk = BulkRequests(self.objects, self.buckets, keys)
+        self.ranges = RangeReader(self.queries, self.bulk)
         self.datatypes = DatatypeService(node, self.buckets, self.objects)
         self.run_with_request_id = node.request_log.run_with_request_id
         self.cluster = ClusterService(node)

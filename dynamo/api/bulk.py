@@ -100,18 +100,25 @@ class BulkRequests:
         self._keys = keys
 
     async def get_many(
-        self, bucket: Bucket, names: Sequence[bytes], options: RequestOptions, timeout_s: float
+        self,
+        bucket: Bucket,
+        names: Sequence[bytes],
+        options: RequestOptions,
+        timeout_s: float,
+        *,
+        bytes_max: int | None = None,
     ) -> list[ObjectView | DynamoError]:
-        """Read objects. A key fails if its value would take the answer beyond `BYTES_MAX`."""
+        """Read objects. A key fails if its value would take the answer beyond `bytes_max`."""
         self._checked_properties(bucket).read_quorum(options)
-        left_bytes = BYTES_MAX
+        bytes_max = bytes_max or BYTES_MAX
+        left_bytes = bytes_max
         sizes_bytes = dict[bytes, int]()
 
         def take(size_bytes: int, beyond_bytes: int = 0) -> None:
             nonlocal left_bytes
             if (left_bytes := left_bytes - size_bytes) < -beyond_bytes:
                 raise ObjectTooLarge(
-                    f"a response is limited to {BYTES_MAX} bytes of values: request this key again,"
+                    f"a response is limited to {bytes_max} bytes of values: request this key again,"
                     " or on its own"
                 )
 
@@ -133,7 +140,7 @@ class BulkRequests:
             )
 
         views = await self._keys.run_requests(names, get, timeout_s, is_read=lambda _: True)
-        left_bytes = BYTES_MAX  # count again, now in request order and including repeated keys
+        left_bytes = bytes_max  # count again, now in request order and including repeated keys
         for at, name in enumerate(names):
             try:
                 if not isinstance(views[at], DynamoError):

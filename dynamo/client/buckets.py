@@ -20,7 +20,8 @@ from typing import Any, TypeVar, Unpack, cast
 from dynamo.client.answers import parse_get_result
 from dynamo.client.bucket_requests import LISTING_S as LISTING_S
 from dynamo.client.bucket_requests import OnReceipt as OnReceipt
-from dynamo.client.bulk.reads import make_bulk_read_call
+from dynamo.client.bulk.ranges import RangeCall
+from dynamo.client.bulk.reads import found_of_result, make_bulk_read_call
 from dynamo.client.bulk.writes import Put, delete_many, put_many
 from dynamo.client.codecs import NO_CODEC, T, decode_with, encode_with
 from dynamo.client.conditions import can_be_condition, condition_headers
@@ -30,6 +31,7 @@ from dynamo.client.errors import ConditionFailed, Conflict, Denied, Undecodable
 from dynamo.client.headers import VCLOCK
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.inheritance import Inheritance
+from dynamo.client.loading import Load
 from dynamo.client.network.endpoint_log import log
 from dynamo.client.options import (
     DeleteOptions,
@@ -39,13 +41,13 @@ from dynamo.client.options import (
     check_options,
     options_declared_by,
 )
-from dynamo.client.paths import Name, Quorum
+from dynamo.client.paths import Name, Option, Quorum, name_bytes
 from dynamo.client.retries import RETRY_S, UpdateRetries
-from dynamo.client.single_keys import SingleKeyRequests
+from dynamo.client.single_keys import SingleKeyRequests, expect_stored
 from dynamo.client.update_groups import SharedRead, WriteResult, as_if_read, contains_only
 from dynamo.client.update_queue import UpdateTurn
 from dynamo.client.usage_warnings import warn_at_caller, warn_of_stand_ins
-from dynamo.client.values import Context, Found, has_conflict
+from dynamo.client.values import Context, Found, covers_no_write, has_conflict
 from dynamo.client.watches.status import WatchStatus
 from dynamo.client.watches.watch import ReconnectingWatch
 from dynamo.core.buckets.properties import WITH_SIBLINGS
@@ -91,6 +93,43 @@ class BucketClient(SingleKeyRequests[T]):
         )
         async for entry, result in pages.iter_results():
             yield entry.given, result
+
+    def range(
+        self,
+        *,
+        prefix: Name | None = None,
+        start: Name | int | None = None,
+        end: Name | int | None = None,
+        index: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        allow_partial: bool = False,
+        **options: Unpack[ReadOptions],
+    ) -> AsyncIterator[tuple[str, Found[T]]]:
+        """Iterate over a range of keys in order, each with the result that `get` would return.
+
+        Deleted keys are left out. If a key cannot be read, this raises an exception at that key.
+        `timeout_s` applies to each page. Sessions, request IDs and receipts are not supported.
+
+        Args:
+            prefix: Select the keys that start with this prefix, instead of `start` and `end`.
+            start: The lowest key, inclusive, in either direction.
+            end: The highest key, inclusive, in either direction.
+            index: An index field, such as `user_bin`. `prefix`, `start` and `end` then apply to its
+                terms, and a key appears once for each matching term.
+            reverse: Whether to begin with the highest key.
+            limit: The maximum number of results.
+            allow_partial: Whether to issue a `PartialResultWarning` instead of raising an
+                exception if keys could be missing.
+        """
+        selection: list[Option] = [("index", index), ("reverse", reverse or None)]
+        for name, bound in {"prefix": prefix, "start": start, "end": end}.items():
+            if bound is not None:
+                is_number = isinstance(bound, int) and index is not None
+                selection.append((name, bound if is_number else name_bytes(cast("Name", bound))))
+        decode = partial(found_of_result, self._codec, self._resolve)
+        call = RangeCall(self._requests, selection, options, allow_partial, decode, self.get)
+        return call.entries(limit)
 
     async def list_conflicts(
         self,
@@ -394,13 +433,16 @@ class BucketClient(SingleKeyRequests[T]):
         the newest instead of raising `Conflict`. If only stand-ins responded, the loaded value is
         stored only if the bucket has `allow_mult`, or the default policy and a resolver.
 
+        The loaded value is not stored if this client deletes the key during the load, or if any
+        client deletes the expired value that is being reloaded.
+
         A value that the codec cannot decode, for example after a change to its class, is loaded
         again and replaced. The client logs a warning when that happens.
         """
         check_options(options, UpdateOptions)
         has_loaded = False
 
-        async def read_again_or_load() -> Value:
+        async def read_again_or_load(own: Load) -> Value:
             nonlocal has_loaded
             seen = await self.get(
                 key, **options_declared_by(options, ReadOptions)
@@ -423,19 +465,15 @@ class BucketClient(SingleKeyRequests[T]):
                 )
                 return value
             await self._check_resolver(options.get("timeout_s"))
-            # Either of two loaded values will do, so the condition need not cost availability.
-            available: UpdateOptions = {"sloppy_condition": True, **options}
+            if not own.begin_storing():
+                return value
             try:
-                await self.put(
-                    key,
-                    value,
-                    context=seen.context,
-                    if_match=seen if self._needs_condition(seen) else None,
-                    **options_declared_by(available, PutOptions),
-                )
-            except ConditionFailed:  # another process was first
+                await self._store_loaded(key, value, seen, options)
+            except ConditionFailed:  # another process has stored or deleted the key
                 seen = await self.get(key, **options_declared_by(options, ReadOptions))
-                return self._newest_if_decodable(seen) or value
+                if (cached := self._newest_if_decodable(seen)) is not None:
+                    return cached
+                own.is_invalidated = True
             return value
 
         value = _newest((await self.get(key, **options_declared_by(options, ReadOptions))).siblings)
@@ -444,14 +482,29 @@ class BucketClient(SingleKeyRequests[T]):
                 return decode_with(value, self._codec, key)
         wait_s = options.get("timeout_s") or self._client_parts.timeout_s
         full_key = self._requests.key(key)
-        value = await self._client_parts.loads.join_or_load(full_key, read_again_or_load, wait_s)
-        try:
-            return decode_with(value, self._codec, key)
-        except Undecodable:
-            if has_loaded:
-                raise
-        # The value came from a concurrent caller that uses another codec.
-        return decode_with(await read_again_or_load(), self._codec, key)
+        loads = self._client_parts.loads
+        while True:
+            value = await loads.join_or_load(full_key, read_again_or_load, wait_s)
+            try:
+                return decode_with(value, self._codec, key)
+            except Undecodable:
+                if has_loaded:  # otherwise, it came from a concurrent caller with another codec
+                    raise
+
+    async def _store_loaded(
+        self, key: Name, value: Value, seen: Found[T], options: UpdateOptions
+    ) -> None:
+        """Store a loaded value. Raises `ConditionFailed` if the key has changed since `seen`."""
+        conditions = condition_headers(seen.context, seen if self._needs_condition(seen) else None)
+        if seen.reached_primary and not covers_no_write(seen.context):
+            # Unlike an ETag, the context also changes when an expired value is deleted.
+            conditions["x-riak-if-not-modified"] = str(seen.context)
+        # Either of two loaded values will do, so the condition need not cost availability.
+        available: UpdateOptions = {"sloppy_condition": True, **options}
+        answer = await self._write(
+            key, value, conditions, options_declared_by(available, PutOptions)
+        )
+        expect_stored(answer)
 
     def _newest_if_decodable(self, seen: Found[T]) -> Value | None:
         if (value := _newest(seen.siblings)) is not None:

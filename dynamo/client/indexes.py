@@ -2,10 +2,10 @@
 
 import re
 import time
-from collections.abc import AsyncIterator, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from dynamo.client.answers import parse_json_object
 from dynamo.client.bucket_requests import SharedClientState
@@ -28,6 +28,8 @@ PAGE_RESULTS = 1000
 
 _COMPLETE_PAGE_S = 1.0
 """How long to look for a complete page at other endpoints after receiving a partial one."""
+
+_AnyPage = TypeVar("_AnyPage")
 
 _INTEGER = re.compile(r"[+-]?[0-9]{1,1000}")
 _NOT_IN_A_HEADER = re.compile(r"\A\Z|\A\s|\s\Z|,\s", re.ASCII)
@@ -101,6 +103,28 @@ def _term_text(field: str, term: object) -> str:
     return text
 
 
+async def fetch_most_complete_page(
+    shared: SharedClientState,
+    fetch: Callable[[list[Option], float | None], Awaitable[_AnyPage]],
+    options: list[Option],
+    timeout_s: float | None,
+    *,
+    is_partial: Callable[[_AnyPage], bool],
+    allow_partial: bool,
+) -> _AnyPage:
+    """Fetch a page of a query. It is partial only if no other endpoint has a complete one."""
+    if not allow_partial:
+        return await fetch(options, timeout_s)
+    began_s = time.monotonic()
+    page = await fetch([*options, ("allow_partial", True)], timeout_s)
+    left_s = (timeout_s or shared.timeout_s) - (time.monotonic() - began_s)
+    if is_partial(page) and shared.endpoints > 1 and left_s > 0:
+        # The node may be isolated. Without the option, the request fails over to the others.
+        with suppress(DynamoError):
+            return await fetch(options, min(left_s, _COMPLETE_PAGE_S))
+    return page
+
+
 class IndexQuery:
     """A secondary index query of one bucket. `bucket` is the bucket's URL path."""
 
@@ -112,10 +136,12 @@ class IndexQuery:
         first: Term,
         last: Term | None,
         *,
+        reverse: bool = False,
         r: Quorum | None = None,
         allow_partial: bool = False,
     ) -> None:
         self._client_parts = shared
+        self._reverse = reverse
         self._r = r
         self._allows_partial = allow_partial
         self._field = field = field if field == "$key" else _field(field)
@@ -131,18 +157,17 @@ class IndexQuery:
             ("max_results", size),
             ("continuation", continuation),
             ("return_terms", True),
+            ("reverse", self._reverse or None),
             ("r", self._r),
         ]
-        if not self._allows_partial:
-            return await self._fetch(options, timeout_s)
-        began_s = time.monotonic()
-        page = await self._fetch([*options, ("allow_partial", True)], timeout_s)
-        left_s = (timeout_s or self._client_parts.timeout_s) - (time.monotonic() - began_s)
-        if page.is_partial and self._client_parts.endpoints > 1 and left_s > 0:
-            # The node may be isolated. Without the option, the request fails over to the others.
-            with suppress(DynamoError):
-                return await self._fetch(options, min(left_s, _COMPLETE_PAGE_S))
-        return page
+        return await fetch_most_complete_page(
+            self._client_parts,
+            self._fetch,
+            options,
+            timeout_s,
+            is_partial=lambda page: page.is_partial,
+            allow_partial=self._allows_partial,
+        )
 
     async def _fetch(self, options: list[Option], timeout_s: float | None) -> Page:
         request = ClientRequest(method="GET", path=self._path, options=options)

@@ -196,6 +196,31 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
     ) -> Iterator[tuple[KeyName, Found[T] | DynamoError]]:
         return iterate_blocking(self._wrapped.get_each(keys, **options))
 
+    @_documented_like(BucketClient.range)
+    def range(
+        self,
+        *,
+        prefix: Name | None = None,
+        start: Name | int | None = None,
+        end: Name | int | None = None,
+        index: str | None = None,
+        reverse: bool = False,
+        limit: int | None = None,
+        allow_partial: bool = False,
+        **options: Unpack[ReadOptions],
+    ) -> Iterator[tuple[str, Found[T]]]:
+        entries = self._wrapped.range(
+            prefix=prefix,
+            start=start,
+            end=end,
+            index=index,
+            reverse=reverse,
+            limit=limit,
+            allow_partial=allow_partial,
+            **options,
+        )
+        return iterate_blocking(entries)
+
     @_documented_like(BucketClient.list_conflicts)
     def list_conflicts(
         self,

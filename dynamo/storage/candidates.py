@@ -49,6 +49,7 @@ def find_candidates(
 ) -> Iterator[Candidate]:
     """Lazily yield the durable objects or index entries that may match a query, sorted by `stem`.
 
+    The candidates of a reverse query descend.
     Only a query of keys is limited to `partitions`. An index query yields entries of all of them.
 
     Args:
@@ -70,9 +71,15 @@ def find_candidates(
     each = expected // max(len(ranges), 1)
     count = min(each + 2, _STORAGE_KEYS_AT_ONCE_MAX)
     engine.steps.require_ranges_cached(
-        *[KeyRange(Table.OBJECTS, *key_range, count, values=False) for key_range in ranges]
+        *[
+            KeyRange(Table.OBJECTS, *key_range, count, values=False, reverse=query.reverse)
+            for key_range in ranges
+        ]
     )
-    return heapq.merge(*(_within(engine, query, row_at, *key_range, each) for key_range in ranges))
+    return heapq.merge(
+        *(_within(engine, query, row_at, *key_range, each) for key_range in ranges),
+        reverse=query.reverse,
+    )
 
 
 def _bounds(query: RangeQuery, prefix: bytes, kept_bytes: int) -> tuple[bytes, bytes]:
@@ -88,7 +95,7 @@ def _within(
     table = Table.OBJECTS if query.field == KEYS else Table.TERMS
     count = min(expected + 2, _STORAGE_KEYS_AT_ONCE_MAX)
     while start < stop:
-        storage_keys = engine.keys(table, start, stop, count)
+        storage_keys = engine.keys(table, start, stop, count, reverse=query.reverse)
         for storage_key in storage_keys:
             stem = storage_key[row_at:CUT_BYTES]
             if len(storage_key) < KEY_BYTES_MAX:
@@ -99,8 +106,11 @@ def _within(
                     storage_key if table is Table.OBJECTS else engine.get(table, storage_key)
                 )
                 yield Candidate(stem, storage_key, b"", object_storage_key or b"")
-        # A corrupt storage key may be out of order, and must not move the scan backwards.
-        if len(storage_keys) < count or storage_keys[-1] < start:
+        # A corrupt storage key may be out of order, and must not widen the remaining range.
+        if len(storage_keys) < count or not start <= storage_keys[-1] < stop:
             return
-        start = next_storage_key(storage_keys[-1])
+        if query.reverse:
+            stop = storage_keys[-1]
+        else:
+            start = next_storage_key(storage_keys[-1])
         count = min(2 * count, _STORAGE_KEYS_AT_ONCE_MAX)

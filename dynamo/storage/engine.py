@@ -142,8 +142,12 @@ class Engine(PageCache, Protocol):
         """
         ...
 
-    def keys(self, table: Table, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
+    def keys(
+        self, table: Table, start: bytes, stop: bytes | None, limit: int, *, reverse: bool = False
+    ) -> list[bytes]:
         """The keys of a `scan`, without reading their values.
+
+        With `reverse`, the scan begins at the end of the range, and the keys descend.
 
         Raises:
             StorageError: the disk cannot be read.

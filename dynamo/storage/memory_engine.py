@@ -109,13 +109,16 @@ class SimulatedDisk:
         stop: bytes | None,
         limit: int,
         bytes_max: int | None = None,
+        *,
+        reverse: bool = False,
     ) -> list[tuple[bytes, bytes]]:
         """As `Engine.scan`."""
         keys = self.sorted_keys[table]
         values = self._values[table]
         first = bisect_left(keys, start)
         end = len(keys) if stop is None else bisect_left(keys, stop)
-        rows = [(key, values[key]) for key in keys[first : min(end, first + limit)]]
+        indexes = range(end - 1, first - 1, -1) if reverse else range(first, end)
+        rows = [(keys[at], values[keys[at]]) for at in indexes[: max(limit, 0)]]
         if bytes_max is None:
             return rows
         before = accumulate((len(value) for _, value in rows), initial=0)
@@ -229,10 +232,12 @@ class MemoryEngine:
             self._read_ranges(KeyRange(table, start, stop, limit, bytes_max))
         return self._disk.scan(table, start, stop, limit, bytes_max)
 
-    def keys(self, table: Table, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
+    def keys(
+        self, table: Table, start: bytes, stop: bytes | None, limit: int, *, reverse: bool = False
+    ) -> list[bytes]:
         if self.is_cold:
-            self._read_ranges(KeyRange(table, start, stop, limit, values=False))
-        return [key for key, _ in self._disk.scan(table, start, stop, limit)]
+            self._read_ranges(KeyRange(table, start, stop, limit, values=False, reverse=reverse))
+        return [key for key, _ in self._disk.scan(table, start, stop, limit, reverse=reverse)]
 
     def may_hold(self, table: Table, ranges: Sequence[tuple[bytes, bytes]]) -> list[bool]:
         if self.is_cold:
@@ -254,7 +259,9 @@ class MemoryEngine:
             self.cache.load(rows.table, self._keys_in(rows))
 
     def _keys_in(self, rows: KeyRange) -> list[bytes]:
-        found = self._disk.scan(rows.table, rows.start, rows.stop, rows.limit, rows.bytes_max)
+        found = self._disk.scan(
+            rows.table, rows.start, rows.stop, rows.limit, rows.bytes_max, reverse=rows.reverse
+        )
         return [rows.start, *[key for key, _ in found]]
 
     def uncached_keys(self, table: Table, keys: Sequence[bytes]) -> Sequence[bytes]:

@@ -32,3 +32,8 @@ class KeyRange(NamedTuple):
     limit: int
     bytes_max: int | None = None
     values: bool = True
+    reverse: bool = False
+
+    def contains(self, key: bytes) -> bool:
+        """Whether a key is between `start` and `stop`."""
+        return self.start <= key and (self.stop is None or key < self.stop)

@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from dynamo.node.extensions.coverage import queries
+from dynamo.node.extensions.coverage import queries, query_answers
 from dynamo.node.extensions.coverage.value_rows import IndexRowsCache
 from tests.planted.replacing import replaced
 
@@ -31,3 +31,10 @@ def queries_find_expired_values():
     return replaced(
         IndexRowsCache, "_expired", lambda _: lambda it, instants: [False] * len(instants)
     )
+
+
+@contextmanager
+def pages_only_forwards() -> Iterator[None]:
+    """A replica's page ends at its first omitted row, which a reverse query then skips."""
+    with replaced(query_answers, "boundary_between", lambda _: lambda row, next_row: next_row):
+        yield

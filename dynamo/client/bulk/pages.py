@@ -39,7 +39,7 @@ from dynamo.client.paths import Name, bucket_path, name_bytes
 from dynamo.client.requests import ClientRequest, checked_timeout_s
 from dynamo.client.usage_warnings import warn_of_server_warnings
 from dynamo.core.bulk.bulk import BYTES_MAX, KEYS_MAX, BulkResponseBody, BulkResult, from_json
-from dynamo.core.ids import check_key
+from dynamo.core.ids import Key, check_key
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError
 
 _PAGE_BYTES_MAX: Final = BYTES_MAX - len(b'{"keys":[]}')
@@ -108,6 +108,7 @@ class BulkCall(Generic[_Given, _Done]):
             self._client_parts.timeout_s if timeout_s is None else timeout_s
         )
         self._path = f"{bucket_path(requests.bucket)}/bulk/{operation.name}"
+        self._bucket = requests.bucket
         self._operation = operation
         self._is_read = operation.name == "get"
         self._items = given
@@ -168,6 +169,9 @@ class BulkCall(Generic[_Given, _Done]):
         if page and len(page[0].item) >= _PAGE_BYTES_MAX:
             yield await self._send_singly(page.pop())
         left_s = self._timeout_s
+        if self._operation.name == "delete":
+            for entry in page:
+                await self._client_parts.loads.invalidate(Key(*self._bucket, entry.name), left_s)
         endpoints = self._client_parts.endpoints
         at_once = KEYS_MAX
         while page:

@@ -1,6 +1,7 @@
 """Reads of many keys."""
 
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
+from functools import partial
 from typing import TypeVar
 
 from dynamo.client.bucket_requests import BucketRequestSender
@@ -36,27 +37,30 @@ def make_bulk_read_call(
     bulk request did not reach.
     """
 
-    def decode(result: BulkResult) -> Found[T]:
-        siblings = result.values or ()
-        return Found(
-            siblings=tuple(map(value_of_sibling, siblings)),
-            ttls_s=tuple([sibling.ttl_s or None for sibling in siblings]),
-            context=None if result.context is None else Context(result.context),
-            etag=result.etag,
-            reached_primary=result.primaries != 0,
-            accepts_equal_siblings=result.conflict_policy is None,
-            resolve=resolve,
-            codec=codec,
-            key=result.key or result.key_base64,
-        )
-
     def reread(key: _Key, timeout_s: float) -> Awaitable[Found[T]]:
         return get(key, **{**options, "timeout_s": timeout_s})
 
+    decode = partial(found_of_result, codec, resolve)
     operation: BulkOperation[_Key, Found[T]] = BulkOperation(
         "get", ReadOptions, _encode, decode, lambda key: get(key, **options), reread
     )
     return BulkCall(requests, operation, keys, options)
+
+
+def found_of_result(codec: Codec[T], resolve: Resolver[T] | None, result: BulkResult) -> Found[T]:
+    """Convert the bulk result of a key that was read to what `get` would return."""
+    siblings = result.values or ()
+    return Found(
+        siblings=tuple(map(value_of_sibling, siblings)),
+        ttls_s=tuple([sibling.ttl_s or None for sibling in siblings]),
+        context=None if result.context is None else Context(result.context),
+        etag=result.etag,
+        reached_primary=result.primaries != 0,
+        accepts_equal_siblings=result.conflict_policy is None,
+        resolve=resolve,
+        codec=codec,
+        key=result.key or result.key_base64,
+    )
 
 
 def _encode(key: Name) -> tuple[bytes, bytes]:

@@ -1,17 +1,21 @@
 """The JSON of bulk requests and their answers, as nodes and clients write and read it.
 
 Keys and values are bytes. Each is written as text if it is UTF-8, and otherwise in base64, in a
-field whose name ends in `_base64`.
+field whose name ends in `_base64`. A JSON value can instead be embedded in the field `json`.
 """
 
 import codecs
 import json
+import math
 import re
-from typing import Final, Generic, TypeVar
+from contextlib import suppress
+from hashlib import blake2b
+from typing import Any, Final, Generic, TypeVar
 
 import msgspec
-from msgspec import Struct
+from msgspec import UNSET, Raw, Struct, UnsetType
 
+from dynamo.core.bulk.embedded_json import JSON_TYPE, embed_json, is_json_type
 from dynamo.core.values import VALUE_ENTRIES_MAX, Link, Value
 from dynamo.errors import BadRequest
 
@@ -30,7 +34,7 @@ Within this limit and `METADATA_CHARS_MAX`, a single GET can send the metadata a
 
 TEXT_TYPE: Final = "text/plain; charset=utf-8"
 BINARY_TYPE: Final = "application/octet-stream"
-_USUAL_TYPES: Final = frozenset({TEXT_TYPE, BINARY_TYPE, "application/json"})
+_USUAL_TYPES: Final = frozenset({TEXT_TYPE, BINARY_TYPE, JSON_TYPE})
 
 _NOT_IN_HEADERS: Final = r"\x00-\x08\x0a-\x1f\x7f\ud800-\udc7f\udd00-\udfff"
 _HEADER_TEXT: Final = re.compile(f"[^{_NOT_IN_HEADERS}]*")
@@ -42,6 +46,7 @@ _CHARSET: Final = re.compile(r';[ \t]*charset[ \t]*=[ \t]*"?([^";\s]+)', re.IGNO
 _WIDE_CHARSETS: Final = ("utf16", "utf32", "ucs")
 _BYTE_ORDER_MARKS: Final = (codecs.BOM_UTF8, codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 _HIGH_SURROGATE: Final = re.compile(rb"\\u[dD][89abAB]")
+_SURROGATE_ERROR: Final = re.compile("surrogate|end of hex escape")
 _UNPAIRED_SURROGATE: Final = re.compile(r"[\ud800-\udc7f\udd00-\udfff]")
 
 CHARSET_MISMATCH: Final = (
@@ -103,6 +108,7 @@ class PutItem(ValueItem):
     context: bytes | None = None
     modified_at_ms: float | None = None
     deleted: bool | None = None
+    json: Raw | UnsetType = UNSET
 
 
 class BulkRequestBody(Struct, Generic[_T], forbid_unknown_fields=True):
@@ -114,6 +120,7 @@ class BulkRequestBody(Struct, Generic[_T], forbid_unknown_fields=True):
 class BulkSibling(Struct, omit_defaults=True, gc=False):
     """One value of a key, or a tombstone that is concurrent with values."""
 
+    json: Raw | UnsetType = UNSET
     value: str | None = None
     value_base64: bytes | None = None
     content_type: str | None = None
@@ -171,13 +178,36 @@ def encode_text_or_binary(data: bytes) -> tuple[str | None, bytes | None]:
         return None, data
 
 
-def bulk_sibling_of(value: Value, now_ms: int) -> BulkSibling:
-    """Convert a value to its JSON form, in which `ttl_s` is 0 only if the value never expires."""
+def bulk_sibling_of(value: Value, now_ms: int, *, as_json: bool = False) -> BulkSibling:
+    """Convert a value to its JSON form, in which `ttl_s` is 0 only if the value never expires.
+
+    With `as_json`, a JSON value is in the field `json`, unless it cannot be embedded.
+    """
     if value.deleted:
         return BulkSibling(modified_at_ms=value.modified_at_ms, deleted=True)
     left_ms = value.left_ms(now_ms)
     ttl_s = 0 if left_ms is None else max(left_ms, 1) / 1000
-    return BulkSibling(*json_fields_of(value), ttl_s, value.modified_at_ms)
+    if as_json and is_json_type(value.content_type):
+        with suppress(ValueError):
+            embedded = _embed(value)
+            return BulkSibling(
+                embedded, *_fields_of(value, None, None), ttl_s, value.modified_at_ms
+            )
+    return BulkSibling(UNSET, *json_fields_of(value), ttl_s, value.modified_at_ms)
+
+
+def _embed(value: Value) -> Raw:
+    """The `json` field of a value. Raises `ValueError` with the reason if it cannot have one."""
+    content_type = value.content_type
+    if not is_json_type(content_type):
+        raise ValueError(
+            f"content_type must be {JSON_TYPE} or end in +json, got {content_type!a:.80}"
+        )
+    if value.content_encoding.lower() not in ("", "identity"):
+        raise ValueError("it cannot have a content_encoding")
+    if _is_misdeclared(value.body, content_type):
+        raise ValueError("it is UTF-8, but content_type declares another charset")
+    return embed_json(value.body)
 
 
 def json_fields_of(value: Value) -> _Fields:
@@ -185,6 +215,10 @@ def json_fields_of(value: Value) -> _Fields:
     text, binary = encode_text_or_binary(value.body)
     if _is_misdeclared(text, value.content_type):  # the bytes are valid UTF-8 only by chance
         text, binary = None, value.body
+    return _fields_of(value, text, binary)
+
+
+def _fields_of(value: Value, text: str | None, binary: bytes | None) -> _Fields:
     return (
         text,
         binary,
@@ -200,20 +234,36 @@ def value_from_bulk_item(given: BulkSibling | ValueItem, modified_at_ms: int = 0
     """The inverse of `bulk_sibling_of`, for all but tombstones.
 
     Raises:
-        BadRequest: the body is missing or given twice.
+        BadRequest: the body is missing or given twice, or a read could not return it as `json`.
     """
-    content_type = given.content_type
-    if content_type is None:
-        content_type = BINARY_TYPE if given.value is None else TEXT_TYPE
-    return Value(
-        body=_text_or_base64("value", given.value, given.value_base64),
-        content_type=content_type,
+    embedded = given.json if isinstance(given, (PutItem, BulkSibling)) else UNSET
+    if embedded is UNSET:
+        if isinstance(given, PutItem) and given.value is None and given.value_base64 is None:
+            raise BadRequest("specify either value or value_base64, or json")
+        body = _text_or_base64("value", given.value, given.value_base64)
+        default_type = BINARY_TYPE if given.value is None else TEXT_TYPE
+    elif given.value is None and given.value_base64 is None:
+        body = bytes(embedded)
+        default_type = JSON_TYPE
+    else:
+        raise BadRequest("json replaces value and value_base64: specify only one of the three")
+    value = Value(
+        body=body,
+        content_type=default_type if given.content_type is None else given.content_type,
         content_encoding=given.content_encoding,
         meta=tuple((name.lower(), text) for name, text in given.meta.items()) if given.meta else (),
         indexes=tuple((name.lower(), t) for name, t in given.indexes) if given.indexes else (),
         links=tuple(map(_link_names, given.links)) if given.links else (),
         modified_at_ms=modified_at_ms,
     )
+    if embedded is not UNSET:
+        try:
+            _embed(value)
+        except ValueError as error:
+            raise BadRequest(
+                f"invalid json field: {error}; correct this, or use value or value_base64 instead"
+            ) from None
+    return value
 
 
 def has_charset_mismatch(item: ValueItem) -> bool:
@@ -221,7 +271,7 @@ def has_charset_mismatch(item: ValueItem) -> bool:
     return _is_misdeclared(item.value, item.content_type)
 
 
-def _is_misdeclared(text: str | None, content_type: str | None) -> bool:
+def _is_misdeclared(text: str | bytes | None, content_type: str | None) -> bool:
     if not text or content_type is None or content_type in _USUAL_TYPES:
         return False
     declared = _CHARSET.search(content_type)
@@ -332,7 +382,20 @@ def to_json(document: object) -> bytes:
     try:
         return msgspec.json.encode(document)
     except UnicodeEncodeError:
-        return json.dumps(msgspec.to_builtins(document), separators=(",", ":")).encode()
+        return _to_json_with_surrogates(document)
+
+
+def _to_json_with_surrogates(document: object) -> bytes:
+    """The `json` module cannot copy `json` fields, so NaN holds their places."""
+    embedded: list[Raw] = []
+
+    def hold_place(field: Raw) -> float:
+        embedded.append(field)
+        return math.nan
+
+    builtins = msgspec.to_builtins(document, enc_hook=hold_place)
+    first, *rest = json.dumps(builtins, separators=(",", ":")).encode().split(b'"json":NaN')
+    return first + b"".join(b'"json":%b%b' % pair for pair in zip(embedded, rest, strict=True))
 
 
 def from_json(data: bytes | str, decoder: msgspec.json.Decoder[_T]) -> _T:
@@ -353,9 +416,29 @@ def from_json(data: bytes | str, decoder: msgspec.json.Decoder[_T]) -> _T:
                     "the JSON starts with a byte order mark; encode it as UTF-8 without one"
                 ) from None
             # Near the end of the input, msgspec reports an unpaired surrogate as a truncation.
-            if "surrogate" not in str(error) and not _HIGH_SURROGATE.search(encoded[-12:]):
+            if not (_SURROGATE_ERROR.search(str(error)) or _HIGH_SURROGATE.search(encoded[-12:])):
                 raise
-            document: _T = msgspec.convert(json.loads(data), decoder.type)
+            loaded = json.loads(data)
+            if b'"json"' in encoded:
+                _restore_json_fields(loaded, encoded, decoder)
+            document: _T = msgspec.convert(loaded, decoder.type)
             return document
     except (msgspec.DecodeError, RecursionError) as error:
         raise ValueError(str(error)) from None
+
+
+def _restore_json_fields(
+    loaded: dict[str, Any], data: bytes, decoder: msgspec.json.Decoder[_T]
+) -> None:
+    """Replace the `json` fields of a write, which the `json` module has decoded, by their bytes.
+
+    msgspec finds those bytes once the surrogate escapes are masked. The mask is a hash of the data,
+    so the data cannot contain it.
+    """
+    mask = b"\\/" + blake2b(data, digest_size=8).hexdigest().encode()
+    masked = decoder.decode(data.replace(b"\\ud", mask + b"d").replace(b"\\uD", mask + b"D"))
+    is_bulk = isinstance(masked, BulkRequestBody)
+    items = masked.keys if isinstance(masked, BulkRequestBody) else [masked]
+    for fields, item in zip(loaded["keys"] if is_bulk else [loaded], items, strict=True):
+        if isinstance(item, PutItem) and item.json is not UNSET:
+            fields["json"] = Raw(bytes(item.json).replace(mask, b"\\u"))

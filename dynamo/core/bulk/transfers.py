@@ -17,6 +17,7 @@ from dynamo.core.datatypes.operations import (
     PushElements,
     Remove,
     RemoveElements,
+    SetIfEqual,
     SetText,
     Touch,
 )
@@ -159,6 +160,8 @@ class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
 
     Attributes:
         set: the text of a string that exists, or of `field`.
+        if_equal: with `set` alone, the bytes that the string must hold. It needs an ordered
+            database.
         field: a field of a hash; without `set` it is removed.
         add, remove: a member of a set.
         member: a member of a sorted set; without `score` it is removed.
@@ -174,6 +177,7 @@ class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
     score: float | None = None
     append: str | None = None
     element: str | None = None
+    if_equal: bytes | None = None
 
     def operation(self) -> Operation:
         """The edit as an operation. Raises `BadRequest` unless the fields describe exactly one."""
@@ -184,13 +188,15 @@ class RedisEdit(Struct, frozen=True, forbid_unknown_fields=True):
                 return AddScores(((member.encode(), score + 0.0),))  # -0 becomes 0
             case {"set": text, **rest} if not rest:
                 return SetText(text.encode(), "present", keeps_expiry=True)
+            case {"set": text, "if_equal": expected, **rest} if not rest:
+                return SetIfEqual(expected, SetText(text.encode(), keeps_expiry=True))
             case {"add": member, **rest} if not rest:
                 return Add(Kind.SET, (member.encode(),))
             case {"append": text, **rest} if not rest:
                 return PushElements((text.encode(),))
             case {"element": text, **rest} if not rest:
                 return RemoveElements(text.encode(), 1)
-            case given if len(given) == 1 and "score" not in given:
+            case given if len(given) == 1 and given.keys() <= _REMOVED_FROM.keys():
                 [(name, removed)] = given.items()
                 return Remove(_REMOVED_FROM[name], (removed.encode(),))
         raise BadRequest(

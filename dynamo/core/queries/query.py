@@ -1,15 +1,19 @@
 """A key or index query as a range of sorted result rows (`rows.py`), and its paging token.
 
+A *boundary* divides the rows into those below it and all others. It marks how far a query has got
+in either direction, so only this file needs to know which side is finished.
+
 Error texts are Riak's to the letter where Riak has one, because clients match on them.
 """
 
 import zlib
 from base64 import b64decode, urlsafe_b64encode
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final, NamedTuple
 
 from dynamo.core.ids import Bucket, encode_bucket
-from dynamo.core.queries.rows import KEYS, encode_term_prefix
+from dynamo.core.queries.rows import KEYS, encode_term_prefix, escape_term
 from dynamo.errors import BadRequest
 
 _CHECKSUM_BYTES: Final = 4
@@ -22,16 +26,36 @@ class RangeQuery(NamedTuple):
         bucket: the encoded bucket.
         field: an index field in lower case, or `KEYS`.
         stop: b"" for no end.
+        reverse: the results descend from `stop` to `start`.
     """
 
     bucket: bytes
     field: bytes = KEYS
     start: bytes = b""
     stop: bytes = b""
+    reverse: bool = False
 
     def contains_row(self, row: bytes) -> bool:
         """Whether a row is in the range."""
         return self.start <= row and (not self.stop or row < self.stop)
+
+    def in_order(self, rows: Iterable[bytes]) -> list[bytes]:
+        """Sort rows or boundaries into the order of the results."""
+        return sorted(rows, reverse=self.reverse)
+
+    def is_before(self, row: bytes, boundary: bytes) -> bool:
+        """Whether the query passes a row before it reaches a boundary; b"" is the query's end."""
+        return not boundary or (row < boundary) != self.reverse
+
+    def boundary_after(self, row: bytes) -> bytes:
+        """The boundary that directly follows a row in the order of the results."""
+        return row if self.reverse else row + b"\0"
+
+    def rest_from(self, boundary: bytes) -> "RangeQuery":
+        """The query narrowed to the rows that are not before a boundary."""
+        if self.reverse:
+            return self._replace(stop=min(self.stop or boundary, boundary))
+        return self._replace(start=max(self.start, boundary))
 
     def continuation(self, last_row: bytes) -> str:
         """A token with which any node can resume the query after this row."""
@@ -41,7 +65,7 @@ class RangeQuery(NamedTuple):
         """The query narrowed to the rows after a continuation token.
 
         Raises:
-            BadRequest: the token does not come from a query of this bucket and field.
+            BadRequest: the token does not come from a query of this bucket, field and direction.
         """
         try:
             data = b64decode(continuation, altchars=b"-_", validate=True)
@@ -51,12 +75,18 @@ class RangeQuery(NamedTuple):
         if not row or data[-_CHECKSUM_BYTES:] != self._checksum(row):
             raise BadRequest(
                 'Invalid "continuation". Pass the continuation from the previous page unchanged,'
-                " with the same bucket and field"
+                " with the same bucket, index and direction (reverse)"
             )
-        return self._replace(start=max(self.start, row + b"\0"))
+        return self.rest_from(self.boundary_after(row))
 
     def _checksum(self, row: bytes) -> bytes:
-        return zlib.crc32(self.bucket + self.field + row).to_bytes(_CHECKSUM_BYTES)
+        checksum = zlib.crc32(self.bucket + self.field + row, int(self.reverse))
+        return checksum.to_bytes(_CHECKSUM_BYTES)
+
+
+def boundary_between(row: bytes, next_row: bytes) -> bytes:
+    """A boundary that separates two consecutive results, in either direction."""
+    return max(row, next_row)
 
 
 @dataclass(slots=True)
@@ -72,10 +102,71 @@ class Completeness:
 
 def prefix_query(bucket: Bucket, prefix: bytes) -> RangeQuery:
     """The query for the keys that begin with a prefix."""
+    return _rows_with_prefix(bucket, KEYS, prefix)
+
+
+def _rows_with_prefix(bucket: Bucket, field: bytes, prefix: bytes) -> RangeQuery:
     stem = prefix.rstrip(b"\xff")
     return RangeQuery(
-        encode_bucket(bucket), KEYS, prefix, stem and stem[:-1] + bytes([stem[-1] + 1])
+        encode_bucket(bucket), field, prefix, stem and stem[:-1] + bytes([stem[-1] + 1])
     )
+
+
+@dataclass(frozen=True, slots=True)
+class Bounds:
+    """Selects keys by their names, or by their terms in an index. None sets no limit.
+
+    Attributes:
+        start, end: both are inclusive, and `start` is the lower one in either direction.
+    """
+
+    prefix: bytes | None = None
+    start: bytes | None = None
+    end: bytes | None = None
+    index: bytes | None = None
+
+    @property
+    def is_exact(self) -> bool:
+        """Whether the bounds select a single key or term."""
+        return self.start is not None and self.start == self.end
+
+    def query(self, bucket: Bucket) -> RangeQuery:
+        """The ascending query for these bounds. Raises `BadRequest` if they are invalid."""
+        field = self._field()
+        if self.prefix is not None:
+            if self.start is not None or self.end is not None:
+                raise BadRequest("prefix cannot be combined with start or end: remove one of them")
+            if field.endswith(b"_int"):
+                raise BadRequest("prefix does not apply to an integer index: use start and end")
+            prefix = self.prefix if field == KEYS else escape_term(self.prefix)
+            return _rows_with_prefix(bucket, field, prefix)
+        start = b"" if self.start is None else _first_row(field, "start", self.start)
+        stop = b""
+        if self.end is not None:
+            end = _first_row(field, "end", self.end)
+            if start > end:
+                raise BadRequest(
+                    "start is greater than end: swap them, because start is the lower bound even"
+                    " with reverse=true"
+                )
+            stop = end + b"\0" if field == KEYS else end[:-1] + b"\1"
+        return RangeQuery(encode_bucket(bucket), field, start, stop)
+
+    def _field(self) -> bytes:
+        if self.index is None or (field := self.index.lower()) == b"$key":
+            return KEYS
+        if not field.endswith((b"_bin", b"_int")):
+            raise BadRequest(
+                f"index must be a name that ends in _bin or _int, got {_quoted(field)}"
+            )
+        return field
+
+
+def _first_row(field: bytes, name: str, bound: bytes) -> bytes:
+    row = bound if field == KEYS else encode_term_prefix(field, bound)
+    if row is None:
+        raise BadRequest(f"{name} must be an integer for an _int index, got {_quoted(bound)}")
+    return row
 
 
 def term_query(bucket: Bucket, field: bytes, first: bytes, last: bytes) -> RangeQuery:
@@ -102,4 +193,8 @@ def term_query(bucket: Bucket, field: bytes, first: bytes, last: bytes) -> Range
 
 
 def _erlang_quoted(text: bytes) -> str:
-    return f'<<"{text[:200].decode("utf-8", "backslashreplace")}">>'
+    return f"<<{_quoted(text)}>>"
+
+
+def _quoted(text: bytes) -> str:
+    return f'"{text[:200].decode("utf-8", "backslashreplace")}"'

@@ -21,6 +21,7 @@ from dynamo.core.datatypes.join import (
 from dynamo.core.encoding.codec import index_entries
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
+from dynamo.core.values import Value, term_as_text
 from dynamo.core.versioning.siblings import Siblings
 
 KEYS: Final = b""
@@ -40,7 +41,22 @@ def encode_term_prefix(field: bytes, term: bytes) -> bytes | None:
         term = head.to_bytes(2) + (number % (1 << 8 * size)).to_bytes(size)
     elif not field.endswith(b"_bin"):
         return None
-    return term.replace(b"\0", b"\0\1") + _END
+    return escape_term(term) + _END
+
+
+def escape_term(term: bytes) -> bytes:
+    """The prefix of all index rows whose terms begin with these bytes."""
+    return term.replace(b"\0", b"\0\1")
+
+
+def in_other_encoding(term: bytes) -> bytes | None:
+    """An encoded text term in Latin-1 if it is in UTF-8, and vice versa; None if there is no other.
+
+    A row escapes and terminates its term with ASCII bytes, which both encodings leave unchanged.
+    """
+    text = term_as_text(term)
+    other = text.encode("latin-1", "replace") if term == text.encode() else text.encode()
+    return other if other != term and term_as_text(other) == text else None
 
 
 def key_name_in_row(field: bytes, row: bytes) -> bytes:
@@ -90,8 +106,13 @@ def visible_term_prefixes(
     ]
     if field == KEYS:
         return {b""} if shown else set()
+    return term_prefixes_of(field, shown)
+
+
+def term_prefixes_of(field: bytes, values: Iterable[Value]) -> set[bytes]:
+    """The encoded terms that some values have in an index field."""
     return _row_starts(
-        field, (map(_encode_text, entry) for value in shown for entry in value.indexes)
+        field, (map(_encode_text, entry) for value in values for entry in value.indexes)
     )
 
 

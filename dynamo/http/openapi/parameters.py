@@ -149,6 +149,11 @@ _QUERY: Final = (
         "The timeout for the entire request, in milliseconds. Queries are limited to 8 minutes.",
         _MILLISECONDS,
     ),
+    _query_parameter(
+        "json",
+        "Whether to return JSON values in the field `json` instead of `value`.",
+        _TRUE_OR_FALSE,
+    ),
     _query_parameter("returnvalue", "Whether to return the counter's new value.", _TRUE_OR_FALSE),
     _query_parameter(
         "include_context",
@@ -170,6 +175,15 @@ _QUERY: Final = (
         TTL_JITTER,
     ),
     _query_parameter("prefix", "Select only the keys that start with this prefix.", TEXT),
+    _query_parameter("start", "The lowest key or term of a range, in either direction.", TEXT),
+    _query_parameter("end", "The highest key or term of a range, in either direction.", TEXT),
+    _query_parameter(
+        "index",
+        "The name of an index, which ends in `_bin` or `_int`. `prefix`, `start` and `end` then"
+        " apply to its terms, and a key is returned once for each matching term.",
+        TEXT,
+    ),
+    _query_parameter("reverse", "Whether the results are in descending order.", _TRUE_OR_FALSE),
     _query_parameter(
         "max_results", "The maximum number of results per page.", {"type": "integer", "minimum": 1}
     ),

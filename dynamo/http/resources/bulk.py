@@ -6,6 +6,7 @@ key has the status that a request for it alone would have had.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from functools import partial
 from typing import Final, Generic, NamedTuple, TypeVar
 
 from msgspec.json import Decoder
@@ -108,8 +109,10 @@ class BulkHandlers:
 
     def get(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Read many keys."""
-        kind = _BulkKind("GET", _GETS, KeyItem, _name_of, self._api.bulk.get_many, _render_found)
-        return self._answer(kind, request, target, parse_parameters(query))
+        parameters = parse_parameters(query)
+        show = partial(render_found, as_json=parameters.as_json)
+        kind = _BulkKind("GET", _GETS, KeyItem, _name_of, self._api.bulk.get_many, show)
+        return self._answer(kind, request, target, parameters)
 
     def put(self, request: HttpRequest, target: PathNames, query: str) -> Awaitable[HttpReply]:
         """Store many values."""
@@ -169,7 +172,7 @@ class BulkHandlers:
         left_s = deadline_s - self._clock_s()
         outcomes = await kind.run(bucket, arguments, parameters.options, left_s)
         for result, argument, done in zip(begun, arguments, outcomes, strict=True):
-            share.steps += _rendering_steps(done) if type(done) is ObjectView else _KEY_STEPS
+            share.steps += rendering_steps(done) if type(done) is ObjectView else _KEY_STEPS
             if share.is_pause_due:
                 await share.pause()
             if isinstance(done, DynamoError):
@@ -280,7 +283,8 @@ def decode_json_context(encoded: bytes | None) -> Context | None:
         raise BadRequest(f"context must be a value returned by an earlier read: {error}") from None
 
 
-def _rendering_steps(view: ObjectView) -> int:
+def rendering_steps(view: ObjectView) -> int:
+    """The `WorkBudget` cost of `render_found`."""
     bytes_per_step = BODY_BYTES_PER_STEP if view.content is None else DECODED_BYTES_PER_STEP
     steps = _KEY_STEPS
     for _, value in view.values:
@@ -288,7 +292,8 @@ def _rendering_steps(view: ObjectView) -> int:
     return steps
 
 
-def _render_found(result: BulkResult, view: ObjectView) -> None:
+def render_found(result: BulkResult, view: ObjectView, *, as_json: bool) -> None:
+    """Fill in the result of a key that was read. `as_json` is the parameter `json`."""
     result.status = 404
     result.context = view.context
     if view.exists:
@@ -298,7 +303,7 @@ def _render_found(result: BulkResult, view: ObjectView) -> None:
         if len(values) > 1 and view.is_causal:
             result.conflict_policy = "causal"
         result.etag = view.etag()
-        result.values = [bulk_sibling_of(value, now_ms) for _, value in values]
+        result.values = [bulk_sibling_of(value, now_ms, as_json=as_json) for _, value in values]
     if view.is_from_stand_ins:
         result.primaries = 0
 

@@ -106,13 +106,15 @@ class QueryHandlers:
         if not self._api.buckets.is_type_active(bucket):
             return NO_BUCKET_TYPE
         try:
-            max_rows = _parse_max_results(given)
+            max_rows = parse_max_results(given)
             with_terms = parse_flag("return_terms", given)
             parse_flag("pagination_sort", given)  # only validated: results are always sorted
+            reverse = parse_flag("reverse", given)
             completeness = parse_allow_partial(given)
         except BadRequest as error:
             return text_reply(400, str(error))  # Riak ends these texts without a line break
         range_query = term_query(bucket, target.field, target.key, target.last or target.key)
+        range_query = range_query._replace(reverse=reverse)
         if continuation := given.get("continuation"):
             range_query = range_query.resume_after(continuation)
         regex = given.get("term_regex")
@@ -172,7 +174,8 @@ async def _stream_pages(
     yield _PART + json_bytes(last) + _END if last else _END
 
 
-def _parse_max_results(given: Mapping[str, str]) -> int | None:
+def parse_max_results(given: Mapping[str, str]) -> int | None:
+    """The `max_results` parameter; None for no limit. Raises `BadRequest` if it is invalid."""
     value = given.get("max_results", "all")
     if value == "all":
         return None

@@ -20,6 +20,7 @@ from dynamo.http.resources.dumps import DumpHandlers
 from dynamo.http.resources.metrics import MetricsHandler
 from dynamo.http.resources.objects import ObjectHandlers
 from dynamo.http.resources.queries import QueryHandlers
+from dynamo.http.resources.ranges import RangeHandlers
 from dynamo.http.resources.regions import RegionHandlers
 from dynamo.http.resources.server_info import ServerInfoHandlers
 from dynamo.http.resources.transfers import ImportExportHandlers
@@ -56,6 +57,7 @@ class ResourceHandlers:
         self.bulk = BulkHandlers(api, json_bodies)
         self.buckets = BucketHandlers(api, small_bodies)
         self.queries = QueryHandlers(api, self.buckets.buffered_lists)
+        self.ranges = RangeHandlers(api)
         self.types = BucketTypeHandlers(api, small_bodies)
         self.cluster = ClusterChangeHandlers(api, small_bodies)
         statistics = api.admin.statistics

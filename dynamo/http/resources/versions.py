@@ -108,20 +108,26 @@ class VersionHandlers:
             RequestScope(timeout_s, trace, parameters.session),
             returns_value=request.method != "HEAD",
         )
-        return render_when_done(work, partial(self._read_reply, request, target))
+        return render_when_done(work, partial(self._read_reply, request, target, parameters))
 
-    def _read_reply(self, request: HttpRequest, target: PathNames, view: ObjectView) -> HttpReply:
+    def _read_reply(
+        self,
+        request: HttpRequest,
+        target: PathNames,
+        parameters: ObjectParameters,
+        view: ObjectView,
+    ) -> HttpReply:
         view = with_datatype_rendered(view)
         notices = _notices(request, view.is_from_stand_ins)
         if not view.exists:
-            reply = self._render(view, notices | _MISSING)
+            reply = self._render(view, parameters, notices | _MISSING)
             reply = reply._replace(status=404, code=ErrorCode.NOT_FOUND)
         elif not _fits_in_json(view):
             reply = _too_large_reply("response", "GET", target)
         elif unmet := precondition_reply(request, view, VARY, self._api.wall_ms()):
             reply = unmet
         else:
-            reply = self._render(view, notices)
+            reply = self._render(view, parameters, notices)
         return with_stand_in_header(reply, view.is_from_stand_ins)
 
     async def _store(
@@ -162,7 +168,7 @@ class VersionHandlers:
             condition=condition,
             attempt=attempt,
         )
-        return self._stored_reply(request, stored.view, stored.replication)
+        return self._stored_reply(request, parameters, stored.view, stored.replication)
 
     async def _delete(
         self,
@@ -194,7 +200,7 @@ class VersionHandlers:
             found = await api.objects.get(key, options, scope.with_timeout(left_s))
             if found.exists:
                 return _NOTHING_WAS_READ
-            return self._stored_reply(request, found, NORMAL_REPLICATION)
+            return self._stored_reply(request, parameters, found, NORMAL_REPLICATION)
 
         deleted = await api.objects.delete(
             key, context, options, scope, condition=condition, attempt=attempt
@@ -202,7 +208,7 @@ class VersionHandlers:
         if deleted.is_precautionary:
             request.warnings += (NO_VALUE_FOUND,)
         remaining = await self._read_after_delete(key, parameters, deadline_s - api.stopwatch_s())
-        return self._stored_reply(request, remaining, deleted.replication)
+        return self._stored_reply(request, parameters, remaining, deleted.replication)
 
     async def _read_after_delete(
         self, key: Key, parameters: ObjectParameters, left_s: float
@@ -217,7 +223,11 @@ class VersionHandlers:
             return None
 
     def _stored_reply(
-        self, request: HttpRequest, view: ObjectView | None, replication: Replication
+        self,
+        request: HttpRequest,
+        parameters: ObjectParameters,
+        view: ObjectView | None,
+        replication: Replication,
     ) -> HttpReply:
         success = report_replication(request, HttpReply(200, JSON + VARY), replication)
         is_from_stand_ins = replication.is_from_stand_ins
@@ -225,7 +235,7 @@ class VersionHandlers:
             is_from_stand_ins = True
         # A write does not read the members of a collection, so it cannot show a data type.
         if view is not None and view.content is None and _fits_in_json(view):
-            reply = self._render(view, _notices(request, is_from_stand_ins))
+            reply = self._render(view, parameters, _notices(request, is_from_stand_ins))
             if self._try_reserve_memory(len(reply.body)):
                 return with_stand_in_header(reply, is_from_stand_ins)
         request.warnings += (_VALUES_OMITTED,)
@@ -237,13 +247,18 @@ class VersionHandlers:
             return True
         return require_current_client().reserve_in(self._api.memory.buffers).try_output(size_bytes)
 
-    def _render(self, view: ObjectView, extra_fields: dict[str, object]) -> HttpReply:
+    def _render(
+        self, view: ObjectView, parameters: ObjectParameters, extra_fields: dict[str, object]
+    ) -> HttpReply:
         head = JSON + VARY
         document: dict[str, object] = {"values": []}
         if view.exists:
             state = view.as_resource_state()
             head += f'ETag: "{state.tag}"\r\nLast-Modified: {http_date(state.modified_at_ms)}\r\n'
-            document["values"] = [bulk_sibling_of(value, view.now_ms) for _, value in view.values]
+            document["values"] = [
+                bulk_sibling_of(value, view.now_ms, as_json=parameters.as_json)
+                for _, value in view.values
+            ]
         document["context"] = view.context
         document["clock"] = self._api.admin.named_clock(view)
         return HttpReply(200, head, to_json(document | extra_fields) + b"\n")

@@ -53,7 +53,7 @@ def routes() -> Iterator[HttpRoute]:
         "readOldBucket",
         "Get a bucket's properties and optionally list its keys.",
         _list_responses("KeyList"),
-        ("keys", "prefix", "props", "sloppy_quorum", "timeout", "allow_partial"),
+        ("keys", "prefix", "reverse", "props", "sloppy_quorum", "timeout", "allow_partial"),
         needs=(Permission.GET_BUCKET,),
         tag=BUCKETS,
     )
@@ -69,7 +69,7 @@ def _list_buckets(style: str, path: str) -> HttpRoute:
         path,
         lambda on: on.buckets.read_bucket_list,
         f"list{style}Buckets",
-        "List the buckets that contain keys. The result is empty unless `buckets` is set.",
+        "List the buckets that contain keys. This requires `buckets`.",
         _list_responses("BucketList"),
         ("buckets", "timeout", "allow_partial"),
         needs=(Permission.LIST_BUCKETS,),
@@ -83,10 +83,9 @@ def _bucket_routes(style: str, bucket: str) -> Iterator[HttpRoute]:
         f"{bucket}/keys",
         lambda on: on.buckets.read_key_list,
         f"list{style}Keys",
-        "List the keys in a bucket. The result is an empty object unless `keys` or"
-        " `prefix` is set.",
+        "List the keys in a bucket. This requires `keys` or `prefix`.",
         _list_responses("KeyList"),
-        ("keys", "prefix", "sloppy_quorum", "timeout", "allow_partial"),
+        ("keys", "prefix", "reverse", "sloppy_quorum", "timeout", "allow_partial"),
         needs=(Permission.LIST_KEYS,),
         tag=BUCKETS,
     )
@@ -240,7 +239,7 @@ def _query_route(path: str, name: str, description: str) -> HttpRoute:
             "404": response_ref("NoPath"),
         },
         (
-            *("max_results", "continuation", "return_terms", "term_regex"),
+            *("max_results", "continuation", "reverse", "return_terms", "term_regex"),
             *("pagination_sort", "stream", "timeout", "r", "allow_partial"),
         ),
         needs=(Permission.INDEX,),

@@ -3,9 +3,11 @@
 from collections.abc import Iterator
 from typing import Final
 
+from dynamo.api.ranges import RESULTS_DEFAULT
 from dynamo.core.bulk.bulk import KEYS_MAX
 from dynamo.core.users.permissions import Permission
 from dynamo.http.openapi.answers import (
+    ALWAYS,
     WITH_BODY,
     Answers,
     json_content,
@@ -36,10 +38,29 @@ def routes() -> Iterator[HttpRoute]:
             f"readObjects{style}",
             f"Read up to {KEYS_MAX} keys. Each key has its own result.",
             _ANSWERS,
-            (*READING, *_ANY),
+            (*READING, *_ANY, "json"),
             needs=(Permission.GET,),
             tag=OBJECTS,
             body=_body("BulkGet"),
+        )
+        yield HttpRoute(
+            "GET",
+            f"{bucket}/bulk/range",
+            lambda on: on.ranges.get,
+            f"readRange{style}",
+            f"Read a range of keys with their values, in order. A page has {RESULTS_DEFAULT}"
+            f" results by default and at most {KEYS_MAX}, and ends early if the values are large.",
+            {
+                **ALWAYS,
+                "200": json_response("One page, including keys whose read failed.", "RangeResults"),
+                "404": response_ref("UnknownType"),
+            },
+            (
+                *("prefix", "start", "end", "index", "reverse", "max_results", "continuation"),
+                *("json", "allow_partial", *READING, "sloppy_quorum", "timeout"),
+            ),
+            needs=(Permission.INDEX, Permission.GET),
+            tag=OBJECTS,
         )
         yield HttpRoute(
             "POST",

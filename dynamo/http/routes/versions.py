@@ -86,7 +86,7 @@ def routes() -> Iterator[HttpRoute]:
             f"read{style}Versions",
             "Read a key's values, context and vector clock as JSON.",
             _READ,
-            (*READING, *ANY_OBJECT, *CONDITIONS, "If-Modified-Since"),
+            (*READING, *ANY_OBJECT, "json", *CONDITIONS, "If-Modified-Since"),
             needs=(Permission.GET,),
             tag=OBJECTS,
             no_store=True,  # the context and TTLs can change while the ETag stays the same
@@ -102,6 +102,7 @@ def routes() -> Iterator[HttpRoute]:
                 *WRITING,
                 *READING,
                 *ANY_OBJECT,
+                "json",
                 *EXPIRING,
                 "as_object",
                 *CONDITIONAL_WRITING,
@@ -132,7 +133,7 @@ def routes() -> Iterator[HttpRoute]:
             f"delete{style}Versions",
             "Delete the values that a context covers. Returns the same document as a read.",
             _DELETED,
-            (*READING, *WRITING, "rw", *ANY_OBJECT, *CONDITIONAL_WRITING, *RETRYING),
+            (*READING, *WRITING, "rw", *ANY_OBJECT, "json", *CONDITIONAL_WRITING, *RETRYING),
             needs=(Permission.DELETE, Permission.GET),
             tag=OBJECTS,
             body={

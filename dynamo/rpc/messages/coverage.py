@@ -80,7 +80,8 @@ class RowsPage(Reply):
     Attributes:
         rows: the matching rows in the node's own copies.
         digests: for each row, the digest of its state; or `UNSURE`.
-        until: all rows before this one were examined; b"" if all were.
+        until: all rows before this boundary (`core/queries/query.py`) were examined; b"" if all
+            were.
     """
 
     rows: Items[bytes]
@@ -115,6 +116,22 @@ class FindRows(Request[RowsPage]):
     limit: int
     policy: int
     epoch: int
+
+
+@request(
+    310,
+    fence=EpochCheck.ALL,
+    is_write=False,
+    awaits=Precondition.NOTHING,
+    is_step=True,
+    has_large_reply=True,
+    level=13,
+)
+class FindRowsInReverse(FindRows):
+    """Like `FindRows`, in descending order.
+
+    It is a message of its own, because the previous release would ignore a new field.
+    """
 
 
 @reply(240)

@@ -221,7 +221,7 @@ class LmdbStore:
         extents = []
         left_bytes = sys.maxsize if rows.bytes_max is None else rows.bytes_max
         with self._cursor(rows.table) as cursor:
-            for _ in islice(_keys_between(cursor, rows.start, rows.stop), rows.limit):
+            for _ in islice(_keys_between(cursor, rows.start, rows.stop, rows.reverse), rows.limit):
                 if not rows.values:
                     continue
                 if extent := file_range_of_value(cursor.key(), self._page_bytes):
@@ -251,7 +251,13 @@ class LmdbStore:
 
     @contextmanager
     def rows(
-        self, table: Table, start: bytes, stop: bytes | None, *, values: bool = True
+        self,
+        table: Table,
+        start: bytes,
+        stop: bytes | None,
+        *,
+        values: bool = True,
+        reverse: bool = False,
     ) -> Iterator[Iterator[tuple[bytes, bytes]]]:
         """The pairs with start <= key < stop (None: to the end), read lazily.
 
@@ -259,7 +265,7 @@ class LmdbStore:
         """
         with self._cursor(table, buffers=False) as cursor:
             at_cursor = iter(cursor.value, None) if values else repeat(b"")
-            yield zip(_keys_between(cursor, start, stop), at_cursor, strict=False)
+            yield zip(_keys_between(cursor, start, stop, reverse), at_cursor, strict=False)
 
     def has_keys_in_ranges(self, table: Table, ranges: Iterable[tuple[bytes, bytes]]) -> list[bool]:
         """For each start and stop, whether a key is between them."""
@@ -363,8 +369,17 @@ class LmdbStore:
         return code in NO_SPACE_CODES or (code == errno.EIO and not self.space.can_grow())
 
 
-def _keys_between(cursor: _Cursor, start: bytes, stop: bytes | None) -> Iterable[bytes]:
+def _keys_between(
+    cursor: _Cursor, start: bytes, stop: bytes | None, reverse: bool
+) -> Iterable[bytes]:
     """Moves the cursor to each key with start <= key < stop (None: to the end)."""
+    if reverse:
+        if stop == b"":
+            return ()
+        is_at_stop = stop is not None and cursor.set_range(stop)
+        if not (cursor.prev() if is_at_stop else cursor.last()):
+            return ()
+        return takewhile(start.__le__, map(bytes, cursor.iterprev(values=False)))
     keys = cursor.iternext(values=False) if cursor.set_range(start) else ()
     return keys if stop is None else takewhile(stop.__gt__, map(bytes, keys))
 

@@ -48,6 +48,22 @@ class _Page(NamedTuple):
     def child_index(self, key: bytes) -> int:
         return bisect_right(self.offsets, key, 1, key=self.key_at) - 1
 
+    def children_from_beginning_of(self, rows: KeyRange) -> range:
+        """The indexes of a branch's children, in the order in which a scan visits them."""
+        if not rows.reverse:
+            return range(self.child_index(rows.start), len(self.offsets))
+        last = len(self.offsets) - 1 if rows.stop is None else self.child_index(rows.stop)
+        return range(last, -1, -1)
+
+    def offsets_from_beginning_of(self, rows: KeyRange) -> memoryview:
+        """The offsets of a leaf's nodes, in the order in which a scan visits them."""
+        offsets = self.offsets
+        if not rows.reverse:
+            return offsets[bisect_left(offsets, rows.start, key=self.key_at) :]
+        if rows.stop is not None:
+            offsets = offsets[: bisect_left(offsets, rows.stop, key=self.key_at)]
+        return offsets[::-1]
+
 
 class TreeWalker:
     """Finds the uncached pages of one LMDB table, as one open read transaction sees it."""
@@ -121,9 +137,8 @@ class TreeWalker:
             return
         left = rows.limit
         left_bytes = sys.maxsize if rows.bytes_max is None else rows.bytes_max
-        stop = rows.stop
         missing = 0
-        for first_key, number, is_leaf in self._leaves(self._root, self._depth, b"", rows.start):
+        for first_key, number, is_leaf in self._leaves(self._root, self._depth, b"", rows):
             if not is_leaf:
                 yield number, 1
                 return
@@ -132,17 +147,11 @@ class TreeWalker:
                 left = left - self._rows_per_leaf
                 left_bytes = left_bytes - self._page_bytes // 2
                 missing += 1
-                if stop is not None and first_key >= stop:
+                if _is_past_end(first_key, rows):
                     return
             else:
-                for offset in leaf.offsets[
-                    bisect_left(leaf.offsets, rows.start, key=leaf.key_at) :
-                ]:
-                    if (
-                        left <= 0
-                        or left_bytes < 0
-                        or (stop is not None and leaf.key_at(offset) >= stop)
-                    ):
+                for offset in leaf.offsets_from_beginning_of(rows):
+                    if left <= 0 or left_bytes < 0 or _is_past_end(leaf.key_at(offset), rows):
                         return
                     left -= 1
                     if rows.values:
@@ -153,12 +162,19 @@ class TreeWalker:
                 return
 
     def _leaves(
-        self, number: int, depth: int, first_key: bytes, start: bytes
+        self, number: int, depth: int, first_key: bytes, rows: KeyRange
     ) -> Iterator[tuple[bytes, int, bool]]:
-        """Yield (lowest key, page, is leaf) for leaves and uncached branches from `start`."""
+        """Yield (lowest key, page, is leaf) for leaves and uncached branches, in scan order."""
         if depth == 1 or (branch := self._branch(number)) is None:
             yield first_key, number, depth == 1
             return
-        for index in range(branch.child_index(start), len(branch.offsets)):
+        for index in branch.children_from_beginning_of(rows):
             key = branch.key_at(branch.offsets[index]) if index else first_key
-            yield from self._leaves(branch.child(index), depth - 1, key, start)
+            yield from self._leaves(branch.child(index), depth - 1, key, rows)
+
+
+def _is_past_end(key: bytes, rows: KeyRange) -> bool:
+    """Whether a scan ends before it reaches a key."""
+    if rows.reverse:
+        return key < rows.start
+    return rows.stop is not None and key >= rows.stop

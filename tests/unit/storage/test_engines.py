@@ -347,6 +347,8 @@ class EngineModel(RuleBasedStateMachine):
             if key >= start and (stop is None or key < stop)
         )
         assert self.engine.scan(table, start, stop, limit) == wanted[:limit]
+        descending = [key for key, _ in reversed(wanted)]
+        assert self.engine.keys(table, start, stop, limit, reverse=True) == descending[:limit]
         if stop and wanted:
             assert self.engine.may_hold(table, [(start, stop), (stop, stop)]) == [True, False]
 

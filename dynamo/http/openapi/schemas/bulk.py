@@ -4,6 +4,8 @@ from collections.abc import Mapping
 from typing import Final, cast
 
 from dynamo.core.bulk import bulk
+from dynamo.core.bulk.embedded_json import DEPTH_MAX, JSON_TYPE
+from dynamo.core.bulk.ranges import RangeResponseBody
 from dynamo.http.json_errors import JsonError
 from dynamo.http.openapi.parts import (
     BASE64,
@@ -22,7 +24,15 @@ _MEANINGS: Final = {
     "key_base64": "The key in base64. Use it instead of `key` for binary keys.",
     "value": "The value, if it is valid UTF-8.",
     "value_base64": "The value in base64. Use it instead of `value` for binary data.",
-    "content_type": (f"Defaults to `{bulk.TEXT_TYPE}`, or to `{bulk.BINARY_TYPE}` for base64."),
+    "json": (
+        f"The value as any JSON, including `null`, nested at most {DEPTH_MAX} levels deep. It"
+        f" replaces `value` and `value_base64`, and requires the content type `{JSON_TYPE}` or one"
+        " that ends in `+json`. A response has it only with `json=true`, and only for valid JSON."
+    ),
+    "content_type": (
+        f"Defaults to `{bulk.TEXT_TYPE}` for `value`, `{bulk.BINARY_TYPE}` for `value_base64`, and"
+        f" `{JSON_TYPE}` for `json`."
+    ),
     "meta": (
         "User metadata, equivalent to the `X-Riak-Meta-...` headers. Names are stored"
         " in lower case."
@@ -57,6 +67,8 @@ _MEANINGS: Final = {
     "acks": ("The number of nodes known to have stored a write whose outcome is unknown."),
     "retry_after_s": "With status 429 or 503, the number of seconds to wait before retrying.",
     "failed": "The number of results with an `error`.",
+    "continuation": "Present if more results may follow, even if this page is short or empty.",
+    "partial": "Present if keys may be missing. Requires `allow_partial`.",
 }
 
 
@@ -72,7 +84,7 @@ def _struct_schema(struct: type, description: str, *required: str, **narrower: J
             variant for variant in schema.get("anyOf", [schema]) if variant.get("type") != "null"
         ]
         field.pop("default", None)
-        if field["type"] in ("integer", "number"):
+        if field.get("type") in ("integer", "number"):
             field["minimum"] = 0
         field = narrower.get(name, field)
         fields[name] = described_schema(_MEANINGS[name], field) if name in _MEANINGS else field
@@ -154,6 +166,12 @@ SCHEMAS: Final[Mapping[str, Json]] = {
     "BulkResults": _struct_schema(
         bulk.BulkResponseBody,
         "The results, in the order of the request.",
+        *("failed", "results"),
+        results=array_schema(_RESULT),
+    ),
+    "RangeResults": _struct_schema(
+        RangeResponseBody,
+        "One page of a range, in order and without deleted keys.",
         *("failed", "results"),
         results=array_schema(_RESULT),
     ),

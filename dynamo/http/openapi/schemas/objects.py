@@ -143,6 +143,7 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         {
             "supported": described_schema("Whether the bucket honours idempotency keys.", FLAG),
             "consistent": described_schema("Whether the bucket is consistent.", FLAG),
+            "conflict_policy": described_schema("The bucket property of this name.", TEXT),
             "time_ms": described_schema("The cluster time, in Unix milliseconds.", WHOLE),
             "window_ms": described_schema(
                 "How far the time in an idempotency key may be from the cluster time.", WHOLE

@@ -8,28 +8,15 @@ that, so each node asks. A gateway that has not yet answered may hold any hint.
 import asyncio
 from typing import Final
 
-import msgspec
-
 from dynamo.core.cluster.placement import PlacementRole
 from dynamo.core.ids import NodeId
-from dynamo.core.reports.local_copies import Hints
 from dynamo.node.calls import Send, call_all
 from dynamo.node.membership.cluster_view import ClusterView
-from dynamo.rpc.messages.reports import AskReport, ReportReply
+from dynamo.node.peers.hint_targets import targets_in_reply
+from dynamo.rpc.messages.reports import AskReport
 
 CHECK_INTERVAL_S: Final = 5.0
 """Also gives the writes that were routed to a former storage node the time to arrive."""
-
-
-def targets_in_report(reply: object) -> set[NodeId] | None:
-    """The nodes for which the sender of a hints report holds any hint; None if it has not said."""
-    if not isinstance(reply, ReportReply):
-        return None
-    try:
-        report = msgspec.json.decode(reply.body, type=Hints)
-    except msgspec.DecodeError:
-        return None
-    return {kept.target for kept in report.hints if kept.hints}
 
 
 class EmptyGateways:
@@ -59,7 +46,7 @@ class EmptyGateways:
         if self._has_changed.is_set():
             return
         for node, reply in replies.items():
-            if (targets := targets_in_report(reply)) is not None:
+            if (targets := targets_in_reply(reply)) is not None:
                 self.nodes = self.nodes - {node} if targets else self.nodes | {node}
 
     def _on_placement(self) -> None:

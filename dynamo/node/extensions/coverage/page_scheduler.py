@@ -24,17 +24,18 @@ from dynamo.rpc.messages.base import Reply, Request
 from dynamo.rpc.messages.coverage import (
     CountKeys,
     FindRows,
+    FindRowsInReverse,
     KeysCounted,
     KeysPage,
     ListKeys,
     RowsPage,
 )
 
-PAGE_REQUESTS: Final = (ListKeys, CountKeys, FindRows)
+PAGE_REQUESTS: Final = (ListKeys, CountKeys, FindRows, FindRowsInReverse)
 _PageRequest: TypeAlias = ListKeys | CountKeys | FindRows
 
 SMALL_PAGE_KEYS: Final = 32
-_STEPS_PER_KEY: Final = {ListKeys: 16, CountKeys: 8, FindRows: 24}
+_STEPS_PER_KEY: Final = {ListKeys: 16, CountKeys: 8, FindRows: 24, FindRowsInReverse: 24}
 _ESTIMATES_MAX: Final = 1024
 
 

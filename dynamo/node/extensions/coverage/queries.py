@@ -3,7 +3,7 @@
 1. R primaries are chosen for each partition; while it moves, of its old and of its new replicas.
    `hint_survey.py` may exclude some, and raise R.
 2. Each node returns the first rows of its partitions, and how far it has looked. All nodes have
-   examined the rows before the lowest of these positions, so those rows are decided now.
+   examined the rows before the earliest of these positions, so those rows are decided now.
 3. A row that all R show, with equal digests, is a result: a read would find the same state.
 4. Any other row is decided by reading its key through a quorum. The union of the answers would list
    a key under a term that a lagging replica still holds.
@@ -34,7 +34,14 @@ from dynamo.core.quorums.requirements import (
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError, StaleEpoch
 from dynamo.node.extensions.coverage.bulk_replica_client import BulkReplicaClient
 from dynamo.node.extensions.coverage.scans import CATCH_UP_S, ListingContext
-from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
+from dynamo.rpc.messages.coverage import (
+    PARTITIONS_MAX,
+    ROWS_MAX,
+    UNSURE,
+    FindRows,
+    FindRowsInReverse,
+    RowsPage,
+)
 
 READS_AT_ONCE: Final = 16
 
@@ -73,14 +80,15 @@ class IndexSearch:
         limit = min(max_rows or ROWS_MAX, ROWS_MAX)
         while True:
             replicas, pages = await self._ask(limit)
-            until = min((page.until for page in pages if page.until), default=b"")
+            boundaries = self._query.in_order(page.until for page in pages if page.until)
+            until = boundaries[0] if boundaries else b""
             rows = (await self._decide(replicas, pages, until))[:max_rows]
             if rows:
                 yield rows
             max_rows = max_rows and max_rows - len(rows)
             if not until or max_rows == 0:
                 return
-            self._query = self._query._replace(start=until)
+            self._query = self._query.rest_from(until)
 
     async def _ask(self, limit: int) -> tuple[dict[int, int], list[RowsPage]]:
         """Ask R primaries of each partition for their next rows, replacing nodes that fail.
@@ -154,18 +162,20 @@ class IndexSearch:
         for partition, nodes in chosen.items():
             for node in nodes:
                 by_node[node].append(partition)
+        bucket, field, start, stop, reverse = self._query
+        find = FindRowsInReverse if reverse else FindRows
         policy = self._coverage.conflicts
         epoch = self._coverage.view.ring.epoch
         for node, partitions in by_node.items():
             for at in range(0, len(partitions), PARTITIONS_MAX):
                 some = partitions[at : at + PARTITIONS_MAX]
-                yield node, FindRows(*self._query, some, limit, policy, epoch)
+                yield node, find(bucket, field, start, stop, some, limit, policy, epoch)
 
     def _is_valid(self, page: RowsPage) -> bool:
         query = self._query
         return (
             len(page.digests) == len(page.rows) == len(set(page.rows))
-            and (not page.until or page.until > query.start)
+            and (not page.until or query.rest_from(page.until) != query)
             and all(query.contains_row(row) for row in page.rows)
             and all(
                 0 < len(key_name_in_row(query.field, row)) <= KEY_BYTES_MAX for row in page.rows
@@ -175,16 +185,16 @@ class IndexSearch:
     async def _decide(
         self, replicas: Mapping[int, int], pages: Iterable[RowsPage], until: bytes
     ) -> list[bytes]:
-        """The matching rows before `until`, sorted.
+        """The matching rows before `until`, in order.
 
         If the replicas disagree on a row, its key is read through a quorum to decide.
         """
+        query = self._query
         digests_by_row: dict[bytes, list[int]] = defaultdict(list)
         for page in pages:
             for row, digest in zip(page.rows, page.digests, strict=True):
-                if not until or row < until:
+                if query.is_before(row, until):
                     digests_by_row[row].append(digest)
-        query = self._query
         partition_of = self._coverage.view.ring.partition_of
         found: list[bytes] = []
         contested: dict[bytes, set[bytes]] = defaultdict(set)
@@ -205,4 +215,4 @@ class IndexSearch:
                 if isinstance(shown, BaseException):
                     raise shown
                 found += [start + name for start in contested[name] & shown]
-        return sorted(found)
+        return query.in_order(found)

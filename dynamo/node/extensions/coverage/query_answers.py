@@ -7,7 +7,7 @@ from itertools import groupby, islice
 from operator import attrgetter
 from typing import Final, NamedTuple
 
-from dynamo.core.queries.query import RangeQuery
+from dynamo.core.queries.query import RangeQuery, boundary_between
 from dynamo.core.queries.rows import (
     KEYS,
     encoded_term_in_row,
@@ -28,7 +28,14 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, Part, immediate_handler
 from dynamo.node.stores.stores import Stores
-from dynamo.rpc.messages.coverage import PARTITIONS_MAX, ROWS_MAX, UNSURE, FindRows, RowsPage
+from dynamo.rpc.messages.coverage import (
+    PARTITIONS_MAX,
+    ROWS_MAX,
+    UNSURE,
+    FindRows,
+    FindRowsInReverse,
+    RowsPage,
+)
 from dynamo.storage.candidates import Candidate, find_candidates
 from dynamo.storage.engine import KEY_BYTES_MAX
 from dynamo.storage.objects import ObjectStore
@@ -72,7 +79,7 @@ class LocalRangeQueryHandler(Part):
         )
 
     def handlers(self) -> Handlers:
-        return {FindRows: immediate_handler(self._find)}
+        return dict.fromkeys((FindRows, FindRowsInReverse), immediate_handler(self._find))
 
     def _find(self, request: FindRows) -> RowsPage:
         self._check(request)
@@ -106,11 +113,13 @@ class LocalRangeQueryHandler(Part):
         self._cache.drop_unused()
         page = _QueryPage(request, self._objects, self._cache)
         until = b""
+        previous_stem = b""
         for stem, alike in groupby(self._candidates(request), attrgetter("stem")):
             if page.is_full:
-                until = stem
+                until = boundary_between(previous_stem, stem)
                 break
             page.add(alike)
+            previous_stem = stem
         stalled = self._objects.stalled_states(request.partitions, request.bucket, self._stalled_s)
         if stalled:
             page.add_stalled(stalled, until)
@@ -197,7 +206,7 @@ class _QueryPage:
         for key, state in states.items():
             for start in stored_term_prefixes(query.field, state):
                 row = start + key[len(query.bucket) :]
-                if query.contains_row(row) and (not until or row < until):
+                if query.contains_row(row) and query.is_before(row, until):
                     self._digests[row] = UNSURE
 
     def _key_at(self, object_storage_key: bytes) -> bytes | None:
@@ -254,9 +263,9 @@ class _QueryPage:
         """The first rows that were found before `until`."""
         page = RowsPage([], [], until)
         size_bytes = 0
-        for row in sorted(self._digests):
+        for row in self._query.in_order(self._digests):
             if len(page.rows) == self._limit or size_bytes > _ROWS_BYTES_MAX:
-                page.until = row
+                page.until = boundary_between(page.rows[-1], row)
                 break
             page.rows.append(row)
             page.digests.append(self._digests[row])
@@ -265,4 +274,5 @@ class _QueryPage:
 
 
 def _query_of(request: FindRows) -> RangeQuery:
-    return RangeQuery(request.bucket, request.field, request.start, request.stop)
+    reverse = isinstance(request, FindRowsInReverse)
+    return RangeQuery(request.bucket, request.field, request.start, request.stop, reverse)

@@ -26,7 +26,11 @@ from dynamo.core.cluster.replica_counts import Counts, ReplicaCount, lookup_by_b
 from dynamo.core.ids import KEY_BYTES_MAX, NodeId, decode_key
 from dynamo.core.queries.query import Completeness
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
-from dynamo.core.quorums.requirements import QuorumRequirement, first_unmet_requirement
+from dynamo.core.quorums.requirements import (
+    QuorumRequirement,
+    first_unmet_requirement,
+    scaled_quorum,
+)
 from dynamo.errors import (
     CodecError,
     DeadlineExceeded,
@@ -157,7 +161,15 @@ class ListingContext:
             return self.required_replica_count
         copies_among = self.view.placement.largest_quorum_among
         primaries = self.doubtful.intersection(preference.primaries)
-        return self.required_replica_count + copies_among(self.doubtful) - copies_among(primaries)
+        count = self.required_replica_count + copies_among(self.doubtful) - copies_among(primaries)
+        n = self.quorum.n
+        if preference.sets and len(old := preference.sets[0]) < n:
+            # The count is scaled to each replica set, and older writes are only in the old one.
+            hidden = copies_among(self.doubtful) - copies_among(self.doubtful & old)
+            needed = scaled_quorum(self.required_replica_count, len(old), n) + hidden
+            while count < n and scaled_quorum(count, len(old), n) < needed:
+                count += 1
+        return count
 
     def request_next_page(
         self,
@@ -186,10 +198,19 @@ class ListingContext:
 
     def preference_list(self, partition: int) -> PreferenceList:
         """The current preference list of a partition."""
-        view = self.view
-        n = self.quorum.n
-        count = self._changed_count() or view.replica_count_overrides.override_for(self.prefix, n)
-        return view.ring.preference_list(partition, n, count)
+        return self.view.ring.preference_list(partition, self.quorum.n, self._replica_count())
+
+    def _replica_count(self) -> ReplicaCount | None:
+        overrides = self.view.replica_count_overrides
+        return self._changed_count() or overrides.override_for(self.prefix, self.quorum.n)
+
+    @property
+    def spare_count(self) -> int:
+        """N - R, for the fewest replicas for which a write may have been made."""
+        fewest = n = self.quorum.n
+        if (count := self._replica_count()) is not None:
+            fewest = min(n, count.n, count.former if self.view.placement.resizing else n)
+        return fewest - scaled_quorum(self.required_replica_count, fewest, n)
 
     @property
     def remaining_s(self) -> float:

@@ -8,8 +8,7 @@ from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing
 
 from dynamo.core.queries.query import RangeQuery
-from dynamo.core.queries.rows import encoded_term_in_row
-from dynamo.core.values import term_as_text
+from dynamo.core.queries.rows import encoded_term_in_row, in_other_encoding
 
 _Pages = AsyncGenerator[list[bytes], None]
 
@@ -20,14 +19,14 @@ def find_in_both_encodings(
     """Run a query for one term. All rows carry the queried term, so continuations work as usual."""
     if not query.field.endswith(b"_bin") or query.start >= query.stop:
         return find(query)
-    # A row escapes and terminates its term with ASCII bytes, which both encodings leave unchanged.
     term = encoded_term_in_row(query.start)
-    text = term_as_text(term)
-    other = text.encode("latin-1", "replace") if term == text.encode() else text.encode()
-    if other == term or term_as_text(other) != text:
+    if (other := in_other_encoding(term)) is None:
         return find(query)
-    second = query._replace(start=other + query.start[len(term) :], stop=other[:-1] + b"\1")
-    return _merge(find(query), _with_term(find(second), other, term), max_rows)
+    # Both bounds begin with the term, except perhaps for the last byte of its terminator.
+    start = other[:-1] + query.start[len(term) - 1 :]
+    stop = other[:-1] + query.stop[len(term) - 1 :]
+    second = query._replace(start=start, stop=stop)
+    return _merge(query, find(query), _with_term(find(second), other, term), max_rows)
 
 
 async def _with_term(pages: _Pages, old: bytes, new: bytes) -> _Pages:
@@ -36,7 +35,7 @@ async def _with_term(pages: _Pages, old: bytes, new: bytes) -> _Pages:
             yield [new + row.removeprefix(old) for row in page]
 
 
-async def _merge(first: _Pages, second: _Pages, max_rows: int | None) -> _Pages:
+async def _merge(query: RangeQuery, first: _Pages, second: _Pages, max_rows: int | None) -> _Pages:
     """Merge two sorted streams of non-empty pages, without duplicates."""
     pending: dict[_Pages, list[bytes]] = {first: [], second: []}
     async with aclosing(first), aclosing(second):
@@ -44,10 +43,12 @@ async def _merge(first: _Pages, second: _Pages, max_rows: int | None) -> _Pages:
             pages = {source: rows or await anext(source, []) for source, rows in pending.items()}
             if not any(pages.values()):
                 return
-            last = min(rows[-1] for rows in pages.values() if rows)
-            ready = sorted({row for rows in pages.values() for row in rows if row <= last})[
-                :max_rows
-            ]
-            pending = {source: [row for row in pages[source] if row > last] for source in pages}
+            last = query.in_order(rows[-1] for rows in pages.values() if rows)[0]
+            until = query.boundary_after(last)
+            merged = {row for rows in pages.values() for row in rows if query.is_before(row, until)}
+            ready = query.in_order(merged)[:max_rows]
+            pending = {
+                source: [row for row in rows if row not in merged] for source, rows in pages.items()
+            }
             max_rows = max_rows and max_rows - len(ready)
             yield ready

@@ -5,12 +5,14 @@ that share their first two bytes, which for most tables are the partition. So no
 long enough to delay the event loop.
 """
 
+import operator
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator
+from itertools import takewhile
 from typing import Final
 
 from dynamo.storage.engine import Batch
-from dynamo.storage.tables import Table
+from dynamo.storage.tables import KeyRange, Table
 
 Row = tuple[bytes, bytes | None]
 """A key and its value; None if it was deleted."""
@@ -53,12 +55,25 @@ class _SortedKeys:
     def keys_from(self, start: bytes) -> Iterator[bytes]:
         prefixes = self._prefixes
         for index in range(bisect_left(prefixes, start[:_RUN_BYTES]), len(prefixes)):
-            run = self._runs[prefixes[index]]
-            keys = self._sorted.get(prefixes[index], [])
-            if len(keys) < len(run):
-                # A new list, because a checkpoint and a scan may be here at the same time.
-                keys = self._sorted[prefixes[index]] = sorted(keys + run[len(keys) :])
+            keys = self._sorted_run(prefixes[index])
             yield from map(keys.__getitem__, range(bisect_left(keys, start), len(keys)))
+
+    def keys_before(self, stop: bytes | None) -> Iterator[bytes]:
+        """The keys below `stop` (None: all), in descending order."""
+        prefixes = self._prefixes
+        runs = len(prefixes) if stop is None else bisect_left(prefixes, stop)
+        for index in reversed(range(runs)):
+            keys = self._sorted_run(prefixes[index])
+            end = len(keys) if stop is None else bisect_left(keys, stop)
+            yield from map(keys.__getitem__, reversed(range(end)))
+
+    def _sorted_run(self, prefix: bytes) -> list[bytes]:
+        run = self._runs[prefix]
+        keys = self._sorted.get(prefix, [])
+        if len(keys) < len(run):
+            # A new list, because a checkpoint and a scan may be here at the same time.
+            keys = self._sorted[prefix] = sorted(keys + run[len(keys) :])
+        return keys
 
 
 class Memtable:
@@ -121,6 +136,13 @@ class Memtable:
         values = self.values[table]
         return ((key, values[key]) for key in self._orders[table].keys_from(start))
 
+    def rows_in(self, rows: KeyRange) -> Iterator[Row]:
+        """All changes within the bounds of a scan, in its order."""
+        order = self._orders[rows.table]
+        values = self.values[rows.table]
+        keys = order.keys_before(rows.stop) if rows.reverse else order.keys_from(rows.start)
+        return ((key, values[key]) for key in takewhile(rows.contains, keys))
+
     def has_changes_in(self, table: Table, start: bytes, stop: bytes | None) -> bool:
         """Whether it has a change of a key from `start` to before `stop` (None: to the end)."""
         first = next(self._orders[table].keys_from(start), None)
@@ -139,11 +161,14 @@ class Memtable:
         return False
 
 
-def merge_rows(newer: Iterator[Row], older: Iterable[Row]) -> Iterator[Row]:
+def merge_rows(
+    newer: Iterator[Row], older: Iterable[Row], *, reverse: bool = False
+) -> Iterator[Row]:
     """Merge two sorted sequences of rows. If both have a key, the newer row wins."""
+    precedes = operator.gt if reverse else operator.lt
     waiting = next(newer, None)
     for row in older:
-        while waiting is not None and waiting[0] < row[0]:
+        while waiting is not None and precedes(waiting[0], row[0]):
             yield waiting
             waiting = next(newer, None)
         if waiting is None or waiting[0] != row[0]:

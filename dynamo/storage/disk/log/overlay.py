@@ -74,8 +74,8 @@ class MemtableOverlay:
         """
         deleted = 0
         for memtable in self.memtables:
-            for key, value in memtable.rows(rows.table, rows.start):
-                if value is not None or (rows.stop is not None and key >= rows.stop):
+            for _, value in memtable.rows_in(rows):
+                if value is not None:
                     break
                 deleted += 1
         return rows._replace(limit=rows.limit + deleted) if deleted else rows
@@ -90,9 +90,12 @@ class MemtableOverlay:
                 return (lambda: None) if value is None else partial(convert, memoryview(value))
         return partial(self._store.read, table, key, convert)
 
-    def keys(self, table: Table, start: bytes, stop: bytes | None, limit: int) -> list[bytes]:
+    def keys(
+        self, table: Table, start: bytes, stop: bytes | None, limit: int, *, reverse: bool = False
+    ) -> list[bytes]:
         """As `Engine.keys`."""
-        return [key for key, _ in self.scan(table, start, stop, limit, values=False)]
+        rows = KeyRange(table, start, stop, limit, values=False, reverse=reverse)
+        return [key for key, _ in self._scan(rows)]
 
     def may_hold(self, table: Table, ranges: Sequence[tuple[bytes, bytes]]) -> list[bool]:
         """As `Engine.may_hold`. A key that a memtable deletes counts too."""
@@ -117,28 +120,28 @@ class MemtableOverlay:
         stop: bytes | None,
         limit: int,
         bytes_max: int | None = None,
-        *,
-        values: bool = True,
     ) -> list[tuple[bytes, bytes]]:
         """As `Engine.scan`."""
+        return self._scan(KeyRange(table, start, stop, limit, bytes_max))
+
+    def _scan(self, scanned: KeyRange) -> list[tuple[bytes, bytes]]:
+        table, start, stop, limit, bytes_max, values, reverse = scanned
         found: list[tuple[bytes, bytes]] = []
         left_bytes = sys.maxsize if bytes_max is None else bytes_max
         if limit <= 0:
             return found
         if self.steps:
-            self.steps.require_ranges_cached(KeyRange(table, start, stop, limit, bytes_max, values))
+            self.steps.require_ranges_cached(scanned)
         memtables = [
             memtable for memtable in self.memtables if memtable.has_changes_in(table, start, stop)
         ]
-        with self._store.rows(table, start, stop, values=values) as stored:
+        with self._store.rows(table, start, stop, values=values, reverse=reverse) as stored:
             if not memtables and bytes_max is None:
                 return list(islice(stored, limit))
             rows: Iterable[Row] = stored
             for memtable in reversed(memtables):
-                rows = merge_rows(memtable.rows(table, start), rows)
+                rows = merge_rows(memtable.rows_in(scanned), rows, reverse=reverse)
             for key, value in rows:
-                if stop is not None and key >= stop:
-                    break
                 if value is not None:
                     found.append((key, value))
                     left_bytes -= len(value)

@@ -28,6 +28,7 @@ from dynamo.core.queries.rows import decode_row_term, key_name_in_row
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError
 from dynamo.node.requests.scope import RequestScope
+from dynamo.rpc.messages.coverage import FindRowsInReverse
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.calm import request_with_retries
 from tests.simulation.support.checks import Violation
@@ -74,6 +75,7 @@ class Seekers:
         self.violations: list[Violation] = []
         self._world = world
         self._keys = keys
+        self._directions = world.rng("seeker/directions")
         self._quorums_meet = quorums_meet
         self._changes: dict[str, list[_Change]] = defaultdict(list)
 
@@ -137,12 +139,14 @@ class Seekers:
             self._world.trace.note_readable_event(f"{change.value} is acknowledged")
 
     async def _query(self, rng, field, first, last):
-        """Terms and keys, asked for in pages."""
+        """Terms and keys in ascending order, asked for in pages and in either direction."""
         bucket = Bucket(*key_of(self._keys[0])[:2])
         query = prefix_query(bucket, PREFIX.encode())
         if field:
             query = term_query(bucket, field.encode(), str(first).encode(), str(last).encode())
         rows, wanted, rest = [], rng.choice([None, None, 1, 3]), query
+        if self._directions.random() < 0.5 and self._supports_reverse():
+            query = rest = query._replace(reverse=True)
 
         async def page(node):
             properties = node.properties.properties_of(bucket)
@@ -160,8 +164,13 @@ class Seekers:
         kind = int if field.endswith("_int") else bytes.decode
         return [
             (kind(decode_row_term(query.field, r)), key_name_in_row(query.field, r).decode())
-            for r in rows
+            for r in (reversed(rows) if query.reverse else rows)
         ]
+
+    def _supports_reverse(self):
+        world = self._world
+        serving = [name for name in world.names if world.machines[name].is_serving]
+        return all(world.node(name).view.level >= FindRowsInReverse.level for name in serving)
 
     async def _seek(self, rng):
         field = rng.choice([*TERMS, ""])

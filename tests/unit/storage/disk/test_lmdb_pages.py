@@ -92,6 +92,18 @@ def test_load_ranges_stops_at_scan_limit(path, cache, stop, limit, bytes_max, co
     assert len(cache.rounds) <= 2 * LEVELS
 
 
+@pytest.mark.parametrize(("start", "limit"), [(b"", 300), (KEYS[900], 5000)])
+def test_load_ranges_follows_reverse_scan(path, cache, start, limit):
+    rows = KeyRange(OBJECTS, start, KEYS[1200], limit, reverse=True)
+    with opened(path) as store:
+        assert not store.pages.is_range_cached(rows)
+        store.pages.load_ranges([rows])
+        assert store.pages.is_range_cached(rows)
+    content = cache.content()
+    assert all(ROWS[key] in content for key in KEYS[900:1200])
+    assert not any(ROWS[key] in content for key in (KEYS[800], KEYS[1300]))
+
+
 def test_empty_table_is_always_cached(path, cache):
     with opened(path) as store:
         assert store.pages.uncached_keys(Table.HINTS, [b"k"]) == []

@@ -1,0 +1,160 @@
+"""Ranges with values: one page of a key or index query, followed by a bulk read of its keys.
+
+The read is later than the query, so it decides: a key that has meanwhile been deleted, has expired
+or has lost its term is left out. A key that cannot be read stays in the page, with its error. The
+continuation follows the last row that was read, even if that row was left out.
+"""
+
+import asyncio
+import sys
+from collections.abc import Callable
+from contextlib import aclosing
+from typing import Final, NamedTuple
+
+from dynamo.api.bulk import BulkRequests
+from dynamo.api.queries import QueryService
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
+from dynamo.core.bulk.bulk import BYTES_MAX, KEYS_MAX
+from dynamo.core.ids import Bucket
+from dynamo.core.objects.views import ObjectView
+from dynamo.core.queries.query import Bounds, Completeness, RangeQuery
+from dynamo.core.queries.rows import (
+    KEYS,
+    encoded_term_in_row,
+    in_other_encoding,
+    key_name_in_row,
+    term_prefixes_of,
+)
+from dynamo.errors import DynamoError, ObjectTooLarge, only_stand_ins
+
+RESULTS_DEFAULT: Final = 100
+
+_ROWS_BYTES_MAX: Final = BYTES_MAX // 4  # a page of long keys ends early, like one of large values
+
+_Outcome = ObjectView | DynamoError
+
+
+class RangeRequest(NamedTuple):
+    """Selects one page of a range.
+
+    Attributes:
+        max_results: at most `KEYS_MAX` apply.
+        options: the quorums of the query and of the reads.
+        completeness: if given, the query may be partial.
+    """
+
+    bounds: Bounds
+    reverse: bool = False
+    max_results: int = RESULTS_DEFAULT
+    continuation: str | None = None
+    options: RequestOptions = NO_OPTIONS
+    completeness: Completeness | None = None
+
+
+class RangePage(NamedTuple):
+    """One page of a range.
+
+    Attributes:
+        entries: each key's name with its object or error. A key has one for each matching term.
+        continuation: None if the range has ended. A page may be empty and still have one.
+    """
+
+    entries: list[tuple[bytes, _Outcome]]
+    continuation: str | None
+
+
+class RangeReader:
+    """Reads ordered ranges of keys with their values."""
+
+    def __init__(self, queries: QueryService, bulk: BulkRequests) -> None:
+        self._queries = queries
+        self._bulk = bulk
+        self._clock_s = asyncio.get_running_loop().time
+
+    async def read_page(
+        self,
+        bucket: Bucket,
+        request: RangeRequest,
+        timeout_s: float,
+        *,
+        read_timeout_s: float | None = None,
+        admit_keys: Callable[[int], int] = lambda count: count,
+    ) -> RangePage:
+        """Read one page. The errors are those of `QueryService.find_rows` and of a bulk read.
+
+        Args:
+            bucket: the bucket.
+            request: the range, and the position in it.
+            timeout_s: for the whole page.
+            read_timeout_s: a shorter timeout for the reads, which begins after the query.
+            admit_keys: how many of this many keys the caller may read now, at least one.
+        """
+        deadline_s = self._clock_s() + timeout_s
+        query = request.bounds.query(bucket)._replace(reverse=request.reverse)
+        if request.continuation:
+            query = query.resume_after(request.continuation)
+        rows, has_more = await self._find(bucket, query, request, timeout_s)
+        if not rows:
+            return RangePage([], None)
+        names = [key_name_in_row(query.field, row) for row in rows[: admit_keys(len(rows))]]
+        deadline_s = min(deadline_s, self._clock_s() + (read_timeout_s or timeout_s))
+        outcomes = await self._read_leading(bucket, names, request.options, deadline_s)
+        entries: list[tuple[bytes, _Outcome]] = []
+        for row, name, outcome in zip(rows, names, outcomes, strict=False):
+            if isinstance(outcome, DynamoError) or _has_row(outcome, query.field, row):
+                entries.append((name, outcome))
+            elif outcome.is_from_stand_ins:
+                entries.append((name, only_stand_ins()))
+        if not has_more and len(outcomes) == len(rows):
+            return RangePage(entries, None)
+        return RangePage(entries, query.continuation(rows[len(outcomes) - 1]))
+
+    async def _find(
+        self, bucket: Bucket, query: RangeQuery, request: RangeRequest, timeout_s: float
+    ) -> tuple[list[bytes], bool]:
+        """The rows of one page, and whether another row follows."""
+        limit = min(request.max_results, KEYS_MAX)
+        pages = self._queries.find_rows(
+            bucket,
+            query,
+            timeout_s,
+            limit + 1,
+            options=request.options,
+            completeness=request.completeness,
+            is_exact=request.bounds.is_exact,
+        )
+        rows: list[bytes] = []
+        size_bytes = 0
+        async with aclosing(pages):
+            async for page in pages:
+                for row in page:
+                    if len(rows) == limit or size_bytes > _ROWS_BYTES_MAX:
+                        return rows, True
+                    rows.append(row)
+                    size_bytes += len(row)
+        return rows, False
+
+    async def _read_leading(
+        self, bucket: Bucket, names: list[bytes], options: RequestOptions, deadline_s: float
+    ) -> list[_Outcome]:
+        """Read as many of the first keys as fit into one response, and at least one."""
+        get_many = self._bulk.get_many
+        outcomes = await get_many(
+            bucket, names, options, deadline_s - self._clock_s(), bytes_max=BYTES_MAX
+        )
+        for at, outcome in enumerate(outcomes):
+            if isinstance(outcome, ObjectTooLarge):
+                del outcomes[at:]
+                break
+        return outcomes or await get_many(
+            bucket, names[:1], options, deadline_s - self._clock_s(), bytes_max=sys.maxsize
+        )
+
+
+def _has_row(view: ObjectView, field: bytes, row: bytes) -> bool:
+    """Whether an object that was read still matches the row that a query found for it."""
+    if field == KEYS or not view.exists:
+        return view.exists
+    terms = term_prefixes_of(field, (value for _, value in view.values if not value.deleted))
+    term = encoded_term_in_row(row)
+    return term in terms or in_other_encoding(term) in terms
