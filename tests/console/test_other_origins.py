@@ -23,36 +23,8 @@ async def blank(_request):
     return web.Response(text="<!doctype html><link rel=icon href=data:,>", content_type="text/html")
 
 
-def read_blocks(heading):
-    section = MANUAL.read_text().split(f"## {heading}")[1].split("\n## ")[0]
-    return dict(re.findall(r"```(\w+)\n(.*?)```", section, re.DOTALL))
-
-
-async def test_example_resolves_conflict_only_from_allowed_origin(browser, tmp_path):
-    blocks, printed = read_blocks("Resolve a conflict"), []
-
-    def allow(config):
-        return replace(config, http_origins=(f"http://localhost:{site.port}",))
-
-    async with (
-        RawTestServer(blank) as site,
-        LocalCluster(tmp_path / "data", nodes=1, base_port=free_base_port(1), adjust=allow) as one,
-        await browser.new_page() as page,
-    ):
-        example = f"async () => {{ {blocks['js'].replace('http://127.0.0.1:8098', one.urls[0])} }}"
-        page.on("console", lambda message: message.type == "log" and printed.append(message.text))
-        await page.goto(f"http://127.0.0.1:{site.port}")
-        with pytest.raises(Error, match="Failed to fetch"):
-            await page.evaluate(example)
-        await page.goto(f"http://localhost:{site.port}")
-        await page.evaluate(example)
-        with pytest.raises(Error, match="Failed to fetch"):
-            await page.evaluate("url => fetch(url)", f"{one.urls[0]}/admin/members")
-    assert printed == blocks["text"].splitlines()
-
-
-async def test_watch_example_shows_another_clients_changes(browser, tmp_path):
-    resolve, watch = read_blocks("Resolve a conflict"), read_blocks("See other users' changes")
+async def test_examples_run_only_from_allowed_origin(browser, tmp_path):
+    blocks = re.findall(r"```(\w+)\n(.*?)```", MANUAL.read_text(), re.DOTALL)
     printed = asyncio.Queue()
 
     def allow(config):
@@ -65,13 +37,23 @@ async def test_watch_example_shows_another_clients_changes(browser, tmp_path):
         await browser.new_page() as page,
         asyncio.timeout(60),
     ):
-        code = (resolve["js"] + watch["js"]).replace("http://127.0.0.1:8098", one.urls[0])
-        await page.goto(f"http://localhost:{site.port}")
+        code = "".join(text for language, text in blocks if language == "js")
+        code = re.sub(r"http://127\.0\.0\.1:\d+", one.urls[0], code)
         page.on("console", lambda event: event.type == "log" and printed.put_nowait(event.text))
-        trolleys = client.bucket("trolleys", codec=JSON)
-        missing = await trolleys.get("ann")
-        await page.evaluate(f"async () => {{ {code} }}")
-        for line in [*resolve["text"].splitlines(), "milk, tea"]:
+        await page.goto(f"http://127.0.0.1:{site.port}")
+        async with page.expect_event("pageerror") as failure:
+            await page.add_script_tag(content=code, type="module")
+        assert "http_origins" in (await failure.value).message
+
+        await page.goto(f"http://localhost:{site.port}")
+        with pytest.raises(Error, match="Failed to fetch"):
+            await page.evaluate("url => fetch(url)", f"{one.urls[0]}/admin/members")
+        await page.add_script_tag(content=code, type="module")
+        shown = "".join(text for language, text in blocks if language == "text")
+        for line in [*shown.splitlines(), "hello"]:
             assert await printed.get() == line
-        await trolleys.put("ann", ["eggs"], context=missing.context)
-        assert await printed.get() == "eggs, milk, tea"
+        messages = client.bucket("messages", codec=JSON)
+        await messages.put("lobby/1", {"1": "hi"})
+        assert await printed.get() == "hi"
+        await messages.delete("lobby/1")
+        assert await printed.get() == "lobby/1 was deleted"

@@ -20,11 +20,17 @@ MARKUP = "<img src=x onerror=console.error(1)>"
 CONVERGENCE_S = 5
 
 # Replaces the network, so that a test decides which events arrive.
-FAKE_EVENT_SOURCE = """
-window.sources = [];
-window.EventSource = class {
-    constructor() { sources.push(this); }
-    close() { this.isClosed = true; }
+FAKE_WATCHES = """
+window.watches = [];
+const realFetch = fetch;
+window.fetch = async (url, options) => {
+    if (!url.includes("/watch?")) return realFetch(url, options);
+    const watch = { isClosed: false };
+    watches.push(watch);
+    return new Response(new ReadableStream({
+        start(stream) { watch.stream = stream; },
+        cancel() { watch.isClosed = true; },
+    }));
 };"""
 
 
@@ -77,19 +83,27 @@ async def scripted(tab):
     """A pane whose events come from `emit`, and whose clock moves only on request."""
     await tab.page.clock.install(time=0)
     await tab.page.clock.pause_at(60)
-    await tab.page.add_init_script(FAKE_EVENT_SOURCE)
+    await tab.page.add_init_script(FAKE_WATCHES)
     await tab.page.goto(f"{tab.url}/list/n1")
     return Pane(tab.page)
 
 
 async def emit(tab, *events):
     for event in events:
-        await tab.page.evaluate("data => sources.at(-1).onmessage({ data })", json.dumps(event))
+        send = "line => watches.at(-1).stream.enqueue(new TextEncoder().encode(line))"
+        await tab.page.evaluate(send, json.dumps(event) + "\n")
+
+
+async def disconnect(tab, pane):
+    """End the watch's connection, and wait for the next one."""
+    await tab.page.evaluate("watches.at(-1).stream.close()")
+    await expect(pane.status).to_contain_text("Disconnected")
+    await tab.page.clock.run_for(1000)
 
 
 def state(key, *ticks):
     values = [{"value": json.dumps({"text": key, "done": done})} for done in ticks]
-    return {"key": key, "values": values, "context": f"context of {key}"}
+    return {"key": key, "values": values, "context": f"context+{key}"}
 
 
 async def test_panes_diverge_during_a_partition_and_converge_after_it(tab, demo):
@@ -136,7 +150,7 @@ async def test_panes_diverge_during_a_partition_and_converge_after_it(tab, demo)
 
 
 async def test_pane_catches_up_after_its_node_restarts(tab, demo):
-    tab.excused = ["503"]
+    tab.excused = ["503", "404"]  # the client confirms the deletion with a read
     pane = Pane(tab.page)
     await tab.page.goto(f"{tab.url}/list/n2")
     async with demo.cluster.client("n1") as client:
@@ -153,11 +167,60 @@ async def test_pane_catches_up_after_its_node_restarts(tab, demo):
     await expect(pane.row("figs")).to_have_count(0)
 
 
+async def test_pane_of_a_stopped_node_names_the_remedy(tab, demo):
+    tab.excused = ["503"]
+    await run_verb(demo.cluster, ["kill", "n2"])
+    try:
+        await tab.page.goto(f"{tab.url}/list/n2")
+        await expect(Pane(tab.page).status).to_contain_text("dynamo demo start n2")
+    finally:
+        await run_verb(demo.cluster, ["start"])
+
+
+async def test_double_click_deletes_one_item(tab):
+    pane = Pane(tab.page)
+    await tab.page.goto(f"{tab.url}/list/n1")
+    for text in ("first", "second", "third"):
+        await pane.add(text)
+    await pane.delete("first")  # the next row moves under the pointer
+    await tab.page.mouse.down(click_count=2)
+    await tab.page.mouse.up(click_count=2)
+    await pane.delete("third")
+    assert len([sent for sent in tab.requests if "/delete" in sent.url]) == 2
+    await expect(pane.row("second")).to_be_visible()
+
+
+async def test_both_panes_accept_changes_in_a_split_of_three_nodes(browser, tmp_path):
+    async with (
+        start_demo(tmp_path / "data", nodes=3, base_port=free_base_port(12)) as demo,
+        await browser.browser.new_context() as context,
+    ):
+        tab = Tab(await context.new_page(), demo.url)
+        await tab.page.goto(f"{tab.url}/list")
+        left, right = (Pane(tab.page.frame_locator(f"iframe[title$={n}]")) for n in ("n1", "n3"))
+        for text in ("jam", "oil"):
+            await left.add(text)
+        await expect(right.texts).to_have_text(["jam", "oil"])
+
+        await tab.click("Split")
+        await expect(left.status).to_contain_text("Cut off from n2, n3")
+        await left.add("milk")
+        await left.tick("jam")
+        await left.delete("oil")
+        await right.add("tea")
+
+        await tab.click("Heal")
+        for pane in (left, right):
+            await expect(pane.texts).to_have_text(["jam", "milk", "tea"])
+            await expect(pane.ticked).to_have_text(["jam"])
+            await expect(pane.status).to_have_text("Connected.")
+        assert tab.errors == []
+
+
 async def test_reconnect_drops_missing_keys_only_after_a_complete_sync(tab, scripted):
     await emit(tab, *(state(key, False) for key in "cab"), {"synced": True})
-    await tab.page.evaluate("sources[0].onerror()")
-    await expect(scripted.status).to_contain_text("Disconnected")
-    await tab.page.clock.run_for(1000)
+    await tab.can("/keys/b/versions?pr=1", state("b"))
+    await disconnect(tab, scripted)
     unreadable = {"key": "c", "code": "quorum", "error": "no quorum"}
     await emit(tab, state("a", False), unreadable, {"synced": True, "partial": True})
     await expect(scripted.texts).to_have_text(["a", "b", "c"])
@@ -169,8 +232,7 @@ async def test_reconnect_drops_missing_keys_only_after_a_complete_sync(tab, scri
 
 async def test_item_that_stand_ins_lack_stays_until_the_watch_can_tell(tab, scripted):
     await emit(tab, state("a", False), state("b", False), {"synced": True})
-    await tab.page.evaluate("sources[0].onerror()")
-    await tab.page.clock.run_for(1000)
+    await disconnect(tab, scripted)
     unknown = {"key": "a", "values": [], "context": "x", "clock": {}, "primaries": 0}
     deleted = state("b") | {"clock": {"n1": 2}, "primaries": 0}
     await emit(tab, {"unreachable": ["n3"]}, unknown, deleted, {"synced": True})
@@ -180,14 +242,14 @@ async def test_item_that_stand_ins_lack_stays_until_the_watch_can_tell(tab, scri
     await emit(tab, {"key": "a", "values": [], "context": "x", "clock": {}})
     await expect(scripted.texts).to_have_count(0)
     await expect(scripted.status).to_have_text("Connected.")
-    assert await tab.page.evaluate("sources.length") == 2
+    assert await tab.page.evaluate("watches.length") == 2
 
 
-async def test_silent_watch_is_replaced_after_30_seconds(tab, scripted):
-    closed = "sources.map(source => Boolean(source.isClosed))"
-    await tab.page.clock.run_for(29_000)
+async def test_silent_watch_is_replaced_after_20_seconds(tab, scripted):
+    closed = "watches.map(watch => watch.isClosed)"
+    await tab.page.clock.run_for(19_000)
     await emit(tab, {"unreachable": []})
-    await tab.page.clock.run_for(29_000)
+    await tab.page.clock.run_for(19_000)
     assert await tab.page.evaluate(closed) == [False]
     await tab.page.clock.run_for(2500)
     assert await tab.page.evaluate(closed) == [True, False]
@@ -202,7 +264,7 @@ async def test_differing_siblings_and_foreign_values_are_shown(tab, scripted):
 
 async def test_failed_write_is_reported_and_keeps_the_text(tab, scripted):
     tab.excused = ["503"]
-    await tab.can("/versions", {"error": "no quorum"}, status=503)
+    await tab.can("/versions?*", {"error": "no quorum"}, status=503)
     await emit(tab, state("jam", False))
     await scripted.row("jam").get_by_role("checkbox").click()
     await tab.shows(re.compile(r"jam.*no quorum"), "[role=alert]")
@@ -222,8 +284,8 @@ async def test_list_routes_keep_the_protections_of_the_demo(tab):
         assert f"frame-ancestors '{ancestors}'" in policy
         assert "connect-src 'self';" in policy
     assert (await request.get(f"{bucket}/watch?prefix=", headers=cross_site)).status == 403
-    assert (await request.put(f"{bucket}/keys/k/versions", headers=cross_site)).status == 403
-    assert (await request.put(f"{tab.url}/list/n1/buckets/carts/keys/k/versions")).status == 404
+    assert (await request.post(f"{bucket}/keys/k/versions", headers=cross_site)).status == 403
+    assert (await request.post(f"{tab.url}/list/n1/buckets/carts/keys/k/versions")).status == 404
     assert (await request.get(f"{tab.url}/list/n99")).status == 400
     assert (await request.get(f"{bucket}/watch")).status == 400
 

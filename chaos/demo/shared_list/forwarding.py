@@ -5,7 +5,7 @@ one forwarded port is enough for a remote demo. Only the list's bucket can be re
 """
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Mapping
 from contextlib import suppress
 from typing import Final
 from urllib.parse import quote
@@ -15,19 +15,20 @@ from aiohttp import web
 
 from chaos.clusters.control import ClusterControl
 from chaos.demo.responses import HEADERS
-from chaos.errors import LabError, SettingError
+from chaos.errors import SettingError
 
-BUCKET_PATH: Final = "/buckets/shared-list"
+BUCKET: Final = "shared-list"
+BUCKET_PATH: Final = f"/buckets/{BUCKET}"
 
-_EVENT_STREAM: Final = "text/event-stream"
+_API_HEADERS: Final = ("content-type", "etag", "idempotency-key", "if-", "x-dynamo-", "x-riak-")
 _CONNECTIONS_MAX: Final = 100
 _DISCONNECT_POLL_S: Final = 1.0
-# The page gives up sooner, after 30 s of silence.
+# The page gives up sooner, after 20 s of silence.
 _TIMEOUT: Final = aiohttp.ClientTimeout(connect=5, sock_read=35)
 
 
 class NodeForwarder:
-    """The handlers that pass a watch or a write on to the node that the path names."""
+    """Passes requests on to the node that the path names."""
 
     _session: aiohttp.ClientSession
 
@@ -49,43 +50,42 @@ class NodeForwarder:
             raise SettingError(f"unknown node {node!r:.40}; choose one of {names}")
         return node
 
-    async def forward_write(self, request: web.Request) -> web.Response:
-        key = request.match_info["key"]
-        if key in (".", ".."):
-            raise SettingError(f"the key {key!r} cannot be part of a URL; choose another key")
+    async def forward(self, request: web.Request) -> web.StreamResponse:
+        """Send the request to its node, and copy the response."""
         node = self.node_of(request)
-        url = f"{self._cluster.url(node)}{BUCKET_PATH}/keys/{quote(key, safe='')}/versions"
-        body = await request.read()
+        path = BUCKET_PATH
+        if (key := request.match_info.get("key")) is not None:
+            if key in (".", ".."):
+                raise SettingError(f"the key {key!r} cannot be part of a URL; choose another key")
+            path += f"/keys/{quote(key, safe='')}"
+        endpoint = request.match_info["endpoint"]
         try:
-            async with self._session.request(request.method, url, data=body) as reply:
-                return await _copy_reply(reply)
+            async with self._session.request(
+                request.method,
+                f"{self._cluster.url(node)}{path}/{endpoint}",
+                params=request.query,
+                headers=_forwarded(request.headers),
+                data=await request.read() or None,
+            ) as reply:
+                headers = HEADERS | _forwarded(reply.headers)
+                if endpoint == "watch" and reply.ok:
+                    return await _stream_events(reply, request, headers)
+                return web.Response(body=await reply.read(), status=reply.status, headers=headers)
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise _no_response_error(node) from error
-
-    async def forward_watch(self, request: web.Request) -> web.StreamResponse:
-        node = self.node_of(request)
-        url = f"{self._cluster.url(node)}{BUCKET_PATH}/watch"
-        headers = {"Accept": _EVENT_STREAM}
-        try:
-            async with self._session.get(url, params=request.query, headers=headers) as reply:
-                if not reply.ok:
-                    return await _copy_reply(reply)
-                return await _stream_events(reply, request)
-        except (aiohttp.ClientError, TimeoutError) as error:
-            raise _no_response_error(node) from error
+            message = f"{node} did not respond; if it is stopped, run `dynamo demo start {node}`"
+            raise web.HTTPServiceUnavailable(text=message, headers=HEADERS) from error
 
 
-def _no_response_error(node: str) -> LabError:
-    return LabError(f"{node} did not respond; if it is stopped, run `dynamo demo start {node}`")
+def _forwarded(headers: Mapping[str, str]) -> dict[str, str]:
+    """The headers of the store's API, without those of the browser or the connection."""
+    return {name: text for name, text in headers.items() if name.lower().startswith(_API_HEADERS)}
 
 
-async def _copy_reply(reply: aiohttp.ClientResponse) -> web.Response:
-    return web.json_response(body=await reply.read(), status=reply.status, headers=HEADERS)
-
-
-async def _stream_events(reply: aiohttp.ClientResponse, request: web.Request) -> web.StreamResponse:
+async def _stream_events(
+    reply: aiohttp.ClientResponse, request: web.Request, headers: Mapping[str, str]
+) -> web.StreamResponse:
     """Copy events until the node or the browser closes its connection."""
-    response = web.StreamResponse(headers=HEADERS | {"Content-Type": reply.headers["Content-Type"]})
+    response = web.StreamResponse(headers=headers)
     with suppress(aiohttp.ClientError, ConnectionError, TimeoutError):
         await response.prepare(request)
         # aiohttp does not cancel a handler whose client has left.

@@ -1,5 +1,9 @@
 // Fails if the one order of order.mjs has been stored more than once.
-const [node] = process.env.DYNAMO_NODES.split(",");
-const { keys } = await (await fetch(`${node}/buckets/orders/keys?keys=true`)).json();
+import { Client } from "../../../dynamo/http/javascript/dynamo.js";
+
+const keys = [];
+for await (const [key] of new Client(process.env.DYNAMO_NODES).bucket("orders").range()) {
+  keys.push(key);
+}
 console.log(`the store has ${keys.length} orders`);
 process.exit(keys.length <= 1 ? 0 : 1);

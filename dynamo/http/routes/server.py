@@ -17,6 +17,7 @@ from dynamo.http.openapi.answers import (
 )
 from dynamo.http.openapi.parts import schema_ref
 from dynamo.http.resources.console import console_file, console_page
+from dynamo.http.resources.javascript import javascript_module
 from dynamo.http.routes.route import SERVER, HttpRoute
 
 _RESOURCES: Final[Answers] = {
@@ -115,6 +116,23 @@ def routes() -> Iterator[HttpRoute]:
         needs=None,
         tag=SERVER,
         before_join=True,
+    )
+    yield HttpRoute(
+        "GET",
+        "/dynamo.js",
+        lambda _: javascript_module,
+        "readJavaScriptModule",
+        "Get the JavaScript client, which any web page may import.",
+        {
+            **ALWAYS,
+            "200": response_object("The module.", content_map(text_javascript="Text")),
+            "304": response_object("The module has not changed."),
+        },
+        ("If-None-Match",),
+        needs=None,
+        tag=SERVER,
+        before_join=True,
+        any_site=True,
     )
     yield HttpRoute(
         "GET",

@@ -1,0 +1,81 @@
+"""The JavaScript module in Node.js. `tests/console/test_javascript_module.py` uses a browser."""
+
+import json
+import re
+import subprocess
+from pathlib import Path
+from urllib.error import HTTPError
+from urllib.request import Request, urlopen
+
+import pytest
+
+from dynamo import JSON
+from tests.applications.running import ROOT, passes
+
+SCENARIOS = Path(__file__).with_name("javascript_scenarios.mjs")
+MODULE = ROOT / "dynamo/http/javascript/dynamo.js"
+MANUAL = (ROOT / "docs/http/javascript.md").read_text()
+
+
+@pytest.mark.parametrize("name", re.findall(r"^  async (\w+)\(\) \{", SCENARIOS.read_text(), re.M))
+def test_scenario(name):
+    def test(simulation):
+        with simulation.sync_client("n1") as client:
+            client.ensure_bucket_type("consistent", {"consistent": True})
+            client.ensure_bucket_type("cache", {"allow_mult": False})
+        command = ["node", SCENARIOS, name, ",".join(map(simulation.url, simulation.nodes))]
+        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
+        with subprocess.Popen(command, text=True, **pipes) as node:
+            for line in node.stdout:
+                method, *arguments = json.loads(line)
+                getattr(simulation, method)(*arguments)
+                print(file=node.stdin, flush=True)
+            errors = node.stderr.read()
+        assert node.returncode == 0, errors[-3000:]
+
+    passes(test, real_ports=True)
+
+
+@pytest.mark.parametrize(
+    ("faults", "clicks"),
+    [("lose-replies n1 at 2", 1), ("lose-request at 2", 1), ("kill n1 at 4 for 5s", 3)],
+)
+def test_consistent_bucket_counts_each_click_once(faults, clicks):
+    def test(simulation):
+        program = f"""
+            import {{ Client }} from "{MODULE.as_uri()}";
+            const client = new Client({json.dumps(list(map(simulation.url, simulation.nodes)))});
+            const bucket = client.bucket("clicks", {{ type: "app" }});
+            await Promise.all([{"bucket.update('a/b', (count = 0) => count + 1)," * clicks}]);"""
+        command = ["node", "--input-type=module", "--eval", program]
+        with simulation.sync_client("n2") as client:
+            client.ensure_bucket_type("app", {"consistent": True})
+            simulation.under_faults(lambda: subprocess.run(command, check=True))
+            assert client.bucket("clicks", bucket_type="app", codec=JSON).get("a/b").value == clicks
+
+    assert passes(test, faults, real_ports=True).has_begun_all_faults
+
+
+def test_any_page_may_import_and_revalidate_the_module():
+    def test(simulation):
+        url = f"{simulation.url('n1')}/dynamo.js"
+        page = {"Origin": "http://shop.invalid", "Sec-Fetch-Site": "cross-site"}
+        with urlopen(Request(url, headers=page)) as response:
+            assert response.read() == MODULE.read_bytes()
+            assert response.headers.get_all("Access-Control-Allow-Origin") == ["*"]
+        with pytest.raises(HTTPError, match="304"):
+            urlopen(Request(url, headers={"If-None-Match": response.headers["ETag"]}))
+
+    passes(test, real_ports=True)
+
+
+def test_every_option_is_declared_and_documented():
+    checked = set(
+        re.findall(
+            r'(\w+): (?:"(?:string|number|boolean|object|function)|bound)', MODULE.read_text()
+        )
+    )
+    declared = set(re.findall(r"(\w+)\?: ", MODULE.with_suffix(".d.ts").read_text()))
+    assert len(checked) > 20
+    assert checked <= declared
+    assert {name for name in checked if f"`{name}`" not in MANUAL} == set()
