@@ -9,15 +9,16 @@ from playwright.async_api import async_playwright, expect
 WIDE = {"width": 1440, "height": 900}
 WAIT_MS = 20_000
 _PENDING = re.compile("Connecting to|Loading…")
+_TTL = re.compile(r"(?<=ttl_s=)[1-9][\d.]*")
 expect.set_options(timeout=WAIT_MS)
 
 
 @asynccontextmanager
-async def chromium():
+async def chromium(*extra_flags):
     path = shutil.which("chromium") or shutil.which("chromium-browser")
     assert path, "the console's tests need `chromium` on PATH (Debian: apt-get install chromium)"
     async with async_playwright() as playwright:
-        flags = ["--disable-gpu", "--disable-quic"]
+        flags = ["--disable-gpu", "--disable-quic", *extra_flags]
         async with await playwright.chromium.launch(executable_path=path, args=flags) as browser:
             yield browser
 
@@ -72,7 +73,10 @@ class Tab:
             await self.click(name)
         sent = await waiting.value
         first, *headers = shown.partition("\n\n")[0].splitlines()
-        assert first == f"{sent.method} {sent.url.removeprefix(self.url)}"
+        line = f"{sent.method} {sent.url.removeprefix(self.url)}"
+        assert _TTL.sub("", first) == _TTL.sub("", line)
+        for shown_s, sent_s in zip(_TTL.findall(first), _TTL.findall(line), strict=True):
+            assert -1 <= float(shown_s) - float(sent_s) <= WAIT_MS / 1000  # it counts down
         for header, _, text in (line.partition(": ") for line in headers):
             assert text in sent.headers[header.lower()]
         await expect(self.dialog).to_be_hidden()

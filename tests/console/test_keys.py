@@ -175,11 +175,14 @@ async def test_failed_write_reports_whether_outcome_is_unknown(tab, carts):
     await tab.shows("412", "dialog [role=alert]")
     assert await bodies(carts, "late") == [b"first"]
     await tab.shows("first attempt may have taken effect", "dialog")
+    await carts.delete("late")
     await tab.page.route("**/keys/late?*", lambda route: route.abort())
+    await tab.click("Store")
+    await tab.shows("Review the change again", "dialog")
     await tab.click("Store")
     await tab.shows("outcome is unknown", "dialog")
     await expect(tab.dialog.get_by_role("button", name="Store")).to_be_disabled()
-    assert await bodies(carts, "late") == [b"first"]
+    assert await bodies(carts, "late") == []
 
 
 async def test_stored_value_cannot_run_script_in_console_origin(tab, client):
@@ -206,11 +209,18 @@ async def test_recreating_deleted_key_does_not_overwrite_concurrent_write(tab, c
     await tab.open("keys/fruit/plum")
     await tab.shows("was deleted", "h1")
     await tab.click("Create key…")
-    await fruit.put("plum", b"unseen")
+
+    async def write_first(route):
+        await fruit.put("plum", b"unseen")
+        await route.continue_()
+
+    await tab.page.route("**/keys/plum?*", write_first, times=1)
     async with tab.page.expect_response("**/keys/plum?*"):
         await tab.click("Store")
     assert await bodies(fruit, "plum") == [b"unseen"]
     await fruit.delete("plum")
+    await tab.click("Close")
+    await tab.click("Create key…")
     await tab.confirm("Store")
     assert await bodies(fruit, "plum") == [b""]
 

@@ -1,6 +1,7 @@
 """The console of a cluster that requires logins."""
 
 import pytest
+import pytest_asyncio
 from playwright.async_api import expect
 
 from dynamo.client.client import Client
@@ -42,7 +43,86 @@ async def test_login_is_kept_in_memory_and_cleared_on_logout(browser, tmp_path):
         assert await page.evaluate("sessionStorage.length") == 0
         await tab.click("Log out ann")
         await log_in(password)
-        await tab.shows("crimson")
+        await tab.shows("Overview", "nav [aria-current]")
+        assert "apple" not in page.url
         await client.users.remove("ann")
         await expect(page.get_by_label("Password")).to_be_empty()
     assert [error for error in tab.errors if "401" not in error and "403" not in error] == []
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="session")
+async def secured(tmp_path_factory):
+    """The URL of a node that requires logins, and its administrator's client."""
+    port, directory = free_base_port(1), tmp_path_factory.mktemp("secured")
+    async with (
+        LocalCluster(directory, nodes=1, base_port=port, secure=True) as cluster,
+        Client(cluster.urls, **cluster.credentials) as client,
+    ):
+        yield f"http://127.0.0.1:{port}", client
+
+
+async def log_in_as(tab, user, password):
+    await tab.page.get_by_label("Username").fill(user)
+    await tab.page.get_by_label("Password").fill(password)
+    await tab.click("Log in")
+    await tab.shows(f"Log out {user}", "header")
+
+
+async def test_next_user_starts_from_a_clean_page_after_a_401(browser, secured):
+    url, client = secured
+    await client.bucket("notes").put("private-key", b"stored", content_type="text/plain")
+    passwords = {user: (await client.users.add(user)).password for user in ("ann", "bob")}
+    for user in passwords:
+        await client.users.grant(user, ["dynamo.observe", "riak_kv.get", "riak_kv.put"])
+    await client.users.grant("ann", ["riak_kv.list_keys"])
+    async with await browser.new_page() as page:
+        tab = Tab(page, url)
+        await page.goto(f"{url}/console#keys")
+        await log_in_as(tab, "ann", passwords["ann"])
+        await page.get_by_label("Bucket/key").fill("notes/private*")
+        await tab.click("Look up")
+        await page.get_by_role("link", name="private-key").first.click()
+        await page.get_by_text("Edit or delete").click()
+        await page.get_by_label("New value").fill("private draft")
+        await page.get_by_role("link", name="Ring partition").click()
+        await page.get_by_role("link", name="Keys", exact=True).click()
+        await page.get_by_text("Edit or delete").click()
+        await tab.click("Replace value…")
+        await tab.shows("private draft", "dialog")
+        await client.users.remove("ann")
+        await expect(page.get_by_label("Username")).to_be_visible()
+        assert "private" not in page.url + await page.content()
+
+        await log_in_as(tab, "bob", passwords["bob"])
+        await page.go_back()
+        await expect(page).to_have_url(f"{url}/console")
+        await tab.open("keys")
+        await expect(page.get_by_label("Key prefix")).to_have_count(0)
+        await tab.open("keys/notes/private-key")
+        await expect(page.get_by_label("New value")).to_have_value("stored")
+
+
+async def test_typed_key_is_found_without_permission_to_list_types(browser, secured):
+    url, client = secured
+    await client.create_bucket_type("shop", {})
+    await client.activate_bucket_type("shop")
+    await client.bucket("carts", bucket_type="shop").put("ann", b"milk")
+    await client.bucket("photos").put("2024/ann", b"smile")
+    password = (await client.users.add("cy")).password
+    await client.users.grant("cy", ["dynamo.observe"])
+    reading = ["riak_kv.get", "riak_kv.list_keys"]
+    await client.users.grant("cy", reading, bucket_type="shop", bucket="carts")
+    await client.users.grant("cy", reading, bucket_type="default", bucket="photos")
+    async with await browser.new_page() as page:
+        tab = Tab(page, url)
+        await page.goto(f"{url}/console#keys")
+        await log_in_as(tab, "cy", password)
+        for text, result in {
+            "shop/carts/ann": "shop/carts/ann has one value",
+            "photos/2024/ann": "photos/2024/ann has one value",
+            "shop/carts/a*": "1 match in bucket carts",
+            "photos/2024/*": "1 match in bucket photos",
+        }.items():
+            await page.get_by_label("Bucket/key").fill(text)
+            await tab.click("Look up")
+            await tab.shows(result)

@@ -64,7 +64,7 @@ async def in_page(browser, origin, code):
     async with await browser.new_page() as page:
         page.on("console", lambda message: lines.put_nowait(message.text.encode()))
         await page.goto(origin)
-        await page.evaluate(f"() => {{ {code} }}")
+        await page.add_script_tag(content=code, type="module")
         yield lines.get
 
 

@@ -2,7 +2,7 @@
 
 import { askAgain } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
-import { loggedIn, logIn } from "../lib/http.js";
+import { loggedIn, logIn, logOut } from "../lib/http.js";
 import { sign } from "../lib/widgets.js";
 
 const state = { isAsking: false, failure: null };
@@ -41,6 +41,13 @@ export function loginForm() {
   );
 }
 
-/** Reloading the page discards the credentials and all data that was loaded with them. */
 export const logOutButton = () =>
-  loggedIn() && h("button.log-out", { onclick: () => location.reload() }, `Log out ${loggedIn()}`);
+  loggedIn() && h("button.log-out", { onclick: logOut }, `Log out ${loggedIn()}`);
+
+/** Mark the current history entry as the user's, or clear it if Back has led to another user's. */
+export function claimHistoryEntry() {
+  const user = loggedIn();
+  const owner = history.state?.user;
+  if (!user || owner === user) return;
+  history.replaceState({ user }, "", owner ? location.pathname : location.href);
+}

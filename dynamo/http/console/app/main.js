@@ -3,13 +3,14 @@
 import { keysView } from "../keys/view.js";
 import { answer, sweep } from "../lib/answers.js";
 import { h, patch } from "../lib/dom.js";
-import { readJson } from "../lib/http.js";
+import { logOut, readJson } from "../lib/http.js";
 import { fromParts } from "../lib/names.js";
 import { isolated } from "../lib/widgets.js";
 import { overviewView } from "../overview/view.js";
 import { ringView } from "../ring/view.js";
 import { trafficView } from "../traffic/view.js";
 import { banner, rightsNote, silenceNotice, withoutAnswer } from "./frame.js";
+import { claimHistoryEntry } from "./login.js";
 
 const VIEWS = [
   { id: "overview", title: "Overview", draw: overviewView },
@@ -27,7 +28,7 @@ let timer;
 
 function draw() {
   clearTimeout(timer);
-  if (document.hidden) return;
+  if (document.hidden || !main.isConnected) return; // logging out detaches the page
   try {
     drawPage();
   } finally {
@@ -36,10 +37,13 @@ function draw() {
 }
 
 function drawPage() {
+  claimHistoryEntry();
   const [id, ...parts] = location.hash.slice(1).split("/");
   const view = VIEWS.find((one) => one.id === id) ?? VIEWS[0];
   const { data: health, error, receivedMs } = answer("/admin/health", HEALTH);
-  if (!health || [401, 403].includes(error?.status)) {
+  // The cluster has begun to require a login, and whoever logs in may be someone else.
+  if (health && error?.status === 401) return logOut();
+  if (!health || error?.status === 403) {
     patch(header, []);
     patch(main, [withoutAnswer(error)]);
     return;

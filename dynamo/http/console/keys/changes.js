@@ -1,13 +1,22 @@
-// The requests that store and delete a key. Each carries the context of the values on the page.
+// The requests that store and delete a key. Each replaces only the values on the page, and its
+// confirmation describes the key's current state.
 
 import { confirmChange } from "../lib/confirm.js";
 import { h } from "../lib/dom.js";
 import { duration, listed, many } from "../lib/format.js";
-import { asHeader, encode, label, objectPath } from "../lib/names.js";
+import { readJson } from "../lib/http.js";
+import { asHeader, copiesPath, encode, label, objectPath } from "../lib/names.js";
 import { sign } from "../lib/widgets.js";
-import { essence, linesOf, occurrences } from "./values.js";
+import { dotOf, essence, expiryOf, isAlive, linesOf, occurrences, unexpired } from "./values.js";
 
 const LOSSES_MAX = 8;
+
+export const CHANGED =
+  "Another client has changed the key, and that write would be lost. Close this dialog, click Refresh, and review the new value.";
+const EXPIRED =
+  "The value has expired. To store it again, close this dialog and enter a TTL, or 0 for no expiry.";
+
+const warning = (text) => h("p", sign("warn", text));
 
 export const storeLabel = ({ length }) =>
   ["Create key", "Replace value"][length] ?? `Replace all ${length} values`;
@@ -44,76 +53,169 @@ function termLine(terms) {
   return [first, ...terms.filter((term) => term !== first && term !== last), last].join(", ");
 }
 
-/** Confirm, then store `body` (text, or the bytes of `base`) with the metadata of `base`. */
-export function confirmStore(target, { body, type, base, isOutdated }) {
-  const { key, values } = target;
-  const metadata = base ? metadataOf(base) : [];
-  const copied = base ? headersOf(base) : [];
-  const trimmed = copied.filter(([, text]) => /^[ \t]|[ \t]$/.test(text)).map(([name]) => name);
-  const headers = [["Content-Type", type], ...copied].map(([name, text]) => [name, asHeader(text)]);
-  const isText = typeof body === "string";
-  const comparable = (lines, pairs) =>
-    occurrences([...lines.map(essence), ...pairs.map((pair) => pair.join(": "))]);
-  const kept = new Map(comparable(isText ? linesOf(body, type) : [], metadata));
-  const lostValues = values
-    .filter((value) => value.text == null && value.bytes !== body)
-    .map((value) => `an entire value (${many(value.size_bytes, "byte")}, ${value.content_type})`);
-  const lostLines = values
-    .filter((value) => value.text != null)
-    .flatMap((value) => comparable(value.lines, metadataOf(value)))
-    .filter(([id, line]) => line && !kept.has(id));
-  const lost = [...lostValues, ...new Map(lostLines).values()];
-  // The value keeps the latest expiry, including none. Only a new key gets the bucket's default.
-  const endMs = Math.max(...values.map((value) => value.expiresAtMs || Infinity));
-  const leftS = Number.isFinite(endMs) ? Math.max(Math.ceil((endMs - Date.now()) / 1000), 1) : 0;
-  const expiry = values.length ? `&ttl_s=${leftS}&ttl_jitter=0` : "";
-  confirmChange({
-    title: `${storeLabel(values)}?`,
-    explanation: [
-      isOutdated &&
-        h(
-          "p",
-          sign(
-            "warn",
+/** The metadata of all `sources`. If they disagree about a name in `meta`, the first one wins. */
+function mergedMetadata(sources) {
+  const distinct = (field, idOf) => {
+    const entries = sources.flatMap((source) => source[field]);
+    return [...Map.groupBy(entries, idOf).values()].map(([first]) => first);
+  };
+  return {
+    meta: distinct("meta", ([name]) => name),
+    indexes: distinct("indexes", (entry) => JSON.stringify(entry)),
+    links: distinct("links", (entry) => JSON.stringify(entry)),
+  };
+}
+
+/**
+ * Read a key again, and compare it with the report on the page. A write with that report's context
+ * replaces the values in `replaced`. `unseen` has the values and tombstones written since.
+ */
+export async function currentState({ name, key: shown }) {
+  const key = await readJson(copiesPath(name));
+  const isSeen = ({ named_dot: dot }) =>
+    shown.clock.some(({ actor, counter }) => actor === dot.actor && counter >= dot.counter);
+  const siblings = unexpired(key);
+  return {
+    key,
+    siblings,
+    replaced: siblings.filter(isAlive).filter(isSeen),
+    unseen: siblings.filter((sibling) => !isSeen(sibling)),
+    // A Redis key has no siblings that a client could see, whatever its bucket's policy is.
+    keepsUnseen:
+      ["causal", "siblings"].includes(key.conflict_policy) && name.bucket_type !== "redis",
+  };
+}
+
+/** The seconds until the last of `values` expires: Infinity if one never does. */
+export const secondsLeft = (values) =>
+  Math.ceil((Math.max(...values.map((one) => one.expiresAtMs || Infinity)) - Date.now()) / 1000);
+
+export const ttlQuery = (ttlS) => `ttl_s=${ttlS === Infinity ? 0 : ttlS}&ttl_jitter=0`;
+
+/**
+ * Confirm, then store `body`, which is text or the bytes of the first of `sources`. The new value
+ * has the metadata of all `sources`, and their latest expiry unless `ttlS` is given.
+ */
+export function confirmStore(target, { body, type, sources, ttlS, isOutdated }) {
+  confirmChange(`${storeLabel(target.values)}?`, async () => {
+    const now = await currentState(target);
+    const isCreation = !target.values.length;
+    if (isCreation ? now.unseen.some(isAlive) : now.unseen.length > 0 && !now.keepsUnseen)
+      return { refusal: CHANGED };
+    // A touch changes a value's expiry, but not its dot.
+    const current = sources.map((source) => {
+      const stored = now.key.siblings.find((sibling) => dotOf(sibling) === dotOf(source));
+      return stored ? { ...source, expiresAtMs: expiryOf(stored) } : source;
+    });
+    const leftS = ttlS ?? (current.length ? secondsLeft(current) : null);
+    if (leftS !== null && leftS <= 0) return { refusal: EXPIRED };
+
+    const isText = typeof body === "string";
+    const content_encoding = isText ? "" : sources[0].content_encoding;
+    const metadata = { ...mergedMetadata(current), content_encoding };
+    const copied = headersOf(metadata);
+    const trimmed = copied.filter(([, text]) => /^[ \t]|[ \t]$/.test(text)).map(([name]) => name);
+    const headers = [["Content-Type", type], ...copied].map(([name, one]) => [name, asHeader(one)]);
+    const lines = isText ? linesOf(body, type) : [];
+    const others = now.replaced.filter((value) => isText || dotOf(value) !== dotOf(sources[0]));
+    const query = [
+      ...(leftS === null ? [] : [ttlQuery(leftS)]),
+      ...(target.name.bucket_type === "redis" ? ["as_object=true"] : []),
+    ];
+    const isGone = !isCreation && !now.replaced.length && !now.unseen.length;
+    return {
+      explanation: [
+        isOutdated &&
+          warning(
             "The key has changed since you started editing. Storing this value may undo that change.",
           ),
-        ),
-      trimmed.length > 0 &&
-        h(
-          "p",
-          sign(
-            "warn",
+        isGone && warning("The key no longer exists, so this creates it again."),
+        trimmed.length > 0 &&
+          warning(
             `${listed(trimmed)} will change, because browsers trim leading and trailing whitespace from headers.`,
           ),
-        ),
-      leftS > 0 && h("p", `The value will still expire in ${duration(1000 * leftS)}.`),
-      values.length > 0 && [losses(lost), unseenWrites(key)],
-    ],
-    action: "Store",
-    ...write(target, { method: "PUT", headers, body }, "Stored", expiry),
+        expiryNote(leftS, ttlS == null, now),
+        now.replaced.length > 0 && losses(discarded(others, lines, metadata, type)),
+        !isCreation && unseenWrites(now),
+      ],
+      action: "Store",
+      ...write(target, now, { method: "PUT", headers, body }, "Stored", query),
+    };
   });
+}
+
+function expiryNote(leftS, isInherited, { key, replaced }) {
+  if (leftS === null) {
+    const ttl = duration(1000 * key.default_ttl_s);
+    return key.default_ttl_s > 0 && h("p", `The value gets the bucket's default TTL of ${ttl}.`);
+  }
+  if (leftS === Infinity)
+    return replaced.some((one) => one.expiresAtMs) && h("p", "The new value will never expire.");
+  return h(
+    "p",
+    `The value will ${isInherited ? "still " : ""}expire in ${duration(1000 * leftS)}.`,
+  );
+}
+
+/** What `values` contain that a new value with these lines, metadata and content type does not. */
+function discarded(values, lines, metadata, type) {
+  const headerLines = (value, contentType) =>
+    [["Content-Type", contentType], ...metadataOf(value)].map((pair) => pair.join(": "));
+  const keptLines = new Map(occurrences(lines.map(essence)));
+  const keptHeaders = new Set(headerLines(metadata, type));
+  const bodies = values
+    .filter((value) => value.text == null)
+    .map((value) => `an entire value (${many(value.size_bytes, "byte")}, ${value.content_type})`);
+  const unknown = values
+    .filter((value) => !value.is_whole && !value.has_metadata)
+    .map(() => "any indexes, metadata and links of a value, which could not be loaded");
+  const headers = values
+    .flatMap((value) => headerLines(value, value.content_type))
+    .filter((line) => !keptHeaders.has(line));
+  const lostLines = values
+    .filter((value) => value.text != null)
+    .flatMap((value) => occurrences(value.lines.map(essence)))
+    .filter(([id, line]) => line && !keptLines.has(id));
+  return [...bodies, ...unknown, ...new Set(headers), ...new Map(lostLines).values()];
 }
 
 export function confirmDelete(target) {
-  confirmChange({
-    title: `Delete ${label(target.name)}?`,
-    explanation: [
-      h("p", `${many(target.values.length, "value")} will be deleted. This cannot be undone.`),
-      unseenWrites(target.key),
-    ],
-    action: "Delete",
-    isDangerous: true,
-    ...write(target, { method: "DELETE", headers: [] }, "Deleted"),
+  confirmChange(`Delete ${label(target.name)}?`, async () => {
+    const now = await currentState(target);
+    // The versions of a data type make up one value, which includes the updates made since.
+    const isDatatype = now.siblings.some((sibling) => sibling.datatype);
+    if (now.unseen.some(isAlive) && !now.keepsUnseen) return { refusal: CHANGED };
+    if (!now.siblings.some(isAlive)) return { refusal: "The key no longer has a value." };
+    if (!isDatatype && !now.replaced.length) return { refusal: CHANGED };
+    const deleted = isDatatype ? "The contents on this page" : many(now.replaced.length, "value");
+    return {
+      explanation: [
+        h("p", `${deleted} will be deleted. This cannot be undone.`),
+        isDatatype && now.keepsUnseen
+          ? h("p.muted", "Any update that is not shown on this page will be kept.")
+          : unseenWrites(now),
+      ],
+      action: "Delete",
+      isDangerous: true,
+      ...write(target, now, { method: "DELETE", headers: [] }, "Deleted"),
+      ...(isDatatype && { basis: null }), // its explanation holds for a busy key too
+    };
   });
 }
 
-function write({ name, key, values, onChanged }, request, done, query = "") {
+function write({ name, key: shown, values, onChanged }, now, request, done, query = []) {
   const headers = [...request.headers];
-  if (key.context) headers.push(["X-Riak-Vclock", key.context]);
-  // In a bucket without siblings, the context of a tombstone does not protect a later write.
-  if (!values.length) headers.push(["If-None-Match", "*"]);
+  const context = now.keepsUnseen ? shown.context : now.key.context;
+  if (context) headers.push(["X-Riak-Vclock", context]);
+  // Without siblings, only a condition protects a write that arrives after the check.
+  const exists = (now.key.allow_mult ? now.siblings : now.siblings.slice(0, 1)).some(isAlive);
+  if (!now.keepsUnseen || !values.length)
+    headers.push(exists ? ["X-Riak-If-Not-Modified", context] : ["If-None-Match", "*"]);
+  const path = `${objectPath(name)}?${["trace=true", ...query].join("&")}`;
   return {
-    requests: [{ ...request, path: `${objectPath(name)}?trace=true${query}`, headers }],
+    // How many writes are unseen matters, but not which, so a busy key can still be changed.
+    basis: [now.keepsUnseen, now.replaced.map(dotOf), now.unseen.map(isAlive), expiries(now)],
+    requests: [{ ...request, path, headers }],
     onDone(response) {
       onChanged();
       const replicas = JSON.parse(response.headers.get("X-Dynamo-Replicas"))?.write?.replicas ?? [];
@@ -123,9 +225,15 @@ function write({ name, key, values, onChanged }, request, done, query = "") {
   };
 }
 
+/** Which values expire. The times are left out, since a touch may extend them at any moment. */
+const expiries = ({ replaced }) => replaced.map((value) => Boolean(value.expiresAtMs));
+
 function losses(lines) {
   if (!lines.length)
-    return h("p", "The new value contains all existing lines, ignoring order and indentation.");
+    return h(
+      "p",
+      "The new value contains all lines that it replaces, in any order or indentation.",
+    );
   return [
     h("p", "The following will be discarded:"),
     h(
@@ -136,10 +244,12 @@ function losses(lines) {
   ];
 }
 
-const unseenWrites = ({ allow_mult }) =>
-  h(
-    "p.muted",
-    allow_mult
-      ? "Any write that is not shown on this page will be kept as a sibling."
-      : "This bucket does not keep siblings, so any write made since you loaded the key will also be replaced.",
-  );
+function unseenWrites({ unseen, keepsUnseen }) {
+  if (!keepsUnseen)
+    return h("p.muted", "The request fails if another client changes the key first.");
+  if (!unseen.length)
+    return h("p.muted", "Any write that is not shown on this page will be kept as a sibling.");
+  const values = unseen.filter(isAlive).length;
+  const what = values ? `written ${many(values, "value")}` : "deleted the key";
+  return warning(`Another client has ${what} in the meantime. That change is kept as a sibling.`);
+}

@@ -19,7 +19,12 @@ export function datatypeOf({ siblings }) {
   return KIND_NAMES[kind] ?? kind;
 }
 
+/** Whether a key is changed by operations. For a key without a value, its bucket decides. */
+export const takesOperations = (name, key) =>
+  key.siblings.some(isAlive) ? datatypeOf(key) : key.datatype || name.bucket_type === "redis";
+
 export function datatypeView({ name, mayWrite }, key, reload) {
+  if (!key.siblings.some(isAlive)) return creation({ name, key, onChanged: reload }, mayWrite);
   const isMerged = key.siblings.length > 1;
   // Only the server can merge concurrent versions.
   const entry = isMerged && answer(objectPath(name), { stamp: key.context, load: readValue });
@@ -49,6 +54,18 @@ export function datatypeView({ name, mayWrite }, key, reload) {
         "Delete key…",
       ),
     ),
+  );
+}
+
+function creation(target, mayWrite) {
+  const kind = target.key.datatype;
+  return h(
+    "section",
+    { key: objectPath(target.name) },
+    heading(`Create a ${KIND_NAMES[kind] ?? (kind || "Redis key")}`),
+    kind
+      ? operationForm(target, kind, null, mayWrite)
+      : h("p.note", "The console cannot create Redis keys. Use a Redis client."),
   );
 }
 

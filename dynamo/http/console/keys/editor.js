@@ -5,41 +5,65 @@ import { moment, size } from "../lib/format.js";
 import { shortPath } from "../lib/names.js";
 import { heading } from "../lib/widgets.js";
 import { confirmDelete, confirmStore, metadataOf, storeLabel } from "./changes.js";
-import { essence, hasExpired, mismatch, opened, shownLines, timeLeft, union } from "./values.js";
+import {
+  dotOf,
+  essence,
+  mismatch,
+  shownLines,
+  timeLeft,
+  unexpired,
+  union,
+  withLineEnds,
+} from "./values.js";
 
 /**
- * The value being edited. `base` is the sibling whose metadata it inherits, and `context` is the
- * context of the values that it was prefilled from.
+ * The value being edited. `edits` has only what the user has entered or picked, and everything else
+ * follows the values on the page. `context` is that of the values on which the edits began.
  */
 let draft = null;
 
 /** Whether the user has changed this key's value in the form, and has not stored it yet. */
-export const hasDraft = (name) => Boolean(draft?.isEdited) && draft.id === shortPath(name);
+export const hasDraft = (name) => Boolean(draft?.edits) && draft.id === shortPath(name);
 
 function draftFor(name, key) {
   if (draft?.key === key) return draft;
-  // Where a read returns only the newest value, an expired one still hides the older ones.
-  const isGone = (one) => hasExpired(one) || (!key.allow_mult && hasExpired(key.siblings[0]));
-  const siblings = key.siblings.filter((one) => !isGone(one)).map((one) => opened(one));
+  const siblings = unexpired(key);
   const values = siblings.filter((sibling) => !sibling.deleted);
   const sets = values.map((value) => new Set(value.lines.map(essence)));
   const isCommon = (line) => sets.every((set) => set.has(essence(line)));
   const merged = union(values);
-  const base = values.find((value) => value.text != null);
-  const proposal = {
+  // Without siblings, the older values are hidden from readers, and so is their metadata.
+  const visible = key.allow_mult || merged ? values : values.slice(0, 1);
+  const sources = visible.toSorted((a, b) => (a.text == null) - (b.text == null));
+  const fresh = { id: shortPath(name), key, siblings, values, isCommon, merged, sources };
+  if (!hasDraft(name)) return { ...fresh, context: key.context };
+  // The user's edits survive a refresh. If the key is gone, so does the value that they apply to.
+  const { edits, context } = draft;
+  return { ...fresh, edits, context, sources: values.length ? sources : draft.sources };
+}
+
+/** The form's contents, and the values from which the new one inherits everything else. */
+function contents({ edits = {}, siblings, values, merged, sources: all }) {
+  const picked = values.find((value) => dotOf(value) === edits.picked);
+  const base = picked ?? all[0];
+  const text = edits.text ?? merged ?? base?.text ?? "";
+  // A picked value that is then edited may be a merge, so only an unchanged one stands alone.
+  const isAlone = picked && text === picked.text;
+  const sources = isAlone ? [picked] : [...new Set(base ? [base, ...all] : [])];
+  const origin =
+    merged && !picked ? "the union of the siblings" : `value ${siblings.indexOf(base) + 1}`;
+  return {
     base,
-    context: key.context,
-    text: merged ?? base?.text ?? "",
-    type: base?.content_type ?? "text/plain",
-    origin: merged ? "the union of the siblings" : base && `value ${siblings.indexOf(base) + 1}`,
+    sources,
+    text,
+    type: edits.type ?? base?.content_type ?? "text/plain",
+    ttl: edits.ttl ?? "",
+    origin: (isAlone || edits.text == null) && origin,
   };
-  // Refreshing the same key preserves the user's edits.
-  const written = hasDraft(name) ? draft : proposal;
-  return { ...written, id: shortPath(name), key, siblings, values, isCommon };
 }
 
 function edit(changes) {
-  Object.assign(draft, { isEdited: true, origin: null }, changes);
+  draft.edits = { ...draft.edits, ...changes };
   document.getElementById("value").setCustomValidity("");
   redraw();
 }
@@ -48,7 +72,7 @@ export function editor({ name, mayWrite }, key, reload) {
   draft = draftFor(name, key);
   const { siblings, values } = draft;
   const onChanged = () => {
-    draft.isEdited = false;
+    Object.assign(draft, { edits: undefined, context: draft.key.context });
     reload();
   };
   const target = { name, key, values, onChanged };
@@ -73,12 +97,13 @@ export function editor({ name, mayWrite }, key, reload) {
 }
 
 function siblingCard(sibling, number, target, mayWrite) {
-  const { deleted, lines, text, bytes, content_type: type, is_whole } = sibling;
+  const { deleted, lines, text, bytes, content_type: type, is_whole, has_metadata } = sibling;
   const title = deleted ? "Tombstone" : number ? `Value ${number}` : type;
   const take = () => {
     if (deleted) return confirmDelete(target);
-    if (text == null) return confirmStore(target, { body: bytes, type, base: sibling });
-    edit({ text, type, base: sibling, context: target.key.context, origin: `value ${number}` });
+    if (text == null) return confirmStore(target, { body: bytes, type, sources: [sibling] });
+    draft.context = target.key.context;
+    edit({ text, type: undefined, picked: dotOf(sibling) });
     document.getElementById("value").focus();
   };
   return h(
@@ -94,7 +119,7 @@ function siblingCard(sibling, number, target, mayWrite) {
     !is_whole &&
       h(
         "p.note",
-        "Truncated and shown without metadata. Use ",
+        has_metadata ? "Truncated. Use " : "Truncated and shown without metadata. Use ",
         h("code", "dynamo get"),
         " to read the entire value.",
       ),
@@ -112,19 +137,24 @@ function siblingCard(sibling, number, target, mayWrite) {
 }
 
 function form(target, isConflict, mayWrite) {
-  const { values, text, type, base, context, origin } = draft;
-  const isOutdated = context !== target.key.context;
+  const { key, values } = target;
+  const { base, sources, text, type, ttl, origin } = contents(draft);
+  const isOutdated = draft.context !== key.context && values.length > 0;
+  // If a value cannot be edited and no text was entered, only the other fields change.
+  const keepsBytes = base && base.text == null && !text;
   const onsubmit = (event) => {
     event.preventDefault();
     const area = event.target.elements.value;
-    const isAsStored = text === base?.text && type === base.content_type;
+    const body = keepsBytes ? base.bytes : withLineEnds(text, base?.text);
+    const isAsStored = keepsBytes || (body === base?.text && type === base.content_type);
     area.setCustomValidity(isAsStored ? "" : mismatch(text, type));
-    if (area.reportValidity()) confirmStore(target, { body: text, type, base, isOutdated });
+    const ttlS = ttl === "" ? null : Number(ttl) || Infinity;
+    if (area.reportValidity()) confirmStore(target, { body, type, sources, ttlS, isOutdated });
   };
   const title = isConflict ? "Resolve the conflict" : values.length ? "New value" : "Store a value";
   const rows = Math.max(4, Math.min(text.split("\n").length + 1, 20));
   const note =
-    values.length && !base
+    base && base.text == null
       ? "The stored value cannot be edited here, but you can replace it"
       : isConflict && !isOutdated && origin && `Prefilled with ${origin}`;
   return h(
@@ -138,6 +168,7 @@ function form(target, isConflict, mayWrite) {
         id: "value",
         rows,
         spellcheck: "false",
+        required: keepsBytes && !base.is_whole,
         value: text,
         oninput: (event) => edit({ text: event.target.value }),
       }),
@@ -152,7 +183,19 @@ function form(target, isConflict, mayWrite) {
             oninput: (event) => edit({ type: event.target.value }),
           }),
         ),
-        h("button.primary", `${storeLabel(values)}…`),
+        h(
+          "label",
+          "TTL (seconds)",
+          h("input", {
+            value: ttl,
+            pattern: "[0-9]{1,9}([.][0-9]{1,3})?",
+            title: "A number of seconds, or 0 for no expiry",
+            placeholder: base ? "unchanged" : "bucket's default",
+            autocomplete: "off",
+            oninput: (event) => edit({ ttl: event.target.value }),
+          }),
+        ),
+        h("button.primary", { disabled: Boolean(key.datatype) }, `${storeLabel(values)}…`),
         values.length > 0 &&
           h(
             "button.danger",
@@ -161,6 +204,7 @@ function form(target, isConflict, mayWrite) {
           ),
       ),
     ),
+    key.datatype && h("p.note", "A plain object in a bucket of data types can only be deleted."),
     !mayWrite && h("p.note", "You have read-only access."),
   );
 }

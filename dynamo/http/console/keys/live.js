@@ -4,7 +4,7 @@
 import { answer, askAgain, whileShown } from "../lib/answers.js";
 import { redraw } from "../lib/dom.js";
 import { readJson, readLines, Unsent } from "../lib/http.js";
-import { bucketPath, encode, shortPath } from "../lib/names.js";
+import { bucketPath, copiesPath, encode, shortPath } from "../lib/names.js";
 
 const LOAD_INTERVAL_MS = 500;
 const SILENCE_MS = 30_000;
@@ -32,7 +32,7 @@ class FollowedKey {
   #editedReport = null;
 
   constructor(name, signal) {
-    this.#reportPath = `/admin/copies/${shortPath(name)}`;
+    this.#reportPath = copiesPath(name);
     this.#watchPath = `${bucketPath(name)}/watch?key=${encode(name.key)}`;
     const noteInput = ({ target }) => (this.#hasInput ||= Boolean(target.closest("form.editor")));
     document.addEventListener("input", noteInput, { signal, capture: true });

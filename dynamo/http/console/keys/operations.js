@@ -3,7 +3,10 @@
 
 import { confirmChange } from "../lib/confirm.js";
 import { h, redraw } from "../lib/dom.js";
+import { duration } from "../lib/format.js";
 import { bucketPath, encode, label } from "../lib/names.js";
+import { CHANGED, currentState, secondsLeft, ttlQuery } from "./changes.js";
+import { isAlive, opened, withLineEnds } from "./values.js";
 
 const text = JSON.stringify;
 const named = (name, json) => `{${text(name)}:${json}}`;
@@ -14,14 +17,17 @@ const integer = (digits) => String(BigInt(digits)); // a number would be rounded
 const ADD = { "Add a member": [["Member"], (member) => text({ add: member })] };
 const REMOVE = { "Remove a member": [["Member"], (member) => text({ remove: member })] };
 
-/** The operations of each data type, with their input labels and a request body builder. */
+/**
+ * The operations of each data type: their input labels, a request body builder and, if they
+ * overwrite an entry, the suffix that turns the first input into that entry's name.
+ */
 const OPERATIONS = {
   counter: { Increment: [["Number"], (n) => named("increment", integer(n))] },
   set: { ...ADD, ...REMOVE },
   gset: ADD,
   hll: ADD,
   map: {
-    "Set a register": [["Name", "Text"], inMap("register", text)],
+    "Set a register": [["Name", "Text"], inMap("register", text), "_register"],
     "Add to a counter": [["Name", "Number"], inMap("counter", integer)],
     "Add to a set": [["Name", "Member"], inMap("set", (add) => text({ add }))],
     "Remove from a set": [["Name", "Member"], inMap("set", (remove) => text({ remove }))],
@@ -29,18 +35,18 @@ const OPERATIONS = {
     "Disable a flag": [["Name"], inMap("flag", () => text("disable"))],
     "Remove a field": [["Field (with type suffix)"], (field) => text({ remove: field })],
   },
-  string: { "Replace the text": [["New value"], (set) => text({ set })] },
+  string: { "Replace the text": [["New value"], (set, if_equal) => text({ set, if_equal })] },
   zset: {
-    "Set a score": [["Member", "Score"], (member, score) => text({ member, score: +score })],
-    "Remove a member": [["Member"], (member) => text({ member })],
+    "Set a score": [["Member", "Score"], (member, score) => text({ member, score: +score }), ""],
+    "Remove a member": [["Member"], (member) => text({ member }), ""],
   },
   list: {
     "Append an element": [["Text"], (append) => text({ append })],
     "Remove an element": [["Text"], (element) => text({ element })],
   },
   hash: {
-    "Set a field": [["Field", "Text"], (field, set) => text({ field, set })],
-    "Remove a field": [["Field"], (field) => text({ field })],
+    "Set a field": [["Field", "Text"], (field, set) => text({ field, set }), ""],
+    "Remove a field": [["Field"], (field) => text({ field }), ""],
   },
 };
 
@@ -51,39 +57,80 @@ const FORMATS = {
 
 let chosen = null;
 
-/** `value` is a result of `opened`. */
-export function operationForm({ name, onChanged }, kind, value, mayWrite) {
+/** A report's entry `name` as JSON, null if it has none, or undefined if the report cannot tell. */
+function entryOf({ siblings }, name) {
+  const values = siblings.filter(isAlive);
+  if (!values.every((value) => value.is_whole)) return undefined;
+  const found = values
+    .map((value) => JSON.parse(opened(value).text))
+    .filter((entries) => Object.hasOwn(entries, name))
+    .map((entries) => text(entries[name]));
+  return [...new Set(found)].sort().join(" or ") || null;
+}
+
+/** Describe an operation on the key's current state. It must overwrite only what the page shows. */
+async function planOperation(target, kind, [, bodyOf, suffix], given) {
+  const { name, key: shown } = target;
+  const now = await currentState(target);
+  const values = now.siblings.filter(isAlive);
+  if (!values.length && shown.siblings.some(isAlive))
+    return { refusal: "The key was deleted or has expired. Close this dialog, and click Refresh." };
+  const entry = suffix == null ? null : entryOf(now.key, given[0] + suffix);
+  const isOverwrite = kind === "string" || suffix != null;
+  const isKnown =
+    entry !== undefined && suffix != null && entry === entryOf(shown, given[0] + suffix);
+  if (isOverwrite && now.unseen.length > 0 && !isKnown) return { refusal: CHANGED };
+
+  const isRedis = name.bucket_type === "redis";
+  const resource = isRedis ? "redis" : name.bucket_type === "default" ? "counters" : "datatypes";
+  // Only an ordered database can compare and set.
+  const isCompared = kind === "string" && now.key.is_ordered && values[0].is_whole;
+  let body = isCompared ? bodyOf(...given, values[0].body_base64) : bodyOf(...given);
+  if (resource === "counters") body = integer(given[0]);
+  // With a context, a removal leaves what other clients have added since.
+  if (!isRedis && ["set", "map"].includes(kind) && shown.siblings.some(isAlive))
+    body = `${body.slice(0, -1)},"context":${text(shown.context)}}`;
+  // An update without a TTL would get the bucket's default.
+  const ttlS = isRedis ? 0 : now.key.default_ttl_s;
+  const query = ttlS && values.length ? `?${ttlQuery(Math.max(secondsLeft(values), 1))}` : "";
+  const path = `${bucketPath(name)}/${resource}/${encode(name.key)}${query}`;
+  return {
+    basis: [values.length > 0, entry],
+    explanation: h(
+      "p",
+      entry && ["This replaces ", h("code", entry.slice(0, 120)), ". "],
+      values.length
+        ? [
+            kind === "string" ? "The text will be replaced. " : "The rest will not change. ",
+            "The key keeps its expiry.",
+          ]
+        : ["This creates the key", ttlS > 0 && ` with a TTL of ${duration(1000 * ttlS)}`, "."],
+    ),
+    requests: [{ method: "POST", path, headers: [["Content-Type", "application/json"]], body }],
+    action: "Update",
+  };
+}
+
+/** `value` is a result of `opened`, or null if the key has no value. */
+export function operationForm(target, kind, value, mayWrite) {
   const operations = OPERATIONS[kind];
   if (!operations) return null;
   const action = Object.hasOwn(operations, chosen) ? chosen : Object.keys(operations)[0];
-  const [labels, bodyOf] = operations[action];
-  const isRedis = name.bucket_type === "redis";
-  const resource = isRedis ? "redis" : name.bucket_type === "default" ? "counters" : "datatypes";
+  const [labels] = operations[action];
   const onsubmit = (event) => {
     event.preventDefault();
     const form = event.target;
     const given = new FormData(form).getAll("given");
-    const body = resource === "counters" ? integer(given[0]) : bodyOf(...given);
-    const path = `${bucketPath(name)}/${resource}/${encode(name.key)}`;
-    confirmChange({
-      title: `Update ${label(name)}?`,
-      explanation: h(
-        "p",
-        kind === "string"
-          ? "Any write made since you loaded the key will also be replaced. "
-          : "The rest of the value will not change. ",
-        isRedis
-          ? "The key keeps its expiry."
-          : "If the bucket has a TTL, the key's expiry will be reset.",
-      ),
-      requests: [{ method: "POST", path, headers: [["Content-Type", "application/json"]], body }],
-      action: "Update",
-      onDone() {
-        if (kind === "string") form.reset(); // the field follows the stored text again
-        onChanged();
-        return "Updated.";
-      },
-    });
+    if (kind === "string") given[0] = withLineEnds(given[0], value.text);
+    const onDone = () => {
+      if (kind === "string") form.reset(); // the field follows the stored text again
+      target.onChanged();
+      return "Updated.";
+    };
+    confirmChange(`Update ${label(target.name)}?`, async () => ({
+      ...(await planOperation(target, kind, operations[action], given)),
+      onDone,
+    }));
   };
   const onchange = (event) => {
     chosen = event.target.value;

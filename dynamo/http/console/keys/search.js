@@ -195,12 +195,15 @@ async function factsOf(bucket, pairs) {
     const bytes = ({ value, value_base64 }) =>
       value_base64 ? atob(value_base64).length : new Blob([value ?? ""]).size;
     return {
-      kind: live.length > 1 ? `${live.length} siblings` : kindOf(live[0].content_type, bucket),
+      kind: values.length > 1 ? conflictOf(values, live) : kindOf(live[0].content_type, bucket),
       sizeBytes: live.reduce((total, value) => total + bytes(value), 0),
       endsMs,
     };
   });
 }
+
+const conflictOf = (values, live) =>
+  `${values.length} siblings${live.length < values.length ? `, ${values.length - live.length} deleted` : ""}`;
 
 function kindOf(contentType, { bucket_type }) {
   const [, datatype] = /^application\/riak_(\w+)$/.exec(contentType) ?? [];

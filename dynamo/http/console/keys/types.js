@@ -4,8 +4,9 @@ import { answer, askAgain } from "../lib/answers.js";
 import { confirmChange } from "../lib/confirm.js";
 import { h } from "../lib/dom.js";
 import { many } from "../lib/format.js";
+import { readJson } from "../lib/http.js";
 import { encode } from "../lib/names.js";
-import { card, heading } from "../lib/widgets.js";
+import { card, heading, sign } from "../lib/widgets.js";
 
 const PATH = "/admin/bucket-types";
 
@@ -116,17 +117,22 @@ function create(event) {
 }
 
 function activate(name, action, before) {
-  confirmChange({
-    title: `${action} bucket type ${name}?`,
-    explanation: h(
-      "p",
-      "Activation requires all nodes to be reachable. Bucket types cannot be deleted.",
-    ),
-    requests: [...before, { method: "POST", path: `${PATH}/${encode(name)}/activate` }],
-    action,
-    onDone() {
-      askAgain(PATH);
-      return `Activated bucket type ${name}.`;
-    },
+  confirmChange(`${action} bucket type ${name}?`, async () => {
+    const { types } = await readJson(PATH);
+    const existing = before.length > 0 && types.find((type) => type.name === name);
+    if (existing?.active) return { refusal: "An active bucket type already has this name." };
+    return {
+      basis: existing,
+      explanation: [
+        existing && h("p", sign("warn", "This replaces the inactive type and all its properties.")),
+        h("p", "Activation requires all nodes to be reachable."),
+      ],
+      requests: [...before, { method: "POST", path: `${PATH}/${encode(name)}/activate` }],
+      action,
+      onDone() {
+        askAgain(PATH);
+        return `Activated bucket type ${name}.`;
+      },
+    };
   });
 }

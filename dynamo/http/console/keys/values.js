@@ -5,6 +5,7 @@ import { h } from "../lib/dom.js";
 import { duration, many } from "../lib/format.js";
 
 const TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[[\]{},:]|[^\s"[\]{},:]+/g;
+const LINE_END = /\r\n|\r|\n/g;
 const HEX_BYTES_MAX = 256;
 const INDENT_MAX = 20;
 const LINES_MAX = 300;
@@ -35,6 +36,9 @@ export function mismatch(text, type) {
 export const hasExpired = (sibling) => sibling.expires_in_ms === 0;
 export const isAlive = (sibling) => !sibling.deleted && !hasExpired(sibling);
 
+export const expiryOf = ({ expires_in_ms: leftMs }) =>
+  leftMs == null ? null : Date.now() + leftMs;
+
 export const timeLeft = ({ expires_in_ms: leftMs }) =>
   leftMs > 0 && h("p.note", `Expires in ${duration(leftMs)}`);
 
@@ -42,10 +46,31 @@ export const timeLeft = ({ expires_in_ms: leftMs }) =>
 export function opened(sibling, bytes = bytesOf(sibling.body_base64)) {
   const text = sibling.content_encoding ? null : textOf(bytes, sibling.is_whole);
   const lines = text == null ? hexLines(bytes) : linesOf(text, sibling.content_type);
-  // A text area would change carriage returns.
-  const isEditable = sibling.is_whole && isAlive(sibling) && !text?.includes("\r");
-  const expiresAtMs = sibling.expires_in_ms && Date.now() + sibling.expires_in_ms;
+  const isEditable = sibling.is_whole && isAlive(sibling);
+  const expiresAtMs = expiryOf(sibling);
   return { ...sibling, bytes, lines, expiresAtMs, text: isEditable ? text : null };
+}
+
+/** The siblings of a report that have not expired, as `opened` returns them. */
+export function unexpired({ siblings, allow_mult }) {
+  // Where a read returns only the newest value, an expired one still hides the older ones.
+  const isGone = (one) => hasExpired(one) || (!allow_mult && hasExpired(siblings[0]));
+  return siblings.filter((one) => !isGone(one)).map((one) => opened(one));
+}
+
+/** Identifies the write that created a sibling. */
+export const dotOf = ({ named_dot: dot }) => `${dot?.actor}:${dot?.counter}`;
+
+/** A text area turns every line end into LF. This gives each line the end it has in `original`. */
+export function withLineEnds(text, original) {
+  const ends = original?.match(LINE_END) ?? [];
+  const before = occurrences(original?.split(LINE_END) ?? []);
+  const endOf = new Map(before.map(([id], at) => [id, ends[at]]));
+  const lines = occurrences(text.split(LINE_END));
+  const end = (id, at) => endOf.get(id) ?? ends[at] ?? ends.at(-1) ?? "\n";
+  return lines
+    .map(([id, line], at) => (at < lines.length - 1 ? line + end(id, at) : line))
+    .join("");
 }
 
 const bytesOf = (base64) => Uint8Array.from(atob(base64), (character) => character.charCodeAt(0));
@@ -78,7 +103,7 @@ function hexLines(bytes) {
 
 export function linesOf(text, type) {
   const mayBeJson = isJsonType(type) || type.startsWith("application/riak_");
-  return (mayBeJson && isJson(text) ? indented(text) : text).split(/\r?\n/);
+  return (mayBeJson && isJson(text) ? indented(text) : text).split(LINE_END);
 }
 
 /** Normalize a line for comparison with the lines of other values. */

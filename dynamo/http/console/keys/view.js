@@ -5,7 +5,7 @@ import { clock, duration, listed, many } from "../lib/format.js";
 import { label, shortPath } from "../lib/names.js";
 import { caveat, columns, heading, isolated, keyField, sign } from "../lib/widgets.js";
 import { bucketLists, chosenBucket, searchByPrefix } from "./buckets.js";
-import { datatypeOf, datatypeView } from "./datatype.js";
+import { datatypeOf, datatypeView, takesOperations } from "./datatype.js";
 import { editor, hasDraft } from "./editor.js";
 import { followedKey } from "./live.js";
 import { hasExpired, isAlive, opened, shownLines } from "./values.js";
@@ -22,7 +22,7 @@ export function keysView(page) {
   const key = entry.data;
   const edited = key && followed.reportToEdit(key, hasDraft(name));
   const values = () =>
-    (datatypeOf(edited) ? datatypeView : editor)(page, edited, followed.finishEditing);
+    (takesOperations(name, edited) ? datatypeView : editor)(page, edited, followed.finishEditing);
   return [
     field,
     isolated("Key", () => summary(entry, page, followed)),

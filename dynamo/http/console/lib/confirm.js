@@ -6,59 +6,87 @@ import { send, Unsent } from "./http.js";
 import { sign } from "./widgets.js";
 
 const TOAST_MS = 8000;
+const REVISED = "The state changed while this dialog was open. Review the change again.";
 
 const dialog = document.querySelector("dialog");
 const toast = document.getElementById("toast");
 let toastTimer;
+/** The state of the newest dialog, so that a slow plan cannot draw over it. */
+let shown;
 
 /**
- * Show the dialog, and send `requests` in order if the user confirms. If `word` is given, the user
- * must type it first. `onDone` receives the last response and returns the message to display.
+ * Show the dialog for the change that `plan` returns, and send its `requests` in order if the user
+ * confirms. `onDone` receives the last response and returns the message to display. A change with a
+ * `refusal` cannot be confirmed, and one with a `word` only after the user has typed it.
+ *
+ * `plan` may read the current state, and runs again when the user confirms. If its `basis`, the
+ * facts behind the explanation, has changed by then, the user must confirm the new explanation.
  */
-export function confirmChange({ title, explanation, requests, action, isDangerous, word, onDone }) {
-  const state = { typed: "", isSending: false, failure: null };
+export async function confirmChange(title, plan) {
+  const state = { change: null, typed: "", isSending: false, isRevised: false, failure: null };
   let sent = 0;
+  shown = state;
+
+  const planned = async () => {
+    try {
+      return await plan();
+    } catch (error) {
+      return { refusal: `The current state could not be read. ${error.message}` };
+    }
+  };
 
   async function onsubmit(event) {
     event.preventDefault();
-    draw({ isSending: true, failure: null });
+    draw({ isSending: true, isRevised: false, failure: null });
+    const change = await planned();
+    if (change.refusal || JSON.stringify(change.basis) !== JSON.stringify(state.change.basis))
+      return stop({ change, isRevised: !change.refusal });
+    draw({ change });
     let response;
     try {
-      for (; sent < requests.length; sent++) response = await send(requests[sent]);
+      for (; sent < change.requests.length; sent++) response = await send(change.requests[sent]);
     } catch (failure) {
-      draw({ isSending: false, failure });
-      if (!dialog.open) dialog.showModal();
-      dialog.querySelector("button").focus();
-      return;
+      return stop({ failure });
     }
     state.isSending = false;
     dialog.close();
-    tell(onDone(response));
+    tell(change.onDone(response));
+  }
+
+  function stop(changes) {
+    draw({ isSending: false, ...changes });
+    if (!dialog.open) dialog.showModal();
+    dialog.querySelector("button").focus();
   }
 
   function draw(changes) {
-    const { typed, isSending, failure } = Object.assign(state, changes);
+    if (shown !== state) return;
+    const { change, typed, isSending, isRevised, failure } = Object.assign(state, changes);
+    const { explanation, requests = [], action, isDangerous, word, refusal } = change ?? {};
     // Retrying a write that took effect would create a duplicate sibling.
     const disabled = isSending || (failure && !failure.definite) || (word && typed !== word);
     const oninput = (event) => draw({ typed: event.target.value });
+    const alert = (...text) => h("p", { role: "alert" }, text);
     patch(dialog, [
       h(
         "form",
         { onsubmit },
         h("h2", { id: "question" }, title),
+        !change && h("p.note", "Reading the current state…"),
+        isRevised && alert(sign("warn", REVISED)),
+        refusal && alert(sign("bad", refusal)),
         explanation,
         requests.map((request) => h("pre", asText(request))),
         word && h("label", `Type ${word} to confirm`, h("input", { autocomplete: "off", oninput })),
-        failure &&
-          h("p", { role: "alert" }, sign("bad", outcome(failure, sent)), " ", failure.message),
+        failure && alert(sign("bad", outcome(failure, sent)), " ", failure.message),
         h(
           "div.actions",
           h(
             "button",
             { type: "button", disabled: isSending, onclick: () => dialog.close() },
-            failure ? "Close" : "Cancel",
+            failure || refusal ? "Close" : "Cancel",
           ),
-          h("button.primary", { class: isDangerous && "danger", disabled }, action),
+          action && h("button.primary", { class: isDangerous && "danger", disabled }, action),
         ),
       ),
     ]);
@@ -70,6 +98,8 @@ export function confirmChange({ title, explanation, requests, action, isDangerou
   dialog.replaceChildren();
   draw();
   dialog.showModal();
+  draw({ change: await planned() });
+  if (shown === state) dialog.querySelector("input")?.focus();
 }
 
 function outcome(failure, sent) {

@@ -26,6 +26,17 @@ let login = null;
 /** The user who has logged in, if any. */
 export const loggedIn = () => login?.user;
 
+/**
+ * Start again with a clean page. Reloading discards the credentials, all data that was loaded with
+ * them, and all input. The page is emptied first, because it stays visible until the node responds.
+ */
+export function logOut() {
+  login = null;
+  document.body.replaceChildren();
+  history.replaceState(null, "", location.pathname);
+  location.reload();
+}
+
 /** Use these credentials for later requests, if the node accepts them. */
 export async function logIn(user, password) {
   const bytes = new TextEncoder().encode(`${user}:${password}`);
@@ -50,7 +61,7 @@ export async function send({ path, timeoutMs = TIMEOUT_MS, as = login, ...option
   });
   if (response.ok) return response;
   const { status, statusText, headers } = response;
-  if (status === 401 && as === login) login = null; // retries would count as failed logins
+  if (status === 401 && login && as === login) logOut();
   const text = (await response.text()).trim().slice(0, 500);
   const stated = headers.get("X-Dynamo-Definite");
   const reason = !text || text.startsWith("<") ? statusText : text;

@@ -40,6 +40,7 @@ export const bucketsPath = (type) =>
   (type === "default" ? "" : `/types/${encode(type)}`) + "/buckets";
 export const bucketPath = (name) => `${bucketsPath(name.bucket_type)}/${encode(name.bucket)}`;
 export const keysPath = (name) => `${bucketPath(name)}/keys`;
+export const copiesPath = (name) => `/admin/copies/${shortPath(name)}`;
 export const objectPath = (name) => `${keysPath(name)}/${encode(name.key)}`;
 
 /** Parse the segments of a `shortPath`. Returns null if they do not identify a key. */

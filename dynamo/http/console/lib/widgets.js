@@ -3,7 +3,17 @@
 import { h } from "./dom.js";
 import { listed, percent } from "./format.js";
 import { readJson } from "./http.js";
-import { bucketLabel, forField, fromField, label, shortPath } from "./names.js";
+import {
+  bucketLabel,
+  bucketPath,
+  copiesPath,
+  encode,
+  forField,
+  fromField,
+  keysPath,
+  label,
+  shortPath,
+} from "./names.js";
 
 /** Each tone has a shape as well as a colour. */
 const SHAPES = { ok: "●", warn: "▲", bad: "■", changing: "◐" };
@@ -92,9 +102,34 @@ export const card = (title, entry, show) =>
     h("section", entry.data ? show(entry.data) : h("h2", title), caveat(entry)),
   );
 
-async function typeNames() {
-  const { types } = await readJson("/admin/bucket-types").catch(() => ({ types: [] }));
-  return types.filter((type) => type.active).map((type) => type.name);
+/**
+ * The active bucket types that `text` may begin with. A user who may not list the types can still
+ * use the type that they name, so the node is then asked whether it accepts that reading.
+ */
+async function typeNames(text, isPattern) {
+  try {
+    const { types } = await readJson("/admin/bucket-types");
+    return types.filter((type) => type.active).map((type) => type.name);
+  } catch (error) {
+    if (error.status !== 403) throw error;
+  }
+  const [type] = text.split("/");
+  const name = fromField(text, [type]);
+  if (name?.bucket_type !== type) return [];
+  const key = encode(name.key);
+  const searches = [
+    `${bucketPath(name)}/index/$key/${key}?max_results=1`,
+    `${keysPath(name)}?keys=true&prefix=${key}`,
+  ];
+  for (const path of isPattern ? searches : [copiesPath(name)]) {
+    try {
+      await readJson(path);
+      return [type];
+    } catch (error) {
+      if (![400, 403, 404].includes(error.status)) throw error;
+    }
+  }
+  return [];
 }
 
 /**
@@ -105,9 +140,17 @@ export function keyField(view, name, action, onSame, { within = name, onPrefix }
   const onsubmit = async (event) => {
     event.preventDefault();
     const { find } = event.target.elements;
+    find.setCustomValidity("");
     if (name && find.value === forField(name)) return onSame();
-    const types = find.value.split("/").length > 2 ? await typeNames() : [];
     const isPattern = onPrefix && find.value.endsWith("*") && !find.value.startsWith("/");
+    let types = [];
+    try {
+      if (/^[^/]+\/[^/]+\/./.test(find.value)) types = await typeNames(find.value, isPattern);
+    } catch (error) {
+      find.setCustomValidity(`Could not look up the bucket type. ${error.message}`);
+      find.reportValidity();
+      return;
+    }
     // A pattern without a bucket is a Redis habit, so it defaults to database 0.
     const found = fromField(find.value, types, within ?? (isPattern && FIRST_DATABASE));
     find.setCustomValidity(found ? "" : "Enter bucket/key or type/bucket/key");
@@ -128,7 +171,7 @@ export function keyField(view, name, action, onSame, { within = name, onPrefix }
   });
   return h(
     "form.fields",
-    { onsubmit },
+    { onsubmit, novalidate: true },
     h("label", "Bucket/key", within && [", or a key in ", h("bdi", bucketLabel(within))], input),
     h("button.primary", action),
   );

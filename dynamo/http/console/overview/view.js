@@ -128,8 +128,7 @@ function replicaBar(live) {
 }
 
 function remove({ node, partitions }) {
-  confirmChange({
-    title: `Permanently remove ${node}?`,
+  confirmChange(`Permanently remove ${node}?`, () => ({
     explanation: h(
       "p",
       `Other nodes will take over its ${many(partitions, "ring partition")} and copy the data from the remaining replicas. `,
@@ -144,5 +143,5 @@ function remove({ node, partitions }) {
       askAgain("/admin/health");
       return `Removed ${node}.`;
     },
-  });
+  }));
 }

@@ -3,7 +3,7 @@
 import { answer, askAgain, topology } from "../lib/answers.js";
 import { h, redraw } from "../lib/dom.js";
 import { byName, many } from "../lib/format.js";
-import { label, shortPath } from "../lib/names.js";
+import { copiesPath, label, shortPath } from "../lib/names.js";
 import { card, caveat, heading, isolated, keyField, keyLink } from "../lib/widgets.js";
 import { drawing } from "./drawing.js";
 import { moveCard } from "./moves.js";
@@ -21,10 +21,15 @@ addEventListener("hashchange", () => point(null));
 
 export function ringView({ health, name }) {
   const stamp = topology(health);
-  const table = answer("/admin/partitions", { everyS: 60, stamp });
   const moving = health.moving.partitions > 0 && answer("/admin/moves", { everyS: 4, stamp });
-  const keyPath = name && `/admin/copies/${shortPath(name)}`;
-  const key = name && answer(keyPath, { stamp });
+  const keyPath = name && copiesPath(name);
+  const key = name && answer(keyPath, { everyS: 60, stamp });
+  const nVal = key?.data?.n_val;
+  const usual = answer("/admin/partitions", { everyS: 60, stamp });
+  const table =
+    nVal && usual.data && nVal !== usual.data.n_val
+      ? answer(`/admin/partitions/${shortPath(name)}`, { everyS: 60, stamp: `${stamp} ${nVal}` })
+      : usual;
   const ring = () => ringOf(table.data, health, moving.data?.moves ?? [], key?.data);
   const again = () => {
     point(null);
@@ -36,7 +41,7 @@ export function ringView({ health, name }) {
     card("Partitions", table, ({ replicas }) => [
       heading(
         `${many(replicas.length, "partition")}, each on ${many(replicas[0].length, "node")}`,
-        "Hover over a partition to see its nodes",
+        `${nVal ? "In this key's bucket" : "In buckets with the default n_val"}. Hover over a partition to see its nodes`,
       ),
       drawing(ring(), point),
     ]),
