@@ -103,7 +103,7 @@ class ClusterState(Struct, frozen=True, kw_only=True):
                 (direction.source, direction.target, f.delay_ms) for direction, f in delays.items()
             ),
             others=[
-                fault.sentence
+                fault.sentence + (" on some links" if faults.is_partly_ended(fault) else "")
                 for fault in others
                 if fault.kind not in ("delay", "kill", "pause") and not fault.has_no_effect
             ],

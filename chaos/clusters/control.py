@@ -30,6 +30,7 @@ from chaos.clusters.real.conflicts import describe_conflicts
 from chaos.clusters.real.startup import ADDED_NODES_MAX, reset_cluster, start_proxied_cluster
 from chaos.clusters.rebalancing import Primaries, Rebalancing
 from chaos.errors import ClusterError, MeshError, ServerMissing, SettingError
+from chaos.faults.active import ActiveFaults
 from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.links import Link
@@ -174,6 +175,11 @@ class ClusterControl:
         return self._cluster.state()
 
     @property
+    def faults(self) -> ActiveFaults:
+        """The injected faults. Change them only through the fault and repair methods."""
+        return self._cluster.faults
+
+    @property
     def repairs(self) -> Switches:
         """Whether each repair mechanism is enabled."""
         return self._cluster.repairs
@@ -258,8 +264,8 @@ class ClusterControl:
     async def heal(self, source: str = "", target: str = "") -> str:
         """End the faults between `source` and `target`, all faults of `source`, or by default all.
 
-        Waits for hinted handoff. Killed and paused nodes are not affected; use `start` to bring
-        them back.
+        If `source` is a fault, such as "throttle n1", only that fault ends. Waits for hinted
+        handoff. Killed and paused nodes are not affected; use `start` to bring them back.
         """
         async with self._one_at_a_time():
             self._cluster.faults.end_between(source, target, self.nodes, self._cluster.clients)

@@ -23,13 +23,14 @@ from chaos.checkers.recordings.values import verified_value_name
 from chaos.clusters.local.retries import retry_on_error
 from chaos.clusters.proxies.toxiproxy.api import first_error_task_group
 from chaos.errors import ClusterError
+from dynamo.client.answers import JsonObject
 from dynamo.client.client import Client
 from dynamo.client.reports import parse_report
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_rules import DEFAULTS, DW_REQUIRED
 from dynamo.core.cluster.routing_table import decode_routing_table
 from dynamo.core.reports.bucket_types import TypeStatus
-from dynamo.core.reports.local_copies import Hints
+from dynamo.core.reports.local_copies import Hints, LocalCopyReport
 from dynamo.core.reports.members import RingTable
 from dynamo.credentials import NO_LOGIN, CredentialOptions
 from dynamo.errors import DynamoError
@@ -212,6 +213,13 @@ class Observer:
             for node, replica in found.items()
         }
 
+    async def read_local_copies(
+        self, place: ObjectKey, nodes: Iterable[str]
+    ) -> dict[str, LocalCopyReport]:
+        """Each responding node's own copy of an object, with its hints for the object."""
+        found = await self._of_each(nodes, lambda node: self._local(node, place))
+        return {node: parse_report(report, LocalCopyReport) for node, report in found.items()}
+
     async def find_refilling_nodes(self, nodes: Sequence[str]) -> list[str]:
         """The nodes that are rebuilding a lost disk, and do not count in reads until done."""
         figures = await self.read_stats(nodes)
@@ -237,7 +245,7 @@ class Observer:
             return report["equal"] is True and not any(part["silent"] for part in partitions)
         return False
 
-    async def _local(self, node: str, place: ObjectKey) -> Mapping[str, object]:
+    async def _local(self, node: str, place: ObjectKey) -> JsonObject:
         """A node's own report of an object."""
         bucket_type, bucket, key = place
         return await self.client(node).bucket(bucket, bucket_type=bucket_type).local(key)

@@ -202,14 +202,17 @@ for _name, _kind in KINDS.items():
     demo.add_command(_make_fault_command(_name, _kind))
 
 
-@demo.command(epilog=_examples("heal", "heal n1 n3"))
-@click.argument("source", default="")
-@click.argument("target", default="")
+@demo.command(
+    epilog=_examples("heal", "heal n1 n3", "heal throttle n1"),
+    context_settings={"ignore_unknown_options": True},  # they belong to FAULT
+)
+@click.argument("words", nargs=-1, metavar="[SOURCE [TARGET] | FAULT]")
 def heal() -> None:
     """End link, disk and clock faults, and list conflicts.
 
     Without arguments, all such faults end. Give SOURCE to end only the faults that affect those
-    nodes, or SOURCE and TARGET to end only the faults between them. This does not start any node.
+    nodes, or SOURCE and TARGET to end only the faults between them. To end one FAULT and keep the
+    others, repeat the words that injected it. This does not start any node.
     """
 
 

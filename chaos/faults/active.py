@@ -1,7 +1,9 @@
 """The set of active faults, and the state of links and nodes that follows from it. No IO."""
 
 from collections.abc import Collection, Iterator, Sequence
+from typing import NamedTuple
 
+from chaos.errors import SettingError
 from chaos.faults import links
 from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import KINDS, FaultScope, kinds_in
@@ -11,6 +13,21 @@ Target = Direction | str
 """What a fault affects: the traffic in one direction, or a node by name."""
 
 
+class _Entry(NamedTuple):
+    """An active fault.
+
+    Attributes:
+        initial: its targets when it began.
+        targets: those on which it has not been ended.
+        hides: the kinds of older fault that have no effect on `targets` while it lasts.
+    """
+
+    fault: Fault
+    initial: frozenset[Target]
+    targets: frozenset[Target]
+    hides: Collection[str]
+
+
 class ActiveFaults:
     """The active faults, oldest first. They can overlap, and each can be ended separately.
 
@@ -18,14 +35,18 @@ class ActiveFaults:
     """
 
     def __init__(self) -> None:
-        self._faults: dict[object, tuple[Fault, frozenset[Target]]] = {}
+        self._faults: dict[object, _Entry] = {}
 
     def __contains__(self, key: object) -> bool:
         return key in self._faults
 
     def __iter__(self) -> Iterator[tuple[Fault, frozenset[Target]]]:
         """Each fault with the directions or nodes that it still affects."""
-        return iter(self._faults.values())
+        entries = list(self._faults.values())
+        for index, (fault, _, targets, _) in enumerate(entries):
+            hidden = [newer.targets for newer in entries[index + 1 :] if fault.kind in newer.hides]
+            if (left := targets.difference(*hidden)) or not hidden:
+                yield fault, left
 
     def begin(
         self, key: object, fault: Fault, nodes: Collection[str], clients: Collection[str] = ()
@@ -33,13 +54,17 @@ class ActiveFaults:
         """Add a fault, which `end_by_key(key)` ends.
 
         Without a key, the fault replaces earlier faults of its kind: a split replaces all cuts,
-        and any other fault replaces them only on the links or nodes that it affects.
+        and any other fault replaces those that it covers. A link fault that it covers only in part
+        takes full effect again when the new fault ends.
         """
         targets = frozenset[Target](fault.directions(nodes, clients) or fault.nodes)
-        if key is None:
-            kinds = kinds_in(FaultScope.CUT) if fault.scope is FaultScope.CUT else [fault.kind]
-            self.end_kinds(kinds, None if fault.kind == "split" else targets)
-        self._faults[key or object()] = (fault, targets)
+        hides = _related_kinds(fault.kind) if key is None else ()
+        if fault.kind == "split" or not fault.is_link_fault:
+            self.end_kinds(hides, None if fault.kind == "split" else targets)
+        for old_key, old in list(self._faults.items()):
+            if old.fault.kind in hides and old.targets <= targets:
+                del self._faults[old_key]
+        self._faults[key or object()] = _Entry(fault, targets, targets, hides)
 
     def end_by_key(self, key: object) -> None:
         """End the fault with this key, if it is still active."""
@@ -49,11 +74,11 @@ class ActiveFaults:
         self, kinds: Collection[str] = KINDS, targets: Collection[Target] | None = None
     ) -> None:
         """End the faults of these kinds on `targets`, or everywhere if that is None."""
-        for key, (fault, own) in list(self._faults.items()):
-            if fault.kind not in kinds:
+        for key, entry in list(self._faults.items()):
+            if entry.fault.kind not in kinds:
                 continue
-            if targets is not None and (left := own.difference(targets)):
-                self._faults[key] = (fault, left)
+            if targets is not None and (left := entry.targets.difference(targets)):
+                self._faults[key] = entry._replace(targets=left)
             else:
                 del self._faults[key]
 
@@ -63,18 +88,71 @@ class ActiveFaults:
         """End the faults between `source` and `target`, except for those that stop nodes.
 
         Without `target`, end all faults of `source`. Without either, end the faults of all nodes.
+        If `source` is a fault, such as "throttle n1", end only that fault.
         """
+        if source.partition(" ")[0] in KINDS:
+            self._end_one(f"{source} {target}", nodes, clients)
+            return
         targets: set[Target] | None = None
         if source or target:
             sides = parse_groups([source, target] if target else [source], nodes)
             between = links.split(sides if target else [*sides, [*nodes, *clients]])
-            targets = {
-                direction
-                for traffic in TrafficKind
-                for direction in links.narrow_to_traffic(traffic, between)
-            }
+            targets = _with_all_traffic(between)
             targets.update(() if target else sides[0])
         self.end_kinds(KINDS.keys() - kinds_in(FaultScope.PROCESS), targets)
+
+    def _end_one(self, text: str, nodes: Collection[str], clients: Collection[str]) -> None:
+        """End the fault that `text` names, whatever its amounts, or all faults of a bare kind.
+
+        Raises:
+            SettingError: the text is invalid, or names a link fault that is not active.
+        """
+        kind, *words = text.split()
+        scope = KINDS[kind].scope
+        if scope is FaultScope.PROCESS:
+            raise SettingError(f"heal does not end {kind}; use start instead")
+        if not words:
+            self.end_kinds([kind])
+            return
+        # The offset is the only required option, and is irrelevant here.
+        fault = Fault.parse(f"{text} 0" if scope is FaultScope.CLOCK and not words[1:] else text)
+        targets = frozenset[Target](fault.directions(nodes, clients) or fault.nodes)
+        same = [
+            key
+            for key, entry in self._faults.items()
+            if (entry.fault.kind, entry.initial) == (kind, targets)
+        ]
+        if same and fault.is_link_fault:
+            for key in same:
+                self.end_by_key(key)
+        elif not fault.is_link_fault:
+            self.end_kinds([kind], targets)
+        elif kind != "split" and len(fault.groups) > 1:  # these links may be part of other faults
+            directions = fault.directions(nodes, clients)
+            self.end_kinds(
+                _related_kinds(kind), directions if fault.only else _with_all_traffic(directions)
+            )
+        else:
+            active = "; ".join(map(str, self.healable_faults())) or "none"
+            raise SettingError(f"`{text.strip()}` is not active; the active faults are: {active}")
+
+    def healable_faults(self) -> list[Fault]:
+        """The faults that `end_between` can end by name. A node fault is listed for each node."""
+        found = []
+        for fault, _, targets, _ in self._faults.values():
+            if fault.scope is FaultScope.PROCESS or fault.has_no_effect:
+                continue
+            if fault.is_link_fault:
+                found.append(fault)
+            else:
+                found += [one for one in fault.split_by_node() if one.nodes[0] in targets]
+        return found
+
+    def is_partly_ended(self, fault: Fault) -> bool:
+        """Whether an active fault has been ended on some of its links or nodes."""
+        return any(
+            one.fault is fault and one.targets != one.initial for one in self._faults.values()
+        )
 
     def faults_of_node(self, node: str) -> dict[str, Fault]:
         """The faults of one node, by kind."""
@@ -115,3 +193,17 @@ class ActiveFaults:
             for link, named in effect.toxics.items():
                 toxics.setdefault(link, {}).update(named)
         return LinkEffect(refused=refused, toxics=toxics)
+
+
+def _related_kinds(kind: str) -> Collection[str]:
+    """The kinds that replace each other. All ways to cut links count as one kind."""
+    return kinds_in(FaultScope.CUT) if KINDS[kind].scope is FaultScope.CUT else (kind,)
+
+
+def _with_all_traffic(directions: Collection[Direction]) -> set[Target]:
+    """These directions, and also their requests and their replies alone."""
+    return {
+        direction
+        for traffic in TrafficKind
+        for direction in links.narrow_to_traffic(traffic, directions)
+    }

@@ -185,7 +185,8 @@ class BreakableCluster(FaultMethods[ActiveFault]):
     def heal(self, source: str = "", target: str = "") -> Change:
         """End the faults between `source` and `target`, all faults of `source`, or by default all.
 
-        Killed and paused nodes are not affected; use `start` to bring them back.
+        If `source` is a fault, such as "throttle n1", only that fault ends. Killed and paused nodes
+        are not affected; use `start` to bring them back.
         """
         return Change(self._change("heal", source, target))
 

@@ -9,6 +9,7 @@ from tests.console.browser import Tab
 FULL_HD = {"width": 1920, "height": 1080}
 LAPTOP = {"width": 1366, "height": 768}
 SMALL = {"width": 1280, "height": 720}
+_IN_FAULT_MENU = re.compile(r"(?:kill|pause|wipe|fill-disk|throttle|delay|heal \S+) (n\d+)")
 
 
 class DemoTab(Tab):
@@ -20,7 +21,7 @@ class DemoTab(Tab):
     async def do(self, *buttons):
         """Click each button, and wait until its command has ended."""
         for name in buttons:
-            if fault := re.fullmatch(r"(?:kill|pause|wipe|fill-disk|heal) (n\d+)", name):
+            if fault := _IN_FAULT_MENU.match(name):
                 await self.click(f"Faults of {fault[1]}")
             await self.click(name)
             await self.idle()

@@ -118,8 +118,10 @@ async def test_guided_tour_can_be_completed_twice(tab, demo):
         await tab.shows("Ann", "tbody.side-0")
         await tab.shows("Bob", "tbody.side-1")
         await step("Sign up consistently", "--if-absent --type demo-consistent")
-        await tab.shows(re.compile("Ann wins and Bob is|Bob wins and Ann is"), ".caption")
-        winner = re.search(r"(\w+) wins", await tab.page.locator(".caption").inner_text())[1]
+        await tab.shows(
+            re.compile("Ann got the name. Bob.s request failed|majority. Bob got"), ".caption"
+        )
+        winner = re.search(r"(\w+) got", await tab.page.locator(".caption").inner_text())[1]
         await step("Heal and try again", "--type demo-consistent", "the key already exists")
         await expect(tab.page.locator(".sibling bdi")).to_have_text([winner] * 3)
 
@@ -257,7 +259,7 @@ async def test_link_is_cut_by_click_and_restored_by_keyboard(tab, demo):
     for _ in range(5):
         await tab.page.keyboard.press("Tab")
     await tab.page.keyboard.press("Enter")
-    await tab.shows("dynamo demo heal n1 n3", ".terminal")
+    await tab.shows("dynamo demo heal cut n1 n3", ".terminal")
     await expect(link).to_be_checked()
     await expect(link).to_be_focused()
 
@@ -380,11 +382,76 @@ async def test_disk_can_be_filled_and_wiped_from_the_page(tab, demo):
     await expect(tab.row("n2")).to_contain_text("bad disk")
     await totals_after(tab, "sloppy", 20)
     await expect(tab.page.locator(".lab b")).to_have_text(["–"] * 3)  # noqa: RUF001
-    await tab.do("Pause load", "heal n2", "wipe n2")
+    await tab.do("Pause load", "heal fill-disk n2", "wipe n2")
     await tab.shows("its disk is wiped", "h1")
     await tab.do("start n2")
     await tab.shows("all connected", "h1")
     await demo.cluster.recover()
+
+
+async def test_put_after_a_miss_or_a_failed_get_does_not_reuse_an_older_context(tab, demo):
+    assert sorted(await watch_new_key(tab, "k0")) == SIDES[1]
+    await tab.do("Split")
+    await tab.send("Put", "n3", value="milk")
+    await tab.send("Get", "n3")
+    await tab.send("Get", "n1")
+    await tab.shows("Not found", ".terminal")
+    await tab.send("Put", "n1", value="tea")
+    await tab.do("Heal", "Get")
+    await tab.shows("2 siblings: milk | tea", ".terminal")
+
+    await tab.do("Split")
+    await tab.send("Get", "n1", mode="strict")
+    await tab.shows("Rejected", ".terminal")
+    await tab.send("Put", "n3", value="rice")
+    await tab.do("Get")
+    await tab.shows("3 siblings: milk | rice | tea", ".terminal")
+
+
+async def test_healing_a_disk_keeps_the_partition(tab, demo):
+    await tab.do("Split", "fill-disk n1")
+    await tab.click("Faults of n1")
+    await tab.page.get_by_role("button", name=re.compile("^heal (fill-disk )?n1$")).click()
+    await tab.idle()
+    await expect(tab.page.locator("h1")).to_have_text(
+        re.compile(r"Partitioned: n1 n2 \| n3 n4 n5$")
+    )
+    assert len(demo.cluster.current_state().cuts) == 12
+
+
+async def test_node_is_throttled_and_delayed_and_each_fault_heals_separately(tab, demo):
+    await tab.do("throttle n1", "throttle n2", "delay n1")
+    await expect(tab.link("n1", "n3")).to_contain_text("200 ms, 50 kB/s")
+    await tab.do("heal throttle n2 --kb-per-s 50")
+    await expect(tab.link("n2", "n3")).not_to_contain_text("kB/s")
+    await expect(tab.link("n1", "n2")).to_contain_text("200 ms, 50 kB/s")
+    for headline in ("1 link cut; 4 links slow", re.compile(r"^\W*4 links slow")):
+        await tab.link("n1", "n3").press("Enter")
+        await tab.shows(headline, "h1")
+        await tab.idle()
+    await expect(tab.link("n1", "n3")).to_contain_text("200 ms, 50 kB/s")
+    await tab.do("kill n1", "heal delay n1 --ms 200")
+    await expect(tab.link("n1", "n3")).to_have_text("50 kB/s")
+
+
+async def test_headline_counts_cuts_within_a_side(tab, demo):
+    await tab.do("Split")
+    await tab.link("n3", "n4").press("Enter")
+    await tab.shows("Partitioned: n1 n2 | n3 n4 n5, 1 link cut within a side", "h1")
+    await tab.idle()
+
+
+async def test_prediction_follows_a_change_of_the_bucket_type(tab, demo):
+    async with demo.cluster.client("n1") as client:
+        await client.update_bucket_type("default", {"pr": "all", "pw": "all"})
+        try:
+            await tab.do("Resume load", "kill n2")
+            sloppy = (await totals_after(tab, "sloppy", 30))[0]
+            assert sloppy["predicted"] == pytest.approx(sloppy["refused"], abs=3)
+            assert sloppy["refused"] > 5
+        finally:
+            await demo.cluster.start()
+            await client.update_bucket_type("default", {"pr": 0, "pw": 0})
 
 
 async def test_page_escapes_html_in_keys_and_values(tab, demo):

@@ -69,6 +69,16 @@ async def test_banner_commands_show_a_cut_link_and_a_conflict():
         assert {sibling["value"] for sibling in run_curl(read)["values"]} == {"milk", "tea"}
 
 
+async def test_heal_ends_only_the_fault_that_it_names():
+    async with demo() as running:
+        await running.says("Ctrl-C", within_s=240)
+        await run_command("demo delay n1 --ms 20")
+        await run_command("demo throttle n1 --kb-per-s 900")
+        healed = await run_command("demo heal throttle n1 --kb-per-s 900")
+        assert healed.startswith("20 ms between n1 and n2,n3. ")
+        assert "are: delay n1 --ms 20" in await run_command("demo heal throttle n1", status=1)
+
+
 async def test_terminal_announces_only_unexpected_exits(tmp_path):
     async with demo("--nodes", 4) as running:
         await running.says("Ctrl-C", within_s=240)

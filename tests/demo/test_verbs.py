@@ -164,6 +164,8 @@ def random_subcommand(rng, names):
 async def test_random_subcommands_do_not_lose_acknowledged_writes(demo, request):
     cluster, acknowledged = demo.cluster, set()
     rng = random.Random(request.config.getoption("seed") or 1)
+    async with cluster.client() as client:  # each put must add a sibling
+        await client.bucket("b").set_properties({"allow_mult": True})
 
     async def write():
         for number in itertools.count():

@@ -15,13 +15,12 @@ from chaos.checkers.recordings.modes import ConsistencyMode
 from chaos.checkers.recordings.recording import Action, Operation, Outcome
 from chaos.clusters.real.conflicts import LOAD_BUCKET
 from chaos.demo.consistent_type import CONSISTENT_TYPE
-from chaos.demo.page.key import shorten_value
+from chaos.demo.page.key import NOTHING_SEEN, shorten_value
 from chaos.demo.page.score import KeyHistory
 from dynamo.client.buckets import BucketClient
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.values import Context, Found
 from dynamo.core.cluster.ring import Ring
-from dynamo.core.encoding.codec import encode_context
 from dynamo.core.ids import Key, encode_key
 from dynamo.errors import DynamoError
 
@@ -30,10 +29,6 @@ KEYS_PER_KIND: Final = 64
 
 BUCKET_TYPES: Final = {"consistent": CONSISTENT_TYPE, "strict": "default", "sloppy": "default"}
 """The kinds of client, and the bucket type of each."""
-
-_NOTHING_SEEN: Final = Context(encode_context({}))
-"""The context of a client that has not seen a key. A write without a context would replace values
-that the key's history cannot name, and later reads would wrongly count as stale."""
 
 
 def choose_keys(kind: str) -> list[str]:
@@ -94,7 +89,8 @@ class LoadClients:
         write = self._begin(Action.PUT, mode, side, key)
         based_on, context = self._last_answers.get((side, key), (None, None))
         if context is None and not mode.linearizable:
-            context = _NOTHING_SEEN
+            # Without a context, the write would replace values that the history cannot name.
+            context = NOTHING_SEEN
         w = None if mode.linearizable else mode.w
         history.record(write := replace(write, written=str(write.index), based_on=based_on))
         try:

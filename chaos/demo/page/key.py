@@ -14,6 +14,7 @@ from dynamo.client.client import Client
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.options import KeyOptions
 from dynamo.client.values import Context
+from dynamo.core.encoding.codec import encode_context
 from dynamo.core.receipts import Receipt, encode_receipt
 from dynamo.errors import DynamoError
 
@@ -21,6 +22,9 @@ VALUE_CHARACTERS_MAX: Final = 60
 DISPLAYED_SIBLINGS_MAX: Final = 6
 _TEXT: Final = "text/plain; charset=utf-8"
 _TIMEOUT_S: Final = 5.0
+
+NOTHING_SEEN: Final = Context(encode_context({}))
+"""The context of a client that has not seen a key. A write with it replaces no value."""
 
 _Name = Annotated[str, Meta(min_length=1, max_length=200)]
 
@@ -82,7 +86,7 @@ class CommandResult(Struct, frozen=True):
 
     Attributes:
         values: the complete values that a read returned.
-        context: the context that a read or a put returned.
+        context: the context that a read or a put returned; after a failed read, `NOTHING_SEEN`.
         trace: the request trace, in the format of `X-Dynamo-Replicas`.
         diagram: the sequence diagram of `trace`.
     """
@@ -116,6 +120,8 @@ async def send_key_request(client: Client, asked: KeyRequest) -> CommandResult:
     except DynamoError as error:
         outcome = "Rejected" if error.definite else "Failed, but may still take effect"
         result = CommandResult(asked.command, f"{outcome}: {error}", failed=True)
+        if asked.action == "get" and not asked.consistent:
+            result = replace(result, context=str(NOTHING_SEEN))
     receipt = receipts[-1] if receipts else None
     return replace(
         result,

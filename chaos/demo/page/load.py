@@ -68,6 +68,7 @@ class LoadGenerator:
         self._r = 2
         self._w = 2
         self._properties: Properties | None = None
+        self._properties_digest = ""
         self._is_paused = False
         self._wanted = asyncio.Event()
         self._run_until_s = 0.0
@@ -156,6 +157,7 @@ class LoadGenerator:
                     await self._wanted.wait()
                 with suppress(DynamoError):
                     await self._locate_keys()
+                    await self._follow_properties()
                 self._restart_if_changed()
                 for kind in self._kinds:
                     await slots.acquire()
@@ -192,10 +194,20 @@ class LoadGenerator:
         self._placements_version = version
         self._set_n_r_w(place.n_val, self._r, self._w)
 
+    async def _follow_properties(self) -> None:
+        """Read the quorums that the predictions depend on again, if they may have changed."""
+        reports = self._poller.reports
+        node = min(reports, default=None)
+        if node and reports[node].gossip.digest != self._properties_digest:
+            self._properties = await self._cluster.observer.read_default_properties(node)
+            self._properties_digest = reports[node].gossip.digest
+
     def _restart_if_changed(self) -> None:
         conditions = (
             self._cluster.current_state(),
             self._placements_version,
+            self._properties,
+            self._cluster.switches,
             self._n,
             self._r,
             self._w,

@@ -29,6 +29,13 @@ _FOLDERS: Final = {
 }
 _TYPES: Final = {"js": "text/javascript", "css": "text/css"}
 _GOSSIP_DEMO_BUCKET: Final = "demo-news"
+_TOUR_PROPERTIES: Final = {
+    "sloppy_quorum": True,
+    "notfound_ok": True,
+    "node_confirms": 0,
+    "pr": 0,
+    "pw": 0,
+}
 
 
 def add_page(app: web.Application, cluster: ClusterControl, why_no_consistent: str) -> None:
@@ -42,6 +49,7 @@ def add_page(app: web.Application, cluster: ClusterControl, why_no_consistent: s
             web.post("/page/watch", page.watch_key),
             web.post("/page/key", page.send_request),
             web.post("/page/news", page.start_gossip_demo),
+            web.post("/page/reset-bucket", page.reset_bucket),
             web.post("/page/load", page.change_load),
             *_file_routes(),
         ]
@@ -85,6 +93,8 @@ class _Page:
         all_serving = {
             name: replace(node, state="serving") for name, node in cluster_state.nodes.items()
         }
+        healable = self._cluster.faults.healable_faults()
+        throttles = self._cluster.faults.faults_by_direction(["throttle"])
         return _json(
             {
                 "nodes": {
@@ -93,12 +103,16 @@ class _Page:
                         "url": node.url,
                         "report": reports.get(name),
                         "has_bad_disk": name in cluster_state.bad_disks,
+                        "faults": [str(fault) for fault in healable if name in fault.nodes],
                     }
                     for name, node in cluster_state.nodes.items()
                 },
                 "groups": replace(cluster_state, nodes=all_serving).split_sides,
                 "cuts": cluster_state.cuts,
                 "delays": cluster_state.delays,
+                "throttles": [
+                    (way.source, way.target, fault.kb_per_s) for way, fault in throttles.items()
+                ],
                 "other_faults": cluster_state.others,
                 "outages": poller.describe_outages(),
                 "owners": [nodes[0] for nodes in poller.table.replicas] if poller.table else [],
@@ -134,6 +148,19 @@ class _Page:
         return self._reply_with(
             CommandResult(command, f"{node} changed a bucket property. Gossip now spreads it.")
         )
+
+    async def reset_bucket(self, request: web.Request) -> web.Response:
+        """Give a key's bucket the properties that the tour needs, and return them."""
+        name = msgspec.json.decode(await request.read(), type=KeyName)
+        bucket = name.open_bucket(self._poller.client(next(iter(self._cluster.nodes))))
+        await bucket.reset_properties()
+        inherited = await bucket.properties()
+        changes = {key: value for key, value in _TOUR_PROPERTIES.items() if inherited[key] != value}
+        if inherited["conflict_policy"] not in ("causal", "siblings"):
+            changes |= {"allow_mult": True, "last_write_wins": False}
+        if changes and not name.consistent:
+            await bucket.set_properties(changes)
+        return _json(await bucket.properties())
 
     async def change_load(self, request: web.Request) -> web.Response:
         await self._load.change_settings(msgspec.json.decode(await request.read(), type=LoadChange))

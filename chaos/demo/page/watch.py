@@ -48,11 +48,17 @@ class ReplicaView(Struct, frozen=True):
 
 
 class NodeReport(Struct, frozen=True):
-    """One node's responses to a poll. `hints` counts its hints for all keys, by target node."""
+    """One node's responses to a poll.
+
+    Attributes:
+        hints: the number of its hints for all keys, by target node.
+        properties: the properties of the watched bucket, as this node knows them.
+    """
 
     copies: Sequence[ReplicaView]
     hints: Mapping[str, int]
     gossip: GossipReport
+    properties: Mapping[str, object]
 
 
 class NodePoller:
@@ -166,7 +172,10 @@ class NodePoller:
         before = self.reports.get(node)
         with suppress(DynamoError):
             gossip = parse_report(await client.gossip(), GossipReport)
-            if before is None or before.gossip.digest != gossip.digest:
+            if before and before.gossip.digest == gossip.digest:
+                properties = before.properties
+            else:
+                properties = await bucket.properties()
                 table = decode_routing_table(await client.placement())
                 place = parse_report(await bucket.locate(self.key.key), KeyLocation)
                 if self.table is None or table.epoch >= self.table.epoch:
@@ -175,10 +184,8 @@ class NodePoller:
             held = parse_report(await bucket.local(self.key.key), LocalCopyReport)
             copies: list[LocalCopyReport | HeldHint] = [held, *held.hints]
             counts = await self._cluster.observer.count_hints(node)
-            report = NodeReport(
-                [_make_replica_view(copy) for copy in copies if copy.held], counts, gossip
-            )
-            self._reports[node] = time.monotonic(), report
+            views = [_make_replica_view(copy) for copy in copies if copy.held]
+            self._reports[node] = time.monotonic(), NodeReport(views, counts, gossip, properties)
 
 
 def _make_replica_view(copy: LocalCopyReport | HeldHint) -> ReplicaView:

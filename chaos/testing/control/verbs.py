@@ -3,7 +3,9 @@
 from collections.abc import Sequence
 
 from chaos.clusters.control import ClusterControl
+from chaos.errors import SettingError
 from chaos.faults.fault import Fault
+from chaos.faults.kinds import KINDS
 from chaos.faults.switches import parse_mechanisms
 
 
@@ -13,8 +15,14 @@ async def run_verb(control: ClusterControl, words: Sequence[str], key: object = 
     Returns a description of the result. Errors from `ClusterControl` propagate.
     """
     match words:
+        case ["heal", kind, *rest] if kind in KINDS:
+            return await control.heal(" ".join([kind, *rest]))
         case ["heal", *groups] if len(groups) <= 2:
             return await control.heal(*groups)
+        case ["heal", *_]:
+            raise SettingError(
+                "heal takes at most two groups of nodes, or one fault such as `throttle n1`"
+            )
         case ["start", *groups] if len(groups) <= 1:
             return await control.start(*groups)
         case ["recover"]:

@@ -1,5 +1,8 @@
 """Overlapping faults combine, and each can be ended independently."""
 
+import pytest
+
+from chaos.errors import SettingError
 from chaos.faults import links
 from chaos.faults.active import ActiveFaults
 from chaos.faults.fault import Fault
@@ -51,6 +54,57 @@ def test_healing_a_node_ends_only_its_network_faults():
     faults.end_between("n1", "", NODES)
     assert [fault.kind for fault, _ in faults] == ["fill-disk", "wipe", "delay"]
     assert [*faults.faults_of_node("n1")] == ["wipe"]
+
+
+OVERLAPPING = (
+    "split n1",
+    "cut n1,n3 n2 --how stall",
+    "throttle n1",
+    "throttle n2 --kb-per-s 90",
+    "delay n1 n2 --one-way",
+    "delay n3",
+    "fill-disk n1",
+    "clock n1 +5",
+)
+
+
+@pytest.mark.parametrize("healed", OVERLAPPING)
+def test_healing_one_fault_leaves_the_others_as_if_it_had_never_begun(healed):
+    faults = in_force(*OVERLAPPING, has_keys=False)
+    faults.end_between(healed, "", NODES)
+    expected = in_force(*(words for words in OVERLAPPING if words != healed), has_keys=False)
+    assert list(faults) == list(expected)
+
+
+@pytest.mark.parametrize(
+    ("healed", "left"),
+    [
+        ("throttle", ["split n1 n2,n3", "clock n1 +5", "clock n2 +5"]),
+        ("throttle n1", ["split n1 n2,n3", "clock n1 +5", "clock n2 +5"]),
+        ("clock n1", ["split n1 n2,n3", "throttle n1 --kb-per-s 90", "clock n2 +5"]),
+        ("cut n1 n2,n3", ["throttle n1 --kb-per-s 90", "clock n1 +5", "clock n2 +5"]),
+    ],
+)
+def test_fault_to_heal_can_be_named_without_its_amounts(healed, left):
+    faults = in_force("split n1 n2,n3", "throttle n1 --kb-per-s 90", "clock n1,n2 +5")
+    faults.end_between(healed, "", NODES)
+    assert list(map(str, faults.healable_faults())) == left
+
+
+@pytest.mark.parametrize("healed", ["throttle n2", "split n2", "kill n1", "delay n9", "cut n1"])
+def test_healing_an_inactive_or_invalid_fault_is_rejected_and_changes_nothing(healed):
+    faults = in_force("split n1", "throttle n1", "kill n1")
+    before = list(faults)
+    with pytest.raises(SettingError):
+        faults.end_between(healed, "", NODES)
+    assert list(faults) == before
+
+
+def test_healing_a_cut_opens_the_link_whichever_fault_cut_it():
+    faults = in_force("split n1", "cut n1 n2 --only replies", "delay n1", has_keys=False)
+    faults.end_between("cut n1 n2", "", NODES)
+    assert faults.cut_directions() == {"drop": between("n1", "n3")}
+    assert len(faults.faults_by_direction(["delay"])) == 4
 
 
 def test_newer_delay_replaces_older_and_zero_removes_it():

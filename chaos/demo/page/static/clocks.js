@@ -1,6 +1,6 @@
 // Labels and compares the vector clocks that the nodes hold for the watched key.
 
-const copiesOf = ({ report }) => report?.copies ?? [];
+export const copiesOf = ({ report }) => report?.copies ?? [];
 const allEntries = (nodes) =>
   Object.values(nodes)
     .flatMap(copiesOf)
@@ -23,10 +23,15 @@ export function dotLabeller(nodes) {
   };
 }
 
+/** Whether a clock includes every write that any replica or hint has seen. */
+export function includesAll(nodes, clock) {
+  const isSeen = (dot) =>
+    clock.some((one) => one.actor === dot.actor && one.counter >= dot.counter);
+  return allEntries(nodes).every(isSeen);
+}
+
 /** Whether another replica or a hint has a write that this node's replica has not seen. */
 export function isStale(nodes, name) {
   if (!nodes[name].report) return false;
-  const own = copiesOf(nodes[name]).find((copy) => !copy.hint_for)?.clock ?? [];
-  const isSeen = (dot) => own.some((one) => one.actor === dot.actor && one.counter >= dot.counter);
-  return !allEntries(nodes).every(isSeen);
+  return !includesAll(nodes, copiesOf(nodes[name]).find((copy) => !copy.hint_for)?.clock ?? []);
 }

@@ -7,6 +7,8 @@ import { readJson, url } from "../console/lib/http.js";
 const STATE = "/page/state";
 const COMMAND_MS_MAX = 180_000;
 const REQUESTS_KEPT = 20;
+const SETTLE_MS_MAX = 5000;
+const SETTLE_POLL_MS = 100;
 
 /** `running` counts the commands in flight, and `error` is the reason why the last one failed. */
 export const commands = { running: 0, error: null };
@@ -14,8 +16,36 @@ export const commands = { running: 0, error: null };
 /** Whether the left panel shows the "Ring" or a "Request", and which of this tab's `requests`. */
 export const view = { name: "Ring", requests: [], index: 0 };
 
-/** The state of the cluster, in the format that `answer` returns. */
-export const poll = () => answer(STATE, { everyS: 0.4, load: (path) => readJson(path, 5000) });
+let observations = 0;
+let newest = { number: 0 };
+let lastGet = {};
+
+/** Fetch the state of the cluster. A slow response never replaces that of a later request. */
+export async function observe() {
+  const number = ++observations;
+  const state = await readJson(STATE, 5000);
+  if (number > newest.number) newest = { number, state };
+  return newest.state;
+}
+
+/** The nodes' reports lag behind a command. Wait for a few seconds at most until they show it. */
+export async function observeUntil(isShown) {
+  const deadlineMs = performance.now() + SETTLE_MS_MAX;
+  while (!isShown(await observe()) && performance.now() < deadlineMs) {
+    await new Promise((resolve) => setTimeout(resolve, SETTLE_POLL_MS));
+  }
+}
+
+/** The newest `state` of the cluster, and the `error` of the last poll. */
+export function poll() {
+  const { error } = answer(STATE, { everyS: 0.4, load: observe });
+  return { state: newest.state, error };
+}
+
+export const pathOf = ({ consistent, bucket, key }) => JSON.stringify([!!consistent, bucket, key]);
+
+/** The context of this tab's last Get, if that Get was for this key and returned one. */
+export const contextOf = (name) => (lastGet.path === pathOf(name) ? lastGet.context : null);
 
 async function post(path, body) {
   const response = await fetch(url(path), {
@@ -53,9 +83,10 @@ export function verb(...words) {
 
 /** Send a Get, Put or Delete, and show its sequence diagram. */
 export async function request(fields) {
-  const { groups } = poll().data;
-  const result = await post("/page/key", fields);
   const { action, bucket, key, node, strict, consistent } = fields;
+  const { groups } = await observe();
+  const result = await post("/page/key", fields);
+  if (action === "get") lastGet = { path: pathOf(fields), context: result.context };
   const mode = consistent ? "Consistent" : strict ? "Strict" : "Sloppy";
   const title = `${mode} ${action.toUpperCase()} of ${bucket}/${key} through ${node}`;
   const id = (view.requests.at(-1)?.id ?? 0) + 1;
@@ -71,4 +102,5 @@ export function spreadNews(node) {
 }
 
 export const watch = (name) => post("/page/watch", name);
+export const resetBucket = (name) => post("/page/reset-bucket", name);
 export const setLoad = (changes) => post("/page/load", changes);

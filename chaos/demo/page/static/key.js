@@ -1,14 +1,11 @@
 // The fields that choose the watched key, and read and write it through any node.
 
 import { h } from "../console/lib/dom.js";
-import { commands, request, run, spreadNews, watch } from "./demo.js";
+import { commands, contextOf, request, run, spreadNews, watch } from "./demo.js";
 import { button, select } from "./parts.js";
 
 let chosenNode;
 let chosenQuorum = "sloppy";
-
-/** Like any client, the page writes with the context of its last read. */
-let lastRead;
 
 export function keyBar({ key, nodes }) {
   const names = Object.keys(nodes);
@@ -29,13 +26,12 @@ export function keyBar({ key, nodes }) {
     run(() => watchTyped(chosen === "consistent"));
   }
 
+  /** Like any client, the page writes with the context of its last read. */
   async function send(action) {
-    const path = `${key.consistent} ${field("key").value}`;
     const [value, strict] = [field("value").value, mode === "strict"];
-    const context = lastRead?.path === path ? lastRead.context : null;
-    const fields = { action, node: node(), strict, ...(action === "put" && { value, context }) };
-    const answer = await request({ ...(await watchTyped()), ...fields });
-    if (action === "get" && answer.context) lastRead = { path, context: answer.context };
+    const name = await watchTyped();
+    const write = action === "put" && { value, context: contextOf(name) };
+    await request({ ...name, action, node: node(), strict, ...write });
   }
 
   const input = (id, onEnter, props) =>

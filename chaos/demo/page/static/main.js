@@ -22,7 +22,7 @@ function draw() {
   clearTimeout(timer);
   if (document.hidden) return;
   try {
-    const { data: state, error } = poll();
+    const { state, error } = poll();
     main.classList.toggle("outdated", Boolean(error));
     patch(main, [
       h(
@@ -73,9 +73,11 @@ function headline({ nodes, groups, cuts, delays, other_faults, outages, repairs 
   const links = (ways) =>
     many(new Set(ways.map((way) => `${way.slice(0, 2).sort()}`)).size, "link");
   const isSplit = groups.length > 1;
+  const isWithinSide = ([from, to]) => groups.some((one) => one.includes(from) && one.includes(to));
+  const otherCuts = cuts.filter(isWithinSide);
   const troubles = [
     isSplit && `Partitioned: ${groups.map((group) => group.join(" ")).join(" | ")}`,
-    !isSplit && cuts.length && `${links(cuts)} cut`,
+    otherCuts.length && `${links(otherCuts)} cut${isSplit ? " within a side" : ""}`,
     delays.length && `${links(delays)} slow`,
     ...[...Map.groupBy(names, (name) => absence(nodes[name]))].map(
       ([why, some]) => why && `${listed(some)} ${why}`,

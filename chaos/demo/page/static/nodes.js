@@ -5,10 +5,12 @@ import { byName, duration, listed } from "../console/lib/format.js";
 import { columns, sign } from "../console/lib/widgets.js";
 import { dotLabeller, isStale } from "./clocks.js";
 import { verb } from "./demo.js";
+import { hasLearned, lastChange } from "./gossip.js";
 import { keyBar } from "./key.js";
 import { absence, button, chip, colour, role } from "./parts.js";
 
 const OPINIONS = { up: "up", suspect: "suspected", down: "down" };
+const FAULTS = ["kill", "pause", "wipe", "fill-disk", "throttle", "delay"];
 const MECHANISMS = {
   hinted_handoff: "Hinted handoff",
   read_repair: "Read repair",
@@ -18,7 +20,7 @@ const MECHANISMS = {
 
 export function nodesPanel(state) {
   const names = state.groups.flat();
-  const change = lastChange(names.flatMap((name) => state.nodes[name].report?.gossip ?? []));
+  const change = lastChange(state.nodes);
   const titles = ["Node", "Value and dot", "Vector clock", "Peers up", "Gossip"];
   return h(
     "section.nodes",
@@ -57,11 +59,17 @@ function repairSwitch([name, isEnabled]) {
 }
 
 /** A node's faults are in a popover, which the table's scroll area cannot clip. */
-function faultMenu(name, { state, has_bad_disk }) {
+function faultMenu(name, { state, faults }) {
   const id = `faults-${name}`;
-  const action = (text, props) =>
-    button(text, () => verb(text, name), { "aria-label": `${text} ${name}`, ...props });
-  if (state !== "serving") return [action("start")];
+  const action = (text, command, props) =>
+    button(text, () => verb(...command.split(" ")), { "aria-label": command, ...props });
+  const item = (text, command = text) =>
+    action(text, command, { popovertarget: id, popovertargetaction: "hide" });
+  const isServing = state === "serving";
+  const items = [
+    ...(isServing ? FAULTS : []).map((kind) => item(kind, `${kind} ${name}`)),
+    ...faults.map((fault) => item(`heal ${fault}`)),
+  ];
   const position = ({ currentTarget }) => {
     const { right, bottom } = currentTarget.getBoundingClientRect();
     const place = { left: `${right + scrollX}px`, top: `${bottom + scrollY}px` };
@@ -69,14 +77,11 @@ function faultMenu(name, { state, has_bad_disk }) {
   };
   const opener = { type: "button", popovertarget: id, "aria-label": `Faults of ${name}` };
   return [
-    h("button", { ...opener, onclick: position }, "Faults ▾"),
-    h(
-      "span.menu",
-      { id, popover: true },
-      ["kill", "pause", "wipe", has_bad_disk ? "heal" : "fill-disk"].map((text) =>
-        action(text, { popovertarget: id, popovertargetaction: "hide" }),
-      ),
-    ),
+    !isServing && action("start", `start ${name}`),
+    items.length > 0 && [
+      h("button", { ...opener, onclick: position }, "Faults ▾"),
+      h("span.menu", { id, popover: true }, items),
+    ],
   ];
 }
 
@@ -138,23 +143,9 @@ function beliefs({ members }, names) {
   });
 }
 
-/** The newest change, with the time at which the first node had it, and the digests that hold it. */
-function lastChange(gossips) {
-  const all = gossips.flatMap(({ changes, digest }) => changes.map((one) => ({ ...one, digest })));
-  return [...Map.groupBy(all, (one) => one.id)]
-    .map(([id, same]) => ({
-      id,
-      text: same[0].text,
-      atMs: Math.min(...same.map((one) => one.learned_at_ms)),
-      digests: same.map((one) => one.digest),
-    }))
-    .sort((one, other) => one.atMs - other.atMs)
-    .at(-1);
-}
-
-function learned({ changes, digest }, change) {
-  const own = changes.find(({ id }) => id === change.id);
-  if (!own) return change.digests.includes(digest) ? "received" : sign("warn", "not yet");
+function learned(gossip, change) {
+  const own = gossip.changes.find(({ id }) => id === change.id);
+  if (!own) return hasLearned(gossip, change) ? "received" : sign("warn", "not yet");
   const afterMs = own.learned_at_ms - change.atMs;
   if (!afterMs && !own.learned_from) return "first";
   const after = afterMs < 1000 ? `${afterMs} ms` : duration(afterMs);

@@ -56,8 +56,6 @@ export const select = (name, options, chosen, choose) =>
     ),
   );
 
-export const isServing = (state, node) => state.nodes[node]?.state === "serving";
-
 /** Why the page has no recent report from a node, or "" if it has one. */
 export function absence({ state, report }) {
   if (state === "serving") return report ? "" : "not responding";

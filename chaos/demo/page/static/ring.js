@@ -127,10 +127,12 @@ function link(state, source, target, places) {
   const isThis = (way) => way.includes(source) && way.includes(target);
   const cuts = state.cuts.filter(isThis);
   const delay = state.delays.find(isThis);
+  const throttle = state.throttles.find(isThis);
+  const slowness = [delay && `${delay[2]} ms`, throttle && `${throttle[2]} kB/s`].filter(Boolean);
   const [from, to] = [places[source], places[target]];
   const isAcross = !state.groups.some(isThis);
   const isIdle = [source, target].some((name) => state.nodes[name].state !== "serving");
-  const toggle = () => run(() => verb(cuts.length ? "heal" : "cut", source, target));
+  const toggle = () => run(() => verb(...(cuts.length ? ["heal"] : []), "cut", source, target));
   const controls = {
     role: "switch",
     tabindex: 0,
@@ -143,12 +145,12 @@ function link(state, source, target, places) {
       if (!event.repeat) toggle();
     },
   };
-  const labels = [delay && `${delay[2]} ms`, `✕ ${cuts[0]?.join("→")}`, !isAcross && "✕"];
+  const labels = [slowness.join(", "), `✕ ${cuts[0]?.join("→")}`, !isAcross && "✕"];
   const [x, y] = between(from, to, 0.42); // many links cross in the middle
   const [dx, dy] = [to[0] - from[0], to[1] - from[1]];
   const width = Math.hypot(dx, dy);
   const transform = `translate(${from}) rotate(${(180 * Math.atan2(dy, dx)) / Math.PI})`;
-  const looks = [cuts.length && "cut", delay && "slow", (isAcross || isIdle) && "faint"];
+  const looks = [cuts.length && "cut", slowness.length && "slow", (isAcross || isIdle) && "faint"];
   return h(
     "g.wire",
     { key: `${source} ${target}`, class: looks.filter(Boolean).join(" "), ...controls },
