@@ -131,8 +131,9 @@ _quorum = click.option(
     "--quorum",
     "quorums",
     multiple=True,
-    metavar="N/R/W",
-    help="Compare this sloppy quorum, such as 3/1/1. Can be repeated.",
+    metavar="N/R/W[,OPTION]",
+    help="Compare this quorum, such as 3/1/1 or 3/2/2,strict,lww. The options are sloppy (default)"
+    " or strict, and causal (default), siblings, lww, latest or consistent. Can be repeated.",
 )
 _details = click.option(
     "--details", is_flag=True, help="Also print every invariant, measurement and prediction."

@@ -168,9 +168,10 @@ def exec_(seed: int | None, words: tuple[str, ...], nodes: int, command: tuple[s
     help="Time budget in seconds, after which no new run starts.",
 )
 @click.option(
-    "--require-complete",
-    is_flag=True,
-    help="Exit with 125, instead of warning, if the time budget cuts the search short.",
+    "--require-complete/--allow-incomplete",
+    default=None,
+    help="Whether to exit with 125, instead of warning, if the time budget cuts the search short."
+    " This is the default if the variable CI is set.",
 )
 @click.option(
     "--timeout",

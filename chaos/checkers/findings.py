@@ -11,6 +11,7 @@ from typing import Any, get_args
 import msgspec
 
 from chaos.checkers.outcomes import RuleOutcome, Verdict
+from chaos.checkers.recordings.recording import RecoveryOutcome
 
 _JSON_NAMES = {"trial": "take", "trials": "takes", "description": "said", "measurements": "figures"}
 
@@ -162,6 +163,43 @@ Interval = tuple[float, float]
 """The bounds of a confidence interval, in percent."""
 
 
+class RecoveryTime(msgspec.Struct, frozen=True):
+    """The slowest recovery of some buckets.
+
+    Attributes:
+        seconds: from the end of the fault until the replicas had converged. If they were not seen
+            to converge, this is how long they were observed, and so only a lower bound.
+        is_upper_bound: the lab read the replicas too slowly to time their convergence precisely.
+    """
+
+    seconds: float
+    outcome: RecoveryOutcome
+    is_upper_bound: bool = False
+
+    @property
+    def has_converged(self) -> bool:
+        """Whether `seconds` is the time to converge, and not a lower bound."""
+        return self.outcome is RecoveryOutcome.CONVERGED
+
+    def __str__(self) -> str:
+        """The text of a table cell: `0.8 s`, `under 1.5 s`, `over 2.0 s` or `not in 30.0 s`."""
+        prefixes = {
+            RecoveryOutcome.CONVERGED: "under " if self.is_upper_bound else "",
+            RecoveryOutcome.INTERRUPTED: "over ",
+            RecoveryOutcome.NOT_CONVERGED: "not in ",
+        }
+        return f"{prefixes[self.outcome]}{self.seconds:.1f} s"
+
+
+def slowest_recovery(times: Iterable[RecoveryTime | None]) -> RecoveryTime | None:
+    """The longest of several times. A failure to converge is longer than any other."""
+    return max(
+        filter(None, times),
+        key=lambda time: (time.outcome is RecoveryOutcome.NOT_CONVERGED, time.seconds),
+        default=None,
+    )
+
+
 class CapMapPoint(msgspec.Struct, frozen=True, kw_only=True):
     """The measured costs of one quorum mode under one fault: a dot in the chart "CAP map".
 
@@ -177,6 +215,8 @@ class CapMapPoint(msgspec.Struct, frozen=True, kw_only=True):
             increments.
         unavailable_interval: the confidence interval of `unavailable`. Each of the three intervals
             is None if the store guarantees 0% and 0% was measured.
+        conflicts: the percentage of reads that returned siblings; None if nothing was read.
+        siblings_max: as in `ClientImpact`, and likewise `convergence`, over all trials.
     """
 
     mode: str
@@ -190,6 +230,9 @@ class CapMapPoint(msgspec.Struct, frozen=True, kw_only=True):
     unavailable_interval: Interval | None = None
     stale_interval: Interval | None = None
     lost_interval: Interval | None = None
+    conflicts: float | None = None
+    siblings_max: int | None = None
+    convergence: RecoveryTime | None = None
 
 
 class JobCounts(msgspec.Struct, frozen=True, kw_only=True):
@@ -277,6 +320,10 @@ class ClientImpact(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
             include all that were sent before `after`, because a fault can lose an earlier write.
         after: from the end of the last fault until the end of the load; None without a fault.
         transition: the other requests that overlapped the start or end of the fault.
+        conflicts: the successful reads that returned siblings, from the start of the fault.
+        siblings_max: the most values that a key of this mode had at once, on any side; None if no
+            key was observed.
+        convergence: how long this mode's replicas took to converge; None if that was not observed.
     """
 
     trial: str
@@ -285,6 +332,9 @@ class ClientImpact(msgspec.Struct, frozen=True, rename=_JSON_NAMES):
     during: PeriodImpact
     after: PeriodImpact | None
     transition: PeriodImpact | None = None
+    conflicts: Proportion = Proportion(0, 0)
+    siblings_max: int | None = None
+    convergence: RecoveryTime | None = None
 
     @property
     def lost(self) -> Proportion:

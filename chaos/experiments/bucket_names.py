@@ -6,7 +6,7 @@ Users can therefore copy the properties of a bucket type from their cluster's se
 from collections.abc import Mapping
 from typing import Final
 
-from chaos.checkers.recordings.modes import Conflicts, N
+from chaos.checkers.recordings.modes import POLICY_SYNONYMS, Conflicts, N
 from chaos.errors import SettingError
 from dynamo.core.buckets.property_rules import QUORUM_WORDS, known_property_names
 from dynamo.core.quorums.quorum import quorum_to_replica_count
@@ -34,6 +34,8 @@ def translate_bucket_names(given: Mapping[str, object], where: str) -> dict[str,
             raise SettingError(f"{where}{name} and {own_name} are the same setting; remove one")
         if name in given:
             table[own_name] = given[name]
+    if isinstance(policy := table.get("conflicts"), str):
+        table["conflicts"] = POLICY_SYNONYMS.get(policy, policy)
     conflicts = _conflicts_of(given, where)
     if conflicts and table.setdefault("conflicts", conflicts) != conflicts:
         raise SettingError(
@@ -41,7 +43,7 @@ def translate_bucket_names(given: Mapping[str, object], where: str) -> dict[str,
         )
     if given.get("consistent") is False and table.get("conflicts") == Conflicts.CONSISTENT.value:
         raise SettingError(f"{where}consistent and conflicts contradict each other; remove one")
-    if given.get("consistent"):
+    if table.get("conflicts") == Conflicts.CONSISTENT.value:
         table = {"sloppy": False} | table
     n = table.get("n", N)
     if not isinstance(n, int):

@@ -12,20 +12,32 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 from chaos.checkers.findings import Observation, make_observation
-from chaos.checkers.recordings.modes import UNTYPED, Conflicts, ConsistencyMode
+from chaos.checkers.recordings.modes import (
+    CAUSAL,
+    POLICY_PROPERTIES,
+    POLICY_SYNONYMS,
+    UNTYPED,
+    Conflicts,
+    ConsistencyMode,
+)
 from chaos.errors import SettingError
 from chaos.experiments.trial.plan import NODES
 from dynamo.core.buckets.properties import Properties
-from dynamo.core.buckets.property_rules import TYPE_DEFAULTS, coerce_properties
+from dynamo.core.buckets.property_rules import (
+    DEFAULTS,
+    TYPE_DEFAULTS,
+    coerce_properties,
+    with_type_defaults,
+)
 from dynamo.core.buckets.property_settings import REDIS_TYPE, initial_properties
 from dynamo.core.quorums.quorum import Conflicts as Policy
-from dynamo.core.quorums.quorum import quorum_to_replica_count
+from dynamo.core.quorums.quorum import majority, quorum_to_replica_count
+from dynamo.core.support.typos import probably_meant_name
 from dynamo.errors import ConfigError, QuorumTooLarge
 from dynamo.settings.toml_files import load_shared, read_toml
-
-QUORUM_LABEL: Final = "sloppy"
-"""The label of the modes from `--quorum`, which have the defaults of a bucket type."""
 
 ROWS_MAX: Final = 12
 """More modes than this at once would overload a small machine."""
@@ -35,7 +47,12 @@ _TYPE_PROPERTIES: Final = ("n_val", "allow_mult", "last_write_wins", "dvv_enable
 _BUCKET_TABLES: Final = ("bucket_defaults", "bucket_types", "type_defaults")
 
 _COUNT: Final = r"\s*(\d{1,4}|one|quorum|all)\s*"
-_QUORUM: Final = re.compile(rf"\s*(\d{{1,4}})\s*/{_COUNT}/{_COUNT}", re.ASCII)
+_QUORUM: Final = re.compile(rf"\s*(\d{{1,4}})\s*/{_COUNT}/{_COUNT}(?:[/,](.*))?", re.ASCII)
+
+_SLOPPY: Final = "sloppy"
+_STRICT: Final = "strict"
+_KINDS: Final = (_SLOPPY, _STRICT)
+_POLICIES: Final = (CAUSAL, *POLICY_PROPERTIES)
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -44,6 +61,7 @@ class ChosenQuorums:
 
     Attributes:
         bucket_types: the properties of each mode's bucket type, by the name of the type.
+        labels: for each mode from the file, its name with its kind of quorum and its policy.
         omissions: sentences that name the settings that the lab does not measure.
         options: the command-line options that chose these settings, quoted for a shell.
         config_text: the content of the `--config` file, if there is one.
@@ -51,6 +69,7 @@ class ChosenQuorums:
 
     modes: tuple[ConsistencyMode, ...]
     bucket_types: Mapping[str, Mapping[str, object]]
+    labels: Mapping[str, str]
     omissions: tuple[str, ...]
     options: str
     config_text: str | None
@@ -68,7 +87,7 @@ def choose_quorums(config: Path | None, quorums: Sequence[str]) -> ChosenQuorums
     """
     if config is None and not quorums:
         return None
-    rows = [(QUORUM_LABEL, _parse_quorum(text)) for text in quorums]
+    rows = [("", _parse_quorum(text)) for text in quorums]
     words = [word for text in quorums for word in ("--quorum", text)]
     config_text = None
     unapplied: list[str] = []
@@ -77,6 +96,7 @@ def choose_quorums(config: Path | None, quorums: Sequence[str]) -> ChosenQuorums
         rows = [*types.items(), *rows]
         words = ["--config", str(config), *words]
     measured: dict[ConsistencyMode, Mapping[str, object]] = {}
+    labels = {}
     omissions = []
     for label, properties in rows:
         try:
@@ -92,6 +112,9 @@ def choose_quorums(config: Path | None, quorums: Sequence[str]) -> ChosenQuorums
         else:
             given = properties.everything
             measured[mode] = {name: given[name] for name in _TYPE_PROPERTIES if name in given}
+            if not label:
+                continue
+            labels[mode.name] = _describe_type(mode, properties)
             unapplied += (f"{name} of {label}" for name in _find_unapplied(properties))
             if properties.write_quorum().preferred_acks:
                 omissions.append(f"{label} is measured with dw = {mode.w}.")
@@ -104,6 +127,7 @@ def choose_quorums(config: Path | None, quorums: Sequence[str]) -> ChosenQuorums
         bucket_types={
             mode.bucket_type: given for mode, given in measured.items() if not mode.untyped
         },
+        labels=labels,
         omissions=tuple(omissions),
         options=shlex.join(words),
         config_text=config_text,
@@ -114,7 +138,9 @@ def _parse_quorum(text: str) -> Properties:
     where = f"--quorum {text!r:.40}"
     found = _QUORUM.fullmatch(text.lower())
     if found is None:
-        raise SettingError(f"{where}: expected N/R/W, such as 3/2/2 or 3/one/all")
+        raise SettingError(
+            f"{where}: expected N/R/W and any options, such as 3/2/2, 3/one/all or 3/2/2/strict,lww"
+        )
     n = int(found[1])
     if not 1 <= n <= len(NODES):
         raise SettingError(
@@ -126,7 +152,47 @@ def _parse_quorum(text: str) -> Properties:
         given[name] = int(word) if word.isdecimal() else quorum_to_replica_count(word, n)
         if not 1 <= given[name] <= n:
             raise SettingError(f"{where}: {name.upper()} must be between 1 and N ({n}), got {word}")
-    return Properties.from_checked({**TYPE_DEFAULTS, **given, "dw": given["w"]}, rw_is_set=False)
+    kind, policy = _parse_options(found[4], where)
+    if policy == Conflicts.CONSISTENT and min(given["r"], given["w"]) < majority(n):
+        raise SettingError(
+            f"{where}: R and W must be a majority of N in a consistent bucket; use"
+            f" {n}/quorum/quorum,consistent"
+        )
+    quorums = {**given, "dw": given["w"], "sloppy_quorum": kind == _SLOPPY}
+    if policy == CAUSAL:
+        return Properties.from_checked(
+            {**DEFAULTS, **quorums}, rw_is_set=False, allow_mult_is_set=False
+        )
+    everything = with_type_defaults({**POLICY_PROPERTIES[policy], **quorums})
+    return Properties.from_checked(everything, rw_is_set=False, allow_mult_is_set=True)
+
+
+def _parse_options(text: str | None, where: str) -> tuple[str, str]:
+    """The kind of quorum and the conflict policy that the words after N/R/W select."""
+    typed = [] if text is None else [word.strip() for word in re.split("[/,]", text)]
+    words = dict.fromkeys(POLICY_SYNONYMS.get(word, word) for word in typed)
+    for word in words:
+        if word not in (*_KINDS, *_POLICIES):
+            meant = probably_meant_name(word[:40], (*_KINDS, *_POLICIES, *POLICY_SYNONYMS))
+            hint = f"did you mean {meant!r}? " if meant else ""
+            raise SettingError(
+                f"{where}: unknown option {word!r:.40}; {hint}N/R/W can be followed by"
+                f" {' or '.join(_KINDS)}, and by one of {', '.join(_POLICIES)}"
+            )
+    kinds = [word for word in words if word in _KINDS]
+    policies = [word for word in words if word in _POLICIES]
+    for choices in (kinds, policies):
+        if len(choices) > 1:
+            raise SettingError(
+                f"{where}: {' and '.join(choices)} contradict each other; remove one, or repeat"
+                " --quorum to compare them"
+            )
+    policy = policies[0] if policies else CAUSAL
+    if policy != Conflicts.CONSISTENT:
+        return kinds[0] if kinds else _SLOPPY, policy
+    if _SLOPPY in kinds:
+        raise SettingError(f"{where}: a consistent bucket always has strict quorums; remove sloppy")
+    return _STRICT, policy
 
 
 def _read_config(path: Path) -> tuple[str, dict[str, Properties], list[str]]:
@@ -159,7 +225,10 @@ def _read_config(path: Path) -> tuple[str, dict[str, Properties], list[str]]:
 
 
 def _make_mode(label: str, properties: Properties) -> ConsistencyMode:
-    """The mode with a bucket's effective quorums. Raises `QuorumTooLarge`."""
+    """The mode with a bucket's effective quorums. Raises `QuorumTooLarge`.
+
+    Without a `label`, the mode is named after its kind of quorum and its policy.
+    """
     read = properties.read_quorum()
     write = properties.write_quorum()
     conflicts = Conflicts.LWW
@@ -168,7 +237,8 @@ def _make_mode(label: str, properties: Properties) -> ConsistencyMode:
     elif properties.conflicts in (Policy.CAUSAL, Policy.SIBLINGS):
         conflicts = Conflicts.SIBLINGS
     return ConsistencyMode(
-        label=label,
+        label=label or _kind_of(properties),
+        policy="" if label else _policy_of(properties),
         n=properties.n_val,
         r=read.required_acks,
         w=write.required_acks,
@@ -178,6 +248,20 @@ def _make_mode(label: str, properties: Properties) -> ConsistencyMode:
         conflicts=conflicts,
         untyped=properties.conflicts is Policy.CAUSAL,
     )
+
+
+def _kind_of(properties: Properties) -> str:
+    return _SLOPPY if properties.sloppy_quorum else _STRICT
+
+
+def _policy_of(properties: Properties) -> str:
+    return POLICY_SYNONYMS.get(properties.conflict_policy, properties.conflict_policy)
+
+
+def _describe_type(mode: ConsistencyMode, properties: Properties) -> str:
+    """A name such as `carts 3/2/2 sloppy siblings`."""
+    settings = f"{_kind_of(properties)} {_policy_of(properties)}"
+    return msgspec.structs.replace(mode, policy=settings).name
 
 
 def _why_unmeasurable(label: str, properties: Properties) -> str:

@@ -1,5 +1,6 @@
 """The schema of a user's experiment file, and its validation with error messages. No IO."""
 
+import sys
 from collections.abc import Collection, Mapping
 from itertools import combinations
 from typing import Annotated, Any, Final, TypeVar, get_args
@@ -8,12 +9,22 @@ import msgspec
 from msgspec import Meta, Struct
 from msgspec.structs import replace
 
-from chaos.checkers.recordings.modes import STRICT, Conflicts, ConsistencyMode, N
+from chaos.checkers.recordings.modes import (
+    CAUSAL,
+    CONSISTENT,
+    LATEST,
+    STRICT,
+    Conflicts,
+    ConsistencyMode,
+    N,
+)
 from chaos.errors import SettingError
 from chaos.experiments.bucket_names import BUCKET_NAMES, translate_bucket_names
 from chaos.faults.fault import Fault, parse_groups
 from chaos.faults.kinds import FaultScope
 from chaos.faults.switches import SWITCHES, ScheduledSwitches
+from chaos.workloads.serial_updates import SELECTED_KEYS_MAX
+from dynamo.core.quorums.quorum import majority
 from dynamo.core.support.typos import probably_meant_name
 
 TEMPLATE: Final = """\
@@ -33,14 +44,15 @@ fault = "split n1,n2 n3,n4,n5"
 at_s = 0
 lasts_s = 6
 
-# `expect` limits the percentage of failed requests and stale reads during the faults, and of
-# lost writes: refused_max, stale_max, lost_max, and the same with _min.
+# `expect` limits the percentage of failed requests, stale reads, lost writes and reads with
+# siblings (refused_max, stale_max, lost_max, conflicts_max), the values of one key (siblings_max)
+# and the seconds to converge (convergence_s_max). Each limit also exists with _min.
 [[quorums]]
 r = 2
 w = 2
 sloppy_quorum = true    # stand-ins count towards the quorum
 conflicts = "siblings"  # or "causal", as in buckets without a type, or "lww" (last write wins)
-expect = { refused_max = 5, lost_max = 0 }
+expect = { refused_max = 5, lost_max = 0, convergence_s_max = 20 }
 
 [[quorums]]
 r = 2
@@ -53,12 +65,13 @@ expect = { stale_max = 0, lost_max = 0 }
 _TABLES_MAX: Final = 20
 _BATCH_KEYS: Final = 5
 
-_CAUSAL: Final = "causal"
-"""The policy of buckets without a type. It is measured with `ConsistencyMode.untyped`."""
+UNLIMITED: Final = sys.maxsize
+"""The default maximum of the effects that are not percentages."""
 
-_VALUES: Final = ("siblings", _CAUSAL, "lww")
+_VALUES: Final = ("siblings", CAUSAL, "lww", LATEST)
+_PLAIN_OBJECTS: Final = (*_VALUES, "consistent")
 WORKLOADS: Final[Mapping[str, tuple[str, ...]]] = {
-    **dict.fromkeys(("registers", "deletes"), (*_VALUES, "consistent")),
+    **dict.fromkeys(("registers", "serial-updates", "deletes"), _PLAIN_OBJECTS),
     "batches": _VALUES,
     **dict.fromkeys(("write-once", "lists", "long-lists"), ("siblings",)),
     "updates": ("counter", "set"),
@@ -69,7 +82,8 @@ WORKLOADS: Final[Mapping[str, tuple[str, ...]]] = {
 _CHOICES: Final[Mapping[str, Collection[str]]] = {
     "workload": WORKLOADS,
     "trigger": ("any", "acknowledgement", "checkpoint"),
-    "conflicts": (*Conflicts, _CAUSAL),
+    "conflicts": (*Conflicts, CAUSAL, LATEST),
+    "placement": ("any", "minority"),
     "meets": ("siblings", "hint", "repair", "unmet-quorum"),
     "report": ("costs", "availability", "stale-reads", "phases"),
 }
@@ -79,6 +93,9 @@ _Count = Annotated[int, Meta(ge=1, le=12, description="an integer between 1 and 
 _PrimaryCount = Annotated[int, Meta(ge=0, le=12, description="an integer between 0 and 12")]
 _Percent = Annotated[float, Meta(ge=0, le=100, description="a number between 0 and 100, without %")]
 _Seconds = Annotated[float, Meta(ge=0, le=600, description="a number of seconds between 0 and 600")]
+_Siblings = Annotated[
+    int, Meta(ge=1, le=1000, description="an integer between 1 and 1000 (1 means no conflict)")
+]
 _Switch = Annotated[bool, Meta(description="true or false")]
 _OptionalSwitch = Annotated[bool | None, Meta(description="true or false")]
 _Text = Annotated[str, Meta(max_length=1000, description="a string of at most 1000 characters")]
@@ -96,6 +113,7 @@ class Load(Struct, frozen=True):
     read_fraction: Annotated[float, Meta(ge=0, lt=1, description="at least 0 and less than 1")] = (
         0.5
     )
+    placement: _Text = "any"
     burst: _Count = 1
     preloaded: Annotated[int, Meta(ge=0, le=1000, description="an integer between 0 and 1000")] = 0
     filler_bytes: Annotated[
@@ -105,7 +123,11 @@ class Load(Struct, frozen=True):
     @property
     def options(self) -> dict[str, Any]:
         """The arguments of its workload."""
-        own = {"registers": ["read_fraction"], "write-once": ["burst", "preloaded", "filler_bytes"]}
+        own = {
+            "registers": ["read_fraction"],
+            "serial-updates": ["placement"],
+            "write-once": ["burst", "preloaded", "filler_bytes"],
+        }
         return {name: getattr(self, name) for name in ["keys", *own.get(self.workload, [])]}
 
 
@@ -156,7 +178,7 @@ class MembersTable(Struct, frozen=True):
 
 
 class Limits(Struct, frozen=True):
-    """The expected ranges, in percent, of failed requests, stale reads and lost writes."""
+    """The table `expect`: the range in which each effect of the faults must lie."""
 
     refused_min: _Percent = 0
     refused_max: _Percent = 100
@@ -164,15 +186,22 @@ class Limits(Struct, frozen=True):
     stale_max: _Percent = 100
     lost_min: _Percent = 0
     lost_max: _Percent = 100
+    conflicts_min: _Percent = 0
+    conflicts_max: _Percent = 100
+    siblings_min: _Siblings = 0
+    siblings_max: _Siblings = UNLIMITED
+    convergence_s_min: _Seconds = 0
+    convergence_s_max: _Seconds = UNLIMITED
 
     def ranges(self) -> dict[str, tuple[float, float]]:
-        """The (min, max) of each measure whose range is narrower than 0 to 100."""
-        ranges = {
-            "refused": (self.refused_min, self.refused_max),
-            "stale": (self.stale_min, self.stale_max),
-            "lost": (self.lost_min, self.lost_max),
-        }
-        return {name: limits for name, limits in ranges.items() if limits != (0, 100)}
+        """The (min, max) of each effect that is limited, by the name of its keys."""
+        ranges = {}
+        for name in (key.removesuffix("_min") for key in self.__struct_fields__[::2]):
+            least = getattr(self, f"{name}_min")
+            most = getattr(self, f"{name}_max")
+            if least or most != getattr(Limits(), f"{name}_max"):
+                ranges[name] = (least, most)
+        return ranges
 
 
 class Quorum(Struct, frozen=True):
@@ -192,8 +221,10 @@ class Quorum(Struct, frozen=True):
     @property
     def mode(self) -> ConsistencyMode:
         """These settings as the `ConsistencyMode` that the lab's clients take."""
-        if self.conflicts == _CAUSAL:
+        if self.conflicts == CAUSAL:
             return replace(replace(self, conflicts=Conflicts.SIBLINGS).mode, untyped=True)
+        if self.conflicts == LATEST:
+            return replace(replace(self, conflicts=Conflicts.LWW).mode, policy=LATEST)
         return msgspec.convert(self, ConsistencyMode, from_attributes=True)
 
 
@@ -227,6 +258,17 @@ class ExperimentFile(Struct, frozen=True):
     def names(self) -> tuple[str, ...]:
         """The names of the nodes: n1, n2, ..."""
         return tuple(f"n{number}" for number in range(1, self.nodes + 1))
+
+    @property
+    def client_groups(self) -> list[tuple[str, ...]]:
+        """The nodes that the clients of each side use: `clients`, or those of the first split."""
+        faults = [self.make_fault(timed) for timed in self.faults]
+        splits = [fault.groups for fault in faults if fault.kind == "split"] or [(self.names,)]
+        return list(map(tuple, parse_groups(self.clients, self.names) or splits[0]))
+
+    def loads_of(self, quorum: Quorum) -> tuple[Load, ...]:
+        """The loads that are sent with a quorum."""
+        return quorum.load or (self.load,)
 
     def make_fault(self, timed: FaultTable) -> Fault:
         """Parse one of the file's faults. The nodes that a split omits become one more side."""
@@ -309,27 +351,32 @@ def _validate_switches(file: ExperimentFile) -> None:
 
 
 def _mistake_in(quorum: Quorum, file: ExperimentFile, nodes: int) -> str:
-    loads = quorum.load or (file.load,)
+    loads = file.loads_of(quorum)
     conflicts = f'with conflicts = "{quorum.conflicts}"'
     if quorum.n > nodes:
         return f"n is {quorum.n}, but there are only {nodes} nodes"
-    if quorum.conflicts != "siblings" and (quorum.n != N or quorum.token):
-        return f"{conflicts}, n must be {N} and token must be false"
+    if quorum.conflicts not in _PLAIN_OBJECTS and quorum.n != N:
+        return f"{conflicts}, n must be {N}"
+    if quorum.conflicts != "siblings" and quorum.token:
+        return f"{conflicts}, token must be false"
     for name in ("r", "w", "pr", "pw"):
         if getattr(quorum, name) > quorum.n:
             return f"{name} must not exceed n ({quorum.n}), got {getattr(quorum, name)}"
     for name, (least, most) in quorum.expect.ranges().items():
         if least > most:
             return f"{name}_min must not exceed {name}_max"
-        if name != "refused" and quorum.conflicts not in _VALUES:
+        if name not in ("refused", "convergence_s") and quorum.conflicts not in _PLAIN_OBJECTS:
             return (
-                f"{conflicts}, only refused_min and refused_max can be set; the lab's invariants"
-                " check the rest"
+                f"{conflicts}, only refused_min and refused_max, and convergence_s_min and"
+                " convergence_s_max can be set; the lab's invariants check the rest"
             )
-        if name == "stale" and not any(load.read_fraction for load in loads):
-            return "stale reads cannot be measured when read_fraction is 0"
+        if name in ("stale", "conflicts") and not any(load.read_fraction for load in loads):
+            return f"a limit on {name} requires reads; set read_fraction above 0"
     if len({load.workload for load in loads}) < len(loads):
         return "a workload is listed more than once"
+    sizes = [len(group) for group in file.client_groups]
+    if any(load.placement == "minority" for load in loads) and not len(sizes) == len({*sizes}) == 2:
+        return 'placement = "minority" requires a split into two sides of different sizes'
     return next(filter(None, (_mistake_in_load(load, quorum) for load in loads)), "")
 
 
@@ -338,11 +385,19 @@ def _mistake_in_load(load: Load, quorum: Quorum) -> str:
     allowed = WORKLOADS[load.workload]
     if quorum.conflicts not in allowed:
         return f"{name} requires conflicts = {_either(allowed)}"
+    if quorum.conflicts == "consistent":
+        half = majority(quorum.n)
+        if quorum.mode != replace(CONSISTENT, n=quorum.n, r=half, w=half):
+            return (
+                f"a consistent bucket requires r = {half}, w = {half} and sloppy = false, without"
+                " pr or pw"
+            )
     # These requests cannot specify a quorum, so they use their bucket type's.
-    has_own_quorum = quorum.conflicts not in ("redis", "consistent")
-    has_own_quorum &= not load.workload.endswith("lists")
+    has_own_quorum = quorum.conflicts != "redis" and not load.workload.endswith("lists")
     if not has_own_quorum and replace(quorum.mode, conflicts=Conflicts.SIBLINGS) != STRICT:
         return f"{name} requires r = 2, w = 2 and sloppy = false, without n, pr, pw or token"
+    if load.placement == "minority" and load.keys > SELECTED_KEYS_MAX:
+        return f'placement = "minority" requires keys = {SELECTED_KEYS_MAX} or fewer'
     if load.workload == "batches" and load.keys < _BATCH_KEYS:
         return f"{name} requires at least {_BATCH_KEYS} keys"
     unused = replace(load, **Load(load.workload).options) != Load(load.workload, load.rate_hz)

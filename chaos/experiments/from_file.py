@@ -15,7 +15,7 @@ from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.checkers.support.messages import join_words
 from chaos.clusters.cluster import OLD_DISKS_REFUSED
 from chaos.experiments.experiment import Expectation, Experiment
-from chaos.experiments.file_format import ExperimentFile, FaultTable
+from chaos.experiments.file_format import ExperimentFile, FaultTable, Load, Quorum
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.costs import describe_expectation, measure_costs
 from chaos.experiments.measurements.impact import measure_impact_map
@@ -23,13 +23,14 @@ from chaos.experiments.measurements.moves import check_rebalancing_ended, measur
 from chaos.experiments.measurements.partitions import measure_stale_reads
 from chaos.experiments.trial.plan import (
     AROUND_S,
+    MAJORITY,
+    MINORITY,
     PARTITIONS,
     LoadSpec,
     MembershipChange,
     TrialPlan,
     clients_for_sides,
 )
-from chaos.faults.fault import parse_groups
 from chaos.faults.kinds import FaultScope, kinds_in
 from chaos.faults.links import PAST, CutKind, preferred_cut
 from chaos.faults.schedule import KillTrigger, ScheduledFault
@@ -40,12 +41,14 @@ from chaos.workloads.deletes import Deletes
 from chaos.workloads.multi_key import BulkReadsAndWrites, KeyLists, LongKeyLists
 from chaos.workloads.redis_clients import RedisUseCases
 from chaos.workloads.registers import Registers
+from chaos.workloads.serial_updates import PreloadedUpdates
 from chaos.workloads.workload import Workload
 from chaos.workloads.write_once import WriteOnce
 
 _PREDICTABLE_KINDS: Final = frozenset({*kinds_in(FaultScope.CUT), "kill", "pause"})
 _WORKLOADS: Final[Mapping[str, Callable[..., Workload]]] = {
     "registers": Registers,
+    "serial-updates": PreloadedUpdates,
     "deletes": Deletes,
     "batches": BulkReadsAndWrites,
     "write-once": WriteOnce,
@@ -91,10 +94,11 @@ class FileExperiment(Experiment):
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         if self.file.each_cut:
-            plans = tuple(self._plan(cut, f"links {PAST[CutKind(cut)]}", cut) for cut in cuts)
+            plans = tuple(self._plan(cut, f"links {PAST[CutKind(cut)]}", cut, seed) for cut in cuts)
         else:
             title = "; ".join(str(self.file.make_fault(timed)) for timed in self.file.faults)
-            plans = (self._plan("faults", title, preferred_cut(cuts)),)
+            name = "partition" if MINORITY in _name_sides(self.file) else "faults"
+            plans = (self._plan(name, title, preferred_cut(cuts), seed),)
         return (*plans, _plan_baseline(plans[0])) if "costs" in self.file.report else plans
 
     def conclude(self, recording: Recording) -> Findings:
@@ -109,13 +113,11 @@ class FileExperiment(Experiment):
             found += [_map_costs(trial) for trial in recording.trials]
         return collect_findings(found)
 
-    def _plan(self, name: str, title: str, how: str) -> TrialPlan:
+    def _plan(self, name: str, title: str, how: str, seed: int) -> TrialPlan:
         file = self.file
         members = self.file.members
         specs = [file.make_fault(timed) for timed in file.faults]
-        splits = [fault.groups for fault in specs if fault.kind == "split"] or [(file.names,)]
-        groups = list(map(tuple, parse_groups(file.clients, file.names) or splits[0]))
-        sides = dict(zip(ascii_uppercase if groups[1:] else ["all"], groups, strict=False))
+        sides = _name_sides(file)
         # An application's clients would fail over. The lab's clients do not, so they avoid the
         # nodes that will be killed or paused, or leave.
         down = {
@@ -142,14 +144,9 @@ class FileExperiment(Experiment):
             node=msgspec.to_builtins(msgspec.structs.replace(file.settings, hinted_handoff=True)),
             switches=_schedule_switches(file),
             load=[
-                LoadSpec(
-                    workload=_WORKLOADS[load.workload],
-                    mode=quorum.mode,
-                    rate_hz=load.rate_hz,
-                    options=load.options,
-                )
+                _plan_load(load, quorum, sides, seed)
                 for quorum in file.quorums
-                for load in quorum.load or [file.load]
+                for load in file.loads_of(quorum)
             ],
             faults=[
                 ScheduledFault(
@@ -166,7 +163,33 @@ class FileExperiment(Experiment):
             change=change if _changes_members(file) else None,
             calm_s=file.before_s,
             after_s=file.after_s,
+            light_sampling=MINORITY in sides,  # most of the preloaded keys are not used
         )
+
+
+def _name_sides(file: ExperimentFile) -> dict[str, tuple[str, ...]]:
+    groups = file.client_groups
+    loads = [load for quorum in file.quorums for load in file.loads_of(quorum)]
+    if any(load.placement == MINORITY for load in loads):
+        return dict(zip((MINORITY, MAJORITY), sorted(groups, key=len), strict=True))
+    return dict(zip(ascii_uppercase if groups[1:] else ["all"], groups, strict=False))
+
+
+def _plan_load(
+    load: Load, quorum: Quorum, sides: Mapping[str, tuple[str, ...]], seed: int
+) -> LoadSpec:
+    """Plan a load. Selected keys have the same primaries and requests for every quorum."""
+    options = load.options
+    is_selected = options.pop("placement", None) == MINORITY
+    if is_selected:
+        options["minority"] = sides[MINORITY]
+    return LoadSpec(
+        workload=_WORKLOADS[load.workload],
+        mode=quorum.mode,
+        rate_hz=load.rate_hz,
+        options=options,
+        seed=str(seed) if is_selected else "",
+    )
 
 
 def _map_costs(trial: Trial) -> Findings:
@@ -276,8 +299,12 @@ def _describe_switches(file: ExperimentFile) -> list[str]:
 def _caption(file: ExperimentFile, timed: FaultTable) -> str:
     after = f"After {timed.at_s:g} s, for" if timed.at_s else "For"
     lasts = f"{timed.lasts_s:g} s" if timed.lasts_s else "a moment"
+    period = f"{after} {lasts}"
+    if _is_noticeable(file):
+        until = f"After {timed.at_s:g} s, until" if timed.at_s else "Until"
+        period = f"{until} {lasts} after detection"
     trigger = KillTrigger[timed.trigger.upper()]
-    return f"{after} {lasts}, {file.make_fault(timed).sentence}{trigger}."
+    return f"{period}, {file.make_fault(timed).sentence}{trigger}."
 
 
 def _is_noticeable(file: ExperimentFile) -> bool:

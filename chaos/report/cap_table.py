@@ -10,10 +10,10 @@ from math import ceil, floor
 from statistics import fmean
 from typing import Final, NamedTuple
 
-from chaos.checkers.findings import CapMapPoint, Interval
-from chaos.checkers.recordings.modes import LINEARIZABLE_NAME
+from chaos.checkers.findings import CapMapPoint, Interval, slowest_recovery
+from chaos.checkers.recordings.modes import LATEST, LINEARIZABLE_NAME, Conflicts
 from chaos.checkers.support.uncertainty import CONFIDENCE_PERCENT
-from chaos.report.tables import TextTable, format_table
+from chaos.report.tables import CONFLICTS_NOTE, TextTable, format_table
 from chaos.report.words import NOTHING, format_number, format_sample, make_printable
 
 QUIET: Final = "none"
@@ -76,12 +76,21 @@ WRITE_COLUMNS: Final = (
 
 def is_consistent(dot: CapMapPoint) -> bool:
     """Whether the result is that of a consistent bucket."""
-    return dot.mode.endswith(LINEARIZABLE_NAME)
+    return dot.mode.endswith((LINEARIZABLE_NAME, f" {Conflicts.CONSISTENT}"))
+
+
+def keeps_newest_write(dot: CapMapPoint) -> bool:
+    """Whether the result is that of a bucket that resolves conflicts by timestamp."""
+    return dot.mode.endswith((LWW, f" {LATEST}"))
+
+
+def _is_chosen(dot: CapMapPoint) -> bool:
+    return re.search(r"\d/\d+/\d", dot.mode) is not None
 
 
 def describe_row_names(dots: Sequence[CapMapPoint]) -> str:
     """The heading for the names of the rows, which include N if a user chose the settings."""
-    return "N/R/W" if any(re.search(r"\d/\d+/\d", dot.mode) for dot in dots) else "R/W"
+    return "N/R/W" if any(map(_is_chosen, dots)) else "R/W"
 
 
 def results_under_faults(dots: Sequence[CapMapPoint]) -> list[CapMapPoint]:
@@ -90,8 +99,11 @@ def results_under_faults(dots: Sequence[CapMapPoint]) -> list[CapMapPoint]:
 
 
 def quorum_name_of(dot: CapMapPoint) -> str:
-    """The name of the result's mode without the suffix for last-write-wins, e.g. `sloppy 2/2`."""
-    return dot.mode.removesuffix(LWW)
+    """The name of the result's row. `sloppy 2/2 lww` shares the row of `sloppy 2/2`.
+
+    Each setting that a user chose has a row of its own.
+    """
+    return dot.mode if _is_chosen(dot) else dot.mode.removesuffix(LWW)
 
 
 def rank_quorums(dots: Sequence[CapMapPoint]) -> list[str]:
@@ -127,7 +139,7 @@ def describe_cap_map(dots: Sequence[CapMapPoint], columns: Sequence[CostColumn] 
                 f"{worst.mode} {column.description}: {format_percent(most)}{format_sample(most)}"
                 f" (fault: {worst.fault})."
             )
-    with_siblings = [dot for dot in dots if not dot.mode.endswith(LWW) and not is_consistent(dot)]
+    with_siblings = [dot for dot in dots if not keeps_newest_write(dot) and not is_consistent(dot)]
     if (with_siblings or not dots) and not any(dot.lost for dot in with_siblings):
         subject = "additions" if columns is COLUMNS else "writes"
         text.append(f"No {subject} were lost with siblings.")
@@ -164,6 +176,12 @@ def _cell(dot: CapMapPoint | None, column: CostColumn) -> str:
     return format_cost(dot, column) + bounds
 
 
+def _conflicts_cell(dot: CapMapPoint | None) -> str:
+    if dot is None or dot.conflicts is None:
+        return NOTHING
+    return f"{format_percent(dot.conflicts)}, max {dot.siblings_max or NOTHING}"
+
+
 def make_cap_tables(dots: Sequence[CapMapPoint]) -> list[TextTable]:
     """A table for each fault, with the same rows as the chart."""
     shown = results_under_faults(dots)
@@ -177,22 +195,28 @@ def make_cap_tables(dots: Sequence[CapMapPoint]) -> list[TextTable]:
 def _table(dots: Sequence[CapMapPoint], rows: Sequence[str]) -> TextTable:
     by_mode = {dot.mode: dot for dot in dots}
 
+    has_shared_rows = any(quorum_name_of(dot) != dot.mode for dot in dots)
+
     def row(quorum: str) -> dict[str, str]:
         own = by_mode.get(quorum)
         last = by_mode.get(quorum + LWW)
         cells = {column.name: _cell(own, column) for column in COLUMNS}
         if own is None:
             cells |= {column.name: _cell(last, column) for column in COLUMNS[:-1]}
+        if has_shared_rows:
+            cells["lost with lww"] = _cell(last, COLUMNS[-1])
+        convergence = slowest_recovery(dot.convergence for dot in (own, last) if dot)
         return {
             describe_row_names(dots): make_printable(quorum),
             **cells,
-            "lost with lww": _cell(last, COLUMNS[-1]),
+            "conflicts": _conflicts_cell(own),
+            "time to converge": str(convergence or NOTHING),
         }
 
+    policies = ", with siblings and with last write wins (lww)" if has_shared_rows else ""
     return format_table(
         f"CAP map: {dots[0].fault}",
-        "The last two columns count acknowledged set additions that were lost, with siblings and"
-        f" with last write wins (lww). Parentheses show {CONFIDENCE_PERCENT}% confidence intervals."
-        f" {GUARANTEE_NOTE} {describe_sample(dots)}",
+        f"Losses count acknowledged set additions{policies}. {CONFLICTS_NOTE} Parentheses show"
+        f" {CONFIDENCE_PERCENT}% confidence intervals. {GUARANTEE_NOTE} {describe_sample(dots)}",
         map(row, rows),
     )

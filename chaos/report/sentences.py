@@ -108,8 +108,10 @@ def _fill(template: str, values: Mapping[str, object]) -> str:
             value = join_words(items) or "none"
         elif isinstance(value, Proportion):
             value = format_count(value)
-        elif isinstance(value, int | float | None):
-            value = pluralize(round(value or 0), noun) if noun else format_number(value, unit)
+        elif value is None:
+            value = f"an unknown number of {noun}s" if noun else format_number(value)
+        elif isinstance(value, int | float):
+            value = pluralize(round(value), noun) if noun else format_number(value, unit)
         text += f"{literal}{value}"
     return text
 

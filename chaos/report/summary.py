@@ -21,6 +21,7 @@ from chaos.checkers.recordings.modes import LINEARIZABLE_NAME, Conflicts
 from chaos.checkers.recordings.recording import CONDITION_FAILED, Trial
 from chaos.checkers.recordings.windows import fault_window, whole_fault_window
 from chaos.report.sentences import describe_findings
+from chaos.report.tables import CONFLICTS_NOTE
 from chaos.report.times import fault_spans, requests_under_load
 from chaos.report.words import NOTHING, format_count, make_printable
 from dynamo.core.reports.wording import pluralize
@@ -33,6 +34,9 @@ COLUMNS: Final = (
     "stale reads during",
     "stale reads after",
     "lost writes",
+    "conflicts, reads",
+    "conflicts, max",
+    "time to converge",
 )
 
 _BRIEF_EDGE_S: Final = 1.0
@@ -41,6 +45,7 @@ _MEASURES: Final[Mapping[str, Callable[[ClientImpact], Proportion]]] = {
     "Failed requests{period}": lambda row: row.during.failed,
     "Stale reads{period}": lambda row: row.during.stale,
     "Lost writes": lambda row: row.lost,
+    "Reads with conflicts": lambda row: row.conflicts,
 }
 
 
@@ -64,6 +69,8 @@ def summarize_run(
         if (rows := [row for row in findings.impact if row.trial == trial.name])
     )
     notes = [*_describe_sides(trials), *_describe_rejected_writes(trials)]
+    if any(row.conflicts.checked for row in findings.impact):
+        notes.append(CONFLICTS_NOTE)
     if not is_brief:
         notes += _explain_losses(trials, findings.impact)
         if any(NOTHING in row for table in tables for row in table.displayed_rows):
@@ -79,6 +86,16 @@ def summarize_run(
 def replace_tables(judgement: RunJudgement, tables: Iterable[SummaryTable]) -> RunJudgement:
     """The same judgement with other results tables."""
     return replace(judgement, summary=replace(judgement.summary, tables=tuple(tables)))
+
+
+def relabel_modes(judgement: RunJudgement, labels: Mapping[str, str]) -> RunJudgement:
+    """The same judgement, in whose displayed rows each key of `labels` is replaced by its value."""
+    printable = {make_printable(old): make_printable(new) for old, new in labels.items()}
+    tables = []
+    for table in judgement.summary.tables:
+        rows = [(printable.get(mode, mode), *rest) for mode, *rest in table.displayed_rows]
+        tables.append(replace(table, displayed_rows=tuple(rows)))
+    return replace_tables(judgement, tables)
 
 
 def _tabulate(
@@ -107,6 +124,9 @@ def _format_row(row: ClientImpact, labels: Mapping[str, str]) -> tuple[str, ...]
         format_count(row.during.stale),
         format_count(row.after.stale) if row.after else NOTHING,
         format_count(row.lost),
+        format_count(row.conflicts),
+        str(row.siblings_max or NOTHING),
+        str(row.convergence or NOTHING),
     )
 
 

@@ -1,9 +1,11 @@
 """Makes the headings and cells of a table from its named values."""
 
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from chaos.report.words import format_number, format_sample, split_unit
+
+CONFLICTS_NOTE: Final = "Conflicts are reads with siblings; max is the most values of one key."
 
 
 class TextTable(NamedTuple):

@@ -59,7 +59,7 @@ def show_judgement(
     footer = None
     if judgement.is_brief and judgement.verdict is Verdict.PASS and not details:
         summary = judgement.summary
-        body = Group(Text(summary.conclusion), *render_impact(summary, is_brief=True))
+        body = Group(Text(summary.conclusion), *render_impact(summary))
         footer = Text(" ").join(_summary_row(judgement.findings))
     else:
         body = Group(*_body(recording, judgement, details=details))

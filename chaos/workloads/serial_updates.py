@@ -1,10 +1,17 @@
 """Read-modify-write updates that never overlap on a key, so that no update is lost to a race."""
 
+from collections.abc import Collection, Mapping
 from random import Random
+from typing import Final
 
 from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.workloads.clients.lab_client import LabClient
-from chaos.workloads.workload import Workload
+from chaos.checkers.recordings.recording import Placement
+from chaos.workloads.clients.lab_client import LabClient, Reply
+from chaos.workloads.workload import Workload, assign_writers
+
+SELECTED_KEYS_MAX: Final = 16
+_CANDIDATE_KEYS: Final = 3 * SELECTED_KEYS_MAX
+"""`PreloadedUpdates` selects its keys from this many, if their placement matters."""
 
 
 class SerialUpdates(Workload):
@@ -28,3 +35,35 @@ class SerialUpdates(Workload):
         reply = await self._get(client, key, rng, intended_s)
         if reply.shown is not None:
             await self._put(client, key, rng, based_on=reply)
+
+
+class PreloadedUpdates(SerialUpdates):
+    """Serial updates of existing keys, which write even if their read failed.
+
+    Otherwise, a client that cannot reach a quorum would never try a write. With `minority`, it uses
+    up to `keys` keys that have the largest possible minority of their primaries on those nodes.
+    """
+
+    def __init__(self, mode: ConsistencyMode, *, keys: int, minority: Collection[str] = ()) -> None:
+        super().__init__(mode, keys=_CANDIDATE_KEYS if minority else keys)
+        self._keys_max = keys
+        self._minority = frozenset(minority)
+        self._last_replies: dict[str, Reply] = {}
+
+    async def prepare(self, clients: Mapping[str, LabClient]) -> None:
+        self._last_replies = await self._preload(assign_writers(self.keys, clients))
+
+    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
+        primaries = min((self.mode.n - 1) // 2, len(self._minority))
+        selected = [
+            key
+            for key in self.keys
+            if len(self._minority.intersection(placements[self.bucket, key].primaries)) == primaries
+        ]
+        self.keys = tuple(selected[: self._keys_max])
+
+    async def _update(self, client: LabClient, key: str, rng: Random, intended_s: float) -> None:
+        reply = await self._get(client, key, rng, intended_s)
+        if reply.is_ok:
+            self._last_replies[key] = reply
+        await self._put(client, key, rng, based_on=self._last_replies[key])

@@ -1,6 +1,7 @@
 """The first experiment's HTML report fits one screen, and agrees with the terminal and JSON."""
 
 import json
+import os
 import re
 import subprocess
 import sys
@@ -20,7 +21,9 @@ def run_directory(tmp_path_factory):
     out = tmp_path_factory.mktemp("lab")
     arguments = ["run", "cap", "--simulated", "--seed=1", f"--out={out}"]
     output = subprocess.check_output(
-        [sys.executable, "-c", _WITHOUT_CHARTS, *arguments], timeout=120
+        [sys.executable, "-c", _WITHOUT_CHARTS, *arguments],
+        env={**os.environ, "COLUMNS": "100"},  # a narrower table has a line for each mode's name
+        timeout=120,
     )
     [report] = out.glob("*/report.html")
     report.with_name("terminal.txt").write_bytes(output)

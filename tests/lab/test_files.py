@@ -79,10 +79,11 @@ def test_template_result_fits_one_screen_in_ascii_locale():
     assert len(lines) <= 40
     assert max(map(len, lines)) <= 80
     heading = (
-        r"failed requests +stale reads +lost\nmode +side +during +after +during +after +writes"
+        r"failed requests +stale reads +lost +conflicts +time to\n"
+        r" +side +during +after +during +after +writes +reads +max +converge"
     )
     assert re.search(heading, done.stdout)
-    assert "Sides: A = n1, n2; B = n3, n4, n5." in lines
+    assert "Sides: A = n1, n2; B = n3, n4, n5." in " ".join(done.stdout.split())
     assert "?" not in done.stdout
 
 

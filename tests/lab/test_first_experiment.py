@@ -19,6 +19,7 @@ from dynamo.core.buckets.property_registry import PropertyRegistry
 from tests.planted.bugs import counts_stand_ins_in_strict_mode
 from tests.unit.chaos.report.terminal_output import printed
 
+SCREEN_COLUMNS = 100
 SCREEN_LINES = 24
 NOTICE_LINES = 2
 """The lines after the result that name the proxy, and what a plain installation leaves out."""
@@ -42,7 +43,7 @@ def simulate(directory: Path, *, status: int) -> Path:
 def test_result_fits_one_screen_and_agrees_with_json(tmp_path):
     path = simulate(tmp_path, status=0)
     judgement = msgspec.json.decode(path.read_bytes(), type=RunJudgement)
-    lines = printed(load_recording(path.parent), judgement, terminal=True)
+    lines = printed(load_recording(path.parent), judgement, terminal=True, width=SCREEN_COLUMNS)
     assert len(lines) + NOTICE_LINES <= SCREEN_LINES, "\n".join(lines)
     screen = " ".join(" ".join(lines).replace("│", "").replace("*", "").split())
     [table] = judgement.summary.tables
@@ -119,6 +120,6 @@ def test_rows_labelled_sloppy_add_up_to_the_conclusion_and_json_keeps_its_wordin
     sloppy = [row for row in shown.summary.tables[0].displayed_rows if "sloppy" in row[0]]
     requests = sum(int(row[2].partition("/")[2]) for row in sloppy)
     assert f"served all {requests} requests" in shown.summary.conclusion
-    lines = printed(recording, shown, terminal=True)
+    lines = printed(recording, shown, terminal=True, width=SCREEN_COLUMNS)
     assert "PASS What a partition costs" in lines[0]
     assert len(lines) + NOTICE_LINES <= SCREEN_LINES, "\n".join(lines)

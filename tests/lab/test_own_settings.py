@@ -1,6 +1,7 @@
 """The lab measures a user's own settings, and can check such a run again."""
 
 import json
+import re
 import shutil
 import sys
 from pathlib import Path
@@ -70,10 +71,31 @@ def test_conclusion_claims_only_the_keys_and_the_period_that_were_measured(tmp_p
 def test_quorums_are_the_rows_of_the_map(tmp_path, command, field):
     run, _ = simulate(tmp_path, *command.split(), "--quorum=3/1/1", "--quorum=5/3/3")
     loose, majority = json.loads((run / "summary.json").read_text())["findings"][field]
-    assert (loose["mode"], majority["mode"]) == ("sloppy 3/1/1", "sloppy 5/3/3")
+    assert (loose["mode"], majority["mode"]) == ("sloppy 3/1/1 causal", "sloppy 5/3/3 causal")
     assert loose["unavailable"] < majority["unavailable"]
     assert loose["stale"] > majority["stale"] == 0
+    assert loose["lost"] == majority["lost"] == 0
+    assert loose["conflicts"] > 0
+    assert loose["siblings_max"] > 1
+    assert loose["convergence"]["outcome"] == "converged"
     assert (run / "charts/cap-map.png").exists()
+
+
+def test_documented_file_gives_the_results_of_cap(tmp_path, monkeypatch):
+    monkeypatch.setitem(sys.modules, "matplotlib", None)
+    page = (SAMPLE.parents[1] / "docs/learn/your-experiments.md").read_text()
+    [text] = [block for block in re.findall(r"```toml\n(.*?)```", page, re.S) if "serial" in block]
+    assert "lasts_s = 10" in text
+    file = tmp_path / "mine.toml"
+    file.write_text("report = []\n" + text.replace("lasts_s = 10", "lasts_s = 3"))
+    runs = [
+        simulate(tmp_path / kind, "run", name)[0] for kind, name in (("a", "cap"), ("b", str(file)))
+    ]
+    built_in, copy = (json.loads((run / "summary.json").read_text())["findings"] for run in runs)
+    assert copy["impact"] == built_in["impact"]
+    assert any(row["during"]["lost"]["affected"] for row in copy["impact"])
+    assert all(row["convergence"]["outcome"] == "converged" for row in copy["impact"])
+    assert "time to converge" in (runs[1] / "report.html").read_text()
 
 
 def test_experiment_file_report_draws_the_map(tmp_path):

@@ -47,12 +47,29 @@ BUCKET_TYPES: Final[dict[str, dict[str, object]]] = {
 """The properties of the lab's bucket types. Only key listings use a type's quorum, which is a
 strict R=2 for `siblings`. Other requests name their own."""
 
+POLICY_PROPERTIES: Final[dict[str, dict[str, object]]] = {
+    "siblings": {"allow_mult": True},
+    "lww": BUCKET_TYPES[Conflicts.LWW.value],
+    "latest": {"allow_mult": False},
+    "consistent": {"consistent": True},
+}
+"""The properties that give a bucket type each conflict policy."""
+
 UNTYPED: Final = "default"
 """The bucket type that stands for buckets without a type."""
 
 N: Final = 3
 
 LINEARIZABLE_NAME: Final = "linearizable"
+
+CAUSAL: Final = "causal"
+"""The policy of buckets without a type. It is measured with `ConsistencyMode.untyped`."""
+
+LATEST: Final = "latest"
+"""The policy of `allow_mult = false`. The rules of `Conflicts.LWW` apply to it."""
+
+POLICY_SYNONYMS: Final = {"last_write_wins": Conflicts.LWW.value}
+"""The lab's names for the values of `conflict_policy` that it abbreviates."""
 
 
 class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
@@ -63,7 +80,7 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
         w: how many replicas must store a write.
         sloppy: whether stand-ins take the place of replicas that cannot be reached.
         conflicts: how concurrent writes are resolved.
-        n: the number of replicas of a key. Fewer than three requires `Conflicts.SIBLINGS`.
+        n: the number of replicas of a key. Data types and Redis databases have three.
         token: a client sends the session token of its last response. Requires `Conflicts.SIBLINGS`.
         linearizable: the database has the property `linearizable_reads`. Only for Redis databases
             whose updates are linearizable.
@@ -74,6 +91,7 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
         untyped: its buckets have no type, and therefore the store's default policy, `causal`. That
             policy promises the same as `Conflicts.SIBLINGS` to a write with a context, so the mode
             has the same name and rules. After the preload, its workloads must send contexts.
+        policy: the conflict policy with which the name ends, if a user asked for it by name.
     """
 
     r: int
@@ -87,6 +105,7 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
     pw: int = 0
     label: str = ""
     untyped: bool = False
+    policy: str = ""
 
     @property
     def name(self) -> str:
@@ -94,13 +113,15 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
         if self.label:
             return self._labelled_name
         if self.linearizable or self.conflicts is Conflicts.CONSISTENT:
-            return LINEARIZABLE_NAME
+            return LINEARIZABLE_NAME if self.n == N else f"N={self.n} {LINEARIZABLE_NAME}"
         quorum = f"{'sloppy' if self.sloppy else 'strict'} {self.r}/{self.w}"
         quorum += f" PR={self.pr}" if self.pr else ""
         quorum += f" PW={self.pw}" if self.pw else ""
         quorum += "" if self.n == N else f" N={self.n}"
         quorum += " token" if self.token else ""
-        return quorum if self.conflicts is Conflicts.SIBLINGS else f"{quorum} {self.conflicts}"
+        if self.conflicts is Conflicts.SIBLINGS:
+            return quorum
+        return f"{quorum} {self.policy or self.conflicts}"
 
     @property
     def _labelled_name(self) -> str:
@@ -108,6 +129,8 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
         name = f"{self.label} {self.n}/{self.r}/{self.w}"
         name += f" PR={self.pr}" if self.pr else ""
         name += f" PW={self.pw}" if self.pw else ""
+        if self.policy:
+            return f"{name} {self.policy}"
         if self.conflicts is Conflicts.CONSISTENT:
             return f"{name} {LINEARIZABLE_NAME}"
         name += "" if self.sloppy else " strict"
@@ -120,7 +143,8 @@ class ConsistencyMode(msgspec.Struct, frozen=True, kw_only=True):
             return UNTYPED
         if self.label:
             return self.slug
-        return str(self.conflicts) if self.n == N else f"{self.conflicts}-{self.n}"
+        policy = self.policy or str(self.conflicts)
+        return policy if self.n == N else f"{policy}-{self.n}"
 
     @property
     def database_properties(self) -> dict[str, bool | int]:

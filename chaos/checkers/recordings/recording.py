@@ -220,13 +220,49 @@ class RecordedFault(msgspec.Struct, frozen=True, kw_only=True, rename={"descript
 class TrialEvent(msgspec.Struct, frozen=True, kw_only=True):
     """A named moment of a trial, also called a mark.
 
-    The usual names are `warm` (the load begins), `broken` (a fault has begun), `settled` (the nodes
-    have detected it), `healed` (all faults have ended), `quiet` (the load has ended), `converged`,
-    `ordered` (a membership change is requested) and `moved` (its rebalancing has ended).
+    The usual names are `warm` (the load begins), `broken` (a fault has begun), `detected` (all
+    nodes have noticed it), `settled` (they have had time to route around it), `healed` (all faults
+    have ended), `quiet` (the load has ended), `converged` (the replicas were identical after the
+    load), `ordered` (a membership change is requested) and `moved` (its rebalancing has ended).
     """
 
     name: str
     at_s: float
+
+
+class RecoveryOutcome(enum.StrEnum):
+    """How the observation of a recovery ended."""
+
+    CONVERGED = "converged"
+    INTERRUPTED = "interrupted"
+    """Another fault cut off a replica before the replicas had converged."""
+
+    NOT_CONVERGED = "not converged"
+
+
+class Recovery(msgspec.Struct, frozen=True, kw_only=True):
+    """How one bucket recovered from one fault.
+
+    The bucket has converged once every primary holds, or has superseded, every version that any
+    node held for its keys when the fault ended.
+
+    Attributes:
+        mode: the name of the bucket's `ConsistencyMode`.
+        healed_s: when the fault ended.
+        behind_s: when a primary was last seen to lack such a version; `healed_s` if none was.
+        until_s: when all primaries had been seen to be up to date, or the observation ended.
+        keys: how many keys the bucket has.
+        watched: how many of them were observed.
+    """
+
+    mode: str
+    bucket: str
+    outcome: RecoveryOutcome
+    healed_s: float
+    behind_s: float
+    until_s: float
+    keys: int
+    watched: int
 
 
 class ClusterSample(msgspec.Struct, frozen=True, kw_only=True):
@@ -318,6 +354,7 @@ class TrialMetadata(msgspec.Struct, frozen=True, kw_only=True):
         converged_after_s: from `healed` (or `quiet`, if later) until all watched replicas were
             equal and no hint was left, without a read; None if that was not seen.
         convergence_s_max: how long that may take.
+        recoveries: how each bucket recovered from each fault, while the load continued.
         cut_short: why the script stopped early; "" if it finished.
         lab_error: why the lab could not set up the trial, finish it or read its final state;
             "" if it could. This makes the trial INVALID.
@@ -342,6 +379,7 @@ class TrialMetadata(msgspec.Struct, frozen=True, kw_only=True):
     probes: tuple[SelfTestResult, ...] = ()
     converged_after_s: float | None = None
     convergence_s_max: float = 60.0
+    recoveries: tuple[Recovery, ...] = ()
     cut_short: str = ""
     lab_error: str = ""
     problems: tuple[str, ...] = ()

@@ -91,10 +91,15 @@ def check_reads_after_healing(trial: Trial) -> Iterator[Finding]:
         stale_at_s=stale_at_s,
         pending_hints=pending,
     )
+    last_stale_s = max([0.0, *stale_at_s])
+    last_read_s = max((read.at_s for read in reads), default=healed_s) - healed_s
+    left = next((hints for at_s, hints in reversed(pending) if at_s <= last_read_s), 0.0)
+    # While hints are pending, such stale reads end only because the load does.
+    is_cut_short = last_stale_s >= FRESH_AFTER_S and left > 0
     yield from make_measurements(
         stale_reads_after_healing=sum(read.is_stale for read in covered),
         hints_pending_during_the_check=backlog,
-        until_the_last_stale_read_s=max([0.0, *stale_at_s]),
+        until_the_last_stale_read_s=None if is_cut_short else last_stale_s,
     )
     yield make_observation(
         "With {title}, {stale_reads_after_healing} of {reads:read} were stale from {fresh_s} after"
@@ -146,9 +151,17 @@ def _separate_first_seconds(table: SummaryTable, trial: Trial) -> SummaryTable:
     covered = [row.after for row in impact if row.after]
     rows = []
     for row, after in zip(table.displayed_rows, covered, strict=True):
-        mode, side, failed, _, stale, _, lost = row
+        mode, side, failed, _, stale, _, *rest = row
         rows.append(
-            (mode, side, failed, format_count(after.failed), stale, format_count(after.stale), lost)
+            (
+                mode,
+                side,
+                failed,
+                format_count(after.failed),
+                stale,
+                format_count(after.stale),
+                *rest,
+            )
         )
     early_failed = _subtract([part.failed for part in whole], [part.failed for part in covered])
     early_stale = _subtract([part.stale for part in whole], [part.stale for part in covered])
@@ -216,6 +229,7 @@ class AfterHealing(Experiment):
                 node={**_THROTTLED, "hints_before_reads": is_enabled},
                 calm_s=0.5,
                 after_s=_AFTER_S,
+                loads_until_recovered=False,  # both trials must count the same period
                 light_sampling=True,
                 latency_spikes=False,
             )

@@ -8,12 +8,9 @@ Clients take turns to read and then overwrite a key. Without the partition, no u
 conditional write is rejected, so the table shows only what the partition costs.
 """
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from random import Random
 from typing import Final
-
-import msgspec
 
 from chaos.checkers.findings import (
     ClientImpact,
@@ -24,32 +21,27 @@ from chaos.checkers.findings import (
 )
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.modes import (
-    BUCKET_TYPES,
     CONSISTENT,
     DEFAULT_BUCKET,
     SLOPPY_LWW,
     STRICT,
     ConsistencyMode,
 )
-from chaos.checkers.recordings.recording import Placement, Recording, Trial
+from chaos.checkers.recordings.recording import Recording, Trial
 from chaos.checkers.recordings.windows import Window, fault_window
 from chaos.checkers.rules.coverage import HINT, UNMET
 from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.impact import measure_impact
-from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
+from chaos.experiments.trial.plan import MAJORITY, MINORITY, NODES, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import PAST, CutKind, preferred_cut
 from chaos.faults.schedule import schedule_after_detection
-from chaos.report.summary import replace_tables
+from chaos.report.summary import relabel_modes
 from chaos.report.words import format_count
-from chaos.workloads.clients.lab_client import LabClient
-from chaos.workloads.serial_updates import SerialUpdates
-from chaos.workloads.workload import assign_writers
+from chaos.workloads.serial_updates import PreloadedUpdates
 from dynamo.core.reports.wording import pluralize
 
-MINORITY: Final = "minority"
-MAJORITY: Final = "majority"
 SIDES: Final = {MINORITY: NODES[:2], MAJORITY: NODES[2:]}
 
 MINORITY_FAILS: Final = Rule(
@@ -65,39 +57,12 @@ _RELABELLED: Final = {_MODE_LABELS[DEFAULT_BUCKET.name]: "sloppy (default bucket
 """Applies only if the recording shows that the row was measured in a bucket without a type."""
 _SLOPPY_MODES: Final = (SLOPPY_LWW.name, DEFAULT_BUCKET.name)
 
-_BUCKET_TYPES: Final = BUCKET_TYPES | {CONSISTENT.bucket_type: {"consistent": True}}
-
-_CANDIDATE_KEYS: Final = 48
 _KEYS: Final = 16
 """Enough that some keys stay idle while the minority side's requests wait for their timeouts."""
 _RATE_HZ: Final = 8
 """Updates per second in each mode. An update is a read and a write."""
 _PARTITION_S: Final = 10
 _AFTER_S: Final = 4
-
-
-class _DividedUpdates(SerialUpdates):
-    """Updates of keys with as many primaries on the minority side as still make a minority."""
-
-    async def prepare(self, clients: Mapping[str, LabClient]) -> None:
-        self._last_replies = await self._preload(assign_writers(self.keys, clients))
-
-    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
-        minority = set(SIDES[MINORITY])
-        primaries = (self.mode.n - 1) // 2
-        divided = [
-            key
-            for key in self.keys
-            if len(minority.intersection(placements[self.bucket, key].primaries)) == primaries
-        ]
-        self.keys = tuple(divided[:_KEYS])
-
-    async def _update(self, client: LabClient, key: str, rng: Random, intended_s: float) -> None:
-        reply = await self._get(client, key, rng, intended_s)
-        if reply.is_ok:
-            self._last_replies[key] = reply
-        # Write even if the read failed. Otherwise, the minority side would try no strict write.
-        await self._put(client, key, rng, based_on=self._last_replies[key])
 
 
 def check_minority_fails(trial: Trial) -> RuleOutcome:
@@ -206,33 +171,27 @@ class CapTradeOff(Experiment):
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         # This is also the order of the findings in `summary.json`, so add new modes at the end.
         modes = (DEFAULT_BUCKET, STRICT, CONSISTENT, SLOPPY_LWW)
-        return (plan_partition(modes, _BUCKET_TYPES, cuts, seed),)
+        return (plan_partition(modes, cuts, seed),)
 
     def prepare_for_display(self, judgement: RunJudgement, recording: Recording) -> RunJudgement:
-        if not any(DEFAULT_BUCKET in trial.head.modes for trial in recording.trials):
-            return super().prepare_for_display(judgement, recording)
-        tables = []
-        for table in judgement.summary.tables:
-            rows = [(_RELABELLED.get(mode, mode), *rest) for mode, *rest in table.displayed_rows]
-            tables.append(msgspec.structs.replace(table, displayed_rows=tuple(rows)))
-        return super().prepare_for_display(replace_tables(judgement, tables), recording)
+        if any(DEFAULT_BUCKET in trial.head.modes for trial in recording.trials):
+            judgement = relabel_modes(judgement, _RELABELLED)
+        return super().prepare_for_display(judgement, recording)
 
 
 def plan_partition(
     modes: Sequence[ConsistencyMode],
-    bucket_types: Mapping[str, Mapping[str, object]],
     cuts: Sequence[str],
     seed: int,
 ) -> TrialPlan:
     """The trial that sends the same updates in each mode while the network is partitioned."""
     cut = preferred_cut(cuts)
     split = Fault.of("split", *SIDES.values(), how=cut)
-    loads = load_per_mode(modes, _DividedUpdates, _RATE_HZ, keys=_CANDIDATE_KEYS)
+    loads = load_per_mode(modes, PreloadedUpdates, _RATE_HZ, keys=_KEYS, minority=SIDES[MINORITY])
     return TrialPlan(
         name="partition",
         title=f"links {PAST[CutKind(cut)]}",
         sides=SIDES,
-        cluster={"bucket_types": bucket_types},
         load=[replace(load, seed=str(seed)) for load in loads],
         faults=(schedule_after_detection(split, _PARTITION_S),),
         after_s=_AFTER_S,

@@ -10,6 +10,7 @@ from chaos.checkers.findings import (
     Findings,
     Observation,
     Proportion,
+    RunJudgement,
     collect_findings,
     make_observation,
     sum_proportions,
@@ -18,12 +19,13 @@ from chaos.checkers.recordings.modes import BUCKET_TYPES, ConsistencyMode
 from chaos.checkers.recordings.recording import Operation, Recording, Trial
 from chaos.checkers.recordings.windows import requests_in, whole_fault_window
 from chaos.checkers.support.messages import join_words
-from chaos.experiments.catalogue.cap import MAJORITY, MINORITY, SIDES, CapTradeOff, plan_partition
-from chaos.experiments.chosen_quorums import QUORUM_LABEL, ChosenQuorums
+from chaos.experiments.catalogue.cap import SIDES, CapTradeOff, plan_partition
+from chaos.experiments.chosen_quorums import ChosenQuorums
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import check_predicted_availability
 from chaos.experiments.measurements.impact import measure_impact, measure_impact_map
-from chaos.experiments.trial.plan import TrialPlan
+from chaos.experiments.trial.plan import MAJORITY, MINORITY, TrialPlan
+from chaos.report.summary import relabel_modes
 from chaos.report.words import format_count
 
 _TOTAL_RATE_HZ_MAX: Final = 48
@@ -37,8 +39,8 @@ class ChosenCapTradeOff(Experiment):
     name = CapTradeOff.name
     displayed_title = CapTradeOff.displayed_title
     footnote = (
-        "Rows show N/R/W. Each key has the largest possible minority of its primaries on the"
-        " minority side."
+        "Rows show N/R/W, the kind of quorum and the conflict policy. Each key has the largest"
+        " possible minority of its primaries on the minority side."
     )
     hypothesis = (
         "During a network partition, each setting either fails requests or returns stale reads."
@@ -63,10 +65,11 @@ class ChosenCapTradeOff(Experiment):
 
     def plan_trials(self, cuts: Sequence[str], seed: int) -> tuple[TrialPlan, ...]:
         modes = self.chosen.modes
-        plan = plan_partition(modes, {**BUCKET_TYPES, **self.chosen.bucket_types}, cuts, seed)
+        plan = plan_partition(modes, cuts, seed)
+        cluster = {"bucket_types": {**BUCKET_TYPES, **self.chosen.bucket_types}}
         rate_hz_max = _TOTAL_RATE_HZ_MAX / len(modes)
         load = [replace(flow, rate_hz=min(flow.rate_hz, rate_hz_max)) for flow in plan.load]
-        return (replace(plan, load=load),)
+        return (replace(plan, load=load, cluster=cluster),)
 
     def conclude(self, recording: Recording) -> Findings:
         [trial] = recording.trials
@@ -80,6 +83,9 @@ class ChosenCapTradeOff(Experiment):
         )
         points = measure_impact_map(trial, "a partition, for keys mostly on the majority side")
         return msgspec.structs.replace(found, impact_map=tuple(points))
+
+    def prepare_for_display(self, judgement: RunJudgement, recording: Recording) -> RunJudgement:
+        return super().prepare_for_display(relabel_modes(judgement, self.chosen.labels), recording)
 
 
 def _describe_failures(trial: Trial) -> Iterator[Observation]:
@@ -123,14 +129,18 @@ def _describe_anomalies(trial: Trial) -> Iterator[Observation]:
     impact = list(measure_impact(trial))
     stale = []
     lost = []
+    conflicts = []
     for mode in trial.head.modes:
         rows = [row for row in impact if row.mode == mode.name]
         if sum_proportions(row.during.stale for row in rows).affected:
             stale.append(_short_name(mode))
         if sum_proportions(row.lost for row in rows).affected:
             lost.append(_short_name(mode))
+        if sum_proportions(row.conflicts for row in rows).affected:
+            conflicts.append(_short_name(mode))
     yield _list_modes("Stale reads during the partition", stale)
     yield _list_modes("Lost writes", lost)
+    yield _list_modes("Reads with conflicts", conflicts)
 
 
 def _count_failures(requests: Sequence[Operation], mode: ConsistencyMode, side: str) -> Proportion:
@@ -139,7 +149,7 @@ def _count_failures(requests: Sequence[Operation], mode: ConsistencyMode, side: 
 
 
 def _short_name(mode: ConsistencyMode) -> str:
-    return mode.name if mode.label == QUORUM_LABEL else mode.label
+    return mode.name if mode.policy else mode.label
 
 
 def _list_modes(heading: str, names: Sequence[str]) -> Observation:

@@ -22,6 +22,7 @@ from chaos.experiments.experiment import Experiment, conclude_each_trial
 from chaos.experiments.measurements import availability
 from chaos.experiments.measurements.moves import measure_requests_by_phase
 from chaos.experiments.trial.plan import NODES, TrialPlan, load_per_mode
+from chaos.experiments.trial.sampling import INTERVAL_S
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import schedule_after_detection
 from chaos.report.times import count_answered, percent_answered
@@ -102,6 +103,12 @@ def check_seen_up_again(trial: Trial) -> Iterator[Finding]:
     unknown = "" if pause.ended else "the node never resumed"
     yield RESUMED_NODE_IS_UP.judge(trial, 1, numbers, holds=holds, unknown=unknown)
     yield Measurement("until_all_saw_all_as_up_s", after_s)
+    if after_s is not None:
+        yield make_observation(
+            "All nodes saw each other as up within {until_all_saw_all_as_up_s} after that, in"
+            " samples taken every {interval_s}.",
+            interval_s=INTERVAL_S,
+        )
 
 
 def _requests_to_others(

@@ -92,7 +92,7 @@ def check_hints_suffice(trial: Trial) -> Iterator[Finding]:
         survived=delivered,
     )
     took = "did not converge" if after_s is None else "converged in {until_replicas_converged_s}"
-    yield make_observation(f"The replicas {took}.")
+    yield make_observation(f"After the last restart, without load, the replicas {took}.")
 
 
 class HintedHandoff(Experiment):

@@ -32,7 +32,7 @@ from chaos.experiments.chosen_quorums import ChosenQuorums
 from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements import additions
 from chaos.experiments.measurements.availability import check_predicted_availability
-from chaos.experiments.measurements.impact import interval_of
+from chaos.experiments.measurements.impact import add_conflicts_and_convergence, interval_of
 from chaos.experiments.trial.plan import NODES, ClientPlan, LoadSpec, TrialPlan, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.links import CutKind, preferred_cut
@@ -145,8 +145,8 @@ def measure_cap_map_points(
     """Yield each mode's percentages of failed requests, stale reads and lost writes.
 
     Requests count from the start of the fault with `whole_fault`, and otherwise from its detection.
-    Lost writes count over the whole trial. To keep the modes comparable, a read that only lacks a
-    concurrent sibling does not count as stale.
+    Lost writes count over the whole trial, and conflicts among the reads of registers and sets.
+    To keep the modes comparable, a read that only lacks a concurrent sibling is not stale.
     """
     window_of = whole_fault_window if whole_fault else steady_fault_window
     unanswered, stale, lost = (defaultdict[str, list[_Case]](list) for _ in range(3))
@@ -169,7 +169,7 @@ def measure_cap_map_points(
         losses = estimate_proportion(added)
         staleness = estimate_proportion(stale[mode.name])
         if asked or added:
-            yield CapMapPoint(
+            point = CapMapPoint(
                 mode=mode.name,
                 fault=fault,
                 unavailable=refusals.percent if asked else None,
@@ -184,6 +184,7 @@ def measure_cap_map_points(
                 else None,
                 lost_interval=interval_of(losses, is_promised=mode.conflicts is not Conflicts.LWW),
             )
+            yield add_conflicts_and_convergence(point, trials)
 
 
 def _additions(trial: Trial, mode: ConsistencyMode) -> Iterator[_Case]:

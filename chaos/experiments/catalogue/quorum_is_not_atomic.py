@@ -223,20 +223,22 @@ def _drawn(
         title=f"{tried.mode.name}: the history of {place[1]} is not linearizable",
         description=(
             f"{clearest.description} {place[1]} is stored on {' '.join(primaries)};"
-            f" {asked}.{_why(proof)}"
+            f" {asked}.{_why(proof, tried.mode)}"
         ),
         operations=tuple(op.index for op in own if op.invoked_s <= seen_s),
         highlight=clearest.operations,
     )
 
 
-def _why(proof: Sequence[Operation]) -> str:
+def _why(proof: Sequence[Operation], mode: ConsistencyMode) -> str:
     """Explain the proof: the write was either acknowledged or still in flight."""
     write = max((op for op in proof if op.is_write), key=attrgetter("invoked_s"), default=None)
     reads = [op for op in proof if not op.is_write]
     if write is None or not reads:
         return ""
     if write.returned_s <= reads[-1].invoked_s:
+        if mode != ONE:
+            return " The write had been acknowledged before the read began."
         return (
             " The write had been acknowledged by one primary, and the read went to a different one."
         )

@@ -37,7 +37,13 @@ def check_read_repair(trial: Trial) -> Iterator[Finding]:
     yield READ_REPAIRS_ALL_REPLICAS.judge(
         trial, before, {"after_the_reads": after}, holds=not after, unknown=unknown
     )
-    yield from make_measurements(keys_that_differed=before, keys_left_after_the_reads=after)
+    yield from make_measurements(
+        keys_that_differed=trial.head.figures.get(BEHIND),
+        keys_left_after_the_reads=trial.head.figures.get(LEFT),
+    )
+    if unknown:
+        yield make_observation("The replicas were not compared after the reads.")
+        return
     yield make_observation(
         "{keys_that_differed} of {keys} keys differed when the node restarted, and"
         " {keys_left_after_the_reads} still differed after each was read once.",
@@ -71,6 +77,7 @@ class ReadRepair(Experiment):
                 load=load_per_mode((STRICT,), Registers, 80, keys=KEYS, read_fraction=0.0),
                 faults=[ScheduledFault(Fault.of("kill", Random(seed).choice(NODES)), lasts_s=4.0)],
                 after_s=0.0,
+                loads_until_recovered=False,  # only the reads that follow may repair the node
                 node={"anti_entropy": False, "hinted_handoff": False, "hint_age_s_max": 1.0},
             ),
         )

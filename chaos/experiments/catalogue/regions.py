@@ -120,9 +120,11 @@ class TwoRegions(Experiment):
         lost = check_loss_within_lag(recording.trials[1])
         template = (
             "With the link cut, {failed} of {sent:request} failed. When region us was lost,"
-            " {lost:write} had not been replicated, the oldest being {oldest_s} old. The region"
-            " had reported a lag of {reported_lag_s}."
+            " {lost:write} had not been replicated"
         )
+        if lost.checked:
+            template += ", the oldest being {oldest_s} old"
+        template += ". The region had reported a lag of {reported_lag_s}."
         counts = {"failed": len(cut.breaches), "sent": cut.checked, "lost": lost.checked}
         return collect_findings([make_observation(template, **counts, **lost.numbers)])
 

@@ -55,16 +55,14 @@ def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
         sick, dead = trials
         asked = _requests(trials[0], mode)
         answered = percent_answered(asked) or 0.0
-        sick_ms, dead_ms = (
-            latency_quantile_ms(_requests(trial, mode), 0.99) or 0.0 for trial in trials
-        )
+        sick_ms, dead_ms = (latency_quantile_ms(_requests(trial, mode), 0.99) for trial in trials)
         share = {"answered_percent": answered}
         speed = {"p99_ms": sick_ms, "dead_p99_ms": dead_ms}
         rule = _for_protocol(AVAILABLE_WITH_SLOW_NODE, protocol)
         holds = answered >= ANSWERED_PERCENT_MIN
         yield rule.judge(sick, len(asked), share, holds=holds)
         rule = _for_protocol(TAIL_LATENCY_IS_BOUNDED, protocol)
-        holds = sick_ms <= P99_FACTOR_MAX * dead_ms
+        holds = (sick_ms or 0.0) <= P99_FACTOR_MAX * (dead_ms or 0.0)
         yield rule.judge(sick, len(asked) if sick_ms else 0, speed, holds=holds)
         yield Measurement("requests_answered_percent", answered, trial=sick.name, group=protocol)
         yield Measurement("p99_ms", sick_ms, trial=sick.name, group=protocol)
@@ -77,9 +75,9 @@ def compare_with_dead_node(trials: Sequence[Trial]) -> Iterator[Finding]:
         }
         yield Observation(
             "From the start of the fault, {whole_fault_answered} {protocol} requests"
-            " succeeded, with a p99 of {whole_fault_p99_ms}. After detection, the p99 was {p99_ms},"
-            " compared with {dead_p99_ms} for a dead node.",
-            {"protocol": protocol, **share, **speed, **overall},
+            " succeeded, with a p99 of {whole_fault_p99_ms}. From {from_s} into the fault, the p99"
+            " of successful requests was {p99_ms}, compared with {dead_p99_ms} for a dead node.",
+            {"protocol": protocol, "from_s": NOTICED_S, **share, **speed, **overall},
         )
 
 

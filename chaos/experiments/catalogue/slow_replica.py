@@ -136,9 +136,9 @@ def measure_added_latency(trial: Trial) -> Iterator[Finding]:
 def _table(found: _Sorted) -> Table:
     return Table(
         "Which requests wait for the slow node",
-        "Median / 99th percentile in milliseconds. Only a request for all three primaries waits"
-        " for the slowest. The last column shows writes that would normally be forwarded to the"
-        " slow node. With hedging, another primary coordinates them.",
+        "Median / 99th percentile in milliseconds. Only a request for all three primaries should"
+        " wait for the slowest. The last column shows writes that would normally be forwarded to"
+        " the slow node. With hedging, another primary should coordinate them.",
         [
             {"": f"{mode.name}, {action}s"}
             | {

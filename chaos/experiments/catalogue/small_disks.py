@@ -41,6 +41,7 @@ DATABASE: Final = 9
 RECOVERY_S_MAX: Final = 300.0
 
 REFUSED: Final = "writes refused for space while ten times the disk was written"
+ATTEMPTED: Final = "large writes"
 FAILED: Final = "writes that failed for another reason"
 FITTED: Final = "keys written before the first refusal"
 RECOVERED_S: Final = "from the heal until the space was free"
@@ -61,7 +62,8 @@ def check_free_space(trial: Trial) -> Iterator[Finding]:
     refused = figures.get(REFUSED)
     recovered_s = figures.get(RECOVERED_S)
     unknown = "nothing was written" if refused is None else ""
-    answered = max(LARGE_KEYS - int(figures.get(FAILED, 0)), 0)
+    attempted = int(figures.get(ATTEMPTED, LARGE_KEYS))
+    answered = max(attempted - int(figures.get(FAILED, 0)), 0)
     yield LARGE_WRITES_FIT.judge(
         trial, answered, {"refused": refused}, holds=not refused, unknown=unknown
     )
@@ -69,11 +71,14 @@ def check_free_space(trial: Trial) -> Iterator[Finding]:
     names |= {EVICTED: "keys_evicted", RECOVERED_S: "from_the_heal_until_the_space_was_free_s"}
     yield from (Measurement(name, figures[key]) for key, name in names.items() if key in figures)
     template = "When {title}, {refused} of {writes} large writes were rejected for lack of space."
-    yield make_observation(template, title=trial.head.title, refused=refused, writes=LARGE_KEYS)
+    yield make_observation(template, title=trial.head.title, refused=refused, writes=attempted)
     if FITTED in figures:
         numbers = {"free_after_s": recovered_s}
         yield DISK_SPACE_IS_RECLAIMED.judge(trial, 1, numbers, holds=recovered_s is not None)
-        yield make_observation("There was then room for {keys_that_fitted:small key}.")
+        yield make_observation(
+            "With the small keys that followed, {keys_that_fitted:key} were written before the"
+            " disks were full."
+        )
 
 
 class SmallDisks(Experiment):
@@ -134,6 +139,7 @@ class SmallDisks(Experiment):
                 await stage.wait_until_noticed()
                 stage.say("writing ten times the disk capacity")
                 await asyncio.gather(*(writer.write_large(evicts=evicts) for writer in writers))
+                stage.figures[ATTEMPTED] = sum(writer.stored + writer.failed for writer in writers)
                 stage.figures[REFUSED] = sum(writer.refused for writer in writers)
                 stage.figures[FAILED] = sum(writer.failed - writer.refused for writer in writers)
                 if evicts:

@@ -1,7 +1,7 @@
 """Measures what an experiment file's faults cost, and checks the file's expectations.
 
-The costs are failed requests, stale reads and lost writes. Some of them also occur without any
-fault, so they are reported next to the results of a fault-free baseline trial.
+`impact.py` defines the costs. Some of them also occur without any fault, so they are reported next
+to the results of a fault-free baseline trial.
 """
 
 from collections.abc import Iterator, Mapping, Sequence
@@ -9,8 +9,7 @@ from typing import Final, NamedTuple
 
 from chaos.checkers.findings import Finding, Observation, Proportion, Table
 from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
-from chaos.checkers.recordings.modes import Conflicts
-from chaos.checkers.recordings.recording import Operation, Trial
+from chaos.checkers.recordings.recording import Operation, RecoveryOutcome, Trial
 from chaos.checkers.recordings.windows import (
     TAIL_S,
     Window,
@@ -18,16 +17,23 @@ from chaos.checkers.recordings.windows import (
     fault_window,
     whole_fault_window,
 )
-from chaos.checkers.rules import lost_writes
-from chaos.checkers.rules.last_write_wins import find_lost_updates
-from chaos.checkers.rules.staleness import check_reads_for_staleness, reads_in_window
+from chaos.checkers.rules.staleness import reads_in_window
 from chaos.checkers.support.messages import join_words
 from chaos.checkers.support.missed_writes import acknowledged_writes
 from chaos.checkers.support.objects import select_by_conflict_mode
-from chaos.experiments.file_format import Quorum
+from chaos.experiments.file_format import UNLIMITED, Quorum
 from chaos.experiments.measurements.availability import load_end_s
+from chaos.experiments.measurements.impact import (
+    PLAIN_OBJECTS,
+    check_conflicts,
+    check_reads,
+    check_writes,
+    count_most_siblings,
+)
+from chaos.report.recovery import measure_recovery
 from chaos.report.times import fault_spans, requests_under_load
 from chaos.report.words import percent
+from dynamo.core.reports.wording import pluralize
 
 
 class _Cost(NamedTuple):
@@ -55,7 +61,15 @@ _COSTS: Final = {
         "was acknowledged and then lost",
         "was not lost",
     ),
+    "conflicts": _Cost("read", "reads return siblings", "returned siblings", "had no conflict"),
 }
+"""The costs that are percentages of requests."""
+
+_AMOUNTS: Final = {
+    "siblings": "the key with the most siblings has {range}",
+    "convergence_s": "replicas converge in {range} s",
+}
+"""The wording of the other costs."""
 
 
 class _Case(NamedTuple):
@@ -72,9 +86,12 @@ _CasesByCost = Mapping[str, Sequence[_Case]]
 def describe_expectation(quorum: Quorum, cost: str) -> str:
     """An expectation in words, such as `with sloppy 2/2, at most 5% of reads are stale`."""
     least, most = quorum.expect.ranges()[cost]
-    share = f"at least {least:g}" if most == 100 else f"{least:g} to {most:g}"
-    share = share if least else f"at most {most:g}"
-    return f"with {quorum.mode.name}, {share}% of {_COSTS[cost].clause}"
+    is_open = most == (100 if cost in _COSTS else UNLIMITED)
+    allowed = f"at least {least:g}" if is_open else f"{least:g} to {most:g}"
+    allowed = allowed if least else f"at most {most:g}"
+    if cost in _AMOUNTS:
+        return f"with {quorum.mode.name}, {_AMOUNTS[cost].format(range=allowed)}"
+    return f"with {quorum.mode.name}, {allowed}% of {_COSTS[cost].clause}"
 
 
 def measure_costs(
@@ -94,8 +111,14 @@ def measure_costs(
         cases = results[checked][number]
         yield from _summarize(quorum, cases, results[whole][number], usual[number])
         for cost in quorum.expect.ranges():
-            remark = "counted after detection" if excludes_start and cost != "lost" else ""
+            if cost in _AMOUNTS:
+                yield _check_amount(trial, quorum, cost)
+                continue
+            is_partial = excludes_start and cost in ("refused", "stale")
+            remark = "counted after detection" if is_partial else ""
             yield _check_expectation(trial, quorum, cost, cases[cost], remark)
+            if is_partial:
+                yield from _explain_window(quorum, cost, cases[cost], results[whole][number][cost])
     for quorum, cases in zip(quorums, after, strict=True):
         yield from _summarize_recovery(quorum, cases)
     yield _tabulate("What the faults cost", checked, quorums, results[checked], usual)
@@ -129,6 +152,24 @@ def _summarize(
     if clauses:
         template = f"With {{mode}}, {join_words(clauses)}."
         yield Observation(template, {"mode": quorum.mode.name, **shares}, is_detail=True)
+
+
+def _explain_window(
+    quorum: Quorum, cost: str, checked: Sequence[_Case], whole: Sequence[_Case]
+) -> Iterator[Observation]:
+    """Explain a verdict that the table, which covers the whole fault, seems to contradict."""
+    least, most = quorum.expect.ranges()[cost]
+    shares = (_affected_percent(checked), _affected_percent(whole))
+    if len({least <= share <= most for share in shares if share is not None}) > 1:
+        yield Observation(
+            f"With {{mode}}, {{checked}} {_COSTS[cost].clause} after the fault is detected, and"
+            " {whole} during the whole fault. The file's limit applies only after detection.",
+            {
+                "mode": quorum.mode.name,
+                "checked": _count_affected(checked),
+                "whole": _count_affected(whole),
+            },
+        )
 
 
 def _summarize_recovery(quorum: Quorum, after: _CasesByCost) -> Iterator[Observation]:
@@ -168,7 +209,38 @@ def _check_expectation(
     rule = Rule(describe_expectation(quorum, cost), _COSTS[cost].subject, needs_cases=True)
     breaches = [_describe_example(case, _COSTS[cost]) for case in examples]
     numbers = {f"{cost}_percent": share}
-    return rule.judge(trial, len(cases), numbers, breaches=breaches, remark=remark)
+    unknown = _describe_unchecked_writes(trial, quorum, cases) if cost == "lost" else ""
+    return rule.judge(trial, len(cases), numbers, breaches=breaches, unknown=unknown, remark=remark)
+
+
+def _describe_unchecked_writes(trial: Trial, quorum: Quorum, cases: Sequence[_Case]) -> str:
+    """A limit on lost writes holds only if the fate of every acknowledged write is known."""
+    writes = acknowledged_writes(select_by_conflict_mode(trial, *PLAIN_OBJECTS).operations)
+    unchecked = sum(write.mode == quorum.mode.name for write in writes) - len(cases)
+    return f"{pluralize(unchecked, 'acknowledged write')} could not be checked" if unchecked else ""
+
+
+def _check_amount(trial: Trial, quorum: Quorum, cost: str) -> RuleOutcome:
+    """Check the expected number of siblings, or the expected time to converge."""
+    least, most = quorum.expect.ranges()[cost]
+    rule = Rule(describe_expectation(quorum, cost), "measurement", needs_cases=True)
+    if cost == "siblings":
+        siblings = count_most_siblings(trial, quorum.mode.name)
+        if siblings is None:
+            return rule.judge(trial)
+        return rule.judge(trial, 1, {"most_siblings": siblings}, holds=least <= siblings <= most)
+    time = measure_recovery(trial, quorum.mode.name)
+    if time is None:
+        return rule.judge(trial, unknown="the time to converge was not measured")
+    if time.is_upper_bound and (time.seconds > most or 0 < least <= time.seconds):
+        return rule.judge(trial, unknown=f"the lab could only measure the time as {time}")
+    if time.has_converged:
+        numbers = {"time_to_converge_s": time.seconds}
+        return rule.judge(trial, 1, numbers, holds=least <= time.seconds <= most)
+    remark = f"the replicas had not converged after {time.seconds:.1f} s"
+    if time.outcome is RecoveryOutcome.INTERRUPTED and time.seconds <= most:
+        return rule.judge(trial, unknown=f"{remark}, when the next fault began")
+    return rule.judge(trial, 1, holds=False, remark=remark)
 
 
 def _describe_example(case: _Case, cost: _Cost) -> Breach:
@@ -203,7 +275,7 @@ def _tabulate(
         records.append(record)
     description = (
         f"Requests and successful reads are counted from {window.description}, and acknowledged"
-        " writes over the whole trial."
+        " writes over the whole trial. Conflicts are counted from the start of the fault."
     )
     if any(baselines):
         description += " The baseline trial ran the same load without faults."
@@ -219,10 +291,8 @@ def _collect_baseline_cases(trial: Trial | None, quorums: Sequence[Quorum]) -> l
 
 def _collect_cases(trial: Trial, window: Window, quorums: Sequence[Quorum]) -> list[_CasesByCost]:
     """For each quorum setting, the requests that could have incurred each cost."""
-    values = select_by_conflict_mode(trial, Conflicts.SIBLINGS, Conflicts.LWW).operations
-    by_index = {op.index: op for op in values}
-    reads = reads_in_window(check_reads_for_staleness(values, trial.head.modes), *window)
-    lost = lost_writes.find_lost_writes(trial).union(*find_lost_updates(trial).lost_by_key.values())
+    by_index = {op.index: op for op in trial.operations}
+    reads = reads_in_window(check_reads(trial), *window)
     by_cost = {
         "refused": [_Case(op, not op.is_answered) for op in window.select(trial)],
         "stale": [
@@ -231,7 +301,11 @@ def _collect_cases(trial: Trial, window: Window, quorums: Sequence[Quorum]) -> l
             else _Case(by_index[read.operation], False)
             for read in reads
         ],
-        "lost": [_Case(op, op.index in lost) for op in acknowledged_writes(values)],
+        "lost": [_Case(by_index[index], is_lost) for index, is_lost in sorted(check_writes(trial))],
+        "conflicts": [
+            _Case(by_index[index], has_siblings)
+            for index, has_siblings in check_conflicts(trial).items()
+        ],
     }
     return [
         {

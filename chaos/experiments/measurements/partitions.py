@@ -132,8 +132,8 @@ def status_changes_per_minute(trial: Trial) -> float | None:
 
 @conclude_each_trial
 def measure_detection_time(trial: Trial) -> Iterator[Finding]:
-    """Measure the time from the cut until every node had detected it and routed around it."""
-    window = detected_fault_window(trial)
+    """Measure the time from the cut until every node had detected it."""
+    detected_s = trial.head.event_time_s("detected")
     begun_s = trial.head.faults[0].began.until_s
-    took_s = None if window is None else window.from_s - begun_s
+    took_s = None if detected_s is None else detected_s - begun_s
     yield Measurement("until_every_node_had_detected_the_split_s", took_s)

@@ -251,7 +251,7 @@ async def perform_trial(
             clock_s=clock_s,
             say=progress.print_line,
         )
-        async with sampler.run_in_background():
+        async with sampler.run_in_background(), stage.recovery.run_in_background():
             cut_short = ""
             if not lab_errors:
                 with _collect_lab_error(lab_errors):
@@ -259,6 +259,7 @@ async def perform_trial(
             died = await _died(stage)
             if stage.serving_nodes == stage.members:
                 await stage.wait_until_converged()
+                await stage.wait_until_recovered()
             else:
                 stage.record_event("quiet")
         with _collect_lab_error(lab_errors):
@@ -278,6 +279,7 @@ async def perform_trial(
             placements=tuple(stage.placements.values()),
             probes=probes,
             converged_after_s=stage.converged_after_s(),
+            recoveries=tuple(stage.recovery.recoveries),
             cut_short=cut_short,
             lab_error="; ".join(lab_errors),
             problems=(*died, *_problems(directory, stage.expected_errors)),

@@ -15,10 +15,11 @@ import dataclasses
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from functools import partial
+from itertools import product
 from random import Random
 from typing import Final
 
-from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.modes import UNTYPED, Conflicts, ConsistencyMode
 from chaos.checkers.recordings.recording import (
     LATE,
     KeyHolders,
@@ -99,6 +100,9 @@ class TrialContext(Nemesis):
         self.copies: list[KeyHolders] = []
         self._modes: dict[ObjectKey, ConsistencyMode] = {}
         self.say = say
+        if plan.samples_replicas and deployment.nodes:
+            self.recovery.modes = self._modes
+            self.recovery.placements = self.placements
 
     async def run_for(self, seconds: float, saying: str) -> None:
         """Show a progress message, and wait."""
@@ -113,6 +117,8 @@ class TrialContext(Nemesis):
         for workload in workloads:
             if properties := workload.mode.database_properties:
                 await self.set_database_properties(workload.bucket, properties)
+            if workload.mode.untyped and workload.mode.n != self.plan.untyped_n:
+                await self._set_replica_count(workload)
             await workload.prepare(self.clients)
         modes = {place: workload.mode for workload in workloads for place in workload.object_keys()}
         await self._locate(list(modes))
@@ -127,6 +133,21 @@ class TrialContext(Nemesis):
         if self.plan.samples_replicas:
             self._watch(self.rng.sample(known, min(watched, len(known))))
 
+    async def _set_replica_count(self, workload: Workload) -> None:
+        """Give a bucket without a type its own N, and wait until its placement has followed."""
+        n = workload.mode.n
+        await self._set_properties(UNTYPED, workload.bucket, {"n_val": n})
+
+        async def is_placed() -> bool:
+            for node, place in product(self.members, workload.object_keys()):
+                [placement] = await self.observer.locate_objects([place], node)
+                if len(placement.primaries) != n:
+                    return False
+            return True
+
+        if not await wait_until(is_placed, within_s=self.plan.convergence_s_max):
+            raise ClusterError(f"bucket {workload.bucket} did not get {n} replicas in time")
+
     async def set_database_properties(
         self, database: str, properties: Mapping[str, str | int]
     ) -> None:
@@ -135,7 +156,11 @@ class TrialContext(Nemesis):
         Raises:
             ClusterError: the properties were rejected, or did not reach every member.
         """
+        await self._set_properties(Conflicts.REDIS.value, database, properties)
 
+    async def _set_properties(
+        self, bucket_type: str, name: str, properties: Mapping[str, str | int]
+    ) -> None:
         async def are_known(bucket: BucketClient) -> bool:
             return (await retry_on_error(bucket.properties)).items() >= properties.items()
 
@@ -145,17 +170,15 @@ class TrialContext(Nemesis):
         for node in self.plan.nodes[: len(self.plan.nodes) - self.plan.joining_node_count]:
             try:
                 async with self.operator_client(node) as client:
-                    bucket = client.bucket(database, bucket_type=Conflicts.REDIS.value)
+                    bucket = client.bucket(name, bucket_type=bucket_type)
                     if node in setters:
                         await retry_on_error(partial(bucket.set_properties, dict(properties)))
                     if not await wait_until(partial(are_known, bucket), within_s=NOTICED_S_MAX):
                         raise ClusterError(
-                            f"{node} did not receive the properties of database {database} in time"
+                            f"{node} did not receive the properties of bucket {name} in time"
                         )
             except DynamoError as error:
-                raise ClusterError(
-                    f"cannot set {properties} on database {database}: {error}"
-                ) from error
+                raise ClusterError(f"cannot set {properties} on bucket {name}: {error}") from error
 
     async def wait_until_moved(self) -> None:
         """Wait until rebalancing has ended, and then look up the primaries of all objects again."""
@@ -271,8 +294,13 @@ class TrialContext(Nemesis):
         """
         self.say("waiting for failure detection")
         await self.cluster.wait_until_faults_noticed()
+        self.record_event("detected")
         await asyncio.sleep(_ACT_S)
         self.record_event("settled")
+
+    async def wait_until_recovered(self) -> None:
+        """Wait until the replicas have caught up with the writes made before the faults ended."""
+        await self.recovery.wait(self.plan.convergence_s_max)
 
     async def wait_until_converged(self) -> None:
         """Wait, without load, until all replicas are equal and no hint or orphan is left."""

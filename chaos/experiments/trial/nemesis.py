@@ -6,11 +6,17 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequen
 from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
 from typing import Final, NamedTuple
 
-from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, TrialEvent
+from chaos.checkers.recordings.recording import (
+    RecordedFault,
+    RecoveryOutcome,
+    TimeBounds,
+    TrialEvent,
+)
 from chaos.errors import ClusterError, NodeLost
 from chaos.experiments.trial.deployments.deployment import Deployment
 from chaos.experiments.trial.fault_log import FaultLog
 from chaos.experiments.trial.plan import MembershipChange
+from chaos.experiments.trial.recovery import RecoveryObserver
 from chaos.experiments.trial.sampling import Sampler
 from chaos.faults.fault import Fault
 from chaos.faults.kinds import KINDS, FaultScope
@@ -24,6 +30,11 @@ _TRIGGER_S_MAX: Final = 3.0
 
 _CHECKPOINT_DELAYS_S: Final = (0.01, 0.02, 0.005, 0.04, 0.08)
 """Delays from the first write of a checkpoint to the kill; successive kills cycle through them."""
+
+_ALLOW_REPAIR: Final = frozenset(
+    {"delay", "throttle", "slice", "lose-replies", "slow-disk", "old-disk", "clock"}
+)
+"""The kinds of fault under which every replica can still be repaired, although perhaps slowly."""
 
 _LIST_REFUSED: Final = "some keys may have been lost with the disk"
 _EXPECTED_ERRORS: Final = {
@@ -51,6 +62,7 @@ class Nemesis:
         history: the log of the clients' requests.
         pauses: the number of active `pause_load` blocks. No load is sent while it is above 0.
         expected_errors: substrings of the errors that nodes are expected to log under these faults.
+        recovery: observes the replicas whenever a fault ends and no other fault prevents repair.
     """
 
     def __init__(
@@ -69,10 +81,12 @@ class Nemesis:
         self.history = history
         self.pauses = 0
         self.expected_errors: set[str] = set()
+        self.recovery = RecoveryObserver(deployment, history, clock_s, lambda: self.serving_nodes)
+        self._preventing_repair: list[Fault] = []
         self._delays_s = itertools.cycle(_CHECKPOINT_DELAYS_S)
         self._sampler = sampler
         self._log = FaultLog()
-        self._lost: dict[str, int | None] = {}
+        self._lost: dict[str, _Injection] = {}
 
     @property
     def faults(self) -> Sequence[RecordedFault]:
@@ -129,11 +143,12 @@ class Nemesis:
                 ends = map(self._end, injections)
                 for failure in filter(None, await asyncio.gather(*ends, return_exceptions=True)):
                     raise failure
+                self._observe_recovery_from(injections)
 
     async def inject_permanently(self, *faults: Fault) -> None:
         """Stop nodes permanently. Such a fault is recorded as ended when its node is removed."""
         for injection in await self._begin(faults, KillTrigger.ANY):
-            self._lost[injection.faults[0].nodes[0]] = injection.number
+            self._lost[injection.faults[0].nodes[0]] = injection
 
     async def _begin(self, faults: Sequence[Fault], trigger: KillTrigger) -> list[_Injection]:
         """Inject faults. Link faults are recorded once for each kind, others once for each node."""
@@ -163,6 +178,9 @@ class Nemesis:
         )
         self.expected_errors.update(_EXPECTED_ERRORS.get(first.kind, ()))
         for fault, key in zip(faults, keys, strict=True):
+            if fault.kind not in _ALLOW_REPAIR:
+                self._preventing_repair.append(fault)
+                self.recovery.stop(RecoveryOutcome.INTERRUPTED)
             self.cluster.add_fault(fault, key)
         bounds = await self.cluster.apply_faults()
         if first.kind == "old-disk":  # recorded at its end, when the old disk is put back
@@ -183,6 +201,14 @@ class Nemesis:
                 faults, f"the disk of {faults[0].nodes[0]} was rolled back", bounds
             )
         self._log.end(number, bounds)
+
+    def _observe_recovery_from(self, ended: Sequence[_Injection]) -> None:
+        for injection in ended:
+            for fault in injection.faults:
+                if fault.kind not in _ALLOW_REPAIR:
+                    self._preventing_repair.remove(fault)
+        if not self._preventing_repair:
+            self.recovery.start(max(fault.ended.until_s for fault in self.faults if fault.ended))
 
     def _record(self, faults: Sequence[Fault], description: str, bounds: TimeBounds) -> int:
         first = faults[0]
@@ -261,8 +287,10 @@ class Nemesis:
 
     def _dismiss(self, node: str, bounds: TimeBounds) -> None:
         self.members = tuple(member for member in self.members if member != node)
-        if (number := self._lost.pop(node)) is not None:
-            self._log.end(number, bounds)
+        injection = self._lost.pop(node)
+        if injection.number is not None:
+            self._log.end(injection.number, bounds)
+        self._observe_recovery_from([injection])
 
     async def _time(self, work: Awaitable[object]) -> TimeBounds:
         begun_s = self.clock_s()

@@ -14,6 +14,10 @@ from chaos.workloads.workload import Workload
 
 NODES: Final = ("n1", "n2", "n3", "n4", "n5")
 
+MINORITY: Final = "minority"
+MAJORITY: Final = "majority"
+"""The sides of a split, if the load uses only keys with most primaries on the larger side."""
+
 PARTITIONS: Final = 64
 
 REQUEST_TIMEOUT_S: Final = 1.0
@@ -116,7 +120,9 @@ class TrialPlan:
         change: a membership change, requested when the first fault's duration starts. Its new nodes
             are the last of `nodes`; they run from the start, and wait to join.
         calm_s: how long the load lasts before the first fault.
-        after_s: how long the load lasts after the last fault.
+        after_s: how long the load lasts after the last fault, at least.
+        loads_until_recovered: the load continues after `after_s` until the replicas have caught up,
+            so that the time to converge does not depend on `after_s`.
         convergence_s_max: how long replicas may take to become equal after all faults have ended.
         client_timeout_s: how long a client waits for each response.
         direct: nodes and clients reach each other directly, without the proxies.
@@ -124,7 +130,8 @@ class TrialPlan:
             ports, and Redis clients connect directly.
         light_sampling: compare the replicas of few keys in each sample, and make each
             key's final read through only one node.
-        samples_replicas: whether samples compare replicas at all. The final check always does.
+        samples_replicas: whether replicas are compared under load, for the samples and the time to
+            converge. The final check always compares them.
         full_load_cores: the CPU cores that real nodes need for the whole load; see `fit_to_cores`.
         latency_spikes: simulated links have random latency spikes in addition to the faults.
         parameters: further values that the experiment or the store under test reads.
@@ -149,6 +156,7 @@ class TrialPlan:
     change: MembershipChange | None = None
     calm_s: float = CALM_S
     after_s: float = AFTER_S
+    loads_until_recovered: bool = True
     convergence_s_max: float = CONVERGENCE_S_MAX
     client_timeout_s: float = REQUEST_TIMEOUT_S
     direct: bool = False
@@ -184,6 +192,11 @@ class TrialPlan:
     def joining_node_count(self) -> int:
         """The number of nodes that are not members at first, and join during the trial."""
         return 0 if self.change is None else len(self.change.join) + len(self.change.replace)
+
+    @property
+    def untyped_n(self) -> int | None:
+        """The default N of buckets without a type; None if the trial uses no such bucket."""
+        return max((mode.n for mode in self.modes if mode.untyped), default=None)
 
     def fit_to_cores(self, cores: int) -> "TrialPlan":
         """This plan, with proportionally lower rates if there are fewer than `full_load_cores`."""

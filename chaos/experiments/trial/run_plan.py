@@ -57,6 +57,8 @@ async def run_plan(stage: TrialContext, *, then: Then = _nothing) -> None:
             await _count(stage, once, _OLDEST)
         if plan.faults:
             await stage.run_for(plan.after_s, "running after the faults were healed")
+            if plan.loads_until_recovered:
+                await stage.wait_until_recovered()
         counting.cancel()
     if plan.switches:
         stage.cluster.switch_repairs(dict.fromkeys(SWITCHES, True))

@@ -17,7 +17,6 @@ from chaos.report import style
 from chaos.report.cap_table import (
     COLUMNS,
     GUARANTEE_NOTE,
-    LWW,
     QUIET,
     WRITE_COLUMNS,
     CostColumn,
@@ -27,6 +26,7 @@ from chaos.report.cap_table import (
     format_cells,
     format_cost,
     is_consistent,
+    keeps_newest_write,
     quorum_name_of,
     rank_quorums,
     results_under_faults,
@@ -87,7 +87,11 @@ def draw_cap_map(
     left_in = max(_LEFT_IN, _CHARACTER_IN * (longest + 2))
     left_pt = _MARGIN_PT - 72 * left_in
     modes = {dot.mode for dot in shown}
-    lww = [dot for dot in shown if _mark(dot) is _LAST_WRITE and quorum_name_of(dot) in modes]
+    lww = [
+        dot
+        for dot in shown
+        if _mark(dot) is _LAST_WRITE and quorum_name_of(dot) in modes - {dot.mode}
+    ]
     panel_in = _HEAD_IN + _ROW_IN * len(rows) + _AXIS_IN
     figure = style.make_figure(panel_in * len(faults) + _NOTE_IN)
     tips = Tooltips()
@@ -119,7 +123,7 @@ def draw_cap_map(
 def _mark(dot: CapMapPoint) -> _Mark:
     if is_consistent(dot):
         return _ORDERED
-    return _LAST_WRITE if dot.mode.endswith(LWW) else _SIBLINGS
+    return _LAST_WRITE if keeps_newest_write(dot) else _SIBLINGS
 
 
 def _note(

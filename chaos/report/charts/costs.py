@@ -32,7 +32,9 @@ class _Column(NamedTuple):
 
 
 def _share(count: int, total: int) -> list[tuple[float, str]]:
-    return [(count / (total or 1), f"{count} of {total}" if count else "0")]
+    if not total:
+        return [(0, "none checked")]
+    return [(count / total, f"{count} of {total}" if count else "0")]
 
 
 def _jobs(cost: FaultCost, count: Callable[[JobCounts], int]) -> list[tuple[float, str]]:

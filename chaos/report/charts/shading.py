@@ -1,23 +1,15 @@
 """Draws a trial's faults and events on a time axis, in the same way for every chart."""
 
-from typing import Final
-
 from matplotlib.axes import Axes
 
 from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial
 from chaos.checkers.support.spans import possible_fault_span
 from chaos.report import style
+from chaos.report.recovery import converged_at_s
 from chaos.report.style import TimeAxisPanel, Tooltips
 from chaos.report.times import fault_spans, trial_end_s
 from chaos.report.words import format_number, make_printable, shorten
 from dynamo.core.reports.wording import pluralize
-
-_SHOWN_MARKS: Final[dict[str, str]] = {
-    "settled": "detected",
-    "healed": "healed",
-    "converged": "converged",
-}
-"""The recorded events of a trial that get a vertical line, and their labels."""
 
 _LANES_MAX = 7
 _LANE_IN = 0.23
@@ -26,13 +18,19 @@ _NEAR_SHARE = 0.09
 _MOMENT_PT = 11.0
 
 
+def find_moments(trial: Trial) -> dict[str, float]:
+    """The times of the events that get a vertical line, by their labels."""
+    moments = {name: trial.head.event_time_s(name) for name in ("detected", "healed")}
+    moments["converged"] = converged_at_s(trial)
+    known = {name: at_s for name, at_s in moments.items() if at_s is not None}
+    return dict(sorted(known.items(), key=lambda moment: moment[1]))
+
+
 def shade_faults(axes: Axes, trial: Trial) -> None:
-    """Shade the periods with a fault, and draw a vertical line at each event of `_SHOWN_MARKS`."""
+    """Shade the periods with a fault, and draw a vertical line at each of `find_moments`."""
     tint_faults(axes, trial)
-    for name in _SHOWN_MARKS:
-        at_s = trial.head.event_time_s(name)
-        if at_s is not None:
-            axes.axvline(at_s, color=style.MUTED, linewidth=0.8, linestyle=(0, (3, 2)), zorder=-8)
+    for at_s in find_moments(trial).values():
+        axes.axvline(at_s, color=style.MUTED, linewidth=0.8, linestyle=(0, (3, 2)), zorder=-8)
 
 
 def tint_faults(axes: Axes, trial: Trial) -> None:
@@ -121,15 +119,13 @@ def _instant(span: TimeBounds) -> str:
 def _name_moments(axes: Axes, trial: Trial) -> None:
     last_s = -1.0
     raised = False
-    for name, words in _SHOWN_MARKS.items():
-        at_s = trial.head.event_time_s(name)
-        if at_s is not None:
-            near = last_s >= 0 and at_s - last_s < _NEAR_SHARE * trial_end_s(trial)
-            raised = near and not raised
-            last_s = at_s
-            is_late = at_s > trial_end_s(trial) / 2
-            text, ha = (f"{words} ↓", "right") if is_late else (f"↓ {words}", "left")
-            offset_pt = (3 if is_late else -3, _MOMENT_PT if raised else 2)
-            style.write_text(
-                axes, text, (at_s, 1), offset_pt, "y", ha=ha, va="bottom", size=8, color=style.MUTED
-            )
+    for words, at_s in find_moments(trial).items():
+        near = last_s >= 0 and at_s - last_s < _NEAR_SHARE * trial_end_s(trial)
+        raised = near and not raised
+        last_s = at_s
+        is_late = at_s > trial_end_s(trial) / 2
+        text, ha = (f"{words} ↓", "right") if is_late else (f"↓ {words}", "left")
+        offset_pt = (3 if is_late else -3, _MOMENT_PT if raised else 2)
+        style.write_text(
+            axes, text, (at_s, 1), offset_pt, "y", ha=ha, va="bottom", size=8, color=style.MUTED
+        )

@@ -39,7 +39,7 @@ def draw_staleness(curves: Sequence[StalenessCurve]) -> Chart | None:
         heading="How soon reads see a write: measured and predicted",
         description=f"{_in_words(curves)} Dots are measured, with their 95% confidence"
         " interval; lines are predicted from the delays measured between the nodes (PBS)."
-        " A strict mode with R + W > N starts at 100%.",
+        " A strict mode with R + W > N is expected to start at 100%.",
         figure=figure,
         tips=tips,
         data=format_table(

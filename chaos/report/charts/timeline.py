@@ -14,6 +14,7 @@ from chaos.checkers.recordings.recording import ClusterSample, Operation, Outcom
 from chaos.checkers.support.counters import hints_held
 from chaos.report import style, times
 from chaos.report.charts.shading import make_fault_row, shade_faults
+from chaos.report.recovery import describe_recovery
 from chaos.report.style import Chart, LegendLine, TimeAxisPanel, Tooltips
 from chaos.report.times import TimeBins
 from chaos.report.words import count_failures, format_count, format_number, shorten_middle
@@ -91,18 +92,10 @@ def _in_words(trial: Trial) -> str:
 
 
 def _repair_in_words(trial: Trial) -> str:
-    over_s = trial.head.event_time_s("healed")
-    equal_s = trial.head.event_time_s("converged")
-    if over_s is None:
-        return ""
-    if equal_s is None:
-        result = "did not converge"
-    else:
-        result = f"converged {format_number(equal_s - over_s, 's')} after the fault ended"
-    return (
-        f" The replicas {result}. Convergence requires identical replicas and no remaining hints,"
-        f" within {format_number(trial.head.convergence_s_max, 's')} after the faults and load end."
-    )
+    text = describe_recovery(trial)
+    if trial.head.recoveries:
+        text += " Converged means that every primary has caught up with the writes made until then."
+    return text and f" {text}"
 
 
 def _latency_row(trial: Trial, side: str) -> TimeAxisPanel:
@@ -262,7 +255,7 @@ def _curve_rows(trial: Trial, notes: Anomalies) -> list[TimeAxisPanel]:
     rows = [
         _rate_row(trial, "Stale reads per second", notes.stale, style.STALE),
         _rate_row(trial, "Acknowledged writes lost per second", notes.lost or None, style.LOST),
-        _sampled_row(trial, "Hints stored on all nodes", _hints, style.OK),
+        _sampled_row(trial, "Hints stored on running nodes", _hints, style.OK),
         _sampled_row(trial, _divergent_title(trial), attrgetter("divergent"), style.LOST),
         _siblings_row(trial),
     ]

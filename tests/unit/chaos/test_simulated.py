@@ -15,46 +15,17 @@ from chaos.checkers.rules import lost_writes, primaries
 from chaos.cli import main
 from chaos.experiments.catalogue.halves import SIDES, plan_half_split
 from chaos.experiments.catalogue.index import SETS, find_experiments
-from chaos.experiments.experiment import Experiment
 from chaos.experiments.measurements.availability import check_predicted_availability
-from chaos.experiments.runner import simulated_run
-from chaos.experiments.runner.judging import judge_run
-from chaos.experiments.runner.real_run import RunRequest
-from chaos.experiments.trial.deployments.deployment import ClusterOverrides
 from chaos.experiments.trial.plan import TrialPlan, clients_for_sides, load_per_mode
 from chaos.faults.fault import Fault
 from chaos.faults.schedule import ScheduledFault
 from chaos.workloads.racing_adds import RacingAdds
 from chaos.workloads.registers import Registers
 from tests.planted.bugs import BUGS
-from tests.unit.chaos.stand_ins import Silent
+from tests.unit.chaos.simulated_trials import simulated
 
 PRIMARY_QUORUM = ConsistencyMode(r=2, w=2, sloppy=True, pr=2, pw=2)
 STRICT = ConsistencyMode(r=2, w=2, sloppy=False)
-
-
-def simulated(plan, directory, *expectations):
-    """The trial and the rules that did not hold."""
-
-    class Made(Experiment):
-        id = name = hypothesis = faults = must_hold = "made up"
-        expect = expectations
-
-        def plan_trials(self, cuts, seed):
-            return (replace(plan, light_sampling=True),)
-
-    order = RunRequest(
-        experiment=Made(),
-        seed=1,
-        cuts=(),
-        command="",
-        directory=directory,
-        wiring=ClusterOverrides(),
-    )
-    simulated_run.require_simulable(order)
-    recording = simulated_run.run(order, Silent())
-    rules = judge_run(order.experiment, recording).findings.rules
-    return recording.trials[0], {r.rule: r for r in rules if r.verdict is not Verdict.PASS}
 
 
 def split(*modes):

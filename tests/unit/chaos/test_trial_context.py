@@ -188,7 +188,7 @@ async def settles(stage: TrialContext) -> bool:
         asking.cancel()
         return False
     await asking
-    assert names(stage)[before:] == ["settled"]
+    assert names(stage)[before:] == ["detected", "settled"]
     return True
 
 

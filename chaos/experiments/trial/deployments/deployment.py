@@ -46,9 +46,12 @@ class Deployment(ABC):
         observer: reads the state of the `nodes` directly, unaffected by network faults.
         login: the clients' credentials.
         directory: contains a log directory for each server.
+        recovery_keys_max: the most keys of a bucket whose recovery is observed. More would delay
+            the load, and the measurement itself.
     """
 
     cluster: Cluster
+    recovery_keys_max = 64
 
     def __init__(self, plan: TrialPlan, directory: Path, clock_s: Callable[[], float]) -> None:
         self.nodes: tuple[str, ...] = ()

@@ -8,7 +8,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
-from chaos.checkers.recordings.modes import BUCKET_TYPES, CONSISTENT, Conflicts, N
+from chaos.checkers.recordings.modes import (
+    BUCKET_TYPES,
+    POLICY_PROPERTIES,
+    Conflicts,
+)
 from chaos.checkers.recordings.recording import qualified_node_name, region_of
 from chaos.clusters.local.ports import HOST, free_base_port, free_ports
 from chaos.clusters.observer import Observer
@@ -145,12 +149,14 @@ def settings_of(plan: TrialPlan) -> Settings:
     """The settings that all nodes of a trial share. Raises `SettingError` if they are invalid."""
     # Create these bucket types only if the plan uses them: one with N=1 forbids replacing a dead
     # node, and the older releases that `--node-command` may start have no consistent buckets.
-    typed = [mode for mode in plan.modes if not mode.untyped]
-    few = {m.bucket_type: {"allow_mult": True, "n_val": m.n} for m in typed if m.n != N}
-    few |= {m.bucket_type: {"consistent": True} for m in typed if m == CONSISTENT}
-    cluster = {**CLUSTER, "bucket_types": BUCKET_TYPES | few, **plan.cluster}
-    if untyped := next((mode for mode in plan.modes if mode.untyped), None):
-        cluster["bucket_defaults"] = {"n_val": untyped.n}
+    types = dict(BUCKET_TYPES)
+    for mode in plan.modes:
+        properties = POLICY_PROPERTIES.get(mode.policy or mode.conflicts)
+        if properties and not mode.untyped:
+            types.setdefault(mode.bucket_type, {**properties, "n_val": mode.n})
+    cluster = {**CLUSTER, "bucket_types": types, **plan.cluster}
+    if plan.untyped_n is not None:
+        cluster["bucket_defaults"] = {"n_val": plan.untyped_n}
     try:
         return Settings(
             cluster=ClusterConfig(**cluster),  # type: ignore[arg-type]

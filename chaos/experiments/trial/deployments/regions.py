@@ -65,8 +65,14 @@ class LinkedRegions(DynamoNodes):
         for cluster in self._clusters.values():
             async with admin_client_of(cluster) as client:
                 for kind in dict.fromkeys(mode.conflicts for mode in self._plan.modes):
-                    claims = str(self._plan.parameters["claims"]) if kind is Conflicts.REDIS else ""
-                    await client.regions.share(kind, among=list(self._clusters), claims=claims)
+                    is_redis = kind is Conflicts.REDIS
+                    claims = str(self._plan.parameters["claims"]) if is_redis else ""
+                    await client.regions.share(
+                        kind,
+                        among=list(self._clusters),
+                        claims=claims,
+                        deletes="lose" if is_redis else None,
+                    )
         if not await wait_until(self._all_serve, within_s=_SHARED_S_MAX):
             raise SlowStart(
                 f"timed out after {_SHARED_S_MAX:g} s waiting for all regions to serve the"

@@ -6,12 +6,12 @@ Only the processes and the network are replaced. The lab still samples the nodes
 import asyncio
 import logging
 from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager, AsyncExitStack
+from contextlib import AbstractContextManager, AsyncExitStack, suppress
 from pathlib import Path
 from typing import Any, Final, cast
 
 from chaos.checkers.recordings.recording import StoreKind
-from chaos.clusters.observer import Observer
+from chaos.clusters.observer import ObjectKey, Observer
 from chaos.clusters.simulated import SimulatedCluster, why_impossible_in_simulation
 from chaos.experiments.trial.deployments.deployment import Deployment
 from chaos.experiments.trial.deployments.dynamo_nodes import settings_of
@@ -24,10 +24,12 @@ from chaos.simulation.front_ends import HTTP_PORT, REDIS_PORT, serve_clients, ur
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.loop import VirtualLoop
 from chaos.simulation.patched_stdlib import replace_attribute
-from chaos.simulation.process import Process, process_of_context
+from chaos.simulation.process import Process, ProcessDied, process_of_context
 from chaos.simulation.world import World, WorldOptions
 from chaos.workloads.clients.redis import RedisServers
-from dynamo.core.ids import Address, NodeId
+from dynamo.core.ids import Address, Key, NodeId
+from dynamo.core.reports.local_copies import LocalCopyReport
+from dynamo.errors import DynamoError
 from dynamo.process.logs import JsonFormatter
 
 _FIRST_CLIENT_PORT: Final = 20_000
@@ -56,6 +58,8 @@ class SimulatedNodes(Deployment):
     from the client's simulated host, so that a fault can affect single clients, and does not affect
     the lab's own requests.
     """
+
+    recovery_keys_max = 10_000  # reading a copy takes no virtual time
 
     def __init__(
         self, plan: TrialPlan, directory: Path, clock_s: Callable[[], float], seed: int
@@ -124,6 +128,20 @@ class _Observer(Observer):
     def __init__(self, world: World) -> None:
         super().__init__({name: url(name) for name in world.machines})
         self._machines = world.machines
+        self._world = world
+
+    async def read_local_copies(
+        self, place: ObjectKey, nodes: Iterable[str]
+    ) -> dict[str, LocalCopyReport]:
+        """Ask the nodes without the network, whose delays would add to the time to converge."""
+        key = Key(*map(str.encode, place))
+        found = {}
+        for node in nodes:
+            with suppress(DynamoError, ProcessDied):
+                found[node] = await self._world.ask(
+                    node, lambda api: api.admin.local_copy_report(key)
+                )
+        return found
 
     async def read_stats(self, nodes: Iterable[str]) -> dict[str, dict[str, float]]:
         found = await super().read_stats(nodes)

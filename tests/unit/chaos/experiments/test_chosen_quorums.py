@@ -10,6 +10,8 @@ from chaos.errors import SettingError
 from chaos.experiments.chosen_quorums import ROWS_MAX, ChosenQuorums, choose_quorums
 from chaos.experiments.runner.files import resolve_with_quorums
 from chaos.experiments.trial.deployments.dynamo_nodes import settings_of
+from dynamo.core.buckets.properties import Properties
+from dynamo.core.buckets.property_settings import initial_properties
 
 SAMPLE = Path(__file__).parents[4] / "config/cluster.toml"
 
@@ -30,9 +32,37 @@ def test_each_bucket_type_and_quorum_gets_a_named_row():
         "strict 3/2/2 PR=2 PW=2",
         "carts 3/2/2",
         "sessions 3/2/2 lww",
-        "sloppy 5/3/5",
-        "sloppy 3/1/1",
+        "sloppy 5/3/5 causal",
+        "sloppy 3/1/1 causal",
     ]
+    assert chosen.labels["default 3/2/2"] == "default 3/2/2 sloppy causal"
+    assert chosen.labels["sessions 3/2/2 lww"] == "sessions 3/2/2 sloppy lww"
+
+
+@pytest.mark.parametrize(
+    ("text", "name", "policy"),
+    [
+        ("3/2/2", "sloppy 3/2/2 causal", "causal"),
+        ("3/2/2/strict", "strict 3/2/2 causal", "causal"),
+        ("3/2/2,lww", "sloppy 3/2/2 lww", "last_write_wins"),
+        ("3/1/1, Last_Write_Wins / strict", "strict 3/1/1 lww", "last_write_wins"),
+        ("5/one/all,sloppy,siblings", "sloppy 5/1/5 siblings", "siblings"),
+        ("3/2/2/latest", "sloppy 3/2/2 latest", "latest"),
+        ("5/quorum/quorum,consistent", "strict 5/3/3 consistent", "consistent"),
+    ],
+)
+def test_quorum_options_select_the_kind_and_policy_that_the_row_names(text, name, policy):
+    chosen = choose_quorums(None, [text])
+    [mode] = chosen.modes
+    assert (mode.name, mode.sloppy, chosen.omissions) == (name, name.startswith("sloppy"), ())
+    cluster = settings_of(resolve_with_quorums("cap", chosen).plan_trials(["drop"], 1)[0]).cluster
+    _, everything = initial_properties(cluster.types, cluster.bucket_defaults, None)[
+        mode.bucket_type.encode()
+    ]
+    created = Properties.from_checked(
+        everything, rw_is_set=False, allow_mult_is_set=not mode.untyped
+    )
+    assert (created.conflict_policy, created.n_val) == (policy, mode.n)
 
 
 @pytest.mark.parametrize(
@@ -111,6 +141,12 @@ def test_impossible_file_is_rejected(tmp_path, text, message):
         ("matrix --quorum 3/1/0", "W must be between 1 and N (3)"),
         ("run cap --quorum 6/3/3", "N must be between 1 and 5"),
         ("run cap --quorum 2/2", "expected N/R/W"),
+        ("run cap --quorum 3/2/2/strcit", "did you mean 'strict'"),
+        ("run cap --quorum 3/2/2/2", "can be followed by sloppy or strict"),
+        ("run cap --quorum 3/2/2,strict,sloppy", "contradict each other; remove one"),
+        ("matrix --quorum 3/2/2,lww,siblings", "contradict each other; remove one"),
+        ("run cap --quorum 3/2/2,consistent,sloppy", "remove sloppy"),
+        ("run cap --quorum 3/1/2,consistent", "use 3/quorum/quorum,consistent"),
         ("run cap --config missing.toml", "cannot read the file"),
         ("run cap --config .", "regular file"),
         ("run half-split --quorum 3/1/1", "apply only to"),

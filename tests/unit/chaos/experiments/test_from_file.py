@@ -56,8 +56,9 @@ def test_new_command_writes_valid_file_and_never_overwrites(tmp_path):
 def test_sides_and_captions_are_derived_from_faults(read):
     experiment = read(TEMPLATE.replace(SPLIT, '"split n4"').replace("lasts_s = 6", "lasts_s = 9"))
     assert plan_of(experiment).sides == {"A": ("n4",), "B": ("n1", "n2", "n3", "n5")}
-    assert experiment.faults == "For 9 s, n4 is cut off from n1, n2, n3 and n5."
+    assert experiment.faults == "Until 9 s after detection, n4 is cut off from n1, n2, n3 and n5."
     assert "at most 5% of requests fail" in experiment.hypothesis
+    assert read(TEMPLATE.replace(SPLIT, '"delay n4"')).faults.startswith("For 6 s, ")
 
 
 def test_nodes_that_are_killed_together_restart_together(read):
@@ -121,6 +122,8 @@ def test_file_with_windows_line_endings_and_encoding_gives_same_plan(read, encod
             "number 1: .* requires r = 2, w = 2 and sloppy = false",
         ),
         ("keys = 40", 'keys = 4\nworkload = "batches"', "at least 5 keys"),
+        ("stale_max = 0", "siblings_max = 0", "siblings_max must be .*1 means no conflict"),
+        ("read_fraction = 0.5", 'workload = "serial-updates"\nplacement = "minority"', "keys = 16"),
         ("keys = 40", "burst = 2", "accepts only rate_hz, keys, read_fraction"),
         ('= "siblings"', '= "set"', "only refused_min and refused_max"),
         ('= "siblings"', '= "lww"\ntoken = true', "token must be false"),
@@ -180,7 +183,7 @@ def test_every_workload_builds_in_each_allowed_mode(read, workload):
         quorum = f'r = 2, w = 2, sloppy = false, conflicts = "{conflicts}"'
         text = f'faults = {{ fault = "kill n1" }}\nquorums = {{ {quorum} }}\n'
         [load] = plan_of(read(f'{text}load = {{ workload = "{workload}", keys = 7 }}')).load
-        policy = "causal" if load.mode.untyped else load.mode.conflicts
+        policy = "causal" if load.mode.untyped else load.mode.policy or load.mode.conflicts
         assert (len(load.make_workload().keys), policy) == (7, conflicts)
 
 
@@ -217,4 +220,4 @@ def test_old_disk_fault_passes_only_if_node_rejects_the_disk(read, refusals, ver
 
 def test_expectations_are_checked_even_if_report_list_is_empty(read):
     trial = HistoryBuilder(head={"faults": (fault("cut", 1.0, 5.0, "n1->n3"),)}).trial()
-    assert len(read(f"report = []\n{TEMPLATE}").conclude(recording(trial)).rules) == 4
+    assert len(read(f"report = []\n{TEMPLATE}").conclude(recording(trial)).rules) == 5

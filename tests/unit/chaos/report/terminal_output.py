@@ -13,9 +13,14 @@ PAGE = Path("/runs/half-split/7/report.html")
 
 
 def printed(
-    recording: Recording, judgement: RunJudgement, *, terminal: bool = False, details: bool = False
+    recording: Recording,
+    judgement: RunJudgement,
+    *,
+    terminal: bool = False,
+    details: bool = False,
+    width: int = 80,
 ) -> list[str]:
     out = io.StringIO()
-    console = Console(file=out, width=80, force_terminal=terminal, color_system=None)
+    console = Console(file=out, width=width, force_terminal=terminal, color_system=None)
     show_judgement(console, recording, judgement, PAGE, details=details)
     return out.getvalue().splitlines()

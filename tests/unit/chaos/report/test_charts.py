@@ -17,14 +17,23 @@ from chaos.checkers.findings import (
     StalenessCurve,
     StalenessPoint,
 )
-from chaos.checkers.recordings.recording import RecordedFault, TimeBounds, Trial, TrialEvent
+from chaos.checkers.recordings.recording import (
+    RecordedFault,
+    Recovery,
+    RecoveryOutcome,
+    TimeBounds,
+    Trial,
+    TrialEvent,
+)
 from chaos.checkers.recordings.windows import Window
 from chaos.checkers.support.percentage import Percentage
 from chaos.report.charts.availability import draw_availability
 from chaos.report.charts.cap_map import draw_cap_map
 from chaos.report.charts.lanes import draw_request_diagram, label_request
+from chaos.report.charts.shading import find_moments
 from chaos.report.charts.staleness import confidence_interval, draw_staleness
 from chaos.report.charts.timeline import draw_timeline
+from chaos.report.recovery import measure_recovery
 from chaos.report.style import ANSWERED, Chart, chart_style
 from chaos.report.times import choose_availability_windows, fault_spans, make_bins, sides_of
 from chaos.report.words import format_number
@@ -69,8 +78,12 @@ def fault(kind: str, from_s: float, until_s: float | None) -> RecordedFault:
     return RecordedFault(kind=kind, description=kind, targets=("n1",), began=began, ended=ended)
 
 
-def with_faults(*faults: RecordedFault, marks: tuple[TrialEvent, ...] = ()) -> Trial:
-    head = msgspec.structs.replace(TRIAL.head, faults=faults, marks=marks)
+def with_faults(
+    *faults: RecordedFault,
+    marks: tuple[TrialEvent, ...] = (),
+    recoveries: tuple[Recovery, ...] = (),
+) -> Trial:
+    head = msgspec.structs.replace(TRIAL.head, faults=faults, marks=marks, recoveries=recoveries)
     return msgspec.structs.replace(TRIAL, head=head)
 
 
@@ -83,7 +96,7 @@ def test_timeline_has_row_per_side_and_metric() -> None:
         "Failed requests, side B (n3 n4 n5)",
         "Stale reads per second",
         "Acknowledged writes lost per second",
-        "Hints stored on all nodes",
+        "Hints stored on running nodes",
         "Keys with divergent replicas, of 200 sampled",
         "Maximum siblings per response",
         "Links without replies (n1>n2: requests from n1 to n2)",
@@ -281,13 +294,40 @@ def test_lost_writes_are_plotted_at_invocation_time():
     assert at_s <= write.invoked_s < at_s + 0.5
 
 
-def test_timeline_reports_repair_duration():
-    healed, equal = TrialEvent(name="healed", at_s=9), TrialEvent(name="converged", at_s=11.5)
-    for marks, expected in (((healed, equal), "2.5 s after"), ((healed,), "did not converge")):
-        assert (
-            expected
-            in draw_timeline(with_faults(fault("cut", 2, 9), marks=marks), Anomalies()).description
-        )
+@pytest.mark.parametrize(
+    ("outcome", "behind_s", "watched", "expected"),
+    [
+        ("converged", 11.45, 8, "converged 2.5 s after the fault ended."),
+        ("converged", 11.0, 8, "converged between 2.0 s and 2.5 s after"),
+        ("converged", 9.0, 8, "converged at most 2.5 s after"),
+        ("converged", 11.45, 4, "observed 4 of that bucket's 8 keys"),
+        ("not converged", 11.45, 8, "did not converge within 2.5 s"),
+        ("interrupted", 11.45, 8, "2.5 s after the fault ended, when the next fault began"),
+    ],
+)
+def test_timeline_reports_recovery_under_load(outcome, behind_s, watched, expected):
+    recovery = Recovery(
+        mode="one",
+        bucket="b",
+        outcome=RecoveryOutcome(outcome),
+        healed_s=9,
+        behind_s=behind_s,
+        until_s=11.5,
+        keys=8,
+        watched=watched,
+    )
+    marks = TrialEvent(name="healed", at_s=9), TrialEvent(name="converged", at_s=19)
+    trial = with_faults(fault("cut", 2, 9), marks=marks, recoveries=(recovery,))
+    assert expected in draw_timeline(trial, Anomalies()).description
+    assert str(measure_recovery(trial)).startswith("under") == (behind_s < 11.3)
+    assert find_moments(trial).get("converged") == (11.5 if outcome == "converged" else None)
+
+
+def test_timeline_gives_no_recovery_time_that_was_not_observed():
+    marks = TrialEvent(name="healed", at_s=9), TrialEvent(name="converged", at_s=19)
+    for until_s, expected in ((9, "was not measured"), (None, "A fault never ended")):
+        trial = with_faults(fault("cut", 2, until_s), marks=marks)
+        assert expected in draw_timeline(trial, Anomalies()).description
 
 
 def test_staleness_table_shows_counts_of_small_samples() -> None:

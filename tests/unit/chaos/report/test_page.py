@@ -233,7 +233,7 @@ def test_trial_without_operations_is_drawn_from_samples() -> None:
     recording = msgspec.structs.replace(recording, trials=(quiet,))
     page = page_alone(recording, nothing_found(recording, Verdict.PASS))
     assert 'id="refuse-timeline"' in page
-    assert "Hints stored on all nodes" in page
+    assert "Hints stored on running nodes" in page
     assert "Latency" not in page
 
 

@@ -94,3 +94,8 @@ def test_availability_description_reports_largest_deviation() -> None:
 
 def test_availability_description_without_measurements() -> None:
     assert describe_availability(()) == "No requests were sent after the fault was detected."
+
+
+def test_missing_count_is_not_reported_as_zero() -> None:
+    found = collect_findings([make_observation("It held {held:hint}.", held=None)])
+    assert describe_findings(found) == "It held an unknown number of hints."

@@ -87,3 +87,10 @@ def test_table_shows_the_first_two_seconds_separately() -> None:
     assert stored.summary.tables[0].rows[0][5] == "1/2"
     assert shown.displayed_rows[0][5] == "0/1"
     assert "0/1 requests failed and 1/1 reads were stale" in shown.periods
+
+
+def test_end_of_stale_reads_is_unknown_if_the_load_ended_before_the_backlog() -> None:
+    for pending, expected_s in ((50.0, None), (0.0, 3.0)):
+        found = findings_for("paper", stale_s=15.0, pending=pending).measurements
+        [figure] = [one for one in found if one.name == "until_the_last_stale_read_s"]
+        assert figure.measured == expected_s

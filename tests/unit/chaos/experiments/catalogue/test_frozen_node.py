@@ -12,6 +12,7 @@ from chaos.experiments.catalogue.frozen_node import (
     can_read_without_node,
     can_write_without_node,
 )
+from chaos.report.sentences import describe_findings
 from tests.unit.chaos.checkers.histories import (
     INFO,
     PRIMARIES,
@@ -116,3 +117,7 @@ def test_write_needs_live_coordinator_and_quorum(
 def test_read_needs_quorum_without_frozen_node() -> None:
     assert can_read_without_node(FROZEN, placed("k"), STRICT)
     assert not can_read_without_node(FROZEN, placed("k"), ALL)
+
+
+def test_time_to_rejoin_is_reported_as_an_upper_bound() -> None:
+    assert "as up within 1 s after that, in samples" in describe_findings(findings_for())

@@ -16,9 +16,15 @@ from chaos.checkers.recordings.recording import (
 from chaos.checkers.rules import web_sessions
 from chaos.cli import main
 from chaos.experiments.catalogue.leader import LeaderComparison, measure_fault_cost
-from chaos.experiments.catalogue.regions import LAG, check_loss_within_lag, check_no_request_fails
+from chaos.experiments.catalogue.regions import (
+    LAG,
+    TwoRegions,
+    check_loss_within_lag,
+    check_no_request_fails,
+)
 from chaos.experiments.runner.judging import find_anomalies
 from chaos.report.charts.costs import draw_costs
+from chaos.report.sentences import describe_findings
 from chaos.workloads.redis_clients import REDIS
 from tests.unit.chaos.checkers.histories import fault, marks
 from tests.unit.chaos.experiments.recordings import recording
@@ -207,3 +213,14 @@ def test_region_outage_may_lose_only_local_writes_within_replication_lag(gone, l
 def test_only_requests_to_a_lost_region_may_fail(side, at_s, verdict):
     failed = asked(SET, "a", at_s, side=side, outcome=Outcome.INFO)
     assert check_no_request_fails(trial("lost", failed, marks=marks(asked=5.0))).verdict is verdict
+
+
+def test_region_outage_without_lost_writes_has_no_oldest_one():
+    lost = trial("lost", marks=marks(asked=5.0), figures={LAG: 2.1})
+    text = describe_findings(TwoRegions().conclude(recording(trial("cut"), lost)))
+    assert "0 writes had not been replicated. The region" in text
+
+
+def test_cost_chart_distinguishes_no_cases_from_none_checked():
+    cost = replace(measure_fault_cost(split_brain("cut-redis")), stale=0, reads=0)
+    assert "none checked" in draw_costs([cost]).data.rows[0]

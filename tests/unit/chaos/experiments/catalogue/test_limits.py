@@ -19,6 +19,7 @@ from chaos.experiments.catalogue import (
     token_bucket,
 )
 from chaos.experiments.from_file import check_old_disk_refused
+from chaos.report.sentences import describe_findings
 from tests.unit.chaos.checkers.histories import INFO, NODES, OK, HistoryBuilder, fault, marks
 
 PASS, FAIL, INVALID, SKIPPED = Verdict.PASS, Verdict.FAIL, Verdict.INVALID, Verdict.SKIPPED
@@ -119,3 +120,22 @@ def test_job_counts_are_invalid_unless_the_queue_was_drained():
 
 def test_old_disk_rule_is_skipped_if_no_peer_could_detect_the_disk():
     assert check_old_disk_refused(with_figures({})).verdict is SKIPPED
+
+
+def test_sick_node_reports_neither_an_assumed_detection_nor_a_missing_latency():
+    trials = with_reads(fails_until_s=20), with_reads()
+    text = describe_findings(sick_node.compare_with_dead_node(trials))
+    assert "From 5 s into the fault, the p99 of successful requests was -," in text
+
+
+def test_read_repair_reports_no_count_that_it_lacks():
+    found = read_repair.check_read_repair([with_figures({read_repair.BEHIND: 5})])
+    assert describe_findings(found) == "The replicas were not compared after the reads."
+    assert [figure.measured for figure in found.measurements] == [5, None]
+
+
+def test_small_disks_report_the_writes_that_were_made():
+    figures = {small_disks.REFUSED: 0, small_disks.ATTEMPTED: 560, small_disks.FITTED: 900}
+    text = describe_findings(small_disks.check_free_space([with_figures(figures)]))
+    assert "0 of 560 large writes" in text
+    assert "With the small keys that followed, 900 keys were written" in text

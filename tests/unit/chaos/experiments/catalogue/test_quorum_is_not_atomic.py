@@ -124,3 +124,12 @@ def test_abandoned_linearizability_check_makes_trial_invalid(
     assert rule(conclude(history), EVERY_KEY_WAS_CHECKED).verdict is Verdict.PASS
     monkeypatch.setattr(history_check, "check_each_key_linearizable", give_up)
     assert rule(conclude(history), EVERY_KEY_WAS_CHECKED).verdict is Verdict.INVALID
+
+
+def test_stale_quorum_read_is_not_blamed_on_a_single_acknowledgement() -> None:
+    history = make_history()
+    old = history.write("old", key="k2", by="w", at=(0.1, 0.2))
+    history.write("new", key="k2", by="w", at=(2.0, 2.1), after=old)
+    history.read(old, key="k2", by="r1", at=(2.2, 2.3))
+    [drawn] = conclude(history).lanes
+    assert "one primary" not in drawn.description

@@ -5,11 +5,13 @@ from msgspec.structs import replace
 
 from chaos.checkers.findings import collect_findings
 from chaos.checkers.outcomes import Verdict
+from chaos.checkers.recordings.recording import RecoveryOutcome
 from chaos.checkers.recordings.windows import steady_fault_window
 from chaos.experiments.file_format import Limits, Quorum
 from chaos.experiments.measurements.costs import measure_costs
 from chaos.report.sentences import describe_findings
 from tests.unit.chaos.checkers.histories import FAIL, HistoryBuilder, fault, marks
+from tests.unit.chaos.experiments.recoveries import make_recovery
 
 QUORUM = Quorum(r=2, w=2, sloppy=False)
 OLD, LOST, STALE, FAILED, KEPT, FRESH = range(6)
@@ -56,6 +58,58 @@ def test_costs_within_limits_are_not_violations():
     assert [(one.verdict, one.breaches) for one in outcomes] == [(Verdict.PASS, ())] * 3
 
 
+def verdict_for(limits, trial):
+    [outcome] = collect_findings(measure_costs(trial, [replace(QUORUM, expect=limits)], None)).rules
+    return outcome.verdict
+
+
+@pytest.mark.parametrize(
+    ("limits", "verdict"),
+    [
+        pytest.param(
+            Limits(siblings_max=2), Verdict.FAIL, marks=pytest.mark.violates("costs._check_amount")
+        ),
+        (Limits(siblings_max=3), Verdict.PASS),
+        (Limits(siblings_min=4), Verdict.FAIL),
+        (Limits(conflicts_max=40), Verdict.FAIL),
+        (Limits(conflicts_max=50), Verdict.PASS),
+    ],
+)
+def test_conflicts_can_be_limited_even_if_no_client_read_them_all(limits, verdict):
+    history = HistoryBuilder(head={"faults": (fault("cut", 0.5, 5.0, "n1->n3"),)})
+    writes = [history.write(text) for text in "abc"]
+    history.read(writes[0])
+    history.read(*writes[:2], at=(6, 6.1))
+    history.ends(*writes)
+    assert verdict_for(limits, history.trial()) is verdict
+
+
+@pytest.mark.parametrize(
+    ("outcome", "seconds", "verdict"),
+    [
+        (RecoveryOutcome.CONVERGED, 1, Verdict.PASS),
+        (RecoveryOutcome.CONVERGED, 3, Verdict.FAIL),
+        (RecoveryOutcome.NOT_CONVERGED, 1, Verdict.FAIL),
+        (RecoveryOutcome.INTERRUPTED, 1, Verdict.INVALID),
+        (RecoveryOutcome.INTERRUPTED, 3, Verdict.FAIL),
+    ],
+)
+def test_time_limit_is_met_only_by_replicas_that_converged(outcome, seconds, verdict):
+    trial = trial_with_every_cost()
+    recovery = make_recovery(QUORUM.mode, outcome, seconds=seconds)
+    trial = replace(trial, head=replace(trial.head, recoveries=(recovery,)))
+    assert verdict_for(Limits(convergence_s_max=2), trial) is verdict
+
+
+@pytest.mark.parametrize(
+    "limit", ["stale_max", "lost_max", "conflicts_max", "siblings_max", "convergence_s_max"]
+)
+def test_limit_that_was_not_measured_does_not_pass(limit):
+    history = HistoryBuilder(head={"faults": (fault("cut", 0.5, 5.0, "n1->n3"),)})
+    history.write("unverified")
+    assert verdict_for(Limits(**{limit: 1}), replace(history.trial(), final=())) is Verdict.INVALID
+
+
 def test_costs_are_reported_next_to_baseline():
     history = HistoryBuilder()
     history.write("lost")
@@ -69,7 +123,7 @@ def test_costs_are_reported_next_to_baseline():
 
 def test_recording_without_baseline_has_no_baseline_columns():
     [record] = findings_for(Limits()).tables[0].records
-    assert list(record) == ["mode", "refused", "stale", "lost"]
+    assert list(record) == ["mode", "refused", "stale", "lost", "conflicts"]
 
 
 def test_stale_reads_after_fault_are_reported_without_changing_verdict():
@@ -104,3 +158,31 @@ def test_request_that_outlasts_the_fault_does_not_hide_a_later_violation():
 
 def test_request_that_outlasts_the_fault_does_not_shorten_the_predicted_period():
     assert steady_fault_window(trial_with_stale_read_after_slow_request()) == (2.0, 10.7)
+
+
+@pytest.mark.parametrize("limits", [Limits(convergence_s_max=2), Limits(convergence_s_min=2)])
+def test_upper_bound_on_the_time_decides_no_limit_below_it(limits):
+    trial = trial_with_every_cost()
+    recovery = make_recovery(QUORUM.mode, RecoveryOutcome.CONVERGED, seconds=3)
+    head = replace(trial.head, recoveries=(replace(recovery, behind_s=recovery.healed_s),))
+    assert verdict_for(limits, replace(trial, head=head)) is Verdict.INVALID
+
+
+@pytest.mark.parametrize(
+    ("stale_at_s", "fresh_at_s", "verdict", "counts"),
+    [(5, 1.5, Verdict.FAIL, ("1/1", "1/2")), (1.5, 5, Verdict.PASS, ("0/1", "1/2"))],
+)
+def test_report_explains_a_verdict_that_the_whole_fault_would_reverse(
+    stale_at_s, fresh_at_s, verdict, counts
+):
+    head = {"faults": (fault("cut", 1.0, 11.0, "n1->n3"),), "marks": marks(settled=2.0)}
+    history = HistoryBuilder(head=head)
+    history.ends(new := history.write("new", at=(0.1, 0.2)))
+    history.read(new, at=(fresh_at_s, fresh_at_s + 0.1))
+    history.read(at=(stale_at_s, stale_at_s + 0.1))
+    limits = Limits(stale_max=60 if verdict is Verdict.FAIL else 40)
+    found = collect_findings(measure_costs(history.trial(), [replace(QUORUM, expect=limits)], None))
+    assert [one.verdict for one in found.rules] == [verdict]
+    assert len([one for one in found.observations if not one.is_detail]) == 1
+    expected = "{} reads are stale after the fault is detected, and {} during the whole fault"
+    assert expected.format(*counts) in describe_findings(found)

@@ -8,18 +8,20 @@ from rich.console import Console, Group
 
 from chaos.checkers.findings import Findings, Proportion
 from chaos.checkers.recordings.modes import CONSISTENT, STRICT, Conflicts
+from chaos.checkers.recordings.recording import RecoveryOutcome
 from chaos.experiments.measurements.impact import measure_impact
 from chaos.report.impact_table import render_impact
 from chaos.report.summary import summarize_run
 from tests.unit.chaos.checkers.histories import FAIL, HistoryBuilder, fault
+from tests.unit.chaos.experiments.recoveries import make_recovery
 
 HEAD = {"faults": (fault("cut", 3.0, 5.0, "n1->n3"),), "sides": {"A": ("n1", "n2"), "B": ("n3",)}}
 
 
-def render(trials, impact):
+def render(trials, impact, width=80):
     output = io.StringIO()
     summary = summarize_run(trials, Findings(impact=tuple(impact)))
-    Console(file=output, width=80).print(Group(*render_impact(summary)))
+    Console(file=output, width=width).print(Group(*render_impact(summary)))
     return [" ".join(line.split()) for line in output.getvalue().splitlines()]
 
 
@@ -33,13 +35,26 @@ def test_requests_are_counted_by_side_and_period():
     late = history.read(old, at=(6, 6.1))
     operations = tuple(replace(op, side="B" if op == late else "A") for op in history.operations)
     trial = replace(history.trial(), operations=operations)
-    assert render([trial], measure_impact(trial))[2:7] == [
-        "strict 2/2 A 0/1 - 0/1 - *1/2",
-        "strict 2/2 B - 0/1 - *1/1 -",
+    assert render([trial], measure_impact(trial))[2:6] == [
+        "strict 2/2 A 0/1 - 0/1 - *1/2 0/1 1 -",
+        "strict 2/2 B - 0/1 - *1/1 - 0/1 1 -",
         "Measured for 1.7 s during the fault and 55.0 s after it. While it began or",
-        "ended, another 1/1 requests failed.",
-        "Sides: A = n1, n2; B = n3.",
+        "ended, another 1/1 requests failed. Sides: A = n1, n2; B = n3. Conflicts are",
     ]
+
+
+def test_siblings_and_time_to_converge_are_columns():
+    recovery = make_recovery(STRICT, RecoveryOutcome.CONVERGED, seconds=0.8)
+    history = HistoryBuilder(head=HEAD | {"recoveries": (recovery,)})
+    writes = [history.write(text, at=(4, 4.1)) for text in "abc"]
+    history.read(*writes[:2], at=(6, 6.1))
+    history.ends(*writes)
+    trial = history.trial()
+    [row] = measure_impact(trial)
+    assert (row.conflicts, row.siblings_max) == (Proportion(1, 1), 3)
+    assert render([trial], [row])[2].endswith(" *1/1 3 0.8 s")
+    mode, figures = render([trial], [row], width=70)[2:4]
+    assert (mode, figures[-13:]) == ("strict 2/2", " *1/1 3 0.8 s")
 
 
 def test_rejected_conditions_are_counted_apart_from_failures():
@@ -48,7 +63,8 @@ def test_rejected_conditions_are_counted_apart_from_failures():
     trial = replace(history.trial(), operations=(replace(write, status=412),))
     [row] = measure_impact(trial)
     assert row.during.failed == Proportion(0, 1)
-    assert "Failures exclude 1 conflicting write rejected with 412." in render([trial], [row])
+    output = " ".join(render([trial], [row]))
+    assert "Failures exclude 1 conflicting write rejected with 412." in output
 
 
 def test_write_is_not_counted_as_kept_if_its_replicas_were_not_read():
@@ -90,7 +106,7 @@ def test_summary_says_how_much_of_the_fault_a_slow_request_excludes():
 def test_legend_names_trials_whose_sides_differ():
     other = HEAD | {"name": "other", "sides": {"A": ("n1",), "B": ("n2",), "C": ("n3",)}}
     trials = [HistoryBuilder(head=head).trial() for head in (HEAD, other)]
-    assert "Sides in other: A = n1; B = n2; C = n3." in render(trials, [])
+    assert "Sides in other: A = n1; B = n2; C = n3." in " ".join(render(trials, []))
 
 
 @pytest.mark.parametrize(("final", "checked"), [("kept", 1), ("missing", 0), ("unread", 0)])

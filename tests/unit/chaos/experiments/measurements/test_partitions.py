@@ -68,3 +68,13 @@ def test_measurements_are_none_for_undetected_cut() -> None:
     history.head = {"faults": (fault("cut", 10.0, 20.0, "n1->n3"),)}
     assert status_changes_per_minute(history.trial()) is None
     assert [*measured(measure_detection_time([history.trial()])).values()] == [None]
+
+
+def test_detection_time_excludes_the_labs_own_wait() -> None:
+    history = HistoryBuilder()
+    history.head = {
+        "faults": (fault("cut", 10.0, 20.0, "n1->n3"),),
+        "marks": marks(detected=11.5, settled=12.0),
+    }
+    [took_s] = measured(measure_detection_time([history.trial()])).values()
+    assert took_s == pytest.approx(1.5, abs=0.05)
