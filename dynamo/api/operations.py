@@ -1,5 +1,6 @@
 """Runs any number of data type operations on any keys, as the Redis protocol needs."""
 
+import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -15,6 +16,7 @@ from dynamo.api.keys import KeyRequest, MultiKeyRunner, Work
 from dynamo.api.memory.answers import AnswerMemoryReservation
 from dynamo.api.objects import ObjectService
 from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
+from dynamo.api.read_order import ReadRounds
 from dynamo.core.buckets.properties import NO_OPTIONS
 from dynamo.core.datatypes.bulk import extra_timeout_s
 from dynamo.core.datatypes.content import Content
@@ -73,6 +75,8 @@ class OperationRunner:
     ) -> None:
         self._modes = node.modes
         self._linearizer = node.linearizable_reads
+        self._time = node.time
+        self._generations = node.view.generations
         self._objects = objects
         self._datatypes = datatypes
         self._keys = keys
@@ -89,7 +93,7 @@ class OperationRunner:
         input_bytes: int | None = None,
         commands: Sequence[int] | None = None,
         *,
-        stops_at_failure: bool = False,
+        in_order: bool = False,
     ) -> list[Done]:
         """Run these reads and updates of keys. Returns the outcomes or the error of each.
 
@@ -97,9 +101,87 @@ class OperationRunner:
 
         If they are the whole of a client's commands, `input_bytes` is the size of these commands.
         Only then may admission control delay them, since a later step could be holding a state.
+
+        With `in_order`, a failed write stops the later writes of its key. If all steps are reads,
+        they observe their keys in order (`read_order.py`).
         """
         if not steps:
             return []
+        client = current_client()
+        waiting_client = None if input_bytes is None else client
+        ticket = None
+        try:
+            ticket = self._admit(steps, client, input_bytes)
+            if waiting_client is not None:
+                waiting_client.ticket = ticket
+                if not ticket.may_start:
+                    timeout_s -= await self._gate.wait_for_seats(ticket, waiting_client, timeout_s)
+            if in_order and not ticket.is_write and any(key != steps[0][0] for key, _ in steps):
+                done = await self._read_in_rounds(steps, timeout_s, memory, ticket)
+            else:
+                done = await self._run_steps(
+                    steps, timeout_s, memory, ticket, order, commands, stops_at_failure=in_order
+                )
+        except RequestError as error:
+            return [error.with_traceback(None)] * len(steps)
+        finally:
+            if ticket is not None:
+                self._scheduler.finish(ticket)
+            if waiting_client is not None:
+                waiting_client.ticket = None
+        return [
+            self._count_lookups(outcome, len(operations))
+            if is_read(operations) and not isinstance(outcome, DynamoError)
+            else outcome
+            for (_, operations), outcome in zip(steps, done, strict=True)
+        ]
+
+    async def _read_in_rounds(
+        self,
+        steps: Sequence[Step],
+        timeout_s: float,
+        memory: AnswerMemoryReservation | None,
+        ticket: Ticket,
+    ) -> list[Done]:
+        """Run reads of several keys. The repetitions share a second timeout of the same length.
+
+        Otherwise one unavailable key, which uses up the first timeout, would make others fail.
+        """
+        clock_s = asyncio.get_running_loop().time
+        rounds = ReadRounds([key for key, _ in steps], self._time, self._generations)
+        held_bytes = 0 if memory is None else memory.size_bytes
+        done: list[Done] = [()] * len(steps)
+        repeats_until_s = None
+        for indexes in rounds:
+            left_s = timeout_s if repeats_until_s is None else repeats_until_s - clock_s()
+            for at in indexes:
+                done[at] = ()
+            if memory is not None:
+                memory.shrink_to(held_bytes + rounds.kept_bytes)
+            results = await self._run_steps(
+                [steps[at] for at in indexes], left_s, memory, ticket, rounds=rounds
+            )
+            for at, result in zip(indexes, results, strict=True):
+                done[at] = result
+                if isinstance(result, DynamoError):
+                    rounds.record_failure(at)
+            results.clear()
+            if repeats_until_s is None:
+                repeats_until_s = clock_s() + timeout_s
+        return done
+
+    async def _run_steps(
+        self,
+        steps: Sequence[Step],
+        timeout_s: float,
+        memory: AnswerMemoryReservation | None,
+        ticket: Ticket,
+        order: PipelineOrder | None = None,
+        commands: Sequence[int] | None = None,
+        *,
+        stops_at_failure: bool = False,
+        rounds: ReadRounds | None = None,
+    ) -> list[Done]:
         reads = [is_read(operations) for _, operations in steps]
         looks = _merge_consecutive_reads(steps, reads)
 
@@ -107,7 +189,7 @@ class OperationRunner:
             key, operations = steps[at]
             if order is not None and not order.may_push_or_publish(at):
                 operations = _defer_announcements(operations)
-            return self._key_request_for(key, looks.get(at, operations), left_s, memory)
+            return self._key_request_for(key, looks.get(at, operations), left_s, memory, rounds)
 
         def later(indexes: Iterator[int], left_s: float) -> Iterator[AnyUpdateRequest]:
             first = next(indexes)
@@ -130,41 +212,18 @@ class OperationRunner:
         ) -> AnyUpdateRequest:
             return self._datatypes.combine_updates(first, later(indexes, left_s))
 
-        client = current_client()
-        waiting_client = None if input_bytes is None else client
-        ticket = None
-        try:
-            ticket = self._admit(steps, client, input_bytes)
-            if waiting_client is not None:
-                waiting_client.ticket = ticket
-                if not ticket.may_start:
-                    timeout_s -= await self._gate.wait_for_seats(ticket, waiting_client, timeout_s)
-            keys = [key for key, _ in steps]
-            done = await self._keys.run_requests(
-                keys,
-                work,
-                timeout_s,
-                is_read=reads.__getitem__,
-                order=order,
-                join=join,
-                ticket=ticket,
-                is_pipeline=True,
-                commands=commands,
-                stops_at_failure=stops_at_failure,
-            )
-        except RequestError as error:
-            return [error.with_traceback(None)] * len(steps)
-        finally:
-            if ticket is not None:
-                self._scheduler.finish(ticket)
-            if waiting_client is not None:
-                waiting_client.ticket = None
-        return [
-            self._count_lookups(outcome, len(operations))
-            if is_seen and not isinstance(outcome, DynamoError)
-            else outcome
-            for (_, operations), is_seen, outcome in zip(steps, reads, done, strict=True)
-        ]
+        return await self._keys.run_requests(
+            [key for key, _ in steps],
+            work,
+            timeout_s,
+            is_read=reads.__getitem__,
+            order=order,
+            join=join,
+            ticket=ticket,
+            is_pipeline=True,
+            commands=commands,
+            stops_at_failure=stops_at_failure,
+        )
 
     def _admit(
         self, steps: Sequence[Step], client: ClientSource | None, input_bytes: int | None
@@ -249,9 +308,10 @@ class OperationRunner:
         operations: Sequence[Operation],
         timeout_s: float,
         memory: AnswerMemoryReservation | None,
+        rounds: ReadRounds | None = None,
     ) -> Work[Sequence[Outcome]]:
         if is_read(operations):
-            return self._read(key, operations, timeout_s, memory)
+            return self._read(key, operations, timeout_s, memory, rounds)
         if memory is not None and Pop in map(type, operations):
             memory.allow_excess_for_pop()
         timeout_s += extra_timeout_s(operations)
@@ -265,13 +325,14 @@ class OperationRunner:
         operations: Sequence[Operation],
         timeout_s: float,
         memory: AnswerMemoryReservation | None,
+        rounds: ReadRounds | None,
     ) -> Work[Sequence[Outcome]]:
         database = key[:2]
         is_linearizable = database in self._modes.linearizable
         if is_linearizable and database not in self._modes.ordered:
             raise BadRequest(f"linearizable_reads {NEEDS_ORDER}; set that property to false")
         queries = () if operations == _ONLY_READ else _queries_of(operations)
-        make_result = partial(self._read_outcome, memory)
+        make_result = partial(self._read_outcome, memory, rounds)
         request = self._objects.read(
             key, NO_OPTIONS, RequestScope(timeout_s), make_result, queries=queries
         )
@@ -281,12 +342,19 @@ class OperationRunner:
         return request
 
     def _read_outcome(
-        self, memory: AnswerMemoryReservation | None, request: KeyRequest[Any]
+        self,
+        memory: AnswerMemoryReservation | None,
+        rounds: ReadRounds | None,
+        request: KeyRequest[Any],
     ) -> Sequence[Outcome]:
         content = self._objects.datatype_content_of(request)
         seen = request.query_results or ReadResult(content)
+        size_bytes = 0
         if memory is not None and content is not None:
-            memory.add(_decoded_bytes(content, seen, request.size_bytes))
+            size_bytes = _decoded_bytes(content, seen, request.size_bytes)
+            memory.add(size_bytes)
+        if rounds is not None:
+            rounds.record_result(request, content, size_bytes)
         return (seen,)
 
     def _update_results(

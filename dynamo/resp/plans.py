@@ -20,7 +20,7 @@ async def run(
     plans: Sequence[CommandPlan],
     input_bytes: int | None = None,
     *,
-    stops_at_failure: bool = False,
+    in_order: bool = False,
 ) -> Iterable[Reply]:
     """Run the plans, and render replies lazily. A plan's operations on a key form one update."""
     of_plans = [_key_requests(plan) for plan in plans]
@@ -47,7 +47,7 @@ async def run(
             order,
             input_bytes,
             commands,
-            stops_at_failure=stops_at_failure,
+            in_order=in_order,
         )
     return _render_replies(client, plans, of_plans, iter(done))
 

@@ -255,8 +255,7 @@ class RedisSession:
         encoded = await output.encode_replies(
             client,
             batch,
-            replies
-            or await plans.run(client, batch, self._batch_bytes, stops_at_failure=keeps_order),
+            replies or await plans.run(client, batch, self._batch_bytes, in_order=keeps_order),
             self._count_error,
         )
         while client.deliveries:
@@ -509,7 +508,9 @@ class RedisSession:
                 self._end_transaction()
                 self._batch_bytes += transaction.size_bytes
                 plan = transaction.plan(self._client)
-                return plan if watched is None else watching.plan_watched_exec(plan, watched)
+                if watched is None:
+                    return plan
+                return watching.plan_watched_exec(plan, watched, self._client.api.stopwatch_s())
             case _:
                 self._queue(transaction, command, words)
                 return constant_reply_plan(_QUEUED)

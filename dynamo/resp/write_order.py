@@ -5,6 +5,9 @@ enough to end a batch before a command that would run beside a write of another 
 
     GET a, GET b | SET c 1, INCR c, GET c | SET d 1 | GET a, MGET b c
 
+Plain reads share a batch, because `api/read_order.py` orders them. Read-only scripts and the reads
+of a watched key run as updates, so they end a batch as writes do.
+
 A write that fails must not be overtaken either: after `SET data` has failed, or may still take
 effect, `SET ready` must not run. So the rest of the pipeline's writes are refused. Its reads run.
 """
@@ -29,10 +32,10 @@ _STORE_FAILURES: Final = (b"TRYAGAIN", b"OOM", b"UNSUPPORTED", b"ERR outcome unk
 
 
 class BatchFootprint(Struct):
-    """The keys that the commands of one batch use, and whether any of them writes."""
+    """The keys that the commands of one batch use, and whether any is more than a read."""
 
     _keys: set[Key] = field(default_factory=set)
-    _has_write: bool = False
+    _has_update: bool = False
     _has_message: bool = False
 
     def admit(self, plan: CommandPlan, *, may_publish: bool) -> bool:
@@ -42,12 +45,13 @@ class BatchFootprint(Struct):
         is_write = False
         for key, operation in plan.steps:
             keys.add(key)
-            is_write = is_write or (type(operation) is not ReadKey and changes_key(operation))
+            if type(operation) is not ReadKey:
+                self._has_update = True
+                is_write = is_write or changes_key(operation)
         if is_write and self._has_message:  # messages are sent after the batch's writes
             return False
-        self._has_write |= is_write
         self._has_message |= may_publish
-        return is_first or not (plan.steps and self._has_write and len(keys) > 1)
+        return is_first or not (plan.steps and self._has_update and len(keys) > 1)
 
 
 class FailedPipeline:

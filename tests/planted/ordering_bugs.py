@@ -5,6 +5,7 @@ from contextlib import contextmanager
 
 from msgspec.structs import replace
 
+from dynamo.api.read_order import ReadRounds
 from dynamo.core.datatypes import updates
 from dynamo.core.expiry import expiry_times
 from dynamo.core.versioning.siblings import EMPTY
@@ -322,6 +323,20 @@ def pipeline_runs_backwards():
 def writes_run_side_by_side():
     """A batch holds writes of different keys."""
     return _instead(BatchFootprint, "admit", lambda *_arguments, **_options: True)
+
+
+def reads_are_never_repeated():
+    """The reads of a pipeline keep their first results, however recently those were written."""
+    return _instead(ReadRounds, "_end_of_kept_results", lambda _right, _rounds, _start, end: end)
+
+
+def repeated_reads_are_trusted():
+    """The second round of a pipeline's reads is kept whole."""
+
+    def kept(right, rounds, start, end):
+        return end if start else right(rounds, start, end)
+
+    return _instead(ReadRounds, "_end_of_kept_results", kept)
 
 
 def writes_follow_a_failed_write():

@@ -75,10 +75,16 @@ class SocketInfo(NamedTuple):
 
 
 class WatchedKey(NamedTuple):
-    """A watched key and its version at the time of WATCH; None if the WATCH failed."""
+    """A watched key.
+
+    Attributes:
+        version: its version at the time of WATCH; None if the WATCH failed.
+        ends_at_s: from this time on, an equal version no longer proves that it is unchanged.
+    """
 
     key: Key
     version: int | None
+    ends_at_s: float = 0.0
 
 
 @dataclass(slots=True)

@@ -34,11 +34,13 @@ async def watch(client: RedisClient, words: Words) -> Reply:
     if len(set(words[1:])) > 1 or (kept and kept.key != key):
         raise unsupported_error(f"a connection can WATCH only one key, {_ACROSS_KEYS}")
     if kept is None:
+        began_s = client.api.stopwatch_s()
         deadline_s = asyncio.get_running_loop().time() + TIMEOUT_S
         [found] = await client.api.databases.run_key_operations(
             [(key, [CheckVersion()])], deadline_s
         )
-        kept = WatchedKey(key, found.number)
+        lifetime_s = client.api.databases.watch_lifetime_s(key, found.number)
+        kept = WatchedKey(key, found.number, began_s + lifetime_s)
     client.watched = kept
     return OK
 
@@ -62,7 +64,7 @@ def with_ordered_reads(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
     )
 
 
-def plan_watched_exec(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
+def plan_watched_exec(plan: CommandPlan, watched: WatchedKey, now_s: float) -> CommandPlan:
     """The plan of an EXEC after a WATCH: it takes effect only if the watched key is unchanged.
 
     Raises a `Failure` if the WATCH has failed, or if the plan writes another key.
@@ -75,6 +77,8 @@ def plan_watched_exec(plan: CommandPlan, watched: WatchedKey) -> CommandPlan:
                 "the MULTI had no effect: it can write only the watched key, not"
                 f" '{quote_argument(key.key)}', {_ACROSS_KEYS}"
             )
+    if now_s >= watched.ends_at_s:
+        return constant_reply_plan(NO_ARRAY)
     return _with_version_check(plan, watched.key, watched.version)
 
 

@@ -185,7 +185,8 @@ async def test_pipelined_reads_are_batched_and_see_earlier_writes():
             ("MGET", "a", "b", "c", "d"), ("SET", "c", 4), ("GET", "c")
         )
         assert replies[::2] == [[b"1", b"2", b"3", None], b"4"]
-        assert values_by_name(at.node.metrics)["keys_paged_total"] == 3 + 4 + 2
+        # `a` has just been written, so the three keys after it are read again.
+        assert values_by_name(at.node.metrics)["keys_paged_total"] == 3 + 4 + 3 + 2
 
 
 async def test_overloaded_node_rejects_key_commands():

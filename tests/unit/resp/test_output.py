@@ -55,3 +55,12 @@ async def test_excessive_appends_are_rejected_without_effect(monkeypatch):
         *_, done = await at.client.pipeline(("MULTI",), *[("APPEND", "k", "a")] * 200, ("EXEC",))
         assert done.startswith("UNSUPPORTED too many appends")
         assert await at.client.ask("STRLEN", "k") == MIB
+
+
+async def test_repeated_reads_count_toward_reply_size_once():
+    async with front_end(object_bytes_max=MIB, queued_bytes_max=MIB) as at:
+        value = b"v" * (MIB // 4)
+        writes = [("SET", key, value) for key in "cba"]
+        *_, values = await at.client.pipeline(*writes, ("MGET", *"abc"))
+        assert values == [value] * 3
+        assert at.api.memory.reserved_bytes == 0

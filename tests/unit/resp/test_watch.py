@@ -113,3 +113,17 @@ async def test_sloppy_database_rejects_commands_that_require_ordering():
         await at.node.bucket_properties.change(DATABASES[0], LOOSE | {"linearizable_reads": True})
         for command in commands:
             assert (await at.client.ask(*command)).startswith("UNSUPPORTED")
+
+
+@pytest.mark.parametrize("is_flushed", [False, True])
+@pytest.mark.parametrize("exists", [False, True])
+async def test_watch_of_a_missing_key_ends_before_a_tombstone_can_be_collected(exists, is_flushed):
+    async with front_end() as at:
+        if is_flushed:
+            await at.client.pipeline(("SET", "other", 1), ("FLUSHDB",))
+        await at.client.pipeline(("SET", "k" if exists else "other", 1), ("WATCH", "k"))
+        stopwatch_s = at.api.stopwatch_s
+        at.api.stopwatch_s = lambda: stopwatch_s() + 6 * at.node.cluster.stragglers_s_max
+        assert await executed(at.client, ("INCR", "k")) == ([2] if exists else None)
+        await at.client.ask("WATCH", "new")
+        assert await executed(at.client, ("INCR", "new")) == [1]

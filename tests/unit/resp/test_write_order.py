@@ -23,6 +23,7 @@ ERRORS = [QuorumError("W", needed=2, got=1, definite=True), OutcomeUnknown("lost
         (("GET", "a"), ("DEL", "b")),
         (("MSET", "a", 1, "c", 1), ("INCR", "b")),
         (("EVAL", INCREMENT, 1, "a"), ("EVAL", INCREMENT, 1, "b")),
+        (("EVAL_RO", "return redis.call('get', KEYS[1])", 1, "a"), ("GET", "b")),
     ],
 )
 async def test_command_waits_for_earlier_command_on_another_key(first, second):
