@@ -1,7 +1,7 @@
 """Ways in which a read or a listing can miss hints, or wait too long for them."""
 
 from collections import defaultdict
-from unittest.mock import patch
+from unittest.mock import AsyncMock, patch
 
 from dynamo.core.hints.announced_keys import AnnouncedKeys
 from dynamo.core.hints.held_keys import HeldKeys
@@ -10,6 +10,7 @@ from dynamo.node.repair.awaited_hints import AwaitedHints
 from dynamo.node.repair.hint_announcer import HintAnnouncer
 from dynamo.node.repair.hint_finder import HintFinder
 from dynamo.node.repair.hint_holders import HintHolders
+from dynamo.node.streaming.older_hints import OlderHints
 from tests.planted.replacing import replaced
 
 
@@ -68,6 +69,10 @@ def _with_grace(grace_s):
 
 def lists_despite_pending_hints():
     return replaced(HeldKeys, "targets_with_prefix", lambda _: lambda _held, _prefix: [])
+
+
+def raises_n_val_despite_older_hints():
+    return patch.object(OlderHints, "check_delivered", AsyncMock())
 
 
 def forgets_delivered_hints():

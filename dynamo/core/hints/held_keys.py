@@ -22,14 +22,12 @@ class TargetKeys(KeyFilter):
     Attributes:
         partitions: the ring partitions of those keys.
         prefix_slots: the hashes of their buckets and bucket types.
-        predates_replicas: an `n_val` has been raised since the first of these hints was stored.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.partitions: set[int] = set()
         self.prefix_slots: set[int] = set()
-        self.predates_replicas = False
 
 
 class HeldKeys:

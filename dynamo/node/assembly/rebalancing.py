@@ -104,7 +104,7 @@ class RebalancingParts:
         puller.on_chunks.append(refiller.note_partial_progress)
         ctx.slow_links.on_piece_fetched.append(refiller.note_partial_progress)
         self._pace = MoveMeter(stores.engine, ctx.clock_s)
-        self.incoming_moves = IncomingPartitionCopier(view, copier, self._pace)
+        self.incoming_moves = IncomingPartitionCopier(view, send, copier, self._pace)
         self.decommissioner = Decommissioner(ctx, view, stores, send, replica)
         self.progress_poller = MoveProgressPoller(
             view, send, self._progress, ctx.config.named_seeds.keys()

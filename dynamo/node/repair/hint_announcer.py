@@ -12,7 +12,6 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from dynamo.core.cluster.placement import Placement
 from dynamo.core.hints.held_keys import HeldKeys, TargetKeys, replicas_that_await
 from dynamo.core.hints.key_filter import KeyFilter
 from dynamo.core.ids import NodeId
@@ -81,9 +80,6 @@ class HintAnnouncer(Part):
         held.on_added = self._on_hint_added
         view.on_return.append(self._renew_all)
         view.on_placement.append(self._renew_all)
-        self._placement: Placement | None = None
-        view.on_placement.append(self._mark_hints_if_replicas_were_added)
-        self._mark_hints_if_replicas_were_added()
 
     def jobs(self) -> Mapping[str, Job]:
         return {"hint announcements": self.announce}
@@ -120,22 +116,7 @@ class HintAnnouncer(Part):
                 return EarlyDelivery.UNREACHABLE
             if reply.is_disabled:
                 return EarlyDelivery.DISABLED_ON_TARGET
-        if self._held.by_target[target].predates_replicas or _is_adding_replicas(self._placement):
-            return EarlyDelivery.N_VAL_RAISED
         return EarlyDelivery.ACTIVE
-
-    def _mark_hints_if_replicas_were_added(self) -> None:
-        """Mark the hints that may have been written for fewer replicas than a key now has.
-
-        Only the earlier replicas receive them, and a read quorum may not include any of those.
-        After a restart, it is unknown which hints are older than the last change of `n_val`.
-        """
-        before = self._placement
-        self._placement = after = self._view.ring.placement
-        has_new_counts = after is not None and (before is None or before.counts != after.counts)
-        if _is_adding_replicas(before) or (has_new_counts and _has_raised_counts(after)):
-            for keys in self._held.by_target.values():
-                keys.predates_replicas = True
 
     async def announce(self) -> None:
         """Send the announcements that are due, and wait until more may be."""
@@ -224,12 +205,3 @@ class HintAnnouncer(Part):
         for announcement in self._announcements.values():
             announcement.renew_at_s = 0.0
         self._wake.set()
-
-
-def _has_raised_counts(placement: Placement | None) -> bool:
-    counts = () if placement is None else placement.counts.values()
-    return any(count.n > count.former for count in counts)
-
-
-def _is_adding_replicas(placement: Placement | None) -> bool:
-    return placement is not None and bool(placement.resizing) and _has_raised_counts(placement)

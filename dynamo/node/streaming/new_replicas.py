@@ -26,9 +26,11 @@ from dynamo.core.ids import NodeId
 from dynamo.core.rebalancing.move_progress import copy_sources_of
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DynamoError, NoDiskSpace
+from dynamo.node.calls import Send
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Job, Part
 from dynamo.node.streaming.copy_rate import MoveMeter
+from dynamo.node.streaming.older_hints import OlderHints
 from dynamo.node.streaming.partition_copier import CopyCursor, PartitionCopier
 from dynamo.node.streaming.pipeline import ConcurrentSteps
 
@@ -63,9 +65,13 @@ class IncomingPartitionCopier(Part):
         obstacle: why the last attempt failed; "" if it did not.
     """
 
-    def __init__(self, view: ClusterView, copier: PartitionCopier, pace: MoveMeter) -> None:
+    def __init__(
+        self, view: ClusterView, send: Send, copier: PartitionCopier, pace: MoveMeter
+    ) -> None:
         self.obstacle = ""
         self._view = view
+        self._send = send
+        self._older_hints: OlderHints | None = None
         self._copier = copier
         self._pace = pace
         self._keys_copied = 0
@@ -114,6 +120,10 @@ class IncomingPartitionCopier(Part):
         placement = self._view.placement
         me = self._view.me
         before = self._incoming
+        if not (placement.resizing and placement.raised_prefixes):
+            self._older_hints = None
+        elif self._older_hints is None or not self._older_hints.is_for(placement):
+            self._older_hints = OlderHints(self._view, self._send)
         self._incoming = {}
         for partition, nodes in placement.joint_replicas.items():
             if me not in nodes:
@@ -162,6 +172,10 @@ class IncomingPartitionCopier(Part):
         if not left:
             await self._changed.wait()
             return
+        if not await self._are_older_hints_delivered():
+            await asyncio.sleep(RETRY_S)
+            self._pace.record_stall()
+            return
         replicas = self._view.placement.replicas
         reachable = self._view.reachable
         async with ConcurrentSteps() as copies:
@@ -174,6 +188,16 @@ class IncomingPartitionCopier(Part):
         if not self._changed.is_set() and len(self.copied_partitions) < len(self._incoming):
             await asyncio.sleep(RETRY_S)
             self._pace.record_stall()
+
+    async def _are_older_hints_delivered(self) -> bool:
+        if self._older_hints is not None:
+            try:
+                await self._older_hints.check_delivered()
+            except DynamoError as error:
+                self.obstacle = str(error)
+                return False
+            self.obstacle = ""
+        return True
 
     async def _copy_from_each(self, partition: int, copy: _IncomingPartition) -> None:
         for source in self._in_order(copy):

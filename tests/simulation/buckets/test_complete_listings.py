@@ -187,6 +187,51 @@ def test_bucket_with_fewer_replicas_is_listed_or_the_listing_fails():
     with_cluster(program)
 
 
+async def set_n_val(world, n_val):
+    bucket = Bucket(b"default", b"b")
+    await world.call("n1", lambda node: node.bucket_properties.change(bucket, {"n_val": n_val}))
+    await asyncio.sleep(4 * NOTICED_S)
+
+
+def is_resizing(world):
+    return any(node.view.replica_count_overrides.is_changing for node in world.running_nodes())
+
+
+def check_increase_of_n_val(*, level=LEVEL_MAX, is_holder_down=False):
+    async def program(world, ports):
+        await set_n_val(world, 1)
+        await write_without(world, ports, ["n1"])
+        holders = [node.view.me for node in world.running_nodes() if not node.stores.hints.is_empty]
+        down = holders[:1] if is_holder_down else []
+        for name in down:
+            world.crash(name)
+        world.switch_repairs({"hinted_handoff": is_holder_down})
+        await set_n_val(world, 3)
+        path = "/buckets/b/keys?keys=true"
+        assert await ask(ports, "n1", path) in (KEYS, "not-ready", "quorum-not-met"), "incomplete"
+        assert "may hold undelivered hints" in world.node("n1").rebalancing.incoming_moves.obstacle
+        await asyncio.gather(*map(world.start, down))
+        world.switch_repairs({"hinted_handoff": True})
+        await until(lambda: not is_resizing(world), within_s=60)
+        world.crash("n1")
+        await asyncio.sleep(NOTICED_S)
+        assert await ask_all(ports, "n2") == RESULTS
+
+    with_cluster(program, level=level)
+
+
+@pytest.mark.parametrize("level", [LEVEL_MIN, LEVEL_MAX])
+@pytest.mark.parametrize("is_holder_down", [False, True])
+def test_increase_of_n_val_waits_for_older_hints(level, is_holder_down):
+    check_increase_of_n_val(level=level, is_holder_down=is_holder_down)
+
+
+def test_planted_bug_raises_n_val_despite_older_hints():
+    planted = healing_bugs.raises_n_val_despite_older_hints()
+    with planted, pytest.raises(AssertionError, match="incomplete"):
+        check_increase_of_n_val()
+
+
 @contextmanager
 def surveys_answered_late(delay_s):
     def delayed(answer):

@@ -13,7 +13,8 @@ some may be hints. A listing has no key whose hints it could request as a read d
    (`scans.py`). The primaries that are read then include a copy of every write.
 
 For example, with N = 3 and R = 2, one node may be down or have a backlog of hints. A partition is
-then read from all of its other primaries.
+then read from all of its other primaries. While `n_val` is being raised, the argument must also
+hold for the former N and the old replicas (`streaming/older_hints.py`).
 
 The survey must precede the pages, or a hint could be delivered to a primary that has already been
 read. To save that round trip, the first page is read during the survey, and is kept if no node has
@@ -27,13 +28,13 @@ from typing import Any, Final, TypeVar
 
 from dynamo.core.ids import NodeId, bucket_and_type_prefixes, decode_bucket
 from dynamo.core.reports.wording import list_nodes, subject_and_verb
-from dynamo.errors import DynamoError, NotReady, QuorumError
+from dynamo.errors import NotReady, QuorumError
 from dynamo.node.calls import call_all
-from dynamo.node.extensions.coverage.empty_gateways import targets_in_report
 from dynamo.node.extensions.coverage.scans import ListingContext
+from dynamo.node.peers.hint_targets import targets_in_reply
 from dynamo.rpc.messages.base import Request
 from dynamo.rpc.messages.hints import FindHints, HintsFound
-from dynamo.rpc.messages.reports import AskReport, ReportReply
+from dynamo.rpc.messages.reports import AskReport
 
 WAIT_S_MAX: Final = 5.0
 """The longest wait for handoff. A listing also spends at most half of its time on it."""
@@ -180,7 +181,7 @@ class HintSurvey:
     def _record(self, replies: _Replies) -> None:
         """Hints that a node stores after its first reply belong to later writes."""
         for holder, reply in replies.items():
-            if (targets := _targets_in(reply)) is not None:
+            if (targets := targets_in_reply(reply)) is not None:
                 self._targets_by_holder[holder] = (
                     self._targets_by_holder.get(holder, targets) & targets
                 )
@@ -198,17 +199,14 @@ class HintSurvey:
         return behind.union(silent)
 
     def _is_tolerable(self, doubtful: Set[NodeId]) -> bool:
-        quorum = self._coverage.quorum
-        spare = quorum.n - self._coverage.required_replica_count
-        return self._view.placement.largest_quorum_among(doubtful) <= spare
+        return self._view.placement.largest_quorum_among(doubtful) <= self._coverage.spare_count
 
     def _silent_nodes_error(self) -> QuorumError:
         coverage = self._coverage
         silent = self._silent
-        got = max(coverage.quorum.n - self._view.placement.largest_quorum_among(silent), 0)
-        error = TooManySilentNodes(
-            "R", needed=coverage.required_replica_count, got=got, definite=True
-        )
+        needed = coverage.required_replica_count
+        got = needed + coverage.spare_count - self._view.placement.largest_quorum_among(silent)
+        error = TooManySilentNodes("R", needed=needed, got=max(got, 0), definite=True)
         error.reason = (
             f"{subject_and_verb(silent, 'does', 'do')} not respond, and may have the only copies of"
             " some keys"
@@ -221,10 +219,3 @@ class HintSurvey:
             f"the result could be incomplete, because hints for {targets} are still pending; retry"
             " when `dynamo hints` shows none, or accept a partial result with allow_partial"
         )
-
-
-def _targets_in(reply: HintsFound | ReportReply | DynamoError) -> set[NodeId] | None:
-    """The nodes for which the sender holds hints; None if it has not said."""
-    if isinstance(reply, HintsFound):
-        return set(reply.targets)
-    return targets_in_report(reply)  # the previous feature level reports all buckets together
