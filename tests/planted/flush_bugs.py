@@ -6,6 +6,7 @@ from dynamo.core.objects.generations import GenerationRegistry
 from dynamo.node.extensions.flush import quorum
 from dynamo.node.extensions.flush.flusher import Flusher
 from dynamo.node.extensions.flush.guard import FlushAgreementGuard
+from dynamo.node.extensions.flush.lost_flushes import LostFlushCheck
 from dynamo.node.extensions.flush.sweeper import FlushedKeySweeper
 from dynamo.node.requests import batcher
 from tests.planted.replacing import replaced
@@ -18,6 +19,11 @@ def _nothing(_right):
 def any_nodes_will_do():
     """A flush is answered when the nodes that are up have it."""
     return replaced(quorum, "can_flush_without", lambda _: lambda *_: True)
+
+
+def wiped_node_trusts_one_peer():
+    """A node that lost its disk acknowledges writes before it knows of all flushes."""
+    return replaced(LostFlushCheck, "refusal_of", lambda _: lambda *_: None)
 
 
 def gossip_will_tell():

@@ -1,6 +1,7 @@
 """A flush hides all earlier keys, preserves later writes and frees disk space."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import replace
 from itertools import combinations
 
@@ -18,7 +19,7 @@ from dynamo.core.queries.query import term_query
 from dynamo.core.queries.rows import key_name_in_row
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest, NotReady
+from dynamo.errors import BadRequest, NotReady, QuorumError
 from dynamo.node.extensions.coverage import key_counter, scans
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.requests.scope import RequestScope
@@ -31,6 +32,7 @@ from tests.simulation.support.copies import unswept
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.restoring import restore_dump, states_in, take_dump
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sides import remove
 from tests.simulation.swarm.cluster import trial
 from tests.simulation.swarm.cluster.nemesis import LINKS, Troubles
 from tests.simulation.swarm.cluster.plans import draw_for
@@ -149,6 +151,87 @@ def test_node_that_missed_flush_does_not_list_flushed_buckets():
         ]
 
     through_a_node_that_was_away(ask)
+
+
+async def write(world, at, name):
+    key, scope = Key(*FRUIT, name), RequestScope(5)
+    await world.ask(at, lambda api: api.objects.put(key, Value(body=b"v"), None, NO_OPTIONS, scope))
+
+
+async def start_wiped(world, name):
+    world.wipe(name)
+    await world.start(name)
+    await until(lambda: world.machines[name].is_serving, within_s=10)
+    await asyncio.sleep(2)
+
+
+def write_after_flush_was_wiped(at, *, with_new_node=False):
+    """n1 has missed a flush, n2 has lost its record of it, and n3 is out of their reach."""
+
+    async def scenario(world):
+        await isolate(world, "n1")
+        await flush(world, "n3")
+        world.crash("n2")
+        world.network.heal_all()
+        new = world.add_machine() if with_new_node else None
+        await isolate(world, "n3")
+        if new:
+            await world.start(new)
+        await start_wiped(world, "n2")
+        acknowledged = []
+        with suppress(QuorumError):
+            await write(world, at, b"early")
+            acknowledged.append(b"early")
+        await heal(world)
+        await asyncio.sleep(5)
+        await write(world, at, b"late")
+        await asyncio.sleep(1)
+        for name in [*acknowledged, b"late"]:
+            key = world.node("n3").view.generations.encode_key(Key(*FRUIT, name))
+            assert world.node("n3").stores.objects.get(key), f"{name} was lost"
+
+    run(scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("at", "with_new_node"), [("n1", False), ("n2", False), ("n1", True), ("n4", True)]
+)
+def test_empty_node_acknowledges_no_write_that_an_earlier_flush_removes(at, with_new_node):
+    write_after_flush_was_wiped(at, with_new_node=with_new_node)
+
+
+@pytest.mark.slow
+def test_wiped_node_accepts_writes_once_its_missing_peer_is_removed():
+    async def scenario(world):
+        world.crash("n3")
+        world.crash("n2")
+        await start_wiped(world, "n2")
+        with pytest.raises(QuorumError) as refused:
+            await write(world, "n1", b"k")
+        assert refused.value.reason.startswith("n2 lost its disk")
+        assert "has not reached n3;" in refused.value.reason
+        await remove(world, "n1", ["n3"])
+        await asyncio.sleep(2)
+        for name in ("n1", "n2"):
+            await write(world, name, b"k")
+
+    run(scenario)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("nodes", "down"), [(2, []), (5, ["n4", "n5"])])
+def test_wiped_node_accepts_writes_after_reaching_two_peers_or_all(nodes, down):
+    async def scenario(world):
+        for name in ("n2", *down):
+            world.crash(name)
+        await start_wiped(world, "n2")
+        if down:
+            await isolate(world, "n3")
+        for name in ("n1", "n2"):
+            await write(world, name, b"k")
+
+    run(scenario, replace(THREE, nodes=nodes))
 
 
 def test_partition_copy_transfers_flush_generations():
@@ -544,6 +627,7 @@ _joins = test_joining_region_adopts_flush_generation_of_replicated_bucket
 STORIES = {
     flush_bugs.any_nodes_will_do: test_flush_in_minority_fails_without_effect,
     flush_bugs.gossip_will_tell: lambda: _missed("SET old 3", "OK", ["new", "old"]),
+    flush_bugs.wiped_node_trusts_one_peer: lambda: write_after_flush_was_wiped("n1"),
     flush_bugs.no_second_attempt: lambda: _missed("SET old 3", "OK", ["new", "old"]),
     flush_bugs.counts_from_its_own: lambda: _missed("FLUSHDB", "OK", []),
     flush_bugs.regions_hear_later: test_acknowledged_flush_applies_in_all_regions,

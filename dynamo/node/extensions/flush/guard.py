@@ -4,6 +4,7 @@ The request itself is served as usual. Refusing it would also fail the keys of o
 batch, and every sender would need a rule for the refusal.
 """
 
+from collections import Counter
 from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final
@@ -18,6 +19,7 @@ from dynamo.node.membership.fact_store import FactStore
 from dynamo.node.membership.gossip import Gossip
 from dynamo.node.membership.refill import RefillTracker
 from dynamo.node.part import Handlers, IncomingCall, Part
+from dynamo.node.transfers.message_sizes import payload_bytes
 from dynamo.rpc.messages.base import ANY_EPOCH, EpochCheck, Precondition, Reply, Request
 from dynamo.rpc.messages.generations import GenerationsStored, StoreGenerations
 from dynamo.rpc.server import Respond
@@ -25,9 +27,16 @@ from dynamo.rpc.server import Respond
 HELD_REPLIES_MAX: Final = 4096
 """How many replies to one peer may be delayed until both nodes know of the same flushes."""
 
+HELD_BYTES_MAX: Final = 64 * 2**20
+"""The size of those replies. The last reply that is accepted may exceed it."""
+
 EXCHANGE_S_MAX: Final = 2.0
 
 _Outcome = Reply | DynamoError
+
+
+def _size_bytes(outcome: _Outcome) -> int:
+    return payload_bytes(outcome) if isinstance(outcome, Reply) else 0
 
 
 class FlushAgreementGuard(Part):
@@ -48,6 +57,7 @@ class FlushAgreementGuard(Part):
         self._refill = refill
         self._tasks = ctx.tasks
         self._held: dict[NodeId, list[tuple[Respond, _Outcome]]] = {}
+        self._held_bytes = Counter[NodeId]()
         facts.on_stored.append(view.generations.record_fact_on_disk)
 
     def handlers(self) -> Handlers:
@@ -109,9 +119,11 @@ class FlushAgreementGuard(Part):
         try:
             if incoming.node not in self._held:
                 self._tasks.spawn(self._release(incoming.node), "telling generations")
-            if len(held := self._held.setdefault(incoming.node, [])) >= HELD_REPLIES_MAX:
+            held = self._held.setdefault(incoming.node, [])
+            if len(held) >= HELD_REPLIES_MAX or self._held_bytes[incoming.node] >= HELD_BYTES_MAX:
                 raise Overloaded(f"{len(held)} replies are already waiting for the comparison")
             held.append((incoming.respond, outcome))
+            self._held_bytes[incoming.node] += _size_bytes(outcome)
         except DynamoError as error:
             incoming.respond(self._failure(incoming.node, error))
 
@@ -129,6 +141,7 @@ class FlushAgreementGuard(Part):
             except DynamoError as error:
                 failure = self._failure(peer, error)
             for respond, outcome in held:
+                self._held_bytes[peer] -= _size_bytes(outcome)
                 respond(failure or outcome)
 
     def _failure(self, peer: NodeId, error: DynamoError) -> OutcomeUnknown:
