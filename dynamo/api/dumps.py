@@ -26,14 +26,17 @@ from dynamo.core.dumps.contents import (
 from dynamo.core.dumps.decisions import RestoreRules, decide
 from dynamo.core.dumps.roll_back import ROLL_BACK_LEVEL
 from dynamo.core.dumps.states import DumpedState, iter_validated_states
+from dynamo.core.dumps.tombstone_hold import TombstoneHold
 from dynamo.core.dumps.verdicts import OUTCOMES, Outcome, Verdict
 from dynamo.core.expiry.expiry_times import NEVER_MS
-from dynamo.core.ids import Bucket, decode_key, encode_bucket
+from dynamo.core.ids import Bucket, decode_bucket, decode_key, encode_bucket
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
-from dynamo.errors import BadRequest, OutcomeUnknown, Overloaded, UnknownBucketType
+from dynamo.errors import BadRequest, NotReady, OutcomeUnknown, Overloaded, UnknownBucketType
+from dynamo.node.membership.lone_founder import why_cluster_is_unconfirmed
 from dynamo.node.node import Node
+from dynamo.system.times import format_time
 
 AT_WORK_MAX: Final = 8
 """The most concurrent dump and restore requests at a node.
@@ -67,12 +70,18 @@ class DumpService:
         finally:
             self._running_count -= 1
 
+    def _require_confirmed_cluster(self) -> None:
+        if reason := why_cluster_is_unconfirmed(self._view, self._node.config.named_seeds):
+            raise NotReady(reason)
+
     async def begin_dump(self, selection: KeySelection) -> DumpStart:
         """Begin a dump. Its pages contain every write that was acknowledged before this call.
 
         Raises:
             BadRequest: the selection is not valid, or its type is not active.
+            NotReady: the data may be in another cluster, which this node cannot reach.
         """
+        self._require_confirmed_cluster()
         selected_prefix = selection.encoded_key_prefix()
         for prefix in self._view.regions.region_config.not_yet_served_prefixes:
             # If this region does not serve the bucket now, its dump would be incomplete.
@@ -94,6 +103,7 @@ class DumpService:
 
     async def read_page(self, request: DumpPageRequest) -> DumpPage:
         """The next page of a dump; for errors see `DumpReader.read_page`."""
+        self._require_confirmed_cluster()
         if request.origin != self._origin:
             raise BadRequest("the dump was started on a different cluster")
         with self._limit_concurrency():
@@ -167,25 +177,19 @@ class DumpService:
         """Restore or roll back the keys of a dump's page, or predict the result.
 
         Raises:
-            BadRequest: a key or state is not valid; nothing of the page was stored.
+            BadRequest: a key or state is not valid, or the roll-back could undo a later delete or
+                flush; nothing of the page was stored.
             LevelTooLow: some nodes may not know how to roll back.
             RequestError: as for `DumpRestorer.restore_page`.
         """
-        behind = []
-        is_continued = False
+        response = RestoredKeys([], request.before_ms)
         restorer = self._node.dump_restorer
         with self._limit_concurrency():
             if request.roll_back:
-                self._view.require_level(ROLL_BACK_LEVEL, "a roll-back")
-                if request.before_ms is None:
-                    now_ms = self._node.cluster_ms()
-                    began_ms = await restorer.begin_roll_back(request, now_ms)
-                    is_continued = began_ms is not None
-                    request = replace(request, before_ms=now_ms if began_ms is None else began_ms)
-                if not (request.keys or request.pieces or request.completes):
-                    # A write that is to be undone may still be in a hint.
-                    behind = await self._node.dump_reader.wait_for_hints()
+                response = await self._prepare_roll_back(request)
+                request = replace(request, before_ms=response.before_ms)
             states = await self._validate_states(request)
+            self._require_no_flush(request)
             if request.dry_run:
                 verdicts = await self._predict(states, request)
             else:
@@ -195,7 +199,44 @@ class DumpService:
                 await restorer.end_roll_back(request)
             elif request.origin != self._origin:
                 await restorer.record_completion(request, request.completes)
-        return RestoredKeys(verdicts, request.before_ms, behind, is_continued)
+        return replace(response, verdicts=verdicts)
+
+    async def _prepare_roll_back(self, request: RestoreKeysRequest) -> RestoredKeys:
+        """Begin or continue a roll-back. Returns the response, without verdicts."""
+        self._view.require_level(ROLL_BACK_LEVEL, "a roll-back")
+        restorer = self._node.dump_restorer
+        now_ms = self._node.cluster_ms()
+        is_page = bool(request.keys or request.pieces)
+        before_ms = request.before_ms
+        held_since_ms = 0
+        if request.undelete and not (request.dry_run or request.completes):
+            hold = TombstoneHold.read(self._view.facts.get)
+            if is_page and before_ms is not None and hold.has_lapsed_after(before_ms, now_ms):
+                raise _forgotten_deletes_error(before_ms)
+            held_since_ms = (await restorer.hold_tombstones(now_ms)).since_ms
+        began_ms = None
+        if before_ms is None:
+            began_ms = await restorer.begin_roll_back(request, now_ms)
+            if began_ms is not None and began_ms < held_since_ms:
+                raise _forgotten_deletes_error(began_ms)
+            before_ms = now_ms if began_ms is None else began_ms
+        response = RestoredKeys([], before_ms, is_continued=began_ms is not None)
+        if is_page or request.completes:
+            return response
+        generations = {bucket: one.number for bucket, one in self._view.generations.known.items()}
+        # A write that is to be undone may still be in a hint.
+        behind = await self._node.dump_reader.wait_for_hints()
+        return replace(response, behind=behind, generations=generations)
+
+    def _require_no_flush(self, request: RestoreKeysRequest) -> None:
+        for bucket, number in request.generations.items():
+            known = self._view.generations.known.get(bucket)
+            if known is not None and known.number != number:
+                name = b"/".join(decode_bucket(bucket)).decode(errors="replace")
+                raise BadRequest(
+                    f"{name} was flushed during the roll-back; to restore its keys anyway, run the"
+                    " command again, and to leave it empty, select other buckets with --bucket"
+                )
 
     async def _validate_states(self, request: RestoreKeysRequest) -> dict[bytes, DumpedState]:
         """The dumped states, by their keys in the current generation of their buckets."""
@@ -263,3 +304,12 @@ class DumpService:
             else:
                 break
         return verdicts
+
+
+def _forgotten_deletes_error(began_ms: int) -> BadRequest:
+    began_at = format_time(began_ms)
+    return BadRequest(
+        f"the roll-back of {began_at} was interrupted, and can no longer recognize the keys that"
+        f" were deleted since then; to restore those keys too, pass --before={began_at}, and to"
+        " leave all deleted keys out, omit --undelete"
+    )

@@ -10,7 +10,7 @@ from dynamo.client.errors import Refused
 from dynamo.commands.dump_requests import DumpClient, ProgressLine, retry_request
 from dynamo.commands.printing import as_one_line
 from dynamo.commands.restore_properties import PropertyRestorer
-from dynamo.commands.restore_report import RestoreReport, format_time
+from dynamo.commands.restore_report import RestoreReport
 from dynamo.core.dumps.contents import (
     DumpGaps,
     DumpHeader,
@@ -22,8 +22,9 @@ from dynamo.core.dumps.contents import (
     encode,
 )
 from dynamo.core.dumps.frames import FrameReader
-from dynamo.core.ids import Bucket
+from dynamo.core.ids import Bucket, bucket_and_type_prefixes
 from dynamo.errors import CodecError
+from dynamo.system.times import format_time
 
 
 class KeyFilter:
@@ -77,6 +78,7 @@ class RestoreRun:
         before_ms: the time up to which a roll-back replaces values. If None, a node chooses it.
         may_lack: the pages so far may lack acknowledged writes.
         gaps: the nodes and buckets that they may lack.
+        generations: the generations of the flushed buckets when a roll-back began.
     """
 
     keys: KeyFilter
@@ -91,6 +93,7 @@ class RestoreRun:
     apply_properties: bool
     may_lack: bool = False
     gaps: DumpGaps = field(default_factory=DumpGaps)
+    generations: dict[bytes, int] = field(default_factory=dict)
 
     async def run(self, urls: list[str], reader: FrameReader, buckets: set[Bucket]) -> None:
         """Restore the selected keys. `buckets` are those that are known to have any."""
@@ -143,6 +146,7 @@ class RestoreRun:
                     "The node may run an older release. Pass --node with a node that is upgraded."
                 )
             raise
+        self.generations = response.generations
         if response.before_ms is not None:
             self._announce_roll_back(response, format_time(response.before_ms))
         return replace(request, before_ms=response.before_ms)
@@ -173,6 +177,10 @@ class RestoreRun:
         pieces = [piece for piece in page.pieces if self.keys.includes(piece.key)]
         if self.dry_run:
             pieces = []
+        if self.roll_back and self.undelete:
+            buckets = {bucket_and_type_prefixes(key)[0] for key in keys}
+            generations = {bucket: self.generations.get(bucket, 0) for bucket in buckets}
+            request = replace(request, generations=generations)
         while keys or pieces:
             part = replace(request, keys=keys, states=[states[key] for key in keys], pieces=pieces)
             verdicts = (await self._send(client, part)).verdicts

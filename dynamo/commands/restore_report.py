@@ -2,7 +2,6 @@
 
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from datetime import UTC, datetime, timedelta
 from typing import Final
 
 import click
@@ -127,12 +126,6 @@ class RestoreReport:
         if self._dry_run:
             return f"{pluralize(count, 'key')} would be"
         return pluralize(count, "key was", "keys were")
-
-
-def format_time(time_ms: int) -> str:
-    """A time as `--before` accepts it."""
-    time = datetime.fromtimestamp(0, UTC) + timedelta(milliseconds=time_ms)
-    return time.isoformat(timespec="milliseconds").replace("+00:00", "Z")
 
 
 def _name_of(key: bytes) -> str:

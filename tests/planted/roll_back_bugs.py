@@ -1,6 +1,7 @@
 """Planted bugs in `dynamo restore --roll-back`."""
 
 from dynamo.core.dumps import decisions, roll_back, unfinished
+from dynamo.core.expiry import expiry_times
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from tests.planted.replacing import replaced
 
@@ -24,6 +25,11 @@ def covers_unread_writes():
         return write
 
     return replaced(roll_back, "_state_after_write", wrong)
+
+
+def outlives_unread_deletes():
+    """A rolled-back value is an ordinary sibling of a later delete."""
+    return replaced(expiry_times, "_is_rolled_back", lambda _right: lambda *_: False)
 
 
 def forgets_interruption():

@@ -323,6 +323,8 @@ class RestoreKeysRequest(Struct, frozen=True, kw_only=True, forbid_unknown_field
         replace: whether the dump wins a conflict with a live key.
         roll_back: replace the values that were written up to `before_ms`.
         before_ms: None in the first request of a roll-back, whose response has the time to use.
+        generations: the generations of encoded buckets when the roll-back began. The request is
+            refused if one of these buckets has been flushed since.
         selection_id: a hash of the options that select keys, which identifies a roll-back.
         dry_run: change nothing.
         with_siblings: for a dry run, as in `RestoreNotes`.
@@ -338,6 +340,9 @@ class RestoreKeysRequest(Struct, frozen=True, kw_only=True, forbid_unknown_field
     replace: bool = False
     roll_back: bool = False
     before_ms: _Instant | None = None
+    generations: Annotated[dict[bytes, int], Meta(max_length=PAGE_KEYS_MAX)] = field(
+        default_factory=dict
+    )
     selection_id: Annotated[bytes, Meta(max_length=32)] = b""
     dry_run: bool = False
     with_siblings: Annotated[frozenset[Bucket], Meta(max_length=BUCKETS_MAX)] = frozenset()
@@ -352,12 +357,14 @@ class RestoredKeys(Struct, frozen=True):
         before_ms: the time up to which a roll-back replaces values.
         behind: when a roll-back begins, the nodes whose latest writes it may fail to read.
         is_continued: `before_ms` is that of an earlier, unfinished roll-back.
+        generations: when a roll-back begins, the generations of the buckets that were ever flushed.
     """
 
     verdicts: list[Verdict]
     before_ms: int | None = None
     behind: list[NodeId] = field(default_factory=list)
     is_continued: bool = False
+    generations: dict[bytes, int] = field(default_factory=dict)
 
 
 encode = msgspec.msgpack.Encoder().encode

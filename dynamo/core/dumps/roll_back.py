@@ -4,19 +4,24 @@
     has expired in the dump                             expired
     shows the dumped values, with their expiry          identical
     is deleted or missing, without `undelete`           deleted, missing
-    was written after the roll-back began               changed
+    was written or touched after the roll-back began    changed
     is anything else                                    rolled_back, undeleted
 
 No concurrent write is lost:
 
 1. A write that the roll-back has read is replaced only if it is older than the roll-back. So a
-   request can be repeated, even after a client has overwritten its result.
+   request can be repeated, even after a client has overwritten its result. Writes carry the cluster
+   time, except in buckets whose conflicts are decided by wall clocks.
 2. A plain object gets the context of that read, so it replaces no other write. It is stored as a
    sibling if its bucket keeps siblings. Otherwise it competes by time, and carries the time at
    which the roll-back began, so any later write wins.
+   A later delete or touch that has not seen the object applies to it all the same, as if it had
+   followed the roll-back (`expiry/expiry_times.py` recognizes the object by its counter).
 3. The keys of consistent buckets and ordered Redis databases are read and written in one ordered
    update. Other data types are not rolled back: replacing a counter or a set would drop or undo
    concurrent increments and removals.
+4. With `undelete`, the tombstones of later deletes must last (`tombstone_hold.py`). A flush leaves
+   none, so it stops the roll-back.
 
 An interrupted roll-back may leave its value on one replica, which the next one fails to read. Both
 then write under the same actor, a hash of what they have read. Their counters are their times, so
@@ -32,6 +37,7 @@ from dynamo.core.encoding.codec import (
     clock_of,
     decode_siblings,
     encode_siblings,
+    ledger_of,
     with_policy,
     with_write_and_expiry_times,
     write_and_expiry_times,
@@ -41,7 +47,8 @@ from dynamo.core.encoding.codec.lengths import U32_BYTES
 from dynamo.core.ids import Actor
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.versioning.siblings import Context, Entry, Siblings, join_contexts
+from dynamo.core.retries.ledger import touched_until_ms
+from dynamo.core.versioning.siblings import Context, Encoded, Entry, Siblings, join_contexts
 
 ROLL_BACK_LEVEL: Final = 13
 """From this level, a restore can roll keys back, and a cluster records its completed restores."""
@@ -60,9 +67,13 @@ def judge_roll_back(
     if not (live.shown or undelete):
         return "deleted" if covers(live.stored.version_vector(), old.seen) else "missing"
     for _, values in live.stored.entries.values():
-        if any(write_and_expiry_times(value)[0] > before_ms for value in values):
+        if any(_changed_at_ms(value) > before_ms for value in values):
             return "changed"
     return "rolled_back" if live.shown else "undeleted"
+
+
+def _changed_at_ms(value: Encoded) -> int:
+    return max(write_and_expiry_times(value)[0], touched_until_ms(ledger_of(value)))
 
 
 def rolled_back_object(

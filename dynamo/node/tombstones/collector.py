@@ -99,6 +99,7 @@ from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
+from dynamo.core.dumps.tombstone_hold import TombstoneHold
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.objects.dead_keys import death_ms
 from dynamo.core.reports.tombstones import Tombstones as TombstoneReport
@@ -141,6 +142,7 @@ If there are more, the report shows the count of the last scan.
 """
 
 NOT_CHECKED = "not checked yet"
+HELD = "a roll-back with --undelete has run in the last 5 minutes"
 SWITCHED_OFF = "collection is disabled"
 
 
@@ -327,7 +329,7 @@ class TombstoneCollector(Part):
             for proof, keys in by_proof.items():
                 left[proof] += len(keys)
                 check = checks[proof]
-                obstacle = (proof or self._rounds).obstacle
+                obstacle = self._obstacle(proof)
                 if obstacle or check is None:
                     found.add_waiting(keys.values(), obstacle or SETTLING)
                     continue
@@ -350,6 +352,12 @@ class TombstoneCollector(Part):
                 await asyncio.sleep(0)
         for proof in list(checks):
             await finish(proof)
+
+    def _obstacle(self, proof: SharedBucketCheck | None = None) -> str:
+        """Why no key can be collected now; "" if some may be."""
+        if TombstoneHold.read(self._view.facts.get).is_active(self._cluster_ms()):
+            return HELD
+        return (proof or self._rounds).obstacle
 
     def _proof_of(self, key: bytes) -> SharedBucketCheck | None:
         for proof_of in self.cross_region_proofs:

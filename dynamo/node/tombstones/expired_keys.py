@@ -90,7 +90,7 @@ class ExpiredKeyCollector(TombstoneCollector):
         return ExpiredKeys(
             keys=keys * len(partitions) // len(sample),
             size_bytes=size_bytes * len(partitions) // len(sample),
-            obstacle=self._rounds.obstacle if self._collects else SWITCHED_OFF,
+            obstacle=self._obstacle() if self._collects else SWITCHED_OFF,
         )
 
     def _due_ms(self) -> int:

@@ -2,6 +2,7 @@
 
 undone     a key that nobody wrote meanwhile shows exactly its dumped value
 lost       a write that was acknowledged meanwhile is still shown
+undeleted  a key whose delete was acknowledged meanwhile is absent
 repeated   running the roll-back again changes nothing
 """
 
@@ -14,14 +15,19 @@ from msgspec.structs import replace
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import WorldOptions
+from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.dumps.contents import DumpOrigin, KeySelection, RestoreKeysRequest
-from dynamo.core.ids import Bucket, Key
+from dynamo.core.ids import Bucket, Key, encode_bucket, encode_key
 from dynamo.core.values import Value
-from dynamo.errors import DynamoError
+from dynamo.errors import BadRequest, DynamoError
+from dynamo.node.extensions.coverage.dump_restorer import DumpRestorer
+from dynamo.node.requests.scope import RequestScope
+from dynamo.storage.memory_engine import SimulatedDisk
 from tests.planted import roll_back_bugs
-from tests.simulation.support.one_object import bodies, context_in, read, remove, write
+from tests.planted.replacing import replaced
+from tests.simulation.support.one_object import bodies, context_in, if_match, read, remove, write
 from tests.simulation.support.redis_clients import redis
-from tests.simulation.support.restoring import take_dump
+from tests.simulation.support.restoring import states_in, take_dump
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -39,7 +45,7 @@ META, INDEXES = (("owner", "ann"),), (("city_bin", "oslo"),)
 BOARD = "ZADD k " + " ".join(f"{at} p{at}" for at in range(400))
 
 
-def run(scenario, seed=1):
+def run(scenario, seed=1, excused=()):
     async def prepare(node):
         await node.bucket_types.create(b"consistent", {"consistent": True})
         await node.bucket_types.activate(b"consistent")
@@ -53,13 +59,15 @@ def run(scenario, seed=1):
         await asyncio.sleep(3)
         return await scenario(world)
 
-    return in_world(seed, THREE, started)
+    return in_world(seed, THREE, started, excused=excused)
 
 
 async def begin(world, dump, node="n1", **options):
     request = RestoreKeysRequest(origin=dump[0].origin, dumped_ms=dump[0].began_at_ms, **options)
     begun = await world.ask(node, lambda api: api.dumps.restore_keys(request))
-    return replace(request, before_ms=begun.before_ms)
+    redis_db = encode_bucket(Bucket(b"redis", b"0"))
+    generations = {redis_db: 0} | begun.generations
+    return replace(request, before_ms=begun.before_ms, generations=generations)
 
 
 async def send(world, dump, request, node="n1"):
@@ -92,6 +100,7 @@ class Trial:
         self.keys = [Key(*bucket, b"k%d" % at) for bucket in buckets for at in range(6)]
         self.attempted = set()
         self.acknowledged = set()
+        self.deleted = set()
 
     def any_node(self):
         return self.rng.choice([name for name in self.world.names if self.is_up(name)])
@@ -124,6 +133,17 @@ class Trial:
             if await self.put(key, b"meanwhile"):
                 self.acknowledged.add(key)
 
+    async def delete_meanwhile(self, key):
+        await asyncio.sleep(0.002 + self.rng.expovariate(30))
+        self.attempted.add(key)
+        with suppress(DynamoError, ProcessDied, ConnectionError):
+            if key.bucket_type == b"redis":
+                if await redis(self.world, self.any_node(), f"DEL {key.key.decode()}") != [1]:
+                    return
+            else:
+                await remove(self.world, self.any_node(), key)
+            self.deleted.add(key)
+
     async def crash(self):
         await asyncio.sleep(self.rng.uniform(0, 0.06))
         self.world.crash(self.any_node())
@@ -146,12 +166,15 @@ class Trial:
         assert all(await asyncio.gather(*(self.put(key, b"bad") for key in self.keys)))
         await asyncio.sleep(0.1)
         await begin(world, dump, roll_back=True)
-        writers = map(self.write_meanwhile, self.rng.sample(self.keys, 2 * len(self.keys) // 3))
+        changing = self.rng.sample(self.keys, 3 * len(self.keys) // 4)
+        writers = [*map(self.delete_meanwhile, changing[:9])]
+        writers += map(self.write_meanwhile, changing[9:])
         await asyncio.gather(self.roll_back_with_interruption(dump), self.crash(), *writers)
         await world.heal_all()
         await asyncio.sleep(5)
         shown = {key: await self.shown(key) for key in self.keys}
         broken = {("lost", key) for key in self.acknowledged if b"meanwhile" not in shown[key]}
+        broken |= {("undeleted", key) for key in self.deleted if shown[key]}
         broken |= {("undone", key) for key in {*shown} - self.attempted if shown[key] != [b"good"]}
         await send(world, dump, await begin(world, dump, self.any_node(), roll_back=True))
         changed = {key for key in self.keys if await self.shown(key) != shown[key]}
@@ -182,6 +205,11 @@ def test_planted_bug_loses_a_write(bug):
         assert any(rule == "lost" for seed in range(20) for rule, _ in broken_rules(seed))
 
 
+def test_planted_bug_undoes_a_delete():
+    with roll_back_bugs.outlives_unread_deletes():
+        assert any(rule == "undeleted" for seed in range(20) for rule, _ in broken_rules(seed))
+
+
 @pytest.mark.parametrize("key", [PLAIN, CONSISTENT])
 def test_object_gets_its_metadata_back_as_a_new_write(key):
     async def scenario(world):
@@ -202,6 +230,183 @@ def test_object_gets_its_metadata_back_as_a_new_write(key):
         assert bodies(await read(world, "n3", key)) == [b"good"]
 
     run(scenario)
+
+
+async def touch(world, key, ttl_s):
+    options = RequestOptions(ttl_s=ttl_s)
+    await world.ask("n2", lambda api: api.objects.touch(key, options, RequestScope(5.0)))
+
+
+@pytest.mark.parametrize("key", [PLAIN, CONSISTENT])
+@pytest.mark.parametrize("pause_s", [0, 100])
+def test_only_a_touch_before_the_roll_back_is_undone(key, pause_s):
+    async def scenario(world):
+        await write(world, "n1", key, b"session", ttl_s=2000)
+        dump = await take_dump(world)
+        await touch(world, key, 99)
+        assert await roll_back(world, dump) == {"rolled_back": 1}
+        request = await begin(world, dump, roll_back=True)
+        [(_, before)] = (await read(world, "n3", key)).values
+        await asyncio.sleep(0.1)
+        await touch(world, key, 9000)
+        await asyncio.sleep(pause_s)
+        for name in world.names:  # a new coordinator writes a consistent key again
+            await world.stop(name)
+            await asyncio.sleep(3)
+            await read(world, min({*world.names} - {name}), key)
+            await world.start_all()
+        assert await send(world, dump, replace(request, dry_run=True)) == {"changed": 1}
+        assert await send(world, dump, request) == {"changed": 1}
+        [(_, after)] = (await read(world, "n3", key)).values
+        assert after.expires_at_ms > before.expires_at_ms + 6_000_000
+        assert after.modified_at_ms == before.modified_at_ms
+
+    run(scenario)
+
+
+@pytest.mark.parametrize(
+    "bucket",
+    [b"causal", *(pytest.param(name, marks=pytest.mark.thorough) for name in [*POLICIES][1:])],
+)
+@pytest.mark.parametrize("change", ["touch", "delete", "delete with a context"])
+def test_change_between_the_read_and_the_write_is_kept(bucket, change):
+    key = Key(b"default", bucket, b"k")
+
+    async def scenario(world):
+        await write(world, "n1", key, b"good", ttl_s=60)
+        dump = await take_dump(world)
+        await write(world, "n1", key, b"bad", context=context_in(await read(world, "n1", key)))
+        await asyncio.sleep(0.1)
+        request = await begin(world, dump, roll_back=True)
+        has_read, is_changed = asyncio.Event(), asyncio.Event()
+
+        def paused(right):
+            async def store(*arguments):
+                has_read.set()
+                await is_changed.wait()
+                await right(*arguments)
+
+            return store
+
+        async def make_change():
+            await has_read.wait()
+            context = context_in(await read(world, "n2", key))
+            if change == "touch":
+                await touch(world, key, 9000)
+            else:
+                await remove(world, "n2", key, context=None if change == "delete" else context)
+            is_changed.set()
+
+        with replaced(DumpRestorer, "_store", paused):
+            await asyncio.gather(send(world, dump, request), make_change())
+        expected = [b"good"] if change == "touch" else []
+        for pause_s in (0, 120):
+            await asyncio.sleep(pause_s)
+            assert bodies(await read(world, "n3", key)) == expected
+            assert len(states_in(await take_dump(world))) == len(expected)
+        for node in world.running_nodes():
+            assert bool(node.stores.objects.get(encode_key(key))) == bool(expected)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("change", ["delete", pytest.param("expiry", marks=pytest.mark.thorough)])
+def test_slow_roll_back_does_not_undelete_what_was_removed_meanwhile(change):
+    keys = [PLAIN, Key(b"default", b"siblings", b"k"), CONSISTENT]
+
+    async def scenario(world):
+        for key in keys:
+            await write(world, "n1", key, b"good")
+        await redis(world, "n1", "SET k good", "RPUSH jobs a")
+        dump = await take_dump(world)
+        request = await begin(world, dump, roll_back=True, undelete=True)
+        await asyncio.sleep(0.1)
+        for key in keys:
+            await (remove(world, "n2", key) if change == "delete" else touch(world, key, 1))
+        await redis(world, "n2", "DEL k" if change == "delete" else "EXPIRE k 1", "LPOP jobs")
+        for _ in range(7):  # other pages
+            await asyncio.sleep(50)
+            await world.ask("n3", lambda api: api.dumps.restore_keys(request))
+        assert await send(world, dump, request) == {"changed": 5}
+
+        await asyncio.sleep(340)
+        assert not any(node.stores.objects.get(encode_key(PLAIN)) for node in world.running_nodes())
+        with pytest.raises(BadRequest, match="--before"):
+            await send(world, dump, request)
+        with pytest.raises(BadRequest, match="--before"):
+            await begin(world, dump, roll_back=True, undelete=True)
+        assert await roll_back(world, dump, undelete=True, before_ms=request.before_ms) == {
+            "undeleted": 5
+        }
+
+    run(scenario)
+
+
+def test_flush_stops_a_roll_back_that_would_undo_it():
+    async def scenario(world):
+        await redis(world, "n1", "SET k good")
+        dump = await take_dump(world)
+        await redis(world, "n1", "FLUSHDB")
+        request = await begin(world, dump, roll_back=True, undelete=True)
+        assert await send(world, dump, request) == {"undeleted": 1}
+        await redis(world, "n2", "FLUSHDB")
+        with pytest.raises(BadRequest, match="flushed"):
+            await send(world, dump, request)
+        assert await redis(world, "n3", "GET k") == [None]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("key", [PLAIN, Key(b"default", b"siblings", b"k"), CONSISTENT])
+@pytest.mark.parametrize("change", ["put", "conditional put", "delete", "conditional delete"])
+def test_later_write_through_a_node_with_a_slow_clock_is_kept(key, change):
+    async def scenario(world):
+        world.set_clock("n2", -60_000)
+        await asyncio.sleep(10)
+        await write(world, "n1", key, b"good")
+        dump = await take_dump(world)
+        request = await begin(world, dump, roll_back=True, undelete=True)
+        await asyncio.sleep(0.1)
+        view = await read(world, "n2", key)
+        condition = if_match(view) if change.startswith("conditional") else None
+        if change.endswith("put"):
+            assert await write(world, "n2", key, b"later", condition, context_in(view))
+        else:
+            assert await remove(world, "n2", key, condition, context_in(view))
+        assert await send(world, dump, request) == {"changed": 1}
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("key", [PLAIN, CONSISTENT])
+@pytest.mark.parametrize("full", [("n1", "n2"), ("n2", "n3"), ("n1", "n3")])
+def test_roll_back_fails_until_full_disks_have_space(key, full):
+    good = bytes(range(256)) * 400
+
+    async def scenario(world):
+        await write(world, "n1", key, good)
+        dump = await take_dump(world)
+        await write(world, "n1", key, b"bad", context=context_in(await read(world, "n1", key)))
+        await asyncio.sleep(1)
+        disks = [world.machines[name].disk for name in full]
+        world.note_lack_of_space()
+        for disk in disks:
+            disk.bytes_max = disk.held_bytes
+        request = await begin(world, dump, roll_back=True)
+        with pytest.raises(DynamoError):
+            await send(world, dump, request)
+        with suppress(DynamoError):  # a repetition finds the value on one replica
+            await send(world, dump, request)
+            states = [node.stores.objects.get(encode_key(key)) for node in world.running_nodes()]
+            assert sum(b"bad" not in state for state in states) >= 2
+        for disk in disks:
+            disk.bytes_max = SimulatedDisk().bytes_max
+        await asyncio.sleep(10)
+        assert set(await send(world, dump, request)) <= {"rolled_back", "identical"}
+        for name in world.names:
+            assert bodies(await read(world, name, key)) == [good]
+
+    run(scenario, excused=["failed to store a write"])
 
 
 def test_siblings_return_unless_they_have_expired():

@@ -30,6 +30,7 @@ from dynamo.core.dumps.decisions import RestoreRules, decide
 from dynamo.core.dumps.origins import completed_restore_fact, restored_until_ms
 from dynamo.core.dumps.roll_back import ROLL_BACK_LEVEL
 from dynamo.core.dumps.states import DumpedState
+from dynamo.core.dumps.tombstone_hold import TombstoneHold
 from dynamo.core.dumps.unfinished import RollBackRecord
 from dynamo.core.dumps.verdicts import FINAL_VERDICTS, OUTCOMES, Outcome, Verdict, verdict_of_update
 from dynamo.core.encoding.codec import clock_of, decode_siblings
@@ -137,6 +138,13 @@ class DumpRestorer:
         if record.began_ms is None and not request.dry_run:
             await self._publish(record.beginning_fact(now_ms))
         return record.began_ms
+
+    async def hold_tombstones(self, now_ms: int) -> TombstoneHold:
+        """Pause tombstone collection, or extend the pause."""
+        before = TombstoneHold.read(self._view.facts.get)
+        if (hold := before.extended(now_ms)) != before:
+            await self._publish(hold.to_fact())
+        return hold
 
     async def end_roll_back(self, request: RestoreKeysRequest) -> None:
         """Record that a roll-back has ended, so that the same command begins a new one."""

@@ -1,0 +1,50 @@
+"""Pauses tombstone collection while a roll-back restores deleted keys.
+
+A roll-back keeps the deletes that are later than its start, but only a tombstone has that time.
+Once it was collected, the key would look like one that was deleted earlier, and would be restored.
+
+The pause is a lease in one gossiped fact, so that an abandoned roll-back does not fill the disks.
+Its version is the end of the pause, and its body is the start. Each request extends it.
+"""
+
+from collections.abc import Callable
+from typing import Final, NamedTuple
+
+from dynamo.core.cluster.facts import BACKUP, Fact
+
+_NAME: Final = BACKUP + b"holding tombstones"
+_TIME_BYTES: Final = 8
+
+HOLD_MS: Final = 300_000
+_RENEWAL_MS: Final = 60_000
+
+
+class TombstoneHold(NamedTuple):
+    """The latest interval of cluster time in which no deleted or expired key is collected."""
+
+    since_ms: int = 0
+    until_ms: int = 0
+
+    @staticmethod
+    def read(get_fact: Callable[[bytes], Fact | None]) -> "TombstoneHold":
+        """The hold that a node knows of; an empty interval if there has never been one."""
+        fact = get_fact(_NAME) or Fact(_NAME, b"", b"")
+        return TombstoneHold(int.from_bytes(fact.body), int.from_bytes(fact.version))
+
+    def is_active(self, now_ms: int) -> bool:
+        """Whether collection is paused."""
+        return now_ms < self.until_ms
+
+    def has_lapsed_after(self, began_ms: int, now_ms: int) -> bool:
+        """Whether the hold has ended since a roll-back began."""
+        return began_ms < self.until_ms <= now_ms
+
+    def extended(self, now_ms: int) -> "TombstoneHold":
+        """The hold after a request. It changes at most once a minute."""
+        if now_ms + HOLD_MS - self.until_ms < _RENEWAL_MS:
+            return self
+        return TombstoneHold(self.since_ms if self.is_active(now_ms) else now_ms, now_ms + HOLD_MS)
+
+    def to_fact(self) -> Fact:
+        """The hold as a fact to gossip."""
+        return Fact(_NAME, self.until_ms.to_bytes(_TIME_BYTES), self.since_ms.to_bytes(_TIME_BYTES))
