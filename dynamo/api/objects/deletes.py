@@ -8,7 +8,7 @@ from dynamo.api.expiry import expires_at_ms
 from dynamo.api.objects.writes import ObjectWrites
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.datatypes.operations import TouchObject
-from dynamo.core.encoding.codec import is_context_of_miss
+from dynamo.core.encoding.codec import CounterContext, is_context_of_miss
 from dynamo.core.ids import Key
 from dynamo.core.objects.touches import make_touch_marker
 from dynamo.core.objects.write_plan import Write, read_needed
@@ -92,7 +92,7 @@ class ObjectDeletes(ObjectWrites):
                 quorum,
                 properties.conflicts,
                 scope,
-                is_typed=bool(properties.datatype),
+                datatype="counter" if isinstance(context, CounterContext) else properties.datatype,
                 attempt=attempt,
             )
         finally:

@@ -6,6 +6,11 @@ is ever renamed.
 
 Concurrent pushes would take the same name, and concurrent pops the same element. So only an ordered
 update may change a list. Any update can read, expire or delete it.
+
+A database is ordered again once it is no longer shared between regions, and each region then holds
+the lists from before the share. Only the region that wrote a list may change it, or every region
+would pop the same elements. The others joined the share empty, so they recognize a copied list by
+the dots of its elements.
 """
 
 from collections.abc import Sequence
@@ -44,13 +49,17 @@ _STRIDE: Final = 256
 _NO_POSITION_LEFT: Final = (
     "the list has run out of positions at this insertion point; copy its elements to a new list"
 )
+_COPIED: Final = (
+    "this list was copied from another region, which can still pop its elements; delete it here,"
+    " or delete it in all other regions and then RENAME it here to take it over"
+)
 
 
 class ListEditor(ContentEditor):
     """A `ContentEditor` with the list operations."""
 
     def _change_list(self, operation: ListOperation | Pop) -> Result:
-        root = self._find(Kind.LIST)
+        root = self._own_list()
         match operation:
             case PushElements(texts, at_end, only_if):
                 if only_if != ("missing" if root.children else "present"):
@@ -76,6 +85,15 @@ class ListEditor(ContentEditor):
                 self._keep(span)
         return Result()
 
+    def _own_list(self) -> ContentNode:
+        """The list that is about to change. Raises `BadRequest` if another region wrote it."""
+        root = self._find(Kind.LIST)
+        if (is_own := self.update_context.is_own) is not None and root.children:
+            first = root.children[self._end_name(root, at_end=False)]
+            if not all(is_own(entry.actor) for entry in first.entries):
+                raise BadRequest(_COPIED)
+        return root
+
     def _push(self, texts: Sequence[bytes], *, at_end: bool) -> int:
         length, named = self.positions_for_push(texts, at_end=at_end)
         return length + self._store(named)
@@ -84,7 +102,7 @@ class ListEditor(ContentEditor):
         self, texts: Sequence[bytes], *, at_end: bool
     ) -> tuple[int, dict[bytes, bytes]]:
         """The list's current length, and a map from new position to text for a push of `texts`."""
-        root = self._find(Kind.LIST)
+        root = self._own_list()
         step = 1 if at_end else -1
         first = FIRST_POSITION
         if length := len(root.children):

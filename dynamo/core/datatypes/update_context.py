@@ -22,8 +22,8 @@ class UpdateContext(NamedTuple):
         deletes_win: a delete also cancels concurrent updates of its key (`merging/deletes.py`).
         is_remote: whether an actor is in another region. Conditional writes (such as SET NX)
             compete only within one region.
-        is_space_short: disk space is short, so a delete stores no record of the counter increments
-            that it removes (`merging/resets.py`).
+        is_own: whether an actor is in this region. It is set only if the key may have been copied
+            from another region, whose lists cannot be changed here (`lists.py`).
         is_ordered: the update is linearizable for its key, so no concurrent one is merged with it.
         workspace: the chunks of the key's large collection; None if the key cannot have chunks.
         stamping: the position of a linearizable update among its key's writes
@@ -40,7 +40,7 @@ class UpdateContext(NamedTuple):
     encoding: int
     deletes_win: bool = False
     is_remote: Callable[[Actor], bool] = lambda _actor: False
-    is_space_short: bool = False
+    is_own: Callable[[Actor], bool] | None = None
     is_ordered: bool = False
     stamping: OrderPosition | None = None
     workspace: ChunkWorkspace | None = None

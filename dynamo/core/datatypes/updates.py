@@ -274,8 +274,7 @@ class _StateBefore:
         is_replaced = draft.content is not self.content
         actor, counter = draft.dot
         seen = {**replaced, actor: counter} if is_replaced else self.seen
-        hashed = hash64(pack((sorted(seen.items()), draft.content is None)))[0]
-        return hashed ^ self.update_context.generation
+        return watch_version(seen, self.update_context.generation, is_missing=draft.content is None)
 
     def is_written_anyway(self, draft: Draft, update: Update) -> bool:
         """Whether a value must be written although the update has changed nothing."""
@@ -583,3 +582,8 @@ def _members(content: Content | None) -> int:
         return 0
     root = content.root
     return len(root.children) if is_chunked(root) else sum(1 for _ in root.descendants())
+
+
+def watch_version(seen: Context, generation: int, *, is_missing: bool) -> int:
+    """The number by which WATCH identifies the state of a key."""
+    return hash64(pack((sorted(seen.items()), is_missing)))[0] ^ generation

@@ -9,7 +9,7 @@ import pytest
 from chaos.simulation.links import Cut
 from chaos.simulation.world import WorldOptions, until
 from dynamo.api.api import Api
-from dynamo.core.buckets.properties import NO_OPTIONS
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import (
     Add,
@@ -19,15 +19,16 @@ from dynamo.core.datatypes.operations import (
     Remove,
     SetText,
 )
-from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.encoding.codec import decode_context, decode_siblings
 from dynamo.core.ids import Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.errors import DeadlineExceeded, DynamoError, QuorumError, RequestError
+from dynamo.core.values import Value
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError, RequestError
 from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.hints.hints import HintStore
 from tests.planted import datatype_bugs as bugs
 from tests.planted.replacing import replaced
-from tests.simulation.support.asking import delete, get, key_of
+from tests.simulation.support.asking import delete, get, key_of, put
 from tests.simulation.support.copies import convergence_problems, copies_by_node, holders, primaries
 from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.datatypes import update, value_in
@@ -90,6 +91,67 @@ def test_delete_removes_set_members_except_those_added_concurrently(has_context)
         return await value(world)
 
     assert in_world(1, THREE, scenario) == [b"new"]
+
+
+async def counter_unknown_to_n2(world):
+    """Count 5 on n1 while it is cut off. Returns n2's API, and the context of a read on n1."""
+    await world.start_all()
+    apis = {name: Api(world.node(name)) for name in ("n1", "n2")}
+    await apis["n1"].buckets.change_properties(Bucket(*KEY[:2]), {"allow_mult": True})
+    await asyncio.sleep(3.0)
+    await split(world, ["n1"])
+    await update(world, "n1", KEY, *ONE, AddInteger(Kind.COUNTER, 5))
+    view = await apis["n1"].objects.get(KEY, RequestOptions(r=1), RequestScope(5.0))
+    return apis["n2"], decode_context(view.context)
+
+
+def test_put_does_not_replace_a_counter_that_its_coordinator_lacks():
+    async def scenario(world):
+        api, context = await counter_unknown_to_n2(world)
+        with pytest.raises(BadRequest, match="/counters"):
+            await api.objects.put(KEY, Value(body=b"x"), context, NO_OPTIONS, RequestScope(5.0))
+        await world.heal_all()
+        return await value(world)
+
+    assert in_world(1, THREE, scenario) == 5
+
+
+def test_delete_of_an_unreachable_counter_does_not_discard_later_increments():
+    async def scenario(world):
+        api, context = await counter_unknown_to_n2(world)
+        with pytest.raises(RequestError, match="no reachable replica") as refused:
+            await api.objects.delete(KEY, context, NO_OPTIONS, RequestScope(5.0))
+        assert refused.value.definite
+        await world.heal_all()
+        assert await value(world) == 5
+        await split(world, ["n1"])
+        await api.objects.delete(KEY, context, NO_OPTIONS, RequestScope(5.0))
+        await update(world, "n1", KEY, *ONE, PLUS_ONE)
+        await world.heal_all()
+        return await value(world)
+
+    assert in_world(1, THREE, scenario) == 1
+
+
+def test_delete_on_a_node_that_is_short_of_space_keeps_later_increments():
+    numbers = iter(range(200))
+
+    async def scenario(world):
+        await world.start_all()
+        await update(world, "n1", KEY, *ONE, AddInteger(Kind.COUNTER, 5))
+        await asyncio.sleep(1.0)
+        await split(world, ["n1"])
+        world.machines["n2"].disk.bytes_max = 2**23
+        space = world.node("n2").stores.objects.space
+        while not (space.is_near and space.is_below_target):
+            await put(world, "n2", key_of(f"{next(numbers)}"), "x", TWO[1], bytes_min=2**16)
+            space.refresh()
+        await update(world, "n2", KEY, *ONE, Delete())
+        await update(world, "n1", KEY, *ONE, PLUS_ONE)
+        await world.heal_all()
+        return await value(world)
+
+    assert in_world(1, THREE, scenario) == 1
 
 
 @pytest.mark.parametrize(("bug", "left"), [(nullcontext, 1), (bugs.updates_skip_the_read, None)])

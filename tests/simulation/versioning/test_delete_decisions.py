@@ -31,6 +31,8 @@ VALUES = {
 
 
 class Case(NamedTuple):
+    """`typed` means a bucket of sets, in which no key is expected to hold a counter."""
+
     stored: str
     context: bool = False
     conflicts: Conflicts = Conflicts.SIBLINGS
@@ -82,7 +84,8 @@ DECISIONS = [
     (Case("counter", context=True, typed=True), "update: deleted"),
     (Case("counter", context=True, redis=True), "update: deleted"),
     (Case("counter", update="refused"), "read, update, tombstone+dots: deleted"),
-    (Case("counter", update="fails"), "read, update, tombstone+dots: deleted"),
+    (Case("counter", update="fails"), "read, update: DeadlineExceeded"),
+    (Case("counter", typed=True, update="fails"), "read, update, tombstone+dots: deleted"),
     (Case("counter", update="unknown"), "read, update: DeadlineExceeded"),
     # Regions in which deletes win
     (Case("nothing", deletes_win=True), "read, update: absent"),
@@ -153,7 +156,7 @@ def test_delete_steps_and_result(case, expected):
                 write,
                 case.conflicts,
                 RequestScope(5),
-                is_typed=case.typed,
+                datatype="set" if case.typed else "",
                 attempt=attempt,
             )
         except DynamoError as error:

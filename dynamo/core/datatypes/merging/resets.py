@@ -15,7 +15,7 @@ A run with no changes since its reset is *spent*. A version that drops the reset
 run in a join, including later increments, as in encodings 2 and 3. That is harmless once the run's
 actor has seen the reset, so each actor drops the resets of its own spent runs. If the actor never
 writes again, others drop them once they are a day older than the *settled* time, up to which all
-updates are known (`../updates.py`), or at once while disk space is short.
+updates are known (`../updates.py`).
 
 Every update of a large collection sends all its resets. So the collection keeps only the newest
 `LARGE_SPENT_MAX` spent ones, and one update records resets for at most that many members.
@@ -174,7 +174,7 @@ class ResetFinder:
         needed = [
             replace(reset, at_ms=now_ms) for name, reset in resets.items() if name in going_on
         ]
-        return needed, [] if update_context.is_space_short else spent
+        return needed, spent
 
 
 def is_reset_droppable(reset: CounterReset, settled_ms: int) -> bool:

@@ -34,6 +34,7 @@ KEY_HASH_BYTES: Final = 8
 _WHOLE, _HEADS = b"\x01", b"\x02"  # a context's version byte: all actors, or only live ones
 _BOUND_CONTEXT_VERSION = b"\x03"
 _MISS_CONTEXT_VERSION = b"\x04"  # bound, and from a read that found only tombstones
+_COUNTER_CONTEXT_VERSION = b"\x05"  # bound, and from a read that found a Riak 1.4 counter
 _CHECKSUM_BYTES = 4
 _CONTEXT_ENTRY = struct.Struct(f">{ACTOR_BYTES}sQ")
 
@@ -55,6 +56,19 @@ class MissContext(BoundContext):
     __slots__ = ()
 
 
+class CounterContext(BoundContext):
+    """The context of a read that found a Riak 1.4 counter. See `mark_as_counter`."""
+
+    __slots__ = ()
+
+
+_BOUND_CLASSES: Final = {
+    _BOUND_CONTEXT_VERSION: BoundContext,
+    _MISS_CONTEXT_VERSION: MissContext,
+    _COUNTER_CONTEXT_VERSION: CounterContext,
+}
+
+
 def is_context_of_miss(context: Context) -> bool:
     """Whether a client's context is known to come from a read that found no value."""
     return not context or isinstance(context, MissContext)
@@ -66,7 +80,20 @@ def mark_as_miss(bound: bytes) -> bytes:
     In a bucket without siblings, a tombstone also beats the values that its context does not cover.
     The mark tells a delete that its client has seen no value, so that it stores no tombstone.
     """
-    payload = _MISS_CONTEXT_VERSION + bound[1:-_CHECKSUM_BYTES]
+    return _with_version(_MISS_CONTEXT_VERSION, bound)
+
+
+def mark_as_counter(bound: bytes) -> bytes:
+    """Record in an encoded, bound context that it covers a counter. Requires feature level 13.
+
+    A Riak 1.4 counter shares its bucket with plain objects. The mark tells a put or a delete what
+    it would replace, even if no reachable replica has the key.
+    """
+    return _with_version(_COUNTER_CONTEXT_VERSION, bound)
+
+
+def _with_version(version: bytes, bound: bytes) -> bytes:
+    payload = version + bound[1:-_CHECKSUM_BYTES]
     return payload + zlib.crc32(payload).to_bytes(_CHECKSUM_BYTES)
 
 
@@ -111,9 +138,8 @@ def decode_context(data: bytes) -> dict[Actor, int]:
     if not payload or zlib.crc32(payload) != int.from_bytes(data[-_CHECKSUM_BYTES:]):
         raise CodecError(f"not a valid context for this store ({len(data)} bytes)")
     key_hash = b""
-    is_miss = payload[:1] == _MISS_CONTEXT_VERSION
-    is_bound = is_miss or payload[:1] == _BOUND_CONTEXT_VERSION
-    if is_bound and len(payload) > (start := 1 + KEY_HASH_BYTES):
+    bound_class = _BOUND_CLASSES.get(payload[:1])
+    if bound_class is not None and len(payload) > (start := 1 + KEY_HASH_BYTES):
         key_hash = payload[1:start]
         payload = payload[start:]
     version = payload[:1]
@@ -138,6 +164,4 @@ def decode_context(data: bytes) -> dict[Actor, int]:
         before = actor
     if version == _HEADS:
         context = ShortContext(context)
-    if is_miss:
-        return MissContext(context, key_hash)
-    return BoundContext(context, key_hash) if key_hash else context
+    return context if bound_class is None else bound_class(context, key_hash)

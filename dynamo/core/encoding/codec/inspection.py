@@ -62,7 +62,7 @@ def latest_stored_expiry_ms(encoded: bytes) -> int | None:
         return None if usual[1] is None else max(int.from_bytes(usual[1]), 1)
     end = len(encoded)
     latest_ms = count = lasting_count = 0
-    is_typed = may_end = may_beat = False
+    is_typed = may_end = may_beat = has_tombstone = False
     try:
         at: int = U32_BYTES + length_at(encoded)[0]
         while True:
@@ -77,6 +77,7 @@ def latest_stored_expiry_ms(encoded: bytes) -> int | None:
                 if deleted and kind == TOUCH_TYPE:
                     return UNDECIDED
                 may_end |= state_bytes > 0 and encoded[at + 8 + head] in _MAY_CANCEL_SIBLINGS
+                has_tombstone |= bool(deleted)
                 if not deleted and at_ms is None:
                     lasting_count += 1
                 elif not deleted and at_ms is not None:
@@ -84,6 +85,8 @@ def latest_stored_expiry_ms(encoded: bytes) -> int | None:
                     is_typed = is_typed or state_bytes > 0
             elif encoded[at + 7 + head] != MSGPACK_TRUE:
                 lasting_count += 1
+            else:
+                has_tombstone = True
             at = at + U32_BYTES + size
             count = count + 1
             if at >= end:
@@ -95,8 +98,9 @@ def latest_stored_expiry_ms(encoded: bytes) -> int | None:
     # Siblings can end each other's lives: one may record a delete that cancels the others, or may
     # hide them as the newest write or attempt. That matters only if one expires or is deleted.
     # Usually none of a busy key's concurrent writes does, so they need no decoding.
+    # Any tombstone may hide a rolled-back value.
     may_beat &= lasting_count < count
-    if (may_end or may_beat) and count > 1 and (lasting_count or latest_ms):
+    if (may_end or may_beat or has_tombstone) and count > 1 and (lasting_count or latest_ms):
         return UNDECIDED
     return (UNDECIDED if is_typed else None) if lasting_count else latest_ms
 

@@ -52,6 +52,8 @@ An attempt fails if its coordinator lacks the newest value. That value soon arri
 flight or by the read repair that follows the touch's read.
 """
 
+_WITH_COUNTERS: Final = ("counter", "map")
+
 
 class AppliedUpdate(NamedTuple):
     """An update that met its quorum, with a result for each operation and the encoded clock."""
@@ -237,13 +239,13 @@ class DataTypeCoordinator(Coordinator):
         conflicts: Conflicts,
         scope: RequestScope,
         *,
-        is_typed: bool = False,
+        datatype: str = "",
         attempt: Attempt | None = None,
     ) -> DeleteResult:
         """Store a tombstone for the versions in `context`; without one, for all that a read finds.
 
-        `requests/writes/delete.py` has the steps for a plain object. `is_typed` says that the
-        bucket has the property `datatype`.
+        `requests/writes/delete.py` has the steps for a plain object. `datatype` is that of the key,
+        if its bucket or the client's context tells.
 
         Raises:
             RequestError: as for `get` and `put`.
@@ -275,7 +277,7 @@ class DataTypeCoordinator(Coordinator):
 
         policy = DeletePolicy(
             deletes_win=share is not None and share.deletes_win,
-            is_typed=is_typed,
+            is_typed=bool(datatype),
             is_redis=key.bucket_type == REDIS_TYPE,
             is_ordered=key[:2] in self._modes.ordered,
             records_exact_resets=bool(seen)
@@ -296,7 +298,12 @@ class DataTypeCoordinator(Coordinator):
             case DeleteAction.UPDATE:
                 return await self._make_delete_update(deletion, seen).with_result(deletion.result)
             case DeleteAction.UPDATE_OR_TOMBSTONE:
-                if (result := await self._try_delete_update(deletion, seen)) is not None:
+                has_counters = (
+                    datatype in _WITH_COUNTERS if datatype else deletion.found.holds_datatype
+                )
+                needs_resets = policy.records_exact_resets and has_counters
+                result = await self._try_delete_update(deletion, seen, needs_resets=needs_resets)
+                if result is not None:
                     return result
         # The action is TOMBSTONE, or the update had no effect. None selects a plain tombstone.
         tombstone = encode_version(DatatypeVersion(seen), self._ctx.wall_ms()) if seen else None
@@ -315,17 +322,19 @@ class DataTypeCoordinator(Coordinator):
         return updating
 
     async def _try_delete_update(
-        self, deletion: Deletion, seen: Context | None
+        self, deletion: Deletion, seen: Context | None, *, needs_resets: bool
     ) -> DeleteResult | None:
         """Delete by an update. Returns None if the update certainly had no effect.
 
-        A tombstone may then still succeed, because it needs no read.
+        A tombstone may then still succeed, because it needs no read. But it records no counter
+        resets, and so would also discard later increments. With `needs_resets`, the update's error
+        is therefore raised.
         """
         try:
             updating = self._make_delete_update(deletion, seen)
             _, [result], _ = await updating
         except DynamoError as error:
-            if not error.definite:
+            if needs_resets or not error.definite:
                 raise
             return None
         return deletion.result(updating) if result.refusal is None else None

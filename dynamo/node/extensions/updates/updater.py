@@ -308,14 +308,16 @@ class Updater:
         )
         properties = self._view.properties.properties_of(request.key[:2])
         compresses = properties is not None and properties.compression
+        regions = self._view.regions
+        may_be_copy = regions.may_be_copied(request.encoded)
         return update, UpdateContext(
             now_ms=now_ms,
             read_at_ms=now_ms - round(1000 * since_read_s),
             settled_ms=request.attempt.settled_ms,
             encoding=4 if needs_merge_metadata else 3,
             deletes_win=deletes_win,
-            is_remote=self._view.regions.is_actor_of_other_region,
-            is_space_short=self._replica.space.is_near and self._replica.space.is_below_target,
+            is_remote=regions.is_actor_of_other_region,
+            is_own=regions.is_actor_of_this_region if may_be_copy else None,
             is_ordered=stamping is not None,
             stamping=stamping,
             workspace=workspace,

@@ -82,9 +82,6 @@ class Counters(Application):
         history, is_gone = self._history, not increment.may_count
         may_be_gone = not increment.is_acknowledged
         for reset, seen in resets:
-            # A node short of space keeps no record of a reset (docs/reference/limits.md).
-            if self._plan.disk_bytes and reset.may_count:
-                may_be_gone |= not history.must_know(increment, reset)
             if seen is not None:
                 is_gone |= item in seen
             elif reset.may_count:
