@@ -17,6 +17,16 @@ output=$(/opt/dynamo/bin/dynamo dump --verify "$dump" --detailed-exit-code 2>&1)
 # Cron mails any output, so drop the progress and summary lines. Warnings and errors remain.
 printf '%s\n' "$output" | sed -e '/^dumping: /d' -e '/^dumped /d' -e '/^$/d' >&2
 
+# Read the file back before it replaces older dumps. With a count of 0, GNU dd drops the file from
+# the page cache, so that it is read from the disk.
+if [ "$status" = 0 ] || [ "$status" = 3 ]; then
+  dd if="$dump" iflag=nocache count=0 2>/dev/null || true
+  if ! output=$(/opt/dynamo/bin/dynamo restore --check "$dump" 2>&1); then
+    printf '%s\n' "$output" | sed -e '/^checking: /d' >&2
+    status=1
+  fi
+fi
+
 case "$status" in
 0)
   find "$dumps" -name '*.dump' -mtime +14 -delete

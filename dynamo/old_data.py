@@ -13,7 +13,8 @@ A bucket property is *dormant* if it was stored, without any effect, before the 
 a meaning. It must not begin to delete data now.
 
 A member that is down during the check is rejected when it returns (`rpc/handshake.py`). Work that
-needs peers or long scans, such as building indexes, is left to the running node.
+needs peers or long scans, such as building indexes or dropping the values that old deletes hide
+(`node/tombstones/hidden_values.py`), is left to the node.
 """
 
 import asyncio
@@ -65,6 +66,7 @@ from dynamo.errors import (
 )
 from dynamo.node.calls import await_commit
 from dynamo.node.membership.fact_store import FACT_PREFIX, fact_row
+from dynamo.node.tombstones.hidden_values import POLICIES_RECORDED_LEVEL, SWEEP_REQUEST
 from dynamo.rpc.caller import PeersLimits
 from dynamo.rpc.handshake import (
     ANY_SEED,
@@ -162,7 +164,10 @@ async def convert_old_data(
             log.info("hints migrated to the new storage layout", extra={"hints": moved})
         facts = clear_dormant_properties(old.facts, old.level)
         facts.append(levels.level_fact(max(old.level, LEVEL_MIN)))
-        await _store_facts(cluster, config, directory.engine_path, facts)
+        rows = list(map(fact_row, facts))
+        if old.level < POLICIES_RECORDED_LEVEL:
+            rows.append(SWEEP_REQUEST)
+        await _store_rows(cluster, config, directory.engine_path, rows)
 
 
 async def require_current_seeds(cluster: ClusterConfig, config: NodeConfig, wire: Wire) -> None:
@@ -282,13 +287,13 @@ def _read_rows(store: Path, prefix: bytes, *, with_log: bool) -> dict[bytes, byt
     return rows
 
 
-async def _store_facts(
-    cluster: ClusterConfig, config: NodeConfig, store: Path, facts: list[Fact]
+async def _store_rows(
+    cluster: ClusterConfig, config: NodeConfig, store: Path, rows: list[PutRow]
 ) -> None:
-    """Store facts in one commit, which is on the disk when this returns."""
+    """Store rows in one commit, which is on the disk when this returns."""
     engine = LmdbEngine(store, map_bytes_max=config.map_bytes_max, partitions=cluster.partitions)
     try:
-        await await_commit(lambda on_commit: engine.commit(list(map(fact_row, facts)), on_commit))
+        await await_commit(lambda on_commit: engine.commit(rows, on_commit))
     finally:
         await engine.close()
 

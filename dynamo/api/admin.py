@@ -33,9 +33,11 @@ from dynamo.core.reports.members import (
     RingTable,
     ring_table_of,
 )
+from dynamo.core.reports.partitions import Partitions
 from dynamo.core.reports.tombstones import Tombstones
 from dynamo.core.reports.verdict import Health
 from dynamo.errors import DynamoError
+from dynamo.node.membership.lone_founder import why_cluster_is_unconfirmed
 from dynamo.node.node import Node
 from dynamo.node.reports.machine import resident_bytes
 from dynamo.node.reports.single_flight import SingleFlight
@@ -120,6 +122,8 @@ class AdminReports:
         return "" if is_serving else "the node is starting or stopping"
 
     def _handicap(self) -> str:
+        if reason := why_cluster_is_unconfirmed(self._view, self._node.config.named_seeds):
+            return reason
         if self._node.stores.refill.source_count_left:
             return "the node lost its disk and is still being rebuilt from the other replicas"
         if self._view.me in self._view.lagging_nodes_to_avoid():
@@ -260,7 +264,20 @@ class AdminReports:
         copies = await self._node.reports.key_copies_report(
             self._view.generations.encode_key(key), properties
         )
-        return replace(copies, context=bind_to_key(key, copies.context))
+        return replace(
+            copies,
+            context=bind_to_key(key, copies.context),
+            n_val=properties.n_val,
+            conflict_policy=properties.conflict_policy,
+            datatype=properties.datatype,
+            default_ttl_s=properties.default_lifetime.ttl_s,
+            is_ordered=key[:2] in self._node.modes.ordered,
+        )
+
+    def key_partitions_report(self, key: Key) -> Partitions:
+        """The nodes of each partition, with the `n_val` of a key's bucket."""
+        n_val = self._buckets.properties(key.bucket_type, key.bucket).n_val
+        return self._node.reports.partitions_for_key(self._view.generations.encode_key(key), n_val)
 
     def named_clock(self, view: ObjectView) -> dict[str, int]:
         """An object's vector clock, with readable names instead of actor ids."""

@@ -10,7 +10,7 @@ from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOption
 from dynamo.core.buckets.property_registry import type_creation_refusal
 from dynamo.core.buckets.quorum_checks import quorum_warnings
 from dynamo.core.ids import Bucket, NodeId, encode_bucket
-from dynamo.core.queries.query import Completeness
+from dynamo.core.queries.query import Completeness, prefix_query
 from dynamo.core.reports.wording import list_nodes
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import Conflicts
@@ -144,8 +144,12 @@ class BucketService:
         options: RequestOptions = NO_OPTIONS,
         prefix: bytes | None = None,
         completeness: Completeness | None = None,
+        *,
+        reverse: bool = False,
     ) -> AsyncIterator[list[bytes]]:
         """The keys of a bucket in pages: all, or those that begin with a prefix.
+
+        With `reverse`, they are found by a query, in descending order.
 
         Raises:
             BadRequest: the bucket's name is too long. This call raises it, before any page is
@@ -155,6 +159,14 @@ class BucketService:
         self._regions.check_bucket_is_served(encode_bucket(bucket))
         quorum = properties.read_quorum(options)
         self._traffic.record_listing(bucket)
+        if reverse:
+            return self._key_lister.find_rows(
+                prefix_query(bucket, prefix or b"")._replace(reverse=True),
+                quorum,
+                properties.conflicts,
+                timeout_s=timeout_s,
+                completeness=completeness,
+            )
         return self._key_lister.list_keys(
             bucket,
             quorum,

@@ -21,7 +21,8 @@ _UPGRADE_WARNINGS = (
     " '{\"last_write_wins\": true}'",
     "in a bucket that is replicated between regions, conditional writes will be rejected, except in"
     " the region that decides them. If you use them, first repeat `dynamo region share` with"
-    " --claims REGION, or with --claims each to allow a winner in each region.",
+    " --claims REGION in every region, ending with REGION, or with --claims each to allow a winner"
+    " in each region.",
 )
 
 

@@ -1,6 +1,7 @@
 """Numbered databases, as Redis has them: database n is the bucket n of the bucket type `redis`."""
 
 import asyncio
+import math
 from collections.abc import AsyncGenerator, Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from typing import Final
@@ -14,6 +15,7 @@ from dynamo.core.buckets.eviction import EvictionPolicy
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.operations import READ_KEY, Outcome
+from dynamo.core.datatypes.updates import watch_version
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.reports.keyspace import KeyCount
 from dynamo.errors import BadRequest, DynamoError, NotReady
@@ -74,6 +76,18 @@ class DatabaseService:
     def has_independent_keys(self, database: Bucket) -> bool:
         """Whether the database waives the order and atomicity of writes to different keys."""
         return database in self._node.modes.independent
+
+    def watch_lifetime_s(self, key: Key, version: int) -> float:
+        """How long a key that still has the same WATCH version is known to be unchanged.
+
+        Only the version of a key without any state can recur, once the key has been created and
+        deleted and its tombstone has been collected. That takes at least six times
+        `stragglers_s_max`, half of which is left for the EXEC and for differences between clocks.
+        """
+        generation = self._node.view.generations.current_generation(encode_bucket(Bucket(*key[:2])))
+        if version != watch_version({}, generation.number, is_missing=True):
+            return math.inf
+        return 3 * self._node.cluster.stragglers_s_max
 
     async def rename(
         self, old: Key, new: Key, timeout_s: float, memory: AnswerMemoryReservation

@@ -15,6 +15,7 @@ class RetrySupport(Struct, frozen=True):
 
     supported: bool
     consistent: bool
+    conflict_policy: str
     time_ms: int
     window_ms: int
 
@@ -28,9 +29,11 @@ class RetryService:
 
     def support(self, bucket: Bucket) -> RetrySupport:
         """Describe a bucket's support for retries."""
+        properties = self._properties(*bucket)
         return RetrySupport(
             supported=not self.why_unsupported(bucket),
-            consistent=self._properties(*bucket).consistent,
+            consistent=properties.consistent,
+            conflict_policy=properties.conflict_policy,
             time_ms=self._node.cluster_ms(),
             window_ms=retry_window_ms(self._node.cluster.stragglers_s_max),
         )

@@ -234,7 +234,7 @@ def _raise_for_status(answer: HttpAnswer, *, read: bool) -> NoReturn:
         raise Refused(404, f"{body_text(answer)}; {_UNKNOWN_TYPE_REMEDY}")
     if answer.status in _REMEDIES:
         raise Denied(answer.status, f"{body_text(answer).rstrip('.')}; {_REMEDIES[answer.status]}")
-    if answer.status == 412:
+    if answer.status == 412 or error_code(answer) == ErrorCode.MODIFIED:
         raise ConditionFailed
     if answer.status == 429:
         wait = answer.headers.get("retry-after", "")

@@ -38,17 +38,20 @@ class BucketAdmin:
         self,
         *,
         prefix: Name | None = None,
+        reverse: bool = False,
         timeout_s: float = LISTING_S,
         sloppy_quorum: bool | None = None,
         allow_partial: bool = False,
     ) -> AsyncIterator[str]:
         """Iterate over the keys that start with `prefix`, or scan the whole bucket for all keys.
 
+        With `reverse`, the keys are in descending order.
+
         If keys could be missing, this raises an exception. With `allow_partial`, it issues a
         `PartialResultWarning` instead, and also asks stand-ins unless `sloppy_quorum` is false.
         """
         start = None if prefix is None else name_bytes(prefix)
-        options = ("sloppy_quorum", sloppy_quorum), ("prefix", start)
+        options = ("sloppy_quorum", sloppy_quorum), ("prefix", start), ("reverse", reverse or None)
         async for key in self._client_parts.stream_listing(
             self._path, "keys", timeout_s, *options, allow_partial=allow_partial
         ):
@@ -76,6 +79,7 @@ class BucketAdmin:
         first: Term,
         last: Term | None = None,
         *,
+        reverse: bool = False,
         r: Quorum | None = None,
         allow_partial: bool = False,
         timeout_s: float | None = None,
@@ -89,13 +93,21 @@ class BucketAdmin:
                 themselves.
             first: The term to match, or the start of a range.
             last: The inclusive end of the range, or None to match only `first`.
+            reverse: Whether the results descend from `last` to `first`.
             r: The number of primaries that must respond for each ring partition.
             allow_partial: Whether to issue a `PartialResultWarning` instead of raising an
                 exception if keys could be missing.
             timeout_s: The time limit for each page of results.
         """
         query = IndexQuery(
-            self._client_parts, self._path, field, first, last, r=r, allow_partial=allow_partial
+            self._client_parts,
+            self._path,
+            field,
+            first,
+            last,
+            reverse=reverse,
+            r=r,
+            allow_partial=allow_partial,
         )
         return query.keys(timeout_s)
 
@@ -107,6 +119,7 @@ class BucketAdmin:
         *,
         size: int = 100,
         continuation: str | None = None,
+        reverse: bool = False,
         r: Quorum | None = None,
         allow_partial: bool = False,
         timeout_s: float | None = None,
@@ -117,7 +130,14 @@ class BucketAdmin:
         `allow_partial`, check `is_partial` on each page; no warning is issued.
         """
         query = IndexQuery(
-            self._client_parts, self._path, field, first, last, r=r, allow_partial=allow_partial
+            self._client_parts,
+            self._path,
+            field,
+            first,
+            last,
+            reverse=reverse,
+            r=r,
+            allow_partial=allow_partial,
         )
         return await query.page(size, continuation, timeout_s)
 

@@ -1,6 +1,8 @@
 """Conversions between an application's objects and stored values. Pure."""
 
 import json
+import marshal
+import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -29,6 +31,10 @@ else:
 
 _UTF8_TEXT = "text/plain; charset=utf-8"
 _DECODE_ERRORS = (ValueError, LookupError, RecursionError, TypeError, AttributeError)
+
+_encode_json = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
+_POSSIBLY_RENAMED_KEY = re.compile(rb'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
+"""Matches the JSON of every dict key that was a number, a boolean or None."""
 
 
 @dataclass(frozen=True, slots=True, init=False)
@@ -198,10 +204,31 @@ def _require_same_text(value: Value, content_type: str) -> None:
 
 
 def _from_json(data: object) -> Value:
-    body = json.dumps(data, separators=(",", ":"), allow_nan=False).encode()
-    if not (_is_read_back_equal(data, body) or _is_read_back_equal(_with_lists(data), body)):
+    body = _encode_json(data).encode()
+    if not (
+        _is_plain_json(data, body)
+        or _is_read_back_equal(data, body)
+        or _is_read_back_equal(_with_lists(data), body)
+    ):
         raise ValueError(next(_renamed_keys(data, ()), "it would not be read back equal from JSON"))
     return Value(body=body, content_type="application/json")
+
+
+def _is_plain_json(data: object, body: bytes) -> bool:
+    """Whether `data` is certain to be read back equal from `body`, judged without decoding it.
+
+    Only three things can change: a dict key that is not a string, an instance of a subclass, and
+    a pair of surrogates, which is read as one character.
+    """
+    if _POSSIBLY_RENAMED_KEY.search(body):
+        return False
+    try:
+        marshal.dumps(cast("Any", data), 2)  # rejects subclasses; version 2 is the fastest
+        if b"\\ud" in body:
+            msgspec.json.encode(data)  # rejects surrogates
+    except ValueError:
+        return False
+    return True
 
 
 def _is_read_back_equal(data: object, body: bytes) -> bool:

@@ -1,16 +1,39 @@
-"""One loader at a time for each key, so that a cold cache does not overload its source."""
+"""One loader at a time for each key, so that a cold cache does not overload its source.
+
+A delete of a key *invalidates* its load in progress, which may have read the source before the
+change that the delete announces. Such a result is not stored, and the callers that have joined the
+load start another.
+"""
 
 import os
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import dataclass, field
 
 from dynamo.client.network.connections import Connections
 from dynamo.core.ids import Key
 from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded
 
-_Outcome = Value | Exception | None
-"""The result of a load. None if its caller was cancelled: a waiting caller then loads the key."""
+
+@dataclass(slots=True)
+class Load:
+    """A load in progress.
+
+    Attributes:
+        outcome: None if its caller was cancelled: a waiting caller then loads the key.
+    """
+
+    outcome: Future[Value | Exception | None] = field(default_factory=Future)
+    is_invalidated: bool = False
+    is_storing: bool = False
+
+    def begin_storing(self) -> bool:
+        """Return whether the result may be stored. If so, any later delete waits for that."""
+        # `invalidate` uses the flags in the opposite order, so one thread sees the other's flag.
+        self.is_storing = True
+        return not self.is_invalidated
 
 
 class SingleFlightLoads:
@@ -19,10 +42,10 @@ class SingleFlightLoads:
     def __init__(self, connections: Connections) -> None:
         self._connections = connections
         # Keyed by process id too: a forked child inherits entries that nothing in it will finish.
-        self._running: dict[tuple[int, Key], Future[_Outcome]] = {}
+        self._running: dict[tuple[int, Key], Load] = {}
 
     async def join_or_load(
-        self, key: Key, load: Callable[[], Awaitable[Value]], wait_s: float
+        self, key: Key, load: Callable[[Load], Awaitable[Value]], wait_s: float
     ) -> Value:
         """Wait for the load of `key` that is in progress, or run `load` if there is none.
 
@@ -30,25 +53,37 @@ class SingleFlightLoads:
             DeadlineExceeded: another caller's load took longer than `wait_s`.
         """
         load_id = (os.getpid(), key)
-        own: Future[_Outcome] = Future()
-        own.set_running_or_notify_cancel()  # so that a waiter that gives up cannot cancel it
+        own = Load()
+        own.outcome.set_running_or_notify_cancel()  # so a waiter that gives up cannot cancel it
+        is_newer_than_call = False
         while (running := self._running.setdefault(load_id, own)) is not own:
-            if (value := await self._wait(running, wait_s)) is not None:
+            value = await self._wait(running, wait_s)
+            if value is not None and (is_newer_than_call or not running.is_invalidated):
                 return value
-        outcome: _Outcome = None
+            is_newer_than_call = True
+        outcome: Value | Exception | None = None
         try:
-            outcome = await load()
+            outcome = await load(own)
             return outcome
         except Exception as error:
             outcome = error
             raise
         finally:
             del self._running[load_id]
-            own.set_result(outcome)
+            own.outcome.set_result(outcome)
 
-    async def _wait(self, running: Future[_Outcome], wait_s: float) -> Value | None:
+    async def invalidate(self, key: Key, wait_s: float) -> None:
+        """Prepare a delete of `key`: keep its load from being stored, or wait until it has been."""
+        if not self._running or (running := self._running.get((os.getpid(), key))) is None:
+            return
+        running.is_invalidated = True
+        if running.is_storing:
+            with suppress(TimeoutError):
+                await self._connections.wait(running.outcome, wait_s)
+
+    async def _wait(self, running: Load, wait_s: float) -> Value | None:
         try:
-            outcome = await self._connections.wait(running, wait_s)
+            outcome = await self._connections.wait(running.outcome, wait_s)
         except TimeoutError:
             text = f"another caller has been loading this key for over {wait_s:g} s (timeout_s)"
             raise DeadlineExceeded(text, definite=True) from None

@@ -77,7 +77,8 @@ class RegionAdmin:
             claims: The region that coordinates conditional writes. `"each"` lets every region
                 coordinate them independently, and `""` disallows them in all regions.
             deletes: With `"win"`, a delete in this region also discards concurrent updates to the
-                deleted data. None keeps the current setting, which is initially `"lose"`.
+                deleted data. None keeps the current setting. A new share of a Redis database
+                requires a value, and other new shares default to `"lose"`.
             even_if_paused: Take over conditional writes even if a paused region may still be
                 deciding them.
         """

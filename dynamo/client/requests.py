@@ -81,6 +81,7 @@ class ClientRequest:
             time that is left then.
         retry_bucket: the bucket, if this kind of write can have an idempotency key.
         retry: set once the write has an idempotency key.
+        new_feature: what the request needs, if nodes of the previous release lack its path.
     """
 
     method: str
@@ -96,6 +97,7 @@ class ClientRequest:
     expires_at_s: float | None = None
     retry_bucket: Bucket | None = None
     retry: RetryState | None = None
+    new_feature: str = ""
 
     def for_key(self, encoded_key: bytes | None, options: Sequence[Option]) -> "ClientRequest":
         """A copy with a key and further options; much faster than `dataclasses.replace`."""
@@ -112,6 +114,7 @@ class ClientRequest:
             expires_at_s=self.expires_at_s,
             retry_bucket=self.retry_bucket,
             retry=self.retry,
+            new_feature=self.new_feature,
         )
 
     def with_retry(self, retry: RetryState) -> "ClientRequest":

@@ -40,6 +40,13 @@ _CHECKED_MAX = 1000
 """The most buckets that a client remembers, since an application may have one for each user."""
 
 
+def expect_stored(answer: HttpAnswer) -> None:
+    """Check the response to a put, and warn if only stand-ins have stored it."""
+    expect_status(answer, 204, read=False)
+    if not has_reached_primary(answer):
+        warn_of_stand_ins(UNREPLACED)
+
+
 class SingleKeyRequests(BucketAdmin, Generic[T]):
     """The part of `BucketClient` whose methods each send one request for one key."""
 
@@ -103,10 +110,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         """
         written = with_index_entries(encode_with(value, self._codec, content_type), indexes)
         conditions = condition_headers(context, if_match, if_none_match=if_none_match)
-        answer = await self._write(key, written, conditions, options)
-        expect_status(answer, 204, read=False)
-        if not has_reached_primary(answer):
-            warn_of_stand_ins(UNREPLACED)
+        expect_stored(await self._write(key, written, conditions, options))
 
     async def put_returning(
         self,
@@ -159,6 +163,8 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
             headers=headers,
             retry_bucket=self._requests.bucket,
         )
+        shared = self._client_parts
+        await shared.loads.invalidate(full_key, options.get("timeout_s") or shared.timeout_s)
         answer = await self._requests.send_request(full_key, request, options, DeleteOptions)
         was_there = did_key_exist(answer)
         if not has_reached_primary(answer):

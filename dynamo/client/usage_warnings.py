@@ -5,6 +5,7 @@ import warnings
 from collections.abc import Mapping
 from typing import Final
 
+from dynamo.client.errors import Unsupported
 from dynamo.core.buckets.property_rules import CONFLICT_POLICY
 from dynamo.core.support.warning_codes import WarningCode, split_warnings
 
@@ -51,9 +52,18 @@ def warn_of_server_warnings(headers: Mapping[str, str]) -> None:
 
     A warning about `timeout` is dropped, because the client adds that parameter to every request,
     and enforces the deadline itself. A delete that has found no value reports that in its result.
+
+    Raises:
+        Unsupported: a node of release 0.13.0 has ignored `reverse`, so its results ascend.
     """
     if text := headers.get("x-dynamo-warning"):
         for warning in split_warnings(text):
+            if warning.startswith(f"{WarningCode.UNKNOWN_PARAMETER}: reverse "):
+                raise Unsupported(
+                    "the node does not support reverse",
+                    definite=True,
+                    remedy="upgrade all nodes, then run `dynamo cluster upgrade`",
+                )
             if not warning.startswith(_SUPPRESSED_PREFIXES):
                 warn_at_caller(warning)
 

@@ -53,6 +53,7 @@ _name = click.argument("name", metavar="BUCKET", callback=check_bucket_argument)
     metavar="TERM",
     help="Match the range from the --index term to this term, inclusive.",
 )
+@click.option("--reverse", is_flag=True, help="List the keys in descending order.")
 @click.option(
     "--conflicts",
     is_flag=True,
@@ -69,6 +70,7 @@ def keys(
     prefix: str | None,
     indexes: options.Entries,
     last: str | None,
+    reverse: bool,
     conflicts: bool,
     r: Quorum | None,
     allow_partial: bool,
@@ -79,8 +81,8 @@ def keys(
     """List or search the keys in a bucket.
 
     Prints one key per line. A key that contains unprintable characters is printed as a JSON string.
-    Without --prefix or --index, the command scans the whole bucket and the output is unordered. A
-    nonzero exit status means that the list is incomplete.
+    Without --prefix, --index or --reverse, the command scans the whole bucket and the output is
+    unordered. A nonzero exit status means that the list is incomplete.
 
     With --conflicts, each key that cannot be read is reported on standard error, and the exit
     status is 1.
@@ -90,8 +92,8 @@ def keys(
         raise click.UsageError("specify either --prefix or a single --index")
     if last is not None and not entries:
         raise click.UsageError("--to requires --index FIELD=TERM as the start of the range")
-    if conflicts and entries:
-        raise click.UsageError("--conflicts cannot be combined with --index")
+    if conflicts and (entries or reverse):
+        raise click.UsageError("--conflicts cannot be combined with --index or --reverse")
     if r is not None and not (entries or conflicts):
         raise click.UsageError("-r requires --index FIELD=TERM or --conflicts")
     with SyncClient(urls, **given_credential_options()) as client:
@@ -108,11 +110,16 @@ def keys(
             return
         if entries:
             listed = asked.query(
-                *entries[0], last, r=r, allow_partial=allow_partial, timeout_s=timeout_s
+                *entries[0],
+                last,
+                reverse=reverse,
+                r=r,
+                allow_partial=allow_partial,
+                timeout_s=timeout_s,
             )
         else:
             listed = asked.list_keys(
-                prefix=prefix, timeout_s=timeout_s, allow_partial=allow_partial
+                prefix=prefix, reverse=reverse, timeout_s=timeout_s, allow_partial=allow_partial
             )
         _print_names(listed, as_json=as_json)
 

@@ -191,7 +191,7 @@ def _share_name(bucket_type: str, bucket: str) -> str:
 @region.command(
     epilog=help_examples(
         "dynamo region share --type carts --among eu,us",
-        "dynamo region share --type redis --bucket 0 --among eu,us --claims each",
+        "dynamo region share --type redis --bucket 0 --among eu,us --claims each --deletes win",
         "dynamo region share --channels socket.io --among eu,us",
     )
 )
@@ -218,7 +218,8 @@ def _share_name(bucket_type: str, bucket: str) -> str:
     "--deletes",
     type=click.Choice(["lose", "win"]),
     help="Whether a delete in this region wins or loses against concurrent updates to the deleted"
-    " data.  [default: the current setting, or lose for a new share]",
+    " data. Required when a Redis database is first shared."
+    "  [default: the current setting, or lose]",
 )
 @_yes
 def share(

@@ -53,6 +53,7 @@ from dynamo.core.retries.ledger import (
     find_result,
     trim_ledger,
     with_result,
+    with_touch_time,
 )
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ResourceState, etag_of_dot, find_mismatch
@@ -164,6 +165,7 @@ class _KeyInOrder:
             return self._decline(ObjectResult(False), attempt)
         if attempt:
             self._record(attempt, RecordedResult(True, None, live.version))
+        self._ledger = with_touch_time(self._ledger, self._now_ms)
         after = self._write(
             with_write_and_expiry_times(live.value, live.modified_at_ms, expires_at_ms),
             live.version,

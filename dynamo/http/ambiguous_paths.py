@@ -6,10 +6,10 @@ nor a slash, so under those rules `a+b` would overwrite `a b`, and `reports/` wo
 characters and do encode a space as `+`.
 """
 
-import re
 from typing import Final
 
 from dynamo.http.header_cache import Headers
+from dynamo.http.negotiation import is_from_riak_client
 from dynamo.http.paths import split_query, without_authority
 
 _PLUS: Final = "the path has an ambiguous +: write %2B for a plus sign, or %20 for a space"
@@ -18,9 +18,6 @@ _SLASH: Final = (
     " the name"
 )
 _FRAGMENT: Final = "the URL has an unescaped #: remove the fragment, or write %23 in a name"
-
-_JAVA_CLIENT: Final = re.compile(r"Apache-HttpClient/4\.[0-3]\b\S* \(java 1\.5\)")
-"""The HTTP library of Riak's Java client, whose reads and deletes have no other identifier."""
 
 
 def why_path_is_ambiguous(raw_path: str, template: str, headers: Headers) -> str:
@@ -38,7 +35,7 @@ def why_path_is_ambiguous(raw_path: str, template: str, headers: Headers) -> str
         reason = _SLASH
     else:
         return ""
-    return "" if _is_from_riak_client(headers) else reason
+    return "" if is_from_riak_client(headers) else reason
 
 
 def _has_slash_next_to_name(path: str, template: str) -> bool:
@@ -50,13 +47,3 @@ def _has_slash_next_to_name(path: str, template: str) -> bool:
         elif is_name[position] or is_name[position + 1]:
             return True
     return False
-
-
-def _is_from_riak_client(headers: Headers) -> bool:
-    """Most of Riak's clients send their ID only with a PUT, but always accept siblings."""
-    accepted = headers.get("Accept", "")
-    return (
-        "X-Riak-ClientId" in headers
-        or ("multipart/mixed" in accepted and "*/*" in accepted)
-        or _JAVA_CLIENT.fullmatch(headers.get("User-Agent", "")) is not None
-    )

@@ -28,11 +28,11 @@ _ABOUT = """\
 A leaderless key-value store based on Amazon's Dynamo. Its HTTP API is compatible with Riak KV, and
 any node can handle any request.
 
-* Each path segment is percent-decoded separately into bytes, and `+` is decoded as a space.
+* Each path segment is percent-decoded separately into bytes. A `+` must be written as `%2B`.
 * `Accept` selects the response format, and `Accept-Encoding: gzip` enables compression.
 * Responses that contain a value include its `X-Riak-Meta-...` and `X-Riak-Index-...` headers.
-* Parameters, headers and properties that have no effect are reported in `X-Dynamo-Warning`. A write
-  with an unsupported precondition is rejected with `400`.
+* Input that would have no effect is rejected with `400`, or reported in `X-Dynamo-Warning` if it is
+  harmless.
 * Any write accepts `X-Dynamo-Deadline`, the Unix time in milliseconds after which it must not
   start. The response then reports the cluster time in `X-Dynamo-Clock`.
 * If authentication is enabled, an operation requires the grants listed in its `x-permissions`.

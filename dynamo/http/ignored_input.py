@@ -23,6 +23,7 @@ from dynamo.core.support.warning_codes import WarningCode
 from dynamo.http.epoch_header import EPOCH, known_epoch
 from dynamo.http.header_cache import CHECKED_PREFIXES, VARYING
 from dynamo.http.misspelled_headers import (
+    METHOD_OVERRIDES,
     header_meant_by,
     is_mistaken_header,
     is_similar,
@@ -73,7 +74,7 @@ _CHECKED_BY_HANDLERS: Final = frozenset(
 )
 """Their handlers reject an invalid value, mostly with Riak's error text."""
 _CASE_INSENSITIVE: Final = frozenset(
-    {"allow_partial", "include_context", "returnbody", "returnvalue", "trace"}
+    {"allow_partial", "include_context", "json", "returnbody", "returnvalue", "trace"}
     | {"sloppy_condition", "sloppy_quorum"}
 )
 _REPEATABLE: Final = frozenset({"key", "member"})
@@ -87,7 +88,7 @@ _HARMLESS: Final = frozenset(
     {
         *("timeout", "trace", "returnbody", "returnvalue", "include_context", "props", "stream"),
         *("return_terms", "pagination_sort", "allow_partial", "force", *_RIAK_ONLY),
-        *("basic_quorum", "notfound_ok", "allow_unknown"),
+        *("basic_quorum", "notfound_ok", "allow_unknown", "json"),
     }
 )
 """Parameters that only shape a response or relax a check, so that any route may ignore them."""
@@ -147,6 +148,7 @@ _HEADER_ADVICE: Final = {
     "if-modified-since": "to make a write conditional, use If-Match or If-Unmodified-Since",
     SESSION.lower(): "sessions apply only to requests for a single key",
     IDEMPOTENCY_KEY.lower(): UNSUPPORTED_RETRY,
+    **dict.fromkeys(METHOD_OVERRIDES, "remove it, and send the request with the intended method"),
     **dict.fromkeys(_DESCRIBING, "only a PUT or POST of a plain value stores such headers"),
     **dict.fromkeys(
         _PRECONDITIONS,

@@ -34,10 +34,28 @@ _PARAMETERS: Final = (
     *("r", "w", "dw", "rw", "pr", "pw", "n_val", "node_confirms", "sloppy_quorum"),
     *("basic_quorum", "notfound_ok", "ttl_s", "ttl_jitter", "vtag", "member"),
     *("prefix", "term_regex", "max_results", "continuation", "return_terms", "allow_partial"),
-    *("returnbody", "returnvalue", "include_context"),
+    *("returnbody", "returnvalue", "include_context", "reverse", "start", "end", "index", "json"),
 )
-_COMMON_WORDS: Final = frozenset({"attempt", "context", "deadline", "member", "prefix", "session"})
+_COMMON_WORDS: Final = frozenset(
+    {
+        "attempt",
+        "context",
+        "deadline",
+        "end",
+        "index",
+        "json",
+        "member",
+        "prefix",
+        "reverse",
+        "session",
+        "start",
+    }
+)
 """After `X-`, these are more likely to belong to a proxy or an application."""
+METHOD_OVERRIDES: Final = frozenset(
+    {"x-http-method", "x-http-method-override", "x-method-override"}
+)
+"""Some servers let these replace the method. Ignoring one could turn a delete into a write."""
 
 
 def _letters_of(name: str) -> str:
@@ -94,13 +112,15 @@ def parameter_meant_by(header: str) -> str | None:
 
 
 def is_mistaken_header(name: bytes) -> bool:
-    """Whether a header that the store does not have stands for one of its headers or parameters."""
+    """Whether a header that the store does not have stands for some input that it does have."""
     return len(name) <= _NAME_CHARS_MAX and _is_mistaken(name)
 
 
 @lru_cache(maxsize=1024)
 def _is_mistaken(raw_name: bytes) -> bool:
     name = raw_name.decode("latin-1")
+    if name.lower() in METHOD_OVERRIDES:
+        return True
     bare = _letters_of(name).removeprefix("x")
     is_renamed = bare in _BARE_HEADERS and bare not in _COMMON_WORDS
     return bool(is_renamed or header_meant_by(name) or parameter_meant_by(name))

@@ -175,6 +175,22 @@ def _preferred_coding(accept_encoding: str) -> str | None:
 _coding_cached = lru_cache(maxsize=256)(_preferred_coding)
 
 
+# -- Riak's clients -------------------------------------------------------------------------------
+
+_JAVA_CLIENT = re.compile(r"Apache-HttpClient/4\.[0-3]\b\S* \(java 1\.5\)")
+"""The HTTP library of Riak's Java client, whose reads and deletes have no other identifier."""
+
+
+def is_from_riak_client(headers: Headers) -> bool:
+    """Most of Riak's clients send their ID only with a PUT, but always accept siblings."""
+    accepted = headers.get("Accept", "")
+    return (
+        "X-Riak-ClientId" in headers
+        or ("multipart/mixed" in accepted and "*/*" in accepted)
+        or _JAVA_CLIENT.fullmatch(headers.get("User-Agent", "")) is not None
+    )
+
+
 # -- conditions ----------------------------------------------------------------------------------
 
 

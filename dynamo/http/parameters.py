@@ -62,6 +62,7 @@ class ObjectParameters(msgspec.Struct, frozen=True):
         trace: whether the answer gets a receipt.
         return_value: like `return_body`, for a counter of Riak 1.4.
         include_context: whether a set or map is shown with its context.
+        as_json: whether JSON values are returned in the field `json`.
         session: from the `X-Dynamo-Session` header; `parse_parameters` never sets it.
         waited_s: how much of the timeout was spent waiting for admission control.
     """
@@ -73,6 +74,7 @@ class ObjectParameters(msgspec.Struct, frozen=True):
     trace: bool = False
     return_value: bool = False
     include_context: bool = True
+    as_json: bool = False
     session: SessionState | None = None
     waited_s: float = 0.0
 
@@ -166,10 +168,16 @@ def _parameters(query: str) -> ObjectParameters:
         trace=given.get("trace", "").lower() == "true",
         return_value=given.get("returnvalue", "").lower() == "true",
         include_context=given.get("include_context", "").lower() != "false",
+        as_json=wants_json(given),
     )
 
 
 _parameters_cached = lru_cache(maxsize=256)(_parameters)
+
+
+def wants_json(given: Mapping[str, str]) -> bool:
+    """Whether the `json` parameter is true."""
+    return given.get("json", "").lower() == "true"
 
 
 def sloppy_quorum_of(given: Mapping[str, str]) -> bool | None:

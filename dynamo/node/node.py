@@ -27,6 +27,7 @@ from dynamo.node.membership.property_checks import check_settings
 from dynamo.node.membership.removal import recheck_mutual_removal
 from dynamo.node.placement.planner import PlacementComputeRunner
 from dynamo.node.tasks import wait_for_event
+from dynamo.node.tombstones.hidden_values import sweep_hidden_values
 from dynamo.process.ticks import time_to_next_tick_s
 from dynamo.rpc.frames import FRAME_BYTES_MAX
 from dynamo.rpc.regions.wire import PlainRegionWire, RegionWire
@@ -177,6 +178,7 @@ class Node(NodeAssembly):
         self.view.merge_fact(level_fact(LEVEL_MIN))
         self.view.on_n_val_change.append(self.stores.trees.on_properties_changed)
         self.view.on_return.append(self._versions.forget_all_detached_writes)
+        await sweep_hidden_values(self.view, self.stores.engine, self.stores.objects)
         await check_not_running_elsewhere(
             self.view,
             self.links.peers,
@@ -191,7 +193,7 @@ class Node(NodeAssembly):
         await self.regions.start()
         self._own.announce()
         self.links.update_connections()
-        if self.config.redis_port:  # other nodes start polling when they first use a channel
+        if self.config.redis_port:  # other nodes start polling when this one polls them
             self.broker.polls.start()
         for part in self._parts:
             for name, job in part.jobs().items():
@@ -203,6 +205,7 @@ class Node(NodeAssembly):
             await self._joiner.join()
             await self._restore.verify_backup_age()
             await self._store_membership()
+            await self._lost_flushes.ask_peers()
             await self.time.compare_clocks()
             # Wait for the peers to connect back. Until then they would send this node no messages,
             # and would take over as Paxos coordinators of its partitions without asking it.

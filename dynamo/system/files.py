@@ -3,6 +3,7 @@
 import ctypes
 import errno
 import os
+import re
 import struct
 import sys
 from collections.abc import Iterator
@@ -90,9 +91,30 @@ def open_uncached(path: Path) -> int:
     raise OSError(errno.ENOTSUP, os.strerror(errno.ENOTSUP))
 
 
-def read_mount_table() -> str:
-    """The content of Linux's /proc/self/mountinfo. Raises `OSError` on other systems."""
-    return Path("/proc/self/mountinfo").read_text("utf-8", "surrogateescape")
+def read_mount_table() -> list[tuple[Path, str]]:
+    """Each mount point with its file system's type. Raises `OSError` if they cannot be read."""
+    if sys.platform == "darwin":
+        import psutil
+
+        mounts = psutil.disk_partitions(all=True)
+        return [(Path(mount.mountpoint), mount.fstype) for mount in mounts]
+    return parse_mountinfo(Path("/proc/self/mountinfo").read_text("utf-8", "surrogateescape"))
+
+
+def parse_mountinfo(text: str) -> list[tuple[Path, str]]:
+    """The mount points and types in Linux's /proc/self/mountinfo (proc_pid_mountinfo(5))."""
+    mounts = []
+    for line in text.splitlines():
+        before, separator, after = line.partition(" - ")
+        fields = before.split(" ")
+        if separator and len(fields) >= 5:
+            mounts.append((Path(_unescape(fields[4])), after.split(" ")[0]))
+    return mounts
+
+
+def _unescape(text: str) -> str:
+    """Spaces, tabs, line ends and backslashes are written as three octal digits."""
+    return re.sub(r"\\([0-7]{3})", lambda octal: chr(int(octal[1], 8)), text)
 
 
 @contextmanager

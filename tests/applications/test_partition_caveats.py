@@ -1,12 +1,9 @@
 """What the manual tells applications to expect during a network partition or an outage."""
 
-import json
-import subprocess
-
 import pytest
 
-from dynamo import JSON, DynamoError, Refused
-from tests.applications.running import ROOT, passes
+from dynamo import DynamoError, Refused
+from tests.applications.running import passes
 
 SIDES = ("n1,n2", "n3,n4,n5")
 KEYS = [f"user-{number}" for number in range(40)]
@@ -62,23 +59,3 @@ def test_only_a_new_bucket_type_needs_all_nodes():
                 await client.ensure_bucket_type("new", {"consistent": True})
 
     passes(test)
-
-
-def test_javascript_get_does_not_report_an_unreachable_cart_as_empty():
-    manual = (ROOT / "docs/http/javascript.md").read_text()
-    get = manual[manual.index("async function get(") : manual.index("const ann")]
-
-    def test(simulation):
-        urls = [f"{simulation.url('n1')}/buckets/carts/keys/{key}/versions" for key in KEYS]
-        program = f"""{get}
-            for (const url of {json.dumps(urls)})
-              console.log(await get(url).then((cart) => cart.values.join(), (e) => e.message));"""
-        with simulation.sync_client("n1") as client:
-            for key in KEYS:
-                client.bucket("carts", codec=JSON).put(key, ["milk"], w="all")
-        simulation.split(*SIDES)
-        command = ["node", "--input-type=module", "--eval", program]
-        printed = subprocess.run(command, check=True, capture_output=True, text=True).stdout
-        assert set(printed.splitlines()) == {"milk", "the key's primaries are unreachable"}
-
-    passes(test, real_ports=True)

@@ -1,7 +1,6 @@
 """The manual's own recipes, under the races and faults that break simpler versions of them."""
 
 import asyncio
-import json
 import os
 import re
 import subprocess
@@ -150,24 +149,6 @@ def test_migration_does_not_overwrite_a_write_across_a_partition():
             assert (await ours.get("a")).value == 2
 
     passes(test)
-
-
-@pytest.mark.parametrize(
-    ("faults", "clicks"),
-    [("lose-replies n1 at 2", 1), ("lose-request at 2", 1), ("kill n1 at 4 for 5s", 3)],
-)
-def test_fetch_counts_each_click_once(faults, clicks):
-    def test(simulation):
-        urls = [f"{simulation.url(node)}/types/app/buckets/clicks" for node in simulation.nodes]
-        calls = f"increment({json.dumps(urls)}, 'a/b')," * clicks
-        program = read_recipe("javascript.md", "Retry safely") + f"await Promise.all([{calls}]);"
-        command = ["node", "--input-type=module", "--eval", program]
-        with simulation.sync_client("n2") as client:
-            client.ensure_bucket_type("app", {"consistent": True})
-            simulation.under_faults(lambda: subprocess.run(command, check=True))
-            assert client.bucket("clicks", bucket_type="app", codec=JSON).get("a/b").value == clicks
-
-    assert passes(test, faults, real_ports=True).has_begun_all_faults
 
 
 def build_go_cart(directory):

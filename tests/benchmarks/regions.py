@@ -139,7 +139,7 @@ async def main() -> None:
         async with two_regions(Path(directory), DelayProxy(0.04)) as regions:
             apart(regions)
             await fill(regions, load.pop("keys"))
-            await share(regions, "redis", "0", claims="each")
+            await share(regions, "redis", "0", claims="each", deletes="lose")
             await sync_barrier(regions)
             before = await link_bytes(regions)
             await asyncio.sleep(20)

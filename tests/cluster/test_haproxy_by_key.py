@@ -53,12 +53,15 @@ class StubCluster:
     async def serve(self, node, reader, writer):
         with suppress(OSError, asyncio.IncompleteReadError):
             while True:
-                target = (await reader.readuntil(b"\r\n\r\n")).split()[1].decode()
+                request = await reader.readuntil(b"\r\n\r\n")
+                target = request.split()[1].decode()
                 headers = ""
                 if target.startswith(DATA_PATHS):
                     self.data_connections.add(writer)
                     headers = self.value_headers
                 status, body = self._response(node, target)
+                if b"\r\nauthorization:" in request.lower():  # there are no users
+                    status, body = 401, ""
                 head = f"HTTP/1.1 {status} Stub\r\n{headers}Content-Length: {len(body)}\r\n\r\n"
                 writer.write((head + body).encode())
         writer.close()

@@ -127,7 +127,7 @@ async def link(eu, us):
     await us.do("region", "add", eu.card)
     for order, what in (
         ((eu, us), "--bucket carts"),
-        ((eu, us), "--type redis --bucket 0 --claims each"),
+        ((eu, us), "--type redis --bucket 0 --claims each --deletes lose"),
         ((us, eu), "--bucket us"),
     ):
         for region in order:

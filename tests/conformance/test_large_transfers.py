@@ -69,9 +69,9 @@ async def test_one_differing_member_is_found_and_replaced(tmp_path):
         await at.old.ask("SADD", "s", *NAMES)
         assert (await at.imports()).exit_code == 0
         await at.new.pipeline(("SREM", "s", "m1"), ("SADD", "s", "other"))
-        kept = await at.imports()
+        kept = await at.imports("--merge")
         assert (kept.exit_code, "1 key differs" in kept.stdout) == (1, True), kept.output
-        assert (await at.imports("--replace")).exit_code == 0
+        assert (await at.imports("--merge", "--replace")).exit_code == 0
         assert await at.new.ask("SMISMEMBER", "s", "m1", "other") == [1, 0]
 
 
@@ -144,6 +144,40 @@ async def test_import_keeps_key_created_during_chunk_upload(tmp_path, monkeypatc
         assert "imported 0 keys" in done.output
 
 
+@pytest.mark.parametrize("had_key", [False, True])
+@pytest.mark.parametrize(
+    ("kind", "value", "write", "read"),
+    [
+        ("hash", {"a": "1"}, ("HSET", "k", "a", "2"), ("HGET", "k", "a")),
+        ("zset", {"a": 9}, ("ZADD", "k", 2, "a"), ("ZSCORE", "k", "a")),
+        ("list", ["a"], ("RPUSH", "k", "2"), ("LINDEX", "k", 0)),
+        ("set", ["a"], ("SET", "k", "2"), ("GET", "k")),
+    ],
+)
+async def test_import_keeps_write_that_follows_its_last_check(
+    tmp_path, monkeypatch, kind, value, write, read, had_key
+):
+    def store_after_a_write(self, key, collection, found, ttl_s, is_wanted, **options):
+        def check_then_write():
+            assert is_wanted()
+            written.append(asyncio.run_coroutine_threadsafe(at.new.ask(*write), loop).result())
+            return True
+
+        return store(self, key, collection, found, ttl_s, check_then_write, **options)
+
+    loop, store, written = asyncio.get_running_loop(), LargeKeyTransfer.store, []
+    monkeypatch.setattr(LargeKeyTransfer, "store", store_after_a_write)
+    part = {"key": "k", "value": value, "content_type": f"application/riak_{kind}", "parts": 2}
+    (file := tmp_path / "keys.jsonl").write_text(2 * f"{json.dumps(part)}\n")
+    async with both(tmp_path) as at:
+        if had_key:
+            await at.new.pipeline(write, ("DEL", "k"))
+        done = await run(at, "import", "0", str(file), "--type", "redis")
+        assert written, done.output
+        assert await at.new.ask(*read) == b"2"
+        assert "imported 0 keys" in done.output
+
+
 async def test_collection_over_object_size_limit_survives_export_and_import(tmp_path):
     async with both(tmp_path, object_bytes_max=2**16) as at:
         for field in range(10):
@@ -164,7 +198,7 @@ async def test_rate_covers_copying_verifying_and_chunks(tmp_path, monkeypatch):
         assert batches == [5, 2, 5, 2]
         batches.clear()
         await at.old.pipeline(("FLUSHALL",), ("SADD", "s", *NAMES))
-        assert (await at.imports("--rate", "100")).exit_code == 0
+        assert (await at.imports("--merge", "--rate", "100")).exit_code == 0
         assert max(batches) == 5
 
 

@@ -37,10 +37,31 @@ async def test_import_copies_all_databases_types_and_ttls_idempotently(tmp_path)
         assert (await at.imports("--dry-run")).exit_code == 0
         assert await at.new.ask("DBSIZE") == 0
         for summary in ("imported 66 keys", "skipped 66 keys with the same value"):
-            done = await at.imports()
+            done = await at.imports("--merge")
             assert (done.exit_code, summary in done.stdout) == (0, True), done.output
         assert await at.new.pipeline(*reads) == await at.old.pipeline(*reads)
         assert await at.new.ask("TTL", "ranks") == pytest.approx(600, abs=60)
+
+
+@pytest.mark.parametrize("options", [(), ("--replace",)])
+@pytest.mark.parametrize("ended_in", ["old", "new"])
+async def test_second_import_neither_keeps_nor_revives_ended_session(tmp_path, ended_in, options):
+    async with both(tmp_path) as at:
+        await at.old.pipeline(("SET", "ended", 1), ("SET", "open", 1))
+        assert (await at.imports()).exit_code == 0
+        await getattr(at, ended_in).ask("DEL", "ended")
+        await at.old.ask("SET", "late", 1)
+        before = sorted(await at.new.ask("KEYS", "*"))
+
+        refused = await at.imports(*options)
+        assert (refused.exit_code, "database 0" in refused.stderr) == (1, True), refused.output
+        preview = await at.imports("--dry-run")
+        assert (preview.exit_code, "--merge" in preview.stderr) == (0, True), preview.output
+        assert sorted(await at.new.ask("KEYS", "*")) == before
+
+        await at.new.pipeline(("FLUSHDB",), ("SELECT", 1), ("SET", "unrelated", 1), ("SELECT", 0))
+        assert (await at.imports()).exit_code == 0
+        assert sorted(await at.new.ask("KEYS", "*")) == sorted(await at.old.ask("KEYS", "*"))
 
 
 async def test_importing_empty_database_lists_databases_that_have_keys(tmp_path):
@@ -67,7 +88,7 @@ async def test_unsupported_keys_are_reported_before_any_write(tmp_path):
         for name in ("jobs", '""', "huge", "wide", "beyond"):
             assert name in refused.stdout
         assert (await at.imports("--skip-unsupported")).exit_code == 0
-        assert (await at.imports("0", path="/17")).exit_code == 0
+        assert (await at.imports("0", "--merge", path="/17")).exit_code == 0
         assert sorted(await at.new.ask("KEYS", "*")) == [b"beyond", b"fine"]
 
 
@@ -88,9 +109,9 @@ async def test_comparison_reports_differences_and_replace_fixes_them(tmp_path):
     async with both(tmp_path) as at:
         await at.old.pipeline(("SET", "text", 1), ("SET", "ttl", 1, "EX", 600), ("SADD", "kind", 1))
         await at.new.pipeline(("MSET", "text", 2, "ttl", 1, "kind", '["1"]', "further", 1))
-        kept = await at.imports()
+        kept = await at.imports("--merge")
         assert (kept.exit_code, "3 keys differ" in kept.stdout) == (1, True), kept.output
-        replaced = await at.imports("--replace")
+        replaced = await at.imports("--merge", "--replace")
         assert (replaced.exit_code, "further" in replaced.stdout) == (0, True)
 
 

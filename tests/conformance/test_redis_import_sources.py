@@ -42,7 +42,7 @@ async def test_import_reads_whole_cluster_from_any_node(at):
     for node in nodes:
         await node.ask(*READER, "+cluster|slots", "+cluster|nodes")
     for node, login in ((nodes[1], ""), (nodes[3], "reader:secret@")):
-        done = await at.imports(node, login=login)
+        done = await at.imports(node, "--merge", login=login)
         assert (done.exit_code, done.stderr) == (0, ""), done.output
         assert "90 keys are equal" in done.stdout
         assert "only in this cluster: 1 key (further)" in done.stdout
@@ -94,7 +94,7 @@ async def test_import_finds_master_through_sentinel_with_or_without_auth(at, old
     own = "?sentinel_password=own"
     assert await is_refused(at, two, "shop, x", login=":secret@", end=own)
     for sentinel, end in ((one, ""), (two, f"{own}&master=shop")):
-        done = await at.imports(sentinel, login=":secret@", end=end)
+        done = await at.imports(sentinel, "--merge", login=":secret@", end=end)
         assert (done.exit_code, "1 key is equal" in done.stdout) == (0, True), done.output
 
 
@@ -208,7 +208,7 @@ async def test_import_accepts_common_url_formats(at, tmp_path):
             f"rediss://{login}{tls}?ssl_cert_reqs=CERT_NONE",
             f"valkeys://default{login}{tls}?ssl_ca_certs={tmp_path}/ca.pem",
         ):
-            done = await at.imports(url)
+            done = await at.imports(url, "--merge")
             assert (done.exit_code, "1 key is equal" in done.stdout) == (0, True), done.output
 
 

@@ -1,11 +1,14 @@
 """config/dump.sh, with its paths moved to a temporary directory."""
 
 import os
+import shlex
 import subprocess
+import sys
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from chaos.clusters.local.ports import free_ports
 from tests.deployment.hosts import ROOT
 
 
@@ -43,7 +46,8 @@ def test_failed_dumps_do_not_accumulate(suffix, kept, tmp_path):
 
 def test_incomplete_dump_replaces_only_incomplete_dumps(tmp_path):
     script = (ROOT / "config/dump.sh").read_text().replace("/opt/dynamo/bin/dynamo", "degraded")
-    script = 'degraded() { touch "$3"; return 3; }\n' + script.replace("=/var/", "=./")
+    command = 'degraded() { if [ "$1" = dump ]; then touch "$3"; return 3; fi; }\n'
+    script = command + script.replace("=/var/", "=./")
     (dumps := tmp_path / "backups/dynamo").mkdir(parents=True)
     for name in ("old.dump", "old.incomplete.dump"):
         (dumps / name).touch()
@@ -62,6 +66,7 @@ def test_incomplete_dump_replaces_only_incomplete_dumps(tmp_path):
 def test_only_warnings_and_errors_are_printed(message, status, tmp_path):
     script = (ROOT / "config/dump.sh").read_text().replace("/opt/dynamo/bin/dynamo", "talk")
     command = f"""talk() {{
+        if [ "$1" = restore ]; then echo 'checking: 50%, 1 key' >&2; return; fi
         touch "$3"
         echo 'dumping: 50%, 1 key' >&2
         printf %s '{message}' >&2
@@ -81,3 +86,32 @@ def test_only_warnings_and_errors_are_printed(message, status, tmp_path):
     )
 
     assert (result.stderr, bool(result.stdout)) == (message, status != 0)
+
+
+@pytest.mark.parametrize("status", [0, 3], ids=["complete", "incomplete"])
+def test_dump_that_cannot_be_read_back_replaces_no_dump(status, tmp_path):
+    script = (ROOT / "config/dump.sh").read_text().replace("/opt/dynamo/bin/dynamo", "damage")
+    command = f"""damage() {{
+        if [ "$1" = dump ]; then echo damaged >"$3"; return {status}; fi
+        env -u DYNAMO_LOGIN_FILE -u DYNAMO_CA_FILE DYNAMO_NODES=127.0.0.1:{free_ports(1)[0]} \\
+            {shlex.quote(sys.executable)} -m dynamo "$@"
+    }}
+    """
+    (dumps := tmp_path / "backups/dynamo").mkdir(parents=True)
+    old_names = {"old.dump", "old.incomplete.dump"}
+    for name in old_names:
+        (dumps / name).touch()
+        os.utime(dumps / name, (0, 0))
+
+    result = subprocess.run(
+        ["sh", "-c", command + script.replace("=/var/", "=./")],
+        cwd=tmp_path,
+        capture_output=True,
+        text=True,
+        timeout=60,
+        check=False,
+    )
+
+    assert (result.returncode, "cannot use" in result.stderr) == (1, True), result.stderr
+    assert {path.name for path in dumps.iterdir()} == {*old_names, "failed-verification.dump"}
+    assert not list(tmp_path.rglob("*.prom"))

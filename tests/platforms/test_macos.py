@@ -116,6 +116,24 @@ def test_demo_starts_and_reports_memory(tmp_path):
         assert demo.wait(120) == 0
 
 
+ON_A_SHARE = """
+import os, types, psutil
+from dynamo.cli import main
+
+share = types.SimpleNamespace(mountpoint=os.getcwd(), fstype="smbfs")
+local = psutil.disk_partitions(all=True)
+psutil.disk_partitions = lambda all: [*local, share] if all else []
+main(["serve", "--config", "node.toml", "--check"])
+"""
+
+
+def test_network_file_system_is_refused(tmp_path):
+    port = free_base_port(4)
+    ports = f"http_port = {port}\nrpc_port = {port + 1}\nredis_port = {port + 2}"
+    (tmp_path / "node.toml").write_text(f'[node]\nnode_id = "n1"\ndata_dir = "data"\n{ports}\n')
+    assert "network file system (smbfs)" in run_python(tmp_path, "-c", ON_A_SHARE)
+
+
 FORK_WITH_A_CHILD = """
 import subprocess
 from chaos.testing.runs.forks import Fork

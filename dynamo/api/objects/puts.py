@@ -16,9 +16,13 @@ from dynamo.api.objects.writes import ObjectWrites
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Bucket, Key
-from dynamo.core.objects.plain_writes import require_plain_writes_allowed
+from dynamo.core.objects.plain_writes import (
+    require_no_counter_covered,
+    require_plain_writes_allowed,
+)
 from dynamo.core.objects.views import object_view_of
 from dynamo.core.objects.write_plan import PriorRead, Write, WritePlan, read_needed
+from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Value, value_bytes
 from dynamo.core.versioning.conditions import (
@@ -66,6 +70,8 @@ class ObjectPuts(ObjectWrites):
         """
         properties = self._properties(key.bucket_type, key.bucket)
         require_plain_writes_allowed(key.bucket_type, properties, options)
+        if context is not None and properties.conflicts is Conflicts.SIBLINGS:
+            require_no_counter_covered(context)
         if (size_bytes := value_bytes(value)) > self._bytes_max:
             raise ObjectTooLarge(
                 f"object size must be at most {self._bytes_max} bytes, got {size_bytes}"

@@ -15,10 +15,10 @@ from dynamo.api.memory.budget import MemoryBudget
 from dynamo.api.memory.gate import MemoryGate, group_of
 from dynamo.api.memory.sizes import ValueSizes
 from dynamo.core.buckets.properties import RequestOptions
-from dynamo.core.datatypes.content import Content
+from dynamo.core.datatypes.content import Content, Kind
 from dynamo.core.datatypes.join import content_at_current_time, decoded_siblings_of
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
-from dynamo.core.encoding.codec import mark_as_miss
+from dynamo.core.encoding.codec import mark_as_counter, mark_as_miss
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
 from dynamo.core.objects.conflicts import visible_values
@@ -239,6 +239,10 @@ class ObjectReads:
             properties = self._properties(*request.key[:2])
             if properties.has_causal_default and not properties.consistent:
                 view = structs.replace(view, context=mark_as_miss(view.context))
+        elif view.content is not None and view.content.kind is Kind.COUNTER:
+            properties = self._properties(*request.key[:2])
+            if properties.has_causal_default and not properties.datatype:
+                view = structs.replace(view, context=mark_as_counter(view.context))
         if request.size_bytes >= SLOW_PATH_BYTES_MIN or request.key in self._sizes.seen:
             self._sizes.record(request.key, request.encoded, request.size_bytes)
         if not is_counted:

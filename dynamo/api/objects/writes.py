@@ -78,7 +78,8 @@ class ObjectWrites(ObjectReads):
             raise DeadlineExceeded(definite=True)
         if (client := current_client()) is not None:
             require_write_is_wanted_after_read(client, read_s)
-        if write.attempt is not None and need.checks_condition and not write.is_late_retry:
+        is_conditional = need.checks_condition or (need.checks_date and not properties.consistent)
+        if write.attempt is not None and is_conditional and not write.is_late_retry:
             self._coordinator.late_attempts.check(Bucket(*write.key[:2]), write.attempt)
         return plan_write(write, properties, need, seen), scope.with_timeout(
             scope.timeout_s - read_s
@@ -115,6 +116,8 @@ class ObjectWrites(ObjectReads):
         # A condition can hold on both sides of a partition, and by default both writes stay.
         is_causal = properties.conflicts is Conflicts.CAUSAL
         policy = Conflicts.SIBLINGS if is_causal else properties.conflicts
+        if policy is Conflicts.SIBLINGS or properties.consistent:  # as in `Coordinator.put`
+            value = self._node.time.with_corrected_time(value)
         encoded = encode_value(value, compress=properties.compression, policy=policy, alias=alias)
         operation = make_replace_operation(
             encoded,

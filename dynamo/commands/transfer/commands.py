@@ -191,6 +191,12 @@ def _encoding(ctx: click.Context, param: click.Parameter, given: str | None) -> 
     help="Continue even if the source is missing data, for example because it is a lagging"
     " replica. Requires --from.",
 )
+@click.option(
+    "--merge",
+    is_flag=True,
+    help="Import into databases that already contain keys. This keeps or brings back the keys that"
+    " were deleted on only one side. Requires --from.",
+)
 @click.argument("name", metavar="[BUCKET]", required=False)
 @click.argument(
     "path",
@@ -216,6 +222,7 @@ def import_(
     dry_run: bool,
     skip_unsupported: bool,
     allow_incomplete: bool,
+    merge: bool,
     name: str | None,
     path: Path | None,
 ) -> None:
@@ -232,9 +239,10 @@ def import_(
     keys are stored for use by Redis clients.
 
     With --from, checks all databases on a Redis server, copies their keys and TTLs, and verifies
-    the result. To import a single database, end the URL with its number; BUCKET can then specify a
-    different destination database. The URL of any Redis Cluster node imports the whole cluster, and
-    the URL of a Sentinel imports from its master.
+    the result. The destination databases must be empty, unless you pass --merge. To import a single
+    database, end the URL with its number; BUCKET can then specify a different destination database.
+    The URL of any Redis Cluster node imports the whole cluster, and the URL of a Sentinel imports
+    from its master.
     """
     importer = partial(
         Importer,
@@ -269,15 +277,16 @@ def import_(
                 is_dry=dry_run,
                 skips_unfit=skip_unsupported,
                 allows_gaps=allow_incomplete,
+                merges=merge,
                 retry_s=retry_s,
             )
         return
     if name is None or path is None:
         raise click.UsageError("Missing argument: specify BUCKET and FILE, or --from URL.")
     require_unambiguous_bucket(name)
-    if dry_run or skip_unsupported or allow_incomplete:
+    if dry_run or skip_unsupported or allow_incomplete or merge:
         raise click.UsageError(
-            "--dry-run, --skip-unsupported and --allow-incomplete require --from"
+            "--dry-run, --skip-unsupported, --allow-incomplete and --merge require --from"
         )
     if value is not None and key is None:
         raise click.UsageError("--value requires --key")

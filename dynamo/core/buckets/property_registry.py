@@ -69,6 +69,8 @@ KiB. A starting node receives all of it before it serves, and every node keeps i
 where lists of small values take 20 times as much.
 """
 
+_DEFAULT_TYPE = Bucket(DEFAULT_BUCKET_TYPE, b"")
+
 
 class _PropertyChange(NamedTuple):
     """The property changes of a bucket, or of a whole bucket type."""
@@ -341,6 +343,9 @@ class PropertyRegistry:
         current = self.properties_of(bucket)
         if current is None:
             return {"": "no_type"}
+        changes, unset = _split_unset(bucket, changes)
+        if unset and not self._has_causal_default:  # older nodes would reject the fact
+            return dict.fromkeys(unset, "can be set to null only after `dynamo cluster upgrade`")
         is_typed = bucket.bucket_type != DEFAULT_BUCKET_TYPE
         misplaced = ineffective_property_errors(
             bucket, intended_property_changes(changes, current.everything)
@@ -361,12 +366,13 @@ class PropertyRegistry:
             raise BadRequest(_format_errors(reasons))
         if bucket.bucket:
             self._check_count(bucket)
+        changes, unset = _split_unset(bucket, changes)
         good, _ = coerce_properties(
             {name: value for name, value in changes.items() if name != "name"}
         )
         current = self.properties_of(bucket)
         assert current is not None, "validate_changes() has checked it"
-        new = intended_property_changes(good, current.everything)
+        new = {**intended_property_changes(good, current.everything), **unset}
         return self._fact(bucket, self._changes_of(bucket, by).with_properties(new, by))
 
     def _check_count(self, bucket: Bucket) -> None:
@@ -438,7 +444,7 @@ class PropertyRegistry:
             return _CreatedType(fact, decode_type(fact))
         bucket = bucket_of_fact_name(fact.name)
         changes = self._without_removed_changes(bucket, decode_changes(fact))
-        good, reasons = coerce_properties(changes.properties())
+        good, reasons = coerce_properties(_split_unset(bucket, changes.properties())[0])
         if reasons:
             raise CodecError(f"invalid bucket properties: {reasons}")
         return _PropertyChange(fact, bucket, good, len(fact.name) + changes.size_bytes)
@@ -562,6 +568,20 @@ def type_creation_refusal(name: bytes, reasons: Mapping[str, str]) -> BadRequest
     """The error for a new bucket type, given the error of each refused property."""
     shown = name.decode("utf-8", "backslashreplace")
     return BadRequest(f"{shown} cannot be created: {_format_errors(reasons)}")
+
+
+def _split_unset(
+    bucket: Bucket, changes: Mapping[str, object]
+) -> tuple[Mapping[str, object], Mapping[str, None]]:
+    """Split changes into those that set a property, and those that undo its earlier changes.
+
+    Only `allow_mult` of the default type needs this, because no value selects the default policy
+    and a type cannot be reset. Its null is gossiped like a value, so that it wins over older ones.
+    """
+    if bucket != _DEFAULT_TYPE or changes.get("allow_mult", False) is not None:
+        return changes, {}
+    others = {name: value for name, value in changes.items() if name != "allow_mult"}
+    return others, {"allow_mult": None}
 
 
 def _format_errors(reasons: Mapping[str, str]) -> str:

@@ -257,6 +257,11 @@ class Placement:
         return max((count.n for count in self.counts.values()), default=len(self.replicas[0]))
 
     @cached_property
+    def raised_prefixes(self) -> tuple[bytes, ...]:
+        """The buckets and bucket types to which the last change of `counts` has added replicas."""
+        return tuple(prefix for prefix, count in self.counts.items() if count.n > count.former)
+
+    @cached_property
     def n_vals_in_use(self) -> Sequence[int]:
         """The distinct replication factors currently in use, in ascending order."""
         counts = self.counts.values()

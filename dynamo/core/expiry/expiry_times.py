@@ -22,12 +22,14 @@ from dynamo.core.encoding.codec import decode_value, has_expiry_or_datatype, sta
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.retries.cancellations import uncancelled_siblings, without_copies
-from dynamo.core.values import Value
+from dynamo.core.values import Value, is_reclaimed
 from dynamo.core.versioning.siblings import Context, Encoded, Siblings
 from dynamo.core.versioning.stamps import winning_stamps
 from dynamo.errors import CodecError
 
 NEVER_MS: Final = 2**53
+
+_ROLLED_BACK_COUNTER_MIN: Final = 2**40  # more than any actor writes, and less than any time in ms
 
 _INSTANT = struct.Struct(f">{ACTOR_BYTES}sQQ")
 
@@ -37,20 +39,26 @@ def values_with_expiry(state: Siblings) -> list[tuple[Dot, Value]]:
 
     Among concurrent touches, the latest expiry wins. Cancelled attempts, and values that a higher
     stamp outranks, are left out. A value that has lost a conflict to a newer one is deleted or
-    expires no later than the winner (`objects/conflicts.py`).
+    expires no later than the winner (`objects/conflicts.py`). A rolled-back value yields to later
+    touches and deletes (`dumps/roll_back.py`).
 
     Raises:
         CodecError: a stored value is malformed.
     """
     values: list[tuple[Dot, Value]] = []
     touched: dict[Dot, int] = {}
+    tombstones: list[Value] = []
     for dot, encoded in _not_outranked(uncancelled_siblings(state)):
         value = decode_value(encoded)
+        if value.deleted:
+            tombstones.append(value)
         if not value.is_touch:
             values.append((dot, value))
             continue
         for target, at_ms in decode_expiry_times(value.body).items():
             touched[target] = max(at_ms, touched.get(target, 0))
+    if tombstones:
+        values = _after_later_changes(state, values, tombstones, touched)
     if touched:
         values = [
             (dot, _with_expiry(value, touched[dot]) if dot in touched else value)
@@ -64,6 +72,38 @@ def values_with_expiry(state: Siblings) -> list[tuple[Dot, Value]]:
         _ended_with_winners(values),
         lambda entry: (dead_from_ms(entry[1]), newest_value_sort_key(entry)),
     )
+
+
+def _after_later_changes(
+    state: Siblings,
+    values: list[tuple[Dot, Value]],
+    tombstones: list[Value],
+    touched: dict[Dot, int],
+) -> list[tuple[Dot, Value]]:
+    """Apply to rolled-back values the later deletes and touches that were made without them.
+
+    Returns the values that remain, and adds their new expiries to `touched`.
+    """
+    deleted = set()
+    for dot, value in values:
+        if not _is_rolled_back(state, dot, value):
+            continue
+        for change in tombstones:
+            if change.modified_at_ms <= value.modified_at_ms or is_reclaimed(change):
+                continue
+            if not change.is_touch:
+                deleted.add(dot)
+            elif dot not in decode_expiry_times(change.body):
+                touched[dot] = max(change.expires_at_ms or NEVER_MS, touched.get(dot, 0))
+    return [entry for entry in values if entry[0] not in deleted]
+
+
+def _is_rolled_back(state: Siblings, dot: Dot, value: Value) -> bool:
+    """Whether a roll-back wrote the value. Its actor's counter is then a multiple of its time."""
+    if dot.counter < _ROLLED_BACK_COUNTER_MIN or value.deleted or not value.modified_at_ms:
+        return False
+    counter, _ = state.entries[dot.actor]
+    return counter % value.modified_at_ms == 0
 
 
 def dead_from_ms(value: Value) -> int:

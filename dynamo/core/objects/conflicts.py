@@ -36,8 +36,8 @@ If both compete by time, the key is deleted. Otherwise it shows v. No later chan
 alters that. Nothing is written for it, so states merge as they always do.
 
 A value without a recorded policy can be beaten. It hides other values only while its bucket shows
-one value. So the daily scan drops the values that a deleted or expired one hides
-(`context_of_hidden_values`).
+one value. So the values that a deleted or expired one hides are dropped when old data is opened,
+and by the daily scan (`context_of_hidden_values`).
 """
 
 import enum

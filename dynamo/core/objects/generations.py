@@ -30,6 +30,8 @@ A bucket's current generation is gossiped (a *fact*), and the highest wins. No s
 6. A generation begins only when a flush quorum has the one before. So a flush that has failed is
    at most one ahead, and can have no effect after a later one was answered.
 7. A node that copies a partition is told all generations as in 2. So moves and refills keep 1 true.
+   Until then, a node that lost its disk acknowledges a write only after it has asked enough
+   peers (`node/extensions/flush/lost_flushes.py`).
 8. A node drops the keys of a generation only when it has a later one on disk
    (`node/extensions/flush/sweeper.py`). No other node has to agree, since no client can reach
    them.
@@ -99,6 +101,7 @@ class GenerationRegistry:
 
     Attributes:
         known: the current generation of each bucket that was ever flushed.
+        changes: how many generations have been applied; it rises with every flush.
         flushed_max: the limit on their number.
         unsaved: the buckets whose current generation is not on disk yet.
         unswept: the buckets that may still have flushed keys on disk. The sweeper removes them.
@@ -106,6 +109,7 @@ class GenerationRegistry:
 
     def __init__(self, regions: RegionFacts) -> None:
         self.known: dict[bytes, Generation] = {}
+        self.changes = 0
         self.flushed_max = FLUSHED_BUCKETS_MAX
         self.unsaved: set[bytes] = set()
         self.unswept: set[bytes] = set()
@@ -121,6 +125,7 @@ class GenerationRegistry:
         """Apply a gossiped generation, and return the one now in force. Raises `CodecError`."""
         heard = decode_generation(fact)
         self.known[heard.bucket] = current = max(heard, self._first_generation(heard.bucket))
+        self.changes += 1
         self._last_current_prefix = ()
         self._update_unsaved(heard.bucket)
         self.unswept.add(heard.bucket)

@@ -2,7 +2,8 @@
 
 A bucket of data types and a Redis database refuse every put. A Riak 1.4 counter shares its bucket
 with plain objects, so the put's coordinator checks its own copy of the key. That copy can be
-outdated, so a put that looks like a counter's rendered form also reads the key first.
+outdated, so the context of a counter is marked, and a put that looks like a counter's rendered form
+also reads the key first. Any other put is at worst a sibling of the counter, and replaces nothing.
 """
 
 from collections.abc import Callable
@@ -12,10 +13,10 @@ from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes.as_objects import content_type_of
 from dynamo.core.datatypes.content import Kind
-from dynamo.core.encoding.codec import has_expiry_or_datatype
+from dynamo.core.encoding.codec import CounterContext, has_expiry_or_datatype
 from dynamo.core.objects.views import ObjectView, object_view_of
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.versioning.siblings import Siblings
+from dynamo.core.versioning.siblings import Context, Siblings
 from dynamo.errors import BadRequest, only_stand_ins
 
 RENDERED_COUNTER: Final = content_type_of(Kind.COUNTER)
@@ -35,6 +36,15 @@ def require_plain_writes_allowed(
         raise BadRequest(
             f"the keys of this bucket have the data type {properties.datatype}, which a plain"
             " object would destroy: update the key through /datatypes, or use another bucket type"
+        )
+
+
+def require_no_counter_covered(context: Context | None) -> None:
+    """Raise `BadRequest` if a put's context comes from the read of a counter."""
+    if isinstance(context, CounterContext):
+        raise BadRequest(
+            "the context was read from a counter, which a plain object would destroy: update it"
+            " through /counters, or delete the key, read it again and send the new context"
         )
 
 

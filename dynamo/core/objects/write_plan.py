@@ -1,10 +1,11 @@
 """Decides whether a put or delete must first read its key, and what follows from that read.
 
-Most writes need no values from their key. Three kinds do, and any combination shares one read:
+Most writes need no values from their key. Four kinds do, and any combination shares one read:
 
     a value that looks like a rendered counter      is refused if the key holds a data type
     a retry after its window has ended              needs an earlier attempt to be visible
     a condition with a session token                is checked against the session's writes
+    a date as the only safeguard                    is refused if it cannot tell versions apart
 
 An overwrite (`overwrites.py`) uses the same read. If it has no other, it reads only clocks.
 """
@@ -24,7 +25,7 @@ from dynamo.core.retries.cancellations import earlier_attempts, may_have_taken_e
 from dynamo.core.values import Value
 from dynamo.core.versioning.conditions import ONLY_CREATES, Condition, find_mismatch, require_match
 from dynamo.core.versioning.siblings import Context
-from dynamo.errors import AttemptRejected
+from dynamo.errors import AttemptRejected, BadRequest
 
 
 class Write(Struct, gc=False):
@@ -56,6 +57,7 @@ class PriorRead(NamedTuple):
 
     checks_datatype: bool
     checks_condition: bool
+    checks_date: bool = False
 
 
 class PriorReadResult(NamedTuple):
@@ -81,9 +83,35 @@ def read_needed(write: Write, properties: Properties) -> PriorRead | None:
     checks_condition = (
         write.has_session and write.condition is not None and not properties.consistent
     )
-    if checks_datatype or write.is_late_retry or checks_condition:
-        return PriorRead(checks_datatype, checks_condition)
+    checks_date = write.condition is not None and _relies_on_date(
+        write, write.condition, properties
+    )
+    if checks_datatype or write.is_late_retry or checks_condition or checks_date:
+        return PriorRead(checks_datatype, checks_condition, checks_date)
     return None
+
+
+def _relies_on_date(write: Write, condition: Condition, properties: Properties) -> bool:
+    """Whether only a date keeps a write from replacing a value that its client has not seen."""
+    return (
+        condition.if_unmodified_since_s is not None
+        and condition.if_match is None
+        and condition.if_not_modified is None
+        and write.context is None
+        and (write.value.deleted or not properties.consistent)  # such a put only creates
+    )
+
+
+def _require_date_is_decisive(write: Write, condition: Condition, view: ObjectView) -> None:
+    """Refuse a date in the second of the key's last write, which may have had several writes."""
+    if write.attempt is not None and may_have_taken_effect(view.state, write.attempt.alias):
+        return
+    current = view.as_resource_state()
+    if current.exists and current.modified_at_ms // 1000 == condition.if_unmodified_since_s:
+        raise BadRequest(
+            "If-Unmodified-Since names the second of the key's last write, so it cannot detect"
+            " another write in that second: send the ETag of your read in If-Match instead"
+        )
 
 
 def plan_write(
@@ -92,7 +120,8 @@ def plan_write(
     """Check a write against its read.
 
     Raises:
-        BadRequest: the write would replace a data type with its rendered form.
+        BadRequest: the write would replace a data type with its rendered form, or its date is
+            ambiguous.
         AttemptRejected: it is a late retry, and no earlier attempt is visible.
         ConditionFailed: its condition does not hold.
         QuorumError: a check needs a primary, and only stand-ins say that the key is absent.
@@ -109,6 +138,8 @@ def plan_write(
                 "the idempotency key is outside the retry window, and no earlier attempt is visible"
             )
         plan.attempt = RecordedAttempt(write.attempt.key, write.attempt.number)
+    if write.condition is not None and need.checks_date:
+        _require_date_is_decisive(write, write.condition, view)
     if write.condition is not None and need.checks_condition:
         require_condition_holds(write.condition, view, properties, write.attempt)
     return plan

@@ -75,7 +75,8 @@ class ShareRequest(
         claims: The region that coordinates conditional writes. "each" lets every region coordinate
             them independently, and "" disallows them in all regions.
         deletes: Whether a delete in this region wins against concurrent updates to the deleted
-            data. If omitted, an existing setting is kept, and the default is "lose".
+            data. If omitted, an existing setting is kept. A new share of a Redis database requires
+            it, and other new shares default to "lose".
         even_if_paused: Take over conditional writes even if a paused region may still be deciding
             them.
     """
@@ -253,6 +254,12 @@ def draft_share(
             raise BadRequest(
                 f"{other} is already shared, and a bucket cannot belong to more than one share"
             )
+    if asked.deletes is None and asked.type_and_bucket.bucket_type == REDIS_TYPE:
+        raise BadRequest(
+            "specify what happens if one region deletes a key while another updates it: `--deletes"
+            " win` discards the update, so that saving a session cannot undo a logout, and"
+            " `--deletes lose` keeps it; use the same value in every region"
+        )
     if len(region_config.shares) >= SHARES_MAX:
         raise BadRequest(
             f"the limit of {SHARES_MAX} shares has been reached: share a bucket type instead"

@@ -215,6 +215,15 @@ class RegionFacts:
         ]
         return bool(found) and region_config.me not in found
 
+    def may_be_copied(self, key: bytes) -> bool:
+        """Whether an encoded key is in a share, even an ended one, that this region has joined."""
+        shares = self.region_config.entries.values()
+        return bool(shares) and any(share.era and key.startswith(share.prefix) for share in shares)
+
+    def is_actor_of_this_region(self, actor: Actor) -> bool:
+        """Whether an actor has this region's checksum. Actors older than the region do not."""
+        return make_actor_for_region(actor, self.region_config.me) == actor
+
     def expiries_final_until_ms(self, key: bytes, at_ms: int) -> int:
         """The time, at most `at_ms`, up to which a key's expiries are final.
 

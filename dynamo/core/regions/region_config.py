@@ -206,6 +206,14 @@ class RegionConfig(msgspec.Struct, frozen=True, dict=True):
             key: region for key, region in sorted(self.regions.items()) if region.state == "linked"
         }
 
+    @cached_property
+    def dialled_regions(self) -> frozenset[RegionId]:
+        """The regions that are not removed.
+
+        The handshake with a paused region fails, but shows whether it has rejected this one.
+        """
+        return frozenset(key for key, region in self.regions.items() if region.state != "removed")
+
     def share_of(self, key: bytes) -> Share | None:
         """The `Share` that covers an encoded key or bucket; None if it is not shared."""
         if key.startswith(self.prefixes):

@@ -55,7 +55,8 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
         expires_in_ms: The remaining TTL. It is 0 if the value has expired, and null if it never
             expires.
         size_bytes: The size of the complete body.
-        is_whole: False if the body is truncated and the metadata is omitted.
+        is_whole: False if the body is truncated.
+        has_metadata: False if a truncated value's metadata is too large too, and is omitted.
         links: The bucket, key and tag of each link.
         datatype: The name of the data type, or empty for a plain object. For a data type, the body
             contains its value.
@@ -84,6 +85,7 @@ class Sibling(Struct, frozen=True, kw_only=True, rename={"body": "body_base64"})
     members: Whole | None = None
     named_dot: NamedDot | None = None
     is_kept_as_sibling: bool = False
+    has_metadata: bool = False
 
 
 class _ClockEntry(Struct, frozen=True, array_like=True):
@@ -166,6 +168,11 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
         context: The `X-Riak-Vclock` value that a write must send to replace all siblings. If no
             copy was found, it is null, except with the default conflict policy.
         clock: The merged vector clock, which all siblings share. It is empty if no copy was found.
+        n_val: The number of replicas in the key's bucket.
+        conflict_policy: The bucket's property of this name.
+        datatype: The data type of the bucket's keys, or empty if it has none.
+        default_ttl_s: The bucket's default TTL, or 0 if it has none.
+        is_ordered: Whether the bucket is an ordered Redis database.
     """
 
     hash: str
@@ -175,6 +182,11 @@ class KeyCopies(Struct, frozen=True, kw_only=True):
     allow_mult: bool
     context: bytes | None
     clock: Sequence[NamedDot] = ()
+    n_val: int = 0
+    conflict_policy: str = ""
+    datatype: str = ""
+    default_ttl_s: float = 0
+    is_ordered: bool = False
 
 
 def summarize_copy(
@@ -239,8 +251,9 @@ def _sibling(
         size_bytes = len(value.body)
         datatype = content.kind.value
     is_whole = size_bytes <= bytes_max and members is None
-    chars_max = None if is_whole else _TYPE_CHARS_MAX
-    links = value.links if is_whole else ()
+    has_metadata = size_bytes - len(value.body) <= bytes_max
+    chars_max = None if has_metadata else _TYPE_CHARS_MAX
+    links = value.links if has_metadata else ()
     return Sibling(
         deleted=value.deleted,
         modified_at_ms=value.modified_at_ms,
@@ -250,13 +263,14 @@ def _sibling(
         body=value.body if is_whole else value.body[: min(bytes_max, _BEGINNING_BYTES)],
         content_type=value.content_type[:chars_max],
         content_encoding=value.content_encoding[:chars_max],
-        meta=value.meta if is_whole else (),
-        indexes=value.indexes if is_whole else (),
+        meta=value.meta if has_metadata else (),
+        indexes=value.indexes if has_metadata else (),
         links=[[name.decode("utf-8", "surrogateescape") for name in link] for link in links],
         datatype=datatype,
         members=members,
         stamp=stamp_of(data).hex(),
         is_kept_as_sibling=value.is_kept_as_sibling,
+        has_metadata=has_metadata,
     )
 
 

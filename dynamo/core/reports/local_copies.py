@@ -24,7 +24,7 @@ class EarlyDelivery(enum.StrEnum):
     HANDOFF_DISABLED = enum.auto()
     DISABLED = enum.auto()
     DISABLED_ON_TARGET = enum.auto()
-    N_VAL_RAISED = enum.auto()
+    N_VAL_RAISED = enum.auto()  # reported only by nodes of release 0.13.0
 
 
 class StallCause(enum.StrEnum):

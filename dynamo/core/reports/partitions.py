@@ -35,7 +35,7 @@ _NAME_CHARS_MAX: Final = 60
 
 
 class Partitions(Struct, frozen=True, kw_only=True):
-    """The nodes that serve each partition, for buckets with the default `n_val`.
+    """The nodes that serve each partition, for buckets with this `n_val`.
 
     Attributes:
         replicas: The nodes that serve each partition, starting with its owner.

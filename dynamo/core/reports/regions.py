@@ -121,7 +121,7 @@ class Regions(msgspec.Struct, frozen=True, kw_only=True):
         channels: The channels that this region shares. Reports from a single node omit them.
         silent: The nodes in this region that did not respond.
         fenced: The cause and the remedy for each bucket that is rejecting all client requests.
-        warning: A warning if the change just made may be irreversible, and otherwise "".
+        warning: A warning about the change just made, such as that it is irreversible, or "".
     """
 
     name: str = ""

@@ -16,6 +16,9 @@ A write that has taken effect is never applied again, because one of these alway
    was at most one window ahead of the cluster time, so it is now more than one window behind.
 5. The bucket was flushed after the write began (`node/extensions/updates/late_attempts.py`).
 
+A touch keeps the write time of its value, so it records its own time in a lane that no client uses.
+A roll-back needs that time (`core/dumps/roll_back.py`).
+
 A ledger is searched and edited in its encoded form, so a hot key needs no work per entry.
 """
 
@@ -35,6 +38,7 @@ _TIME_BYTES: Final = 6
 _SEQUENCE_BYTES: Final = 8
 _ENTRY: Final = struct.Struct(f">16sIB{ACTOR_BYTES}sQ")
 _ENTRY_BYTES: Final = _ENTRY.size
+_TOUCH_LANE: Final = b"\xfftouched"
 _MISMATCHES: Final = {0: None} | {mismatch.value: mismatch for mismatch in Mismatch}
 
 
@@ -91,6 +95,18 @@ def with_result(ledger: bytes, attempt: Attempt, result: RecordedResult) -> byte
     older = bisect(offsets, entry, key=lambda start: ledger[start : start + _ENTRY_BYTES])
     at = _SEQUENCE_BYTES + older * _ENTRY_BYTES
     return b"".join((ledger[:at], entry, ledger[at:]))
+
+
+def with_touch_time(ledger: bytes, now_ms: int) -> bytes:
+    """Record the time of a touch, in place of that of the previous one."""
+    sequence = now_ms.to_bytes(_TIME_BYTES).ljust(_SEQUENCE_BYTES, b"\0")
+    return with_result(ledger, Attempt(sequence + _TOUCH_LANE, 1), RecordedResult(existed=True))
+
+
+def touched_until_ms(ledger: bytes) -> int:
+    """A time after which the key was not touched. The horizon stands in for a dropped entry."""
+    at = _offset_of_lane(ledger, bytes(_SEQUENCE_BYTES) + _TOUCH_LANE)
+    return int.from_bytes(ledger[at : at + _TIME_BYTES])
 
 
 def trim_ledger(ledger: bytes, oldest_ms: int) -> bytes:

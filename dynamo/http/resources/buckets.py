@@ -212,14 +212,17 @@ class BucketHandlers:
         if not lists:
             if keys_mode != "false" and (asks_keys or "prefix" in given):
                 raise _missing_listing_mode("keys")
-            names = ("prefix", "sloppy_quorum", "timeout", "allow_partial")
+            names = ("prefix", "reverse", "sloppy_quorum", "timeout", "allow_partial")
             request.warnings += ignored_parameters(names, given, "without keys=true")
             lists_nothing = target.style is PathStyle.OLD and not first
             return NO_PATH if lists_nothing else json_reply(first)
         options = RequestOptions(sloppy_quorum=sloppy_quorum_of(given))
         prefix = given["prefix"].encode("utf-8", "surrogateescape") if "prefix" in given else None
         completeness = parse_allow_partial(given)
-        pages = self._buckets.list_keys(bucket, timeout_s, options, prefix, completeness)
+        reverse = parse_flag("reverse", given)
+        pages = self._buckets.list_keys(
+            bucket, timeout_s, options, prefix, completeness, reverse=reverse
+        )
         if keys_mode == "true":
             return await self._buffered_reply("keys", pages, completeness, first)
         is_old = target.style is PathStyle.OLD

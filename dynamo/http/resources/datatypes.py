@@ -17,6 +17,7 @@ from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
 from dynamo.core.support.error_codes import ErrorCode
+from dynamo.errors import BadRequest
 from dynamo.http.datatype_json import parse_update
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import WHOLE_NUMBER, ObjectParameters, parse_query
@@ -267,9 +268,21 @@ def _is_json(headers: Headers) -> bool:
 
 
 def _value_as(kind: Kind, found: DatatypeView) -> Shown:
-    """The value as this data type. As in Riak, a key that holds anything else reads as empty."""
+    """The value as this data type.
+
+    Raises:
+        BadRequest: the key holds something else.
+    """
     content = found.content
-    return (content.root if content and content.kind is kind else ContentNode()).visible_value(kind)
+    if content is None:
+        return ContentNode().visible_value(kind)
+    if content.kind is not kind:
+        held = "a plain object" if content.kind is Kind.OBJECT else f"the data type {content.kind}"
+        raise BadRequest(
+            f"the key holds {held}, so it cannot be read as the data type {kind}: read it under"
+            " /keys/, or delete it"
+        )
+    return content.root.visible_value(kind)
 
 
 def _key_of(target: PathNames) -> Key:

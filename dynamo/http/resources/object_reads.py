@@ -7,6 +7,7 @@ from urllib.parse import quote
 from msgspec.structs import replace
 
 from dynamo.api.api import Api
+from dynamo.api.contexts import context_of_one_sibling
 from dynamo.api.objects import RequestScope, Trace
 from dynamo.core.ids import Key
 from dynamo.core.objects.views import ObjectView
@@ -19,6 +20,7 @@ from dynamo.http.negotiation import (
     applicable_range_header,
     byte_range,
     has_read_conditions,
+    is_from_riak_client,
     matching_etag,
     negotiate_media_type,
     precondition_status,
@@ -112,6 +114,9 @@ class ObjectReadHandlers:
             chosen = [entry for entry in view.values if etag_of_dot(entry[0]) == tag]
             if not chosen:
                 return NO_SIBLING
+            if len(view.values) > 1 and not is_from_riak_client(request.headers):
+                key = Key(target.bucket_type, target.bucket, target.key)
+                view = replace(view, context=context_of_one_sibling(key))
             view = replace(view, values=chosen, exists=not chosen[0][1].deleted)
         if len(view.values) > 1:
             return self._read_siblings(request, target, view)

@@ -21,12 +21,19 @@ from dynamo.core.bulk.transfers import (
     redis_value_of,
 )
 from dynamo.core.datatypes.members.forms import CHUNKED_MEMBERS_MAX
-from dynamo.core.datatypes.operations import Remove, RemoveElements, Result, SetText, Update
+from dynamo.core.datatypes.operations import (
+    Remove,
+    RemoveElements,
+    Result,
+    SetIfEqual,
+    SetText,
+    Update,
+)
 from dynamo.core.datatypes.updates import MEMBERS_MAX
 from dynamo.core.dumps.contents import decode, encode
 from dynamo.core.ids import Bucket, Key, check_key
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
-from dynamo.errors import BadRequest, DynamoError, NotPresent
+from dynamo.errors import BadRequest, ConditionFailed, DynamoError, NotPresent
 from dynamo.http.credentials import credentials_in
 from dynamo.http.flow.bodies import BodyReader
 from dynamo.http.parameters import ObjectParameters, parse_parameters
@@ -156,6 +163,8 @@ class ImportExportHandlers:
         [result] = await self._api.datatypes.update(key, update, parameters.options, timeout_s)
         if result.refusal is not None:
             raise BadRequest(result.reason)
+        if not result.number and isinstance(operation, SetIfEqual):
+            raise ConditionFailed()
         if not result.number and isinstance(operation, Remove | RemoveElements | SetText):
             raise NotPresent("the key, field, member or element does not exist")
         return CHANGED

@@ -183,6 +183,15 @@ def _key_report_routes(form: str, key: str) -> Iterator[HttpRoute]:
     )
     yield HttpRoute(
         "GET",
+        f"/admin/partitions/{key}",
+        lambda on: key_report_handler(on.reports.key_partitions_report),
+        f"readKeyPartitions{form}",
+        "Get the replicas and stand-ins of each partition in a key's bucket.",
+        {**report_responses("Partitions"), **unknown},
+        needs=(Permission.OBSERVE,),
+    )
+    yield HttpRoute(
+        "GET",
         f"/admin/local/{key}",
         lambda on: key_report_handler(on.reports.local_copy_report),
         f"readLocal{form}",

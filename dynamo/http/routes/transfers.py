@@ -47,6 +47,11 @@ _EDIT: Final = object_schema(
     "A single change. Specify one property, `field` with `set`, or `member` with `score`.",
     {},
     set=described_schema("The new value of an existing string, or of `field`.", TEXT),
+    if_equal=described_schema(
+        "With `set` alone, the value that the string must hold, in Base64. This requires an ordered"
+        " database.",
+        TEXT,
+    ),
     field=described_schema("A hash field. It is removed unless `set` is given.", TEXT),
     add=described_schema("A member to add to a set.", TEXT),
     remove=described_schema("A member to remove.", TEXT),
@@ -127,7 +132,9 @@ def routes() -> Iterator[HttpRoute]:
         {
             **WITH_BODY,
             "204": empty_response("The key was changed."),
-            "412": response_object("The key, field, member or element does not exist.", TEXT_BODY),
+            "412": response_object(
+                "The key or entry does not exist, or `if_equal` differs.", TEXT_BODY
+            ),
         },
         (*READING, *WRITING, *_ANY),
         needs=(Permission.PUT,),

@@ -564,6 +564,7 @@ class NodeAssembly(LowerLayers, ABC):
             self.stores.objects,
             self._senders.epochs,
             self.rollback_check,
+            self._lost_flushes,
             self._own,
             self._restore,
             for_peers,

@@ -9,6 +9,7 @@ from dynamo.node.context import NodeContext
 from dynamo.node.extensions.chunks.chunked_puts import ChunkSupplyingSender
 from dynamo.node.extensions.chunks.copier import ChunkCopier
 from dynamo.node.extensions.flush.guard import FlushAgreementGuard
+from dynamo.node.extensions.flush.lost_flushes import LostFlushCheck
 from dynamo.node.extensions.paxos.acceptor import Acceptor
 from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.extensions.paxos.terms import TermRegistry
@@ -181,8 +182,15 @@ class LowerLayers:
             can_split_repairs=self._slow_link_sender.can_split_repairs,
         )
         self._handlers: HandlerTable = {}
+        self._lost_flushes = LostFlushCheck(view, self.stores.refill, self.links.gossip)
         self.dispatch = RequestDispatcher(
-            view, objects, epochs, self.rollback_check, large.send, self._handlers
+            view,
+            objects,
+            epochs,
+            self.rollback_check,
+            self._lost_flushes,
+            large.send,
+            self._handlers,
         )
         self.chunks = ChunkCopier(ctx, view, objects, self.dispatch.send)
         chunked = ChunkSupplyingSender(ctx, objects, self.dispatch.send, self.chunks)

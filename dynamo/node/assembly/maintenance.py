@@ -153,7 +153,9 @@ class MaintenanceJobs:
             position=ScrubPosition(stores.engine),
         )
         upkeep = ChunkUpkeep(ctx, view, stores, send)
-        drop_hidden = partial(drop_hidden_values, view, time, stores.objects)
+        drop_hidden = partial(
+            drop_hidden_values, view, time.majority_lower_bound_ms, stores.objects
+        )
         self.scrubber.on_object += [upkeep.check_chunks_of_key, drop_hidden]
         rounds = ClockPoller(
             ctx,

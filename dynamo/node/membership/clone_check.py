@@ -103,5 +103,6 @@ def explain_clone_refusal(refusal: str, data_dir: Path) -> str:
         f"{refusal}. This data directory cannot be used in its cluster. To rejoin, start the node"
         " with its most recent data directory or an empty one, and with a new node_id if the node"
         f" was removed. To start a clone or restore all nodes, run `{command}` and do the same for"
-        " every other node; the nodes then form a new cluster"
+        " every other node; the nodes then form a new cluster. If their snapshots were taken more"
+        " than 30 s apart, deleted keys could reappear and moved keys could be missing"
     )

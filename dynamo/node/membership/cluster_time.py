@@ -11,12 +11,14 @@ peer distinguishes the two.
 import asyncio
 import math
 from collections.abc import Callable, Mapping, Sequence, Set
+from dataclasses import replace
 from typing import Final, NamedTuple
 
 from dynamo.core.cluster.cluster_time import ClockAgreement, ClockOffset, compute_clock_agreement
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import majority
 from dynamo.core.support.metrics import Gauge, Metric
+from dynamo.core.values import Value
 from dynamo.errors import DynamoError, NotReady
 from dynamo.node.calls import Send, call
 from dynamo.node.membership.cluster_view import ClusterView
@@ -112,6 +114,12 @@ class ClusterTime(Part):
         low_ms, high_ms = self._agreement.offset
         own_ms = self._wall_ms() - 1000 * self._stopwatch_s()
         return 0 if low_ms <= own_ms <= high_ms else int(min(max(own_ms, low_ms), high_ms) - own_ms)
+
+    def with_corrected_time(self, value: Value) -> Value:
+        """A value that has this node's wall clock time, with the cluster time instead."""
+        if correction_ms := self.correction_ms():
+            return replace(value, modified_at_ms=max(value.modified_at_ms + correction_ms, 0))
+        return value
 
     def majority_lower_bound_ms(self) -> int:
         """A time that a majority of the machines' clocks have passed; 0 if too few reply."""

@@ -175,7 +175,9 @@ class Heartbeats(Part):
             del self._sent_at_s[node]
         if self._is_too_slow_to_dial_back(node):
             self.on_too_slow_to_dial_back(node)
-        if not isinstance(reply, DynamoError):
+        if isinstance(reply, DynamoError):
+            self._peers.report_lost_heartbeat(node, self._round_trips_s[node])
+        else:
             recent_s = self._answered_in_s.setdefault(node, deque(maxlen=ROUND_TRIPS_KEPT))
             recent_s.append(self._round_trips_s[node])
             if self._round_trips_s[node] > LATE_S:
@@ -253,6 +255,7 @@ class Heartbeats(Part):
         else:
             self._view.reachable.discard(node)
             if node in self._peers.connected_peers:
+                self._peers.report_lost_heartbeat(node, self.unanswered_s(node))
                 self._peers.report_delay(node, is_reset=True)
                 self._peers.reset_connection(node)
         if opinion is not before:

@@ -15,7 +15,7 @@ handle:
 
 import asyncio
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 
 from dynamo.core.ids import NodeId
 from dynamo.errors import DynamoError
@@ -32,6 +32,15 @@ from dynamo.rpc.messages.base import Request
 from dynamo.storage.objects import ObjectStore
 
 
+class WriteCheck(Protocol):
+    """Refuses writes between this node and its peers (`extensions/flush/lost_flushes.py`)."""
+
+    has_passed: bool
+
+    def refusal_of(self, request: Request[Any]) -> DynamoError | None:
+        """The error for a request that must be refused. Not needed once the check has passed."""
+
+
 class RequestDispatcher:
     """Sends a request to a peer, or dispatches it to the local handler.
 
@@ -45,6 +54,7 @@ class RequestDispatcher:
         objects: ObjectStore,
         epochs: EpochSynchroniser,
         rollback_check: RollbackCheck,
+        lost_flushes: WriteCheck,
         to_peer: Send,
         handlers: Handlers,
     ) -> None:
@@ -52,6 +62,7 @@ class RequestDispatcher:
         self._view = view
         self._epochs = epochs
         self._rollback_check = rollback_check
+        self._lost_flushes = lost_flushes
         self._fetcher = objects.fetcher
         self._space = objects.space
         self._send_to_peer = to_peer
@@ -75,7 +86,11 @@ class RequestDispatcher:
             self._loop.call_soon(on_reply, node, rollback_check.refusal_error())
             return
         if not is_mine:
-            self._send_to_peer(node, request, timeout_s, on_reply, lane)
+            lost_flushes = self._lost_flushes
+            if not lost_flushes.has_passed and (refusal := lost_flushes.refusal_of(request)):
+                self._loop.call_soon(on_reply, node, refusal)
+            else:
+                self._send_to_peer(node, request, timeout_s, on_reply, lane)
             return
         incoming = IncomingCall(node, self._loop.time() + timeout_s, partial(on_reply, node))
         hints = self.awaited_hints

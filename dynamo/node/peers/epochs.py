@@ -24,6 +24,7 @@ from typing import Any, TypeVar
 from dynamo.core.cluster.facts import PLACEMENT, Fact, decode_fact, encode_fact
 from dynamo.core.cluster.placement import decode_placement
 from dynamo.core.cluster.preference_list import Route
+from dynamo.core.cluster.replica_counts import lookup_by_bucket_or_type
 from dynamo.core.ids import NodeId
 from dynamo.errors import (
     CodecError,
@@ -117,8 +118,10 @@ class EpochSynchroniser(Part):
         fields: Any = request  # `fence` says which fields the request has
         epoch = fields.epoch
         ring = self._view.ring
+        if epoch in (ring.epoch, ANY_EPOCH):
+            return
         # Hints belong to no replica set, so stand-ins store and return them in any epoch.
-        if epoch in (ring.epoch, ANY_EPOCH) or getattr(request, "stands_in_for", None):
+        if getattr(request, "stands_in_for", None) and not self._may_predate_n_val(request):
             return
         if epoch > ring.epoch:
             self._note_peer_epoch(epoch)
@@ -137,6 +140,15 @@ class EpochSynchroniser(Part):
                 has_changed = fence is EpochCheck.ALL
         if has_changed:
             raise StaleEpoch(f"stale placement epoch {epoch}; the current epoch is {ring.epoch}")
+
+    def _may_predate_n_val(self, hint: Any) -> bool:  # noqa: ANN401  `fence` says which fields it has
+        """Whether a hint may be routed with a former, lower N (`streaming/older_hints.py`)."""
+        placement = self._view.ring.placement
+        if placement is None or not hint.is_write or hint.epoch > placement.epoch:
+            return False
+        keys = hint.keys if hint.fence is EpochCheck.KEYS else [hint.key]
+        counts = (lookup_by_bucket_or_type(placement.counts, key) for key in keys)
+        return any(count and count.n > count.former for count in counts)
 
     def _note_peer_epoch(self, epoch: int) -> None:
         self._view.peer_epoch = max(self._view.peer_epoch, epoch)

@@ -10,6 +10,7 @@ from dynamo.node.membership.restore import RestoredBackupCheck
 from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.part import Handler, Handlers, IncomingCall
 from dynamo.node.peers.cold_reads import defer_if_space_short, handle_when_fetched
+from dynamo.node.peers.dispatch import WriteCheck
 from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.node.peers.hint_wait import HintWait
 from dynamo.rpc.messages.base import EpochCheck, Request
@@ -26,6 +27,7 @@ class InboundRequestGate:
         objects: ObjectStore,
         epochs: EpochSynchroniser,
         rollback_check: RollbackCheck,
+        lost_flushes: WriteCheck,
         own: OwnMemberRecord,
         restore: RestoredBackupCheck,
         handlers: Handlers,
@@ -42,6 +44,7 @@ class InboundRequestGate:
         self._view = view
         self._epochs = epochs
         self._rollback_check = rollback_check
+        self._lost_flushes = lost_flushes
         self._own_record = own
         self._restore = restore
         self._fetcher = objects.fetcher
@@ -85,4 +88,7 @@ class InboundRequestGate:
         ):
             raise self._rollback_check.refusal_error()
         self._epochs.check_request_epoch(request)
+        lost_flushes = self._lost_flushes
+        if not lost_flushes.has_passed and (refusal := lost_flushes.refusal_of(request)):
+            raise refusal
         self._handlers[type(request)](request, self._guard_reply(request, incoming))

@@ -234,6 +234,11 @@ class ClusterReports(Part):
             self._view.ring, self._n_val(), self._count(), self._view.reachable
         )
 
+    def partitions_for_key(self, key: bytes, n_val: int) -> Partitions:
+        """The nodes of each partition in the bucket of an encoded key."""
+        count = self._view.replica_count_overrides.override_for(key, n_val)
+        return partitions_report_of(self._view.ring, n_val, count, self._view.reachable)
+
     async def history(self) -> History:
         """The cluster's request rates, latencies and events of the last half hour."""
         now_ms = self._wall_ms()

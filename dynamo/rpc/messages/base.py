@@ -14,6 +14,7 @@ decodes and checks them; code that only stores or compares them does not need to
 """
 
 import enum
+import inspect
 from collections.abc import Callable
 from typing import Annotated, Any, ClassVar, Generic, TypeVar, get_args
 
@@ -151,7 +152,7 @@ def request(
             raise TypeError(f"{cls.__name__} awaits objects but has no key or keys field")
         if hidden := fields & Request.__annotations__.keys():
             raise TypeError(f"{cls.__name__} has fields that its declaration would hide: {hidden}")
-        [answer] = get_args(vars(cls)["__orig_bases__"][0])
+        [answer] = get_args(inspect.getattr_static(cls, "__orig_bases__")[0])
         cls.replies = frozenset([*(get_args(answer) or [answer]), *or_else])
         cls.fence = fence
         cls.is_write = is_write

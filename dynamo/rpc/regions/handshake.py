@@ -97,8 +97,18 @@ class RegionHandshakeParty:
             NodeId, int
         ] = {}  # in the last hello, by the name dialled
 
-    def why_refused(self, region: RegionId, node: str, name: str = "that region") -> str:
+    def why_refused(self, region: RegionId, node: str) -> str:
         """Why this node does not talk to a node of another region now; "" if it does."""
+        return self._why_excluded(region, node, "that region") or self._why_paused(region)
+
+    def _why_paused(self, region: RegionId) -> str:
+        region_config = self._facts.region_config
+        known = region_config.regions[region]
+        if known.state == "paused":
+            return f"{region_config.name} has paused replication with {known.card.name}"
+        return ""
+
+    def _why_excluded(self, region: RegionId, node: str, name: str) -> str:
         region_config = self._facts.region_config
         known = region_config.regions.get(region)
         here = region_config.name or "this cluster"
@@ -111,8 +121,6 @@ class RegionHandshakeParty:
             return f"{here} has not added the card for {name}; run `dynamo region add` there"
         if known.state == "removed":
             return _REMOVED.format(here, known.card.name)
-        if known.state == "paused":
-            return f"{here} has paused replication with {known.card.name}"
         if node in known.gone:
             return f"{node} was removed from {known.card.name}"
         return self._unfit()
@@ -121,7 +129,7 @@ class RegionHandshakeParty:
         region_config = self._facts.region_config
         counters = self._facts.rollback_counters
         mine = self._program()
-        if refusal := self.why_refused(theirs.region, theirs.node, theirs.name):
+        if refusal := self._why_excluded(theirs.region, theirs.node, theirs.name):
             return refusal
         if self._has_tls and f"{theirs.region}/{theirs.node}" not in (proven or "").split():
             return f"{theirs.node} did not present a certificate for {theirs.name}"
@@ -144,7 +152,8 @@ class RegionHandshakeParty:
             return _RESTORED.format(region_config.name)
         if counters.stored.get(theirs.region, 0) > theirs.own_mark:
             return _RESTORED.format(theirs.name)
-        return ""
+        # A pause is checked last, so that a restored region learns that it must stop serving.
+        return self._why_paused(theirs.region)
 
     def _frame(self, kind: str | bool, region: RegionId, slot: int) -> bytes:
         region_config = self._facts.region_config

@@ -1,10 +1,10 @@
-"""Finds out from /proc/self/mountinfo whether a path is on a network file system.
+"""Finds out whether a path is on a network file system.
 
 LMDB maps its file into memory and locks it. Neither is reliable over a network: other machines may
 see old pages, and a server that restarts may keep half of a commit.
 """
 
-import re
+from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
 
@@ -14,33 +14,21 @@ _NETWORK_FILE_SYSTEMS: Final = frozenset({
     "nfs4", "orangefs", "smb3", "smbfs", "fuse.ceph", "fuse.ceph-fuse", "fuse.gcsfuse",
     "fuse.glusterfs", "fuse.juicefs", "fuse.mfs", "fuse.rclone", "fuse.s3fs", "fuse.sshfs",
     "fuse.blobfuse", "fuse.blobfuse2", "fuse.goofys", "fuse.mountpoint-s3", "fuse.seaweedfs",
-    "glusterfs", "panfs", "wekafs",
+    "glusterfs", "panfs", "wekafs", "afpfs", "webdav",
 })
 # fmt: on
 
 
-def network_file_system(path: Path, mounts: str) -> str | None:
+def network_file_system(path: Path, mounts: Iterable[tuple[Path, str]]) -> str | None:
     """The type of the network file system that a path is on; None if it is on another one.
 
     Args:
         path: absolute, without links.
-        mounts: the content of /proc/self/mountinfo (proc_pid_mountinfo(5)).
+        mounts: each mount point with its type, in the order of mounting.
     """
     found = (0, "")
-    for line in mounts.splitlines():
-        before, separator, after = line.partition(" - ")
-        fields = before.split(" ")
-        if not separator or len(fields) < 5:
-            continue
-        mount_point = Path(_unescape(fields[4]))
+    for mount_point, kind in mounts:
+        # The last mount at a point hides the others.
         if path.is_relative_to(mount_point) and len(mount_point.parts) >= found[0]:
-            found = (
-                len(mount_point.parts),
-                after.split(" ")[0],
-            )  # the last mount here hides the others
+            found = (len(mount_point.parts), kind)
     return found[1] if found[1] in _NETWORK_FILE_SYSTEMS else None
-
-
-def _unescape(text: str) -> str:
-    """Spaces, tabs, line ends and backslashes are written as three octal digits."""
-    return re.sub(r"\\([0-7]{3})", lambda octal: chr(int(octal[1], 8)), text)

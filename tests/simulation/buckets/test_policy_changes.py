@@ -1,6 +1,7 @@
 """Deleted keys stay deleted and are collected when the bucket's conflict policy changes."""
 
 import asyncio
+from functools import partial
 
 import pytest
 
@@ -12,6 +13,7 @@ from dynamo.core.values import Value
 from dynamo.core.versioning.siblings import EMPTY
 from dynamo.node.calls import await_commit
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.tombstones.hidden_values import SWEEP_REQUEST
 from tests.simulation.support.copies import holders, primaries
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
@@ -117,6 +119,68 @@ def test_scrub_allows_collection_of_tombstone_with_no_recorded_conflict_policy()
         await allow_mult(world, "n2", True)
         assert await bodies(world) == []
         await until(lambda: not holders(world, KEY), within_s=300, every_s=1)
+
+
+async def store_without_policy(world, **fields):
+    """Give every node a newer concurrent value, as the releases up to 0.5.0 stored it."""
+    newer = Value(body=b"", modified_at_ms=world.node("n1").wall_ms() + 1, **fields)
+    older = Value(body=b"older", modified_at_ms=newer.modified_at_ms - 1)
+    state = world.node("n1").stores.merged_copy_and_hints(encode_key(KEY))
+    state = state.write(b"actor__1", encode_value(older), state.version_vector(), 0)
+    encoded = encode_siblings(state.write(b"actor__2", encode_value(newer), {}, 0))
+
+    async def merge(node):
+        await await_commit(partial(node.stores.objects.merge, encode_key(KEY), encoded))
+
+    for name in world.names:
+        await world.call(name, merge)
+
+
+async def restart_as_if_converted(world):
+    async def request_sweep(node):
+        await await_commit(partial(node.stores.engine.commit, [SWEEP_REQUEST]))
+
+    for name in world.names:
+        await world.call(name, request_sweep)
+    for name in world.names:
+        world.crash(name)
+    await world.start_all()
+    for node in world.running_nodes():
+        assert node.stores.engine.get(SWEEP_REQUEST.table, SWEEP_REQUEST.key) is None
+
+
+@pytest.mark.parametrize("end", ["delete", "expiry"])
+def test_allow_mult_right_after_conversion_does_not_resurrect_a_key(end):
+    @story
+    async def _(world):
+        await allow_mult(world, "n1", False)
+        if end == "delete":
+            await store_without_policy(world, deleted=True)
+        else:
+            await store_without_policy(world, expires_at_ms=world.node("n1").wall_ms() + 30_000)
+        await restart_as_if_converted(world)
+        await asyncio.sleep(40)
+        assert await bodies(world) == []
+        await allow_mult(world, "n2", True)
+        assert await bodies(world) == []
+
+
+def test_conversion_keeps_a_sibling_of_a_delete():
+    @story
+    async def _(world):
+        await allow_mult(world, "n1", True)
+        await store_without_policy(world, deleted=True)
+        await restart_as_if_converted(world)
+        assert await bodies(world) == [b"older"]
+
+
+def test_default_policy_does_not_resurrect_a_value_without_recorded_policy():
+    @story
+    async def _(world):
+        await store_without_policy(world, deleted=True)
+        assert await bodies(world) == []
+        await put(world, "n1", b"new", NO_OPTIONS)
+        assert await bodies(world) == [b"new"]
 
 
 @pytest.mark.parametrize(

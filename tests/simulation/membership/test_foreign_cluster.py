@@ -7,14 +7,16 @@ import pytest
 
 from chaos.simulation.network import HostWire
 from chaos.simulation.world import World, WorldOptions, until
+from dynamo.api.readiness import FrontEnd
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
-from dynamo.errors import PeerUnreachable, QuorumError
+from dynamo.errors import NotReady, PeerUnreachable, QuorumError
 from dynamo.node.assembly import rebalancing
 from dynamo.node.membership.seed_check import CALLING_S, SeedCheck
 from tests.planted.replacing import replaced
 from tests.simulation.support.accidents import other_cluster, restore, snapshot_of
 from tests.simulation.support.asking import BUCKET, get, key_of, put, seen_in
+from tests.simulation.support.restoring import states_in, take_dump
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sides import split
 
@@ -93,6 +95,42 @@ def test_wiped_founder_cannot_rejoin_after_accepting_writes_alone():
         world.network.heal_all()
         await until(lambda: world.machines["n1"].gave_up, within_s=5)
         assert not seen_in(await get(world, "n2", KEY, R2)).values
+
+    in_world(1, SMALL, scenario)
+
+
+@pytest.mark.parametrize("entry", ["n1", "n4"], ids=["founder", "new node"])
+def test_wiped_founder_does_not_report_an_empty_cluster(entry):
+    bucket = Bucket(DEFAULT_BUCKET_TYPE, BUCKET)
+
+    async def list_keys(api):
+        return [page async for page in api.buckets.list_keys(bucket, 5)]
+
+    async def list_buckets(api):
+        return [page async for page in api.buckets.list_buckets(DEFAULT_BUCKET_TYPE, 5)]
+
+    async def scenario(world):
+        await world.start_all()
+        await put(world, "n1", KEY, "old", W3)
+        world.crash("n1")
+        world.wipe("n1")
+        split(world, ["n1", world.add_machine()], ["n2", "n3"])
+        await world.start("n1")
+        await world.start("n4")
+        await asyncio.sleep(20)
+        assert world.machines[entry].is_serving
+        for listing in (list_keys, list_buckets):
+            with pytest.raises(QuorumError):
+                await world.ask(entry, listing)
+        with pytest.raises(NotReady, match="seed"):
+            await take_dump(world, entry, best_effort=True)
+        for front_end in (None, FrontEnd.HTTP):
+            with pytest.raises(NotReady):
+                await world.ask(entry, lambda api, to=front_end: api.readiness.require_ready(to))
+        world.network.heal_all()
+        await asyncio.sleep(60)
+        await world.ask(entry, lambda api: api.readiness.require_ready(None))
+        assert list(states_in(await take_dump(world, entry))) == [KEY]
 
     in_world(1, SMALL, scenario)
 

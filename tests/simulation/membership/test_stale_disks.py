@@ -8,6 +8,7 @@ import pytest
 
 from chaos.simulation.world import WorldOptions, until
 from dynamo.core.cluster.lineage import ID_BYTES
+from dynamo.core.ids import Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.rebalancing.changes import MembershipChanges
 from dynamo.errors import DynamoError, QuorumError, StorageError
@@ -94,6 +95,9 @@ def test_replaced_disk_is_permanently_rejected():
 def test_old_disk_is_rebuilt_if_its_replacement_was_never_registered():
     async def scenario(world):
         await world.start_all()
+        # With w=1, every flush reaches n1, so n3 accepts writes without having reached n2.
+        bucket, properties = Bucket(*KEYS[0][:2]), {"w": 1, "dw": 1}
+        await world.call("n1", lambda node: node.bucket_properties.change(bucket, properties))
         world.crash("n2")
         old = await on_an_empty_disk(world, "n3")
         await until(lambda: world.peer_status("n1", "n3") == "up", within_s=5)

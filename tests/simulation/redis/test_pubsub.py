@@ -12,6 +12,7 @@ from dynamo.node.extensions.pubsub import feed
 from dynamo.rpc.messages.pubsub import DeliverMessages
 from tests.planted import pubsub_bugs
 from tests.simulation.support.pubsub import counted, publish, subscribed, texts
+from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.scenario import in_world
 from tests.simulation.support.sockets import RedisSocket
 from tests.simulation.swarm import runner
@@ -79,6 +80,19 @@ def test_no_message_is_lost_while_node_loads_subscriptions(monkeypatch):
         assert texts(socket) == ["m"]
 
     in_cluster(story)
+
+
+def test_first_script_on_node_without_redis_port_counts_subscribers():
+    async def story(world):
+        world.machines["n1"].settings = {"redis_port": 6379}
+        await world.start_all()
+        socket = await subscribed(world, "n1")
+        script = "return redis.call('publish', 'c', 'm')"
+        for number in range(10):  # their keys have different coordinators
+            assert await redis(world, "n1", ("EVAL", script, "1", f"k{number}")) == [1]
+        assert len(texts(socket)) == 10
+
+    in_world(0, CALM, story)
 
 
 def test_paused_node_delays_only_the_first_subscription():

@@ -131,6 +131,8 @@ class Globe:
 
     async def share(self, *among, at=None, bucket_type=CARTS, bucket="", **options):
         """Share in these regions, and wait until they serve; or only run the command `at` some."""
+        if bucket_type == "redis":
+            options.setdefault("deletes", "lose")
         asked = ShareRequest(bucket_type=bucket_type, bucket=bucket, among=[*among], **options)
         for name in at or among:
             await self.operate(name, lambda it: it.share(asked))

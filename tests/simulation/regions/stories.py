@@ -229,7 +229,7 @@ async def a_removed_node_runs_on(globe):
     assert await globe.shown("us1", KEY) == set()
 
 
-async def a_region_returns_on_old_disks(globe):
+async def a_region_returns_on_old_disks(globe, *, paused_by=None):
     await with_value(globe, "eu", "us")
     us = globe.worlds["us"]
     snapshots = [(one.disk.copy(), one.lineage.copy()) for one in us.machines.values()]
@@ -238,9 +238,21 @@ async def a_region_returns_on_old_disks(globe):
     for machine, snapshot in zip(us.machines.values(), snapshots, strict=True):
         us.crash(machine.name)
         machine.disk, machine.lineage = snapshot
+    if paused_by == "eu":
+        await globe.turn("eu", "us", "paused")
+    if paused_by == "us":
+        globe.cut("eu", "us")
     await us.start_all()
+    if paused_by == "us":
+        await globe.turn("us", "eu", "paused")
+        for machine in us.names:
+            await us.stop(machine)
+        globe.heal("eu", "us")
+        await us.start_all()
     await asyncio.sleep(15)
     assert await globe.shown("eu1", KEY) == set()
+    if paused_by:
+        return
     assert "us runs on disks from the past" in (await globe.status("eu")).regions[0].problem
 
 

@@ -23,7 +23,7 @@ COUNT_AFTER_A_SET = """if redis.call('pttl', KEYS[1]) < 0 then
     redis.call('set', KEYS[1], 0, 'px', 60000) end return redis.call('incr', KEYS[1])"""
 
 
-async def shared(globe, claims="each", deletes=None):
+async def shared(globe, claims="each", deletes="lose"):
     await globe.link("eu", "us")
     asked = ShareRequest(
         bucket_type="redis", bucket="0", among=["eu", "us"], claims=claims, deletes=deletes

@@ -99,9 +99,10 @@ def test_removed_region_stays_fenced_until_it_removes_its_peer():
 
 
 @pytest.mark.slow
-def test_region_on_stale_disks_is_fenced():
+@pytest.mark.parametrize("paused_by", [None, "eu", "us"])
+def test_region_on_stale_disks_is_fenced(paused_by):
     async def story(globe):
-        await a_region_returns_on_old_disks(globe)
+        await a_region_returns_on_old_disks(globe, paused_by=paused_by)
         await fenced(globe, "us", "us runs on disks from the past")
         await globe.put("eu1", KEY, "eu goes on")
 

@@ -9,6 +9,7 @@ from dynamo.core.datatypes.operations import SetText
 from dynamo.core.regions.changes import ShareRequest
 from dynamo.errors import BadRequest
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
+from tests.simulation.support.redis_clients import RedisConnection
 
 pytestmark = pytest.mark.simulation
 
@@ -39,6 +40,48 @@ def test_delete_policy_is_per_region_and_persists():
         await globe.wait("us", "eu")
         assert (await globe.content("eu1", redis("k"))).value == b"after"
         assert await deletes_in("eu", deletes="lose") == "lose"
+
+    on_globe(story, CALM)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("length", [3, 3000], ids=["small", "chunked"])
+def test_only_the_region_that_wrote_a_list_can_pop_it_after_unsharing(length):
+    async def story(globe):
+        await globe.found("eu", start=push_jobs)
+        await globe.link("eu", "us")
+        await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="each")
+        await globe.wait("eu", "us")
+        for name in ("eu", "us"):
+            unshare = ShareRequest(bucket_type="redis", bucket="0")
+            await globe.operate(name, lambda it, unshare=unshare: it.share(unshare))
+        await asyncio.sleep(3)
+        eu = RedisConnection(globe.worlds["eu"], "eu1")
+        us = RedisConnection(globe.worlds["us"], "us1")
+        assert await eu.ask("LPOP jobs") == ["0"]
+        for change in ("LPOP jobs", "RPOP jobs 2", "LTRIM jobs 1 -1", "RPUSH jobs" + " x" * 500):
+            [reply] = await us.ask(change)
+            assert reply.startswith("UNSUPPORTED this list was copied"), reply
+        assert await us.ask("LLEN jobs", "RPUSH own a b", "LPOP own") == [length, 2, "a"]
+        assert await us.ask("RENAME jobs taken", "LPOP taken") == ["OK", "0"]
+
+    async def push_jobs(world):
+        await world.start_all()
+        push = ("RPUSH", "jobs", *map(str, range(length)))
+        assert await RedisConnection(world, "eu1").ask(push) == [length]
+
+    on_globe(story, CALM)
+
+
+def test_new_redis_share_requires_a_delete_policy():
+    async def story(globe):
+        await globe.link("eu", "us")
+        for name in ("eu", "us"):
+            with pytest.raises(BadRequest, match="--deletes win"):
+                await share_again(globe, name, bucket_type="redis", claims="each")
+            assert not (await globe.status(name)).shares
+            await share_again(globe, name, bucket_type="redis", claims="each", deletes="win")
+        assert (await share_again(globe, "eu")).deletes == "lose"
 
     on_globe(story, CALM)
 

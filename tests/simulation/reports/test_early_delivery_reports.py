@@ -8,11 +8,13 @@ from rich.console import Console
 from chaos.demo.page.sequence import build_diagram
 from chaos.simulation.world import until
 from dynamo.commands.printing import print_receipt
-from dynamo.core.ids import Bucket
+from dynamo.core.ids import Bucket, encode_key
 from dynamo.core.receipts import HintWaitOutcome, decode_receipt
 from dynamo.core.sizes import USUAL_TIMEOUT_BYTES_MAX
+from dynamo.errors import StaleEpoch
 from dynamo.node.repair import awaited_hints
 from dynamo.node.repair.handoff import Handoff
+from dynamo.rpc.messages.replicas import ReplicaPut
 from tests.simulation.support.key_under_test import with_key
 
 pytestmark = pytest.mark.simulation
@@ -162,24 +164,37 @@ async def set_n_val(world, n_val):
     )
 
 
-@pytest.mark.parametrize("restarts", [False, True])
-def test_hints_that_are_older_than_an_increase_of_n_val_are_reported(restarts):
+def test_added_replicas_have_the_writes_that_were_hinted_before_an_increase_of_n_val(
+    monkeypatch,
+):
     async def scenario(key):
         world = key.world
-        target = key.primaries[0]
         await set_n_val(world, 1)
         await write_to_stand_ins(key)
         await asyncio.sleep(3)
-        assert early_deliveries(key) == {target: "active"}
+        assert early_deliveries(key) == {key.primaries[0]: "active"}
+        monkeypatch.undo()  # the increase waits for ordinary handoff
         await set_n_val(world, 3)
-        for holder in key.others if restarts else ():
-            await world.stop(holder)
-            await world.start(holder)
-        await asyncio.sleep(3)
-        assert early_deliveries(key) == {target: "n_val_raised"}
-        assert (await key.ask(key.primaries[1], "GET", query="?r=all")).body == b"new"
+        assert early_deliveries(key) == {}
+        world.crash(key.primaries[0])
+        assert (await key.ask(key.primaries[1], "GET", query="?r=1")).body == b"new"
 
     with_key(scenario, anti_entropy=False)
+
+
+def test_stand_in_rejects_a_hint_that_was_routed_before_an_increase_of_n_val():
+    async def scenario(key):
+        world = key.world
+        await set_n_val(world, 1)
+        stand_in = world.node(key.others[0])
+        hint = ReplicaPut(encode_key(key.key), b"", key.primaries[0], stand_in.view.ring.epoch)
+        await set_n_val(world, 3)
+        with pytest.raises(StaleEpoch):
+            await world.call(
+                key.primaries[1], lambda node: node.links.peers.call(key.others[0], hint, 1.0)
+            )
+
+    with_key(scenario)
 
 
 def test_hints_that_are_newer_than_an_increase_of_n_val_are_protected():

@@ -10,8 +10,10 @@ from dynamo.api.databases import DATABASES
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.quorums.replication import Replication
+from dynamo.node.membership.refill import RefillTracker
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.writes.delete import DeleteResult
+from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of, put
 from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import redis
@@ -40,6 +42,10 @@ async def delete(world: World, at: str) -> DeleteResult:
             KEY, None, R2, W2, Conflicts.SIBLINGS, RequestScope(10.0)
         ),
     )
+
+
+def rebuilds_never_finish():
+    return replaced(RefillTracker, "wait_for_sources", lambda _: lambda _: asyncio.Event().wait())
 
 
 def test_read_without_reachable_primaries_misses_key_and_reports_zero_primaries() -> None:
@@ -102,15 +108,17 @@ def test_rebuilding_primaries_count_for_sloppy_updates_but_not_reads() -> None:
         await world.start_all()
         sloppy = {"sloppy_quorum": True}
         await world.call("n1", lambda node: node.bucket_properties.change(DATABASES[1], sloppy))
-        world.crash("n1")
         for name in ("n2", "n3"):
             await asyncio.sleep(NOTICED_S)
             world.crash(name)
             world.wipe(name)
             await world.start(name)
         await asyncio.sleep(NOTICED_S)
+        world.crash("n1")  # only now, since a wiped node must have reached two others
+        await asyncio.sleep(NOTICED_S)
         assert await redis(world, "n2", "SELECT 1", "INCR k") == ["OK", 1]
         assert (await redis(world, "n2", "SELECT 1", "GET k"))[1].startswith("TRYAGAIN")
         assert (await redis(world, "n2", "INCR k"))[0].startswith("TRYAGAIN")
 
-    in_world(1, WorldOptions(seeds=3, partitions=8), scenario)
+    with rebuilds_never_finish():
+        in_world(1, WorldOptions(seeds=3, partitions=8), scenario)

@@ -74,22 +74,26 @@ def test_dataloss_wiped_coordinator_does_not_lose_blind_writes() -> None:
 def test_dataloss_fb_wiped_fallback_does_not_lose_writes() -> None:
     async def scenario(world: World) -> None:
         await world.start_all()
-        first, (fallback, other) = primaries_and_others(world)
-        await crash(world, *first)
+        first, (fallback, other, third) = primaries_and_others(world)
+        await crash(world, *first, third)
         for text in ("a", "b"):
             await put(world, fallback, KEY, text, TWO)
         assert {holder for holder, _ in hints(world, KEY)} == {fallback, other}
         world.crash(fallback)
         world.wipe(fallback)
-        await world.start(fallback)
+        # A wiped node acknowledges writes only after it has reached two other nodes.
+        await asyncio.gather(world.start(third), world.start(fallback))
         await until(lambda: world.machines[fallback].is_serving, within_s=20)
+        synced = world.node(fallback).links.gossip.synced_peers
+        await until(lambda: synced == {other, third}, within_s=20)
+        await crash(world, third)
         await until(lambda: world.peer_status(fallback, other) == "up", within_s=10)
         await put(world, fallback, KEY, "c", TWO)
         await world.heal_all()
         await hints_gone(world)
         assert await values(world, first[0]) == {"a", "b", "c"}
 
-    in_world(1, FIVE, scenario)
+    in_world(1, replace(FIVE, nodes=6), scenario)
 
 
 @pytest.mark.parametrize("restarted", [False, True])

@@ -2,8 +2,10 @@
 
 import json
 import pickle
+from collections import OrderedDict
 from contextlib import suppress
 from datetime import date
+from http import HTTPStatus
 
 import pytest
 from hypothesis import given
@@ -99,12 +101,26 @@ def test_text_is_not_stored_under_a_charset_that_would_change_it(codec):
         encode_with("é", codec, "text/html; charset=latin-1")
 
 
+class Caseless(str):
+    """A string that equals only other instances of its class."""
+
+    __slots__ = ()
+    __hash__ = None
+
+    def __eq__(self, other):
+        return isinstance(other, Caseless) and self.lower() == other.lower()
+
+
 @pytest.mark.parametrize(
     ("data", "cause"),
     [
         ({7: "a", "7": "b"}, "key 7"),
         ({"a": [{None: 1}]}, r"key None at 'a\[0\]'"),
         ({True: 1}, "key True"),
+        ({"a": 1, False: 1}, "key False"),
+        ({-1.5e-7: 1}, "key -1.5e-07"),
+        ({1e16: 1}, r"key 1e\+16"),
+        ([Caseless("A")], "read back equal"),
         ({"a": ({2: 1},)}, r"key 2 at 'a\[0\]'"),
         ("\ud83c\udf4e", "read back equal"),
     ],
@@ -129,6 +145,13 @@ def test_json_codec_stores_what_it_was_given_or_raises(data):
     with suppress(BadRequest):
         value = encode_with(data, JSON)
         assert json.loads(value.body) == data
+
+
+@pytest.mark.parametrize(
+    "data", [{"7": 1, "null": 2}, ['"7":'], "🍎", OrderedDict(a=HTTPStatus.OK)]
+)
+def test_json_codec_stores_what_only_looks_as_if_it_could_change(data):
+    assert json.loads(encode_with(data, JSON).body) == data
 
 
 def test_json_codec_stores_a_tuple_as_a_list():

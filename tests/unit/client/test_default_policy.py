@@ -3,6 +3,7 @@
 import asyncio
 import base64
 from contextlib import aclosing
+from functools import partial
 
 import pytest
 
@@ -10,7 +11,7 @@ from dynamo import JSON, Client, Conflict, Put, QuorumError, SyncClient
 from dynamo.core.encoding.codec import encode_context
 from tests.support.http_client import serving
 from tests.unit.client.scripted import STORED, node, says
-from tests.unit.http.nodes import running
+from tests.unit.http.nodes import STARTED_AT_MS, running
 
 pytestmark = pytest.mark.filterwarnings("error::UserWarning")
 
@@ -154,3 +155,57 @@ async def test_equal_siblings_are_a_conflict_in_every_kind_of_read(bucket):
     for found in (await bucket.get("k"), *await bucket.get_many(["k"]), watched):
         with pytest.raises(Conflict):
             _ = found.value
+
+
+class SlowSource:
+    """A loader that reads `value` at once, and returns it only after `release` is set."""
+
+    def __init__(self):
+        self.value = "old"
+        self.has_read = asyncio.Event()
+        self.release = asyncio.Event()
+
+    async def __call__(self):
+        value = self.value
+        self.has_read.set()
+        await self.release.wait()
+        return value
+
+
+async def load_across(bucket, invalidate):
+    """Change the source and call `invalidate` during a load. Returns what the next caller gets."""
+    source = SlowSource()
+    loading = asyncio.create_task(bucket.get_or_load("k", source))
+    await asyncio.wait_for(source.has_read.wait(), 5)
+    source.value = "new"
+    await invalidate()
+    later = asyncio.create_task(bucket.get_or_load("k", source))
+    await asyncio.sleep(0.02)  # it joins the load
+    source.release.set()
+    assert await loading in ("old", "new")
+    assert await later == (await bucket.get("k")).value
+    return await later
+
+
+@pytest.mark.parametrize("bucket_type", ["default", "lww", "multi"])
+@pytest.mark.parametrize("is_bulk", [False, True])
+async def test_delete_invalidates_load_of_the_same_client(client, bucket_type, is_bulk):
+    bucket = client.bucket("b", bucket_type=bucket_type, codec=JSON)
+    delete = partial(bucket.delete_many, ["k"]) if is_bulk else partial(bucket.delete, "k")
+    assert await load_across(bucket, delete) == "new"
+
+
+@pytest.mark.parametrize(
+    ("bucket_type", "resolve"), [("default", None), ("default", max), ("lww", None), ("multi", max)]
+)
+async def test_delete_by_another_client_invalidates_reload(bucket_type, resolve):
+    now_ms = STARTED_AT_MS
+    async with running(wall_ms=lambda: now_ms) as alone, serving(alone) as server:
+        urls = [f"http://127.0.0.1:{server.port}"]
+        async with Client(urls) as client, Client(urls) as other:
+            bucket = client.bucket("b", bucket_type=bucket_type, codec=JSON, resolve=resolve)
+            await bucket.put("k", "expired", ttl_s=0.001)
+            now_ms += 10
+            await asyncio.sleep(0.01)
+            delete = partial(other.bucket("b", bucket_type=bucket_type).delete, "k")
+            assert await load_across(bucket, delete) == "new"

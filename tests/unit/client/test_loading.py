@@ -101,3 +101,23 @@ async def test_waiter_loads_the_key_if_it_cannot_decode_the_shared_result():
 
         await client.bucket("b", codec=TEXT).get_or_load("k", load_text)
         assert await waiters[0] == 7
+
+
+async def test_delete_waits_for_a_loaded_value_that_is_being_stored():
+    is_storing, release = asyncio.Event(), asyncio.Event()
+
+    async def stores_slowly(request):
+        is_storing.set()
+        await release.wait()
+        return await STORED(request)
+
+    async with node(MISSING, MISSING, stores_slowly, STORED) as one, Client([one.url]) as client:
+        bucket = client.bucket("b", codec=JSON)
+        loading = asyncio.create_task(bucket.get_or_load("k", lambda: 7))
+        await is_storing.wait()
+        deleting = asyncio.create_task(bucket.delete("k"))
+        await asyncio.sleep(0.05)
+        sent_meanwhile = len(one.requests)
+        release.set()
+        assert (await loading, await deleting) == (7, True)
+    assert sent_meanwhile == 3

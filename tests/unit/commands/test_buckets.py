@@ -56,6 +56,10 @@ async def test_keys_filters_by_prefix_or_index(node):
     assert (await run(node, "keys", "b", "--prefix", "a")).stdout == "ab\n"
     assert "prefix=a" in node.asked[-1][2]
     assert (await run(node, "keys", "b", "--index", "n_int=-1", "--to", "5")).stdout == "k\n"
+    for selection in ("", "--prefix a", "--index n_int=-1 --to 5"):
+        assert (await run(node, "keys", "b", "--reverse", *selection.split())).exit_code == 0
+        assert "reverse=true" in node.asked[-1][2]
+    assert (await run(node, "keys", "b", "--reverse", "--conflicts")).exit_code == 2
     for wrong in ("-r 1", "--index n=1", "--to 5", "--index n_int=1 --prefix a"):
         assert (await run(node, "keys", "b", *wrong.split())).exit_code == 2
 

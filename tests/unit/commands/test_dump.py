@@ -18,11 +18,11 @@ from msgspec.structs import replace
 from dynamo.cli import main
 from dynamo.client.client import Client
 from dynamo.commands import dump_requests
-from dynamo.commands.restore_report import format_time
 from dynamo.core.dumps.contents import BucketEntry, DumpCursor, DumpGaps
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.errors import NotReady
 from dynamo.node.extensions.coverage import dump_restorer, scans
+from dynamo.system.times import format_time
 from tests.support.http_client import serving
 from tests.unit.http.nodes import STARTED_AT_MS, running
 
@@ -458,6 +458,23 @@ async def test_advice_to_undelete_keeps_the_writes_since_the_roll_back():
         await own.bucket.put("k1", b"later")
         await own.run(*shlex.split(advice)[1:])
         assert [await bodies(own, name) for name in ("k1", "k2")] == [[b"later"], [b"v"]]
+
+
+async def test_flush_during_a_roll_back_is_undone_only_by_another_run(monkeypatch):
+    async with served(NAMES) as own:
+
+        async def flush():
+            await own.bucket.flush()
+            return []
+
+        await own.run("dump", str(DUMP))
+        monkeypatch.setattr(own.node.dump_reader, "wait_for_hints", flush)
+        command = "restore", "--roll-back", "--undelete", str(DUMP)
+        done = await own.run(*command)
+        assert (done.exit_code, await own.names()) == (1, set())
+        assert "default/b was flushed" in done.stderr
+        monkeypatch.delattr(own.node.dump_reader, "wait_for_hints")
+        assert ((await own.run(*command)).exit_code, await own.names()) == (0, NAMES)
 
 
 @pytest.mark.parametrize("is_rebuilt", [False, True])

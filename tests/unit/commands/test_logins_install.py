@@ -7,6 +7,7 @@ import asyncio
 import json
 import os
 import shlex
+from contextlib import asynccontextmanager
 
 import pytest
 from click.testing import CliRunner
@@ -45,11 +46,11 @@ class Deployment:
         users = json.loads((await self.dynamo("user list --json")).stdout)["users"]
         return {user["name"]: {grant["permission"] for grant in user["grants"]} for user in users}
 
-    async def install(self, fails_at=None, status=255):
+    async def install(self, fails_at=None, status=255, users=()):
         """Run the script. The command that contains `fails_at` takes effect only with status 5."""
         pipe = asyncio.subprocess.PIPE
         script = await asyncio.create_subprocess_exec(
-            "sh", "-c", _SSH, "shop/logins/install", stdin=pipe, stdout=pipe
+            "sh", "-c", _SSH, "shop/logins/install", *users, stdin=pipe, stdout=pipe
         )
         async for request in script.stdout:
             line, _, typed = request.decode().partition(" --config /etc/dynamo/node.toml|")
@@ -65,6 +66,14 @@ class Deployment:
         return script.returncode
 
 
+@asynccontextmanager
+async def new_cluster(folder):
+    async with running(logins="required") as node, serving(node, "of this start") as server:
+        settings = f'[node]\nnode_id = "n1"\ndata_dir = "."\nhttp_port = {server.port}\n'
+        (folder / "node.toml").write_text(settings)
+        yield
+
+
 @pytest.fixture
 async def shop(tmp_path, monkeypatch):
     monkeypatch.setattr(os, "fsync", lambda descriptor: None)
@@ -72,9 +81,7 @@ async def shop(tmp_path, monkeypatch):
     arguments = "prepare shop db1 db2 db3 --partitions 8 --balancer front --route-by-key"
     assert CliRunner().invoke(main, arguments).exit_code == 0
     write_login_file("local-admin", "local-admin", "of this start")
-    async with running(logins="required") as node, serving(node, "of this start") as server:
-        settings = f'[node]\nnode_id = "n1"\ndata_dir = "."\nhttp_port = {server.port}\n'
-        (tmp_path / "node.toml").write_text(settings)
+    async with new_cluster(tmp_path):
         yield Deployment()
 
 
@@ -95,6 +102,18 @@ async def test_rerun_restores_neither_grants_nor_users(shop):
         await shop.change(f"user remove {user}")
     assert await shop.install() == 0
     assert await shop.permissions() == {}
+
+
+async def test_rebuilt_cluster_gets_only_the_users_that_are_named(shop, tmp_path, capfd):
+    assert await shop.install() == 0
+    await shop.change("user remove app")
+    assert CliRunner().invoke(main, "prepare shop").exit_code == 0
+    async with new_cluster(tmp_path):
+        assert await shop.install() == 1
+        assert "admin app dump haproxy prometheus\n" in capfd.readouterr().err
+        assert await shop.permissions() == {}
+        assert await shop.install(users=["admin", "dump"]) == 0
+        assert (await shop.permissions()).keys() == {"admin", "dump"}
 
 
 @pytest.mark.parametrize(("fails_at", "status"), [("dynamo.publish", 255), ("riak_kv.delete", 5)])

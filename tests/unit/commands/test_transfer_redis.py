@@ -103,6 +103,9 @@ async def test_console_edit_keeps_key_expiry():
         await ask("HSET", "hash", "a", "1", "b", "2")
         await ask("SADD", "set", "a")
         for key, body, status in [
+            ("text", b'{"set":"x","if_equal":"b2xk"}', 204),
+            ("text", b'{"set":"y","if_equal":"b2xk"}', 412),
+            ("text", b'{"if_equal":"b2xk"}', 400),
             ("text", b'{"set":"new"}', 204),
             ("hash", b'{"field":"a","set":""}', 204),
             ("hash", b'{"field":"b"}', 204),

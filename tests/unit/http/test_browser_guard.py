@@ -103,9 +103,8 @@ async def test_cross_site_requests_are_rejected_on_every_route(header):
         serving(node) as server,
         connected(server) as client,
     ):
-        for path in sorted(
-            {route.path for route in ROUTES if not route.path.startswith("/console")}
-        ):
+        static = ("/console", "/dynamo.js")  # these are the same on every node, and hold no data
+        for path in sorted({route.path for route in ROUTES if not route.path.startswith(static)}):
             statuses = set()
             for method in ("GET", "HEAD", "PUT", "POST", "DELETE"):
                 response = await client.ask(

@@ -140,6 +140,8 @@ async def test_headers_that_clients_and_proxies_always_send_get_no_warning(clien
     ("method", "query", "headers", "status"),
     [
         ("DELETE", "?vtag=tag", {}, 400),
+        ("POST", "", {"X-HTTP-Method-Override": "DELETE"}, 400),
+        ("POST", "", {"x-method-override": "GET"}, 400),
         ("PUT", "", {"If-Unmodified-Since": "2007-10-02"}, 400),
         ("POST", "", {"X-Riak-If-Not-Modified": "{stale}"}, 409),
         ("DELETE", "", {"X-Riak-If-Not-Modified": "{stale}"}, 409),

@@ -60,6 +60,7 @@ def test_only_routes_without_data_are_public():
         "/ping",
         "/ready",
         "/openapi.json",
+        "/dynamo.js",
         "/console",
         "/console/{folder}/{file}",
     }

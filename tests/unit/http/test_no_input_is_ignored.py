@@ -38,7 +38,9 @@ PROBES = {
     # An idle node gives these nothing to act on, so an invalid value shows that they are read.
     **dict.fromkeys(("timeout", "timeout_s", "keys_max", "quorum", "pagination_sort"), "invalid"),
     **dict.fromkeys(("ttl_jitter", "max_results", "allow_partial", "allow_unknown"), "invalid"),
-    **dict.fromkeys(("as_object", "sloppy_condition"), "invalid"),
+    **dict.fromkeys(("as_object", "sloppy_condition", "json", "reverse", "index"), "invalid"),
+    "start": "z",
+    "end": "a",
     "sync_on_write": "all",
     "ttl_s": "60",
     "If-Match": '"other"',
@@ -72,9 +74,12 @@ UNDECLARED = {
 UNOBSERVABLE = {
     ("removeMember", "force"),  # needs a second running node
     ("readConsoleFile", "If-None-Match"),  # needs the file's ETag: see test_console.py
+    ("readJavaScriptModule", "If-None-Match"),  # likewise: see test_javascript.py
     ("createDatatypeAnywhere", "If-None-Match"),  # always holds for a generated key
     ("watchKeys", "prefix"),  # the response does not end: see resources/test_watches.py
     ("watchTypedKeys", "prefix"),
+    ("watchKeys", "json"),
+    ("watchTypedKeys", "json"),
 }
 
 
@@ -182,7 +187,7 @@ class Scenario:
         else:
             indexed = {**PLAIN, "X-Riak-Index-f_bin": "t"}
             await client.ask("PUT", f"/buckets/b{number}/keys/k", indexed, b"value")
-            if "/bulk/" in template:
+            if "/bulk/" in template and route.body is not None:
                 item = {"key": "k", "value": "x"} if template.endswith("put") else "k"
                 body = json.dumps({"keys": [item]}).encode()
             elif template.endswith("/versions") and route.deletes:

@@ -69,7 +69,7 @@ def test_open_port_requires_the_setting_or_its_variable(home, free_ports, text):
 
 @pytest.mark.parametrize("mount_point", ["", "/data/engine", "/data/processes/2"])
 def test_network_file_system_requires_the_setting(home, free_ports, monkeypatch, mount_point):
-    table = f"9 1 0:9 / {home.resolve()}{mount_point} rw - nfs4 server:/data rw"
+    table = [(Path(f"{home.resolve()}{mount_point}"), "nfs4")]
     monkeypatch.setattr(startup_checks, "read_mount_table", lambda: table)
     [problem] = problems(settings_file(home), processes=2)
     assert "nfs4" in problem

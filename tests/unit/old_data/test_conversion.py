@@ -17,6 +17,7 @@ from dynamo.core.cluster.peer_admission import MembershipStatement
 from dynamo.core.ids import Address, Bucket, NodeId
 from dynamo.errors import StartupError, StorageError
 from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.tombstones.hidden_values import SWEEP_REQUEST
 from dynamo.old_data import OLD_HINTS_TABLE, clear_dormant_properties, require_current_seeds
 from dynamo.rpc.instances import PeerProcessRegistry
 from dynamo.rpc.messages.membership import GossipFacts
@@ -103,6 +104,16 @@ async def test_old_data_gets_the_lowest_level_and_its_format(tmp_path, level, ve
     converted = content_of(tmp_path)
     await start(tmp_path)
     assert content_of(tmp_path) == converted
+
+
+@pytest.mark.parametrize(("level", "is_requested"), [(1, True), (5, True), (6, False)])
+async def test_data_without_recorded_policies_requests_a_sweep(tmp_path, level, is_requested):
+    await make_old(tmp_path, level=level, version=16)
+    await start(tmp_path)
+    engine = LmdbEngine(tmp_path / "engine", durability="os", map_bytes_max=2**26)
+    row = engine.get(SWEEP_REQUEST.table, SWEEP_REQUEST.key)
+    await engine.close()
+    assert (row is not None) == is_requested
 
 
 @pytest.mark.parametrize(
@@ -228,7 +239,7 @@ def add_old_hints(path, count):
                 writing.put(storage_key, seal(storage_key, b"", bytes(1000)))
 
 
-@pytest.mark.parametrize("step", ["move_hints", "_store_facts"])
+@pytest.mark.parametrize("step", ["move_hints", "_store_rows"])
 async def test_interrupted_conversion_locks_out_old_releases_and_is_resumed(
     tmp_path, monkeypatch, step
 ):

@@ -7,7 +7,7 @@ examined before and after them, because a comparison cannot notice keys that it 
 import itertools
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import closing, suppress
 from functools import partial
 from typing import Final, NamedTuple
@@ -21,7 +21,12 @@ from dynamo.commands.dump_requests import ProgressLine
 from dynamo.commands.printing import escape_unprintable
 from dynamo.commands.transfer import redis_values
 from dynamo.commands.transfer.collection_spool import SpooledCollection
-from dynamo.commands.transfer.exporting import read_all_or_raise, read_spooled_keys, spool_keys
+from dynamo.commands.transfer.exporting import (
+    LISTING_S,
+    read_all_or_raise,
+    read_spooled_keys,
+    spool_keys,
+)
 from dynamo.commands.transfer.from_redis.discovery import SourceTopology, TopologyDiscovery
 from dynamo.commands.transfer.from_redis.server import SourceError
 from dynamo.commands.transfer.from_redis.source import (
@@ -57,6 +62,7 @@ _EXPIRING_FIELDS: Final = "a hash with expiring fields"
 class TargetDatabase(NamedTuple):
     """The database that receives the keys of one source database."""
 
+    name: str
     bucket: SyncBucketClient
     importer: Importer
 
@@ -305,6 +311,28 @@ def _require_complete_source(topology: SourceTopology, outcome: str, *, allows_g
         _warn(text)
 
 
+def _require_empty_destination(targets: Iterable[TargetDatabase], *, is_dry: bool) -> None:
+    """Refuse databases that have keys, since an import cannot tell which side deleted a key."""
+    used = [f"database {target.name}" for target in targets if _has_keys(target.bucket)]
+    if not used:
+        return
+    problem = (
+        f"this cluster already has keys in {', '.join(used)}. An import would keep those that Redis"
+        " has since deleted, and bring back those that were deleted here, such as ended sessions."
+        " If the keys are only copies from an earlier import, remove them with FLUSHDB in this"
+        " cluster. To keep them, pass --merge."
+    )
+    if not is_dry:
+        raise click.ClickException(f"{problem} Nothing was imported.")
+    _warn(problem)
+
+
+def _has_keys(bucket: SyncBucketClient) -> bool:
+    for _ in bucket.list_keys(timeout_s=LISTING_S, sloppy_quorum=False):
+        return True
+    return False
+
+
 def import_from_redis(
     text: str,
     database: str | None,
@@ -315,6 +343,7 @@ def import_from_redis(
     is_dry: bool,
     skips_unfit: bool,
     allows_gaps: bool,
+    merges: bool,
     retry_s: float,
 ) -> None:
     """Import the Redis databases at the URL `text`, each into the database of the same number.
@@ -348,7 +377,9 @@ def import_from_redis(
             if (name := database or str(number)) in names:
                 bucket = client.bucket(name, bucket_type=REDIS_TYPE)
                 requests = TransferClient(urls, DATABASES[int(name)])
-                targets[number] = TargetDatabase(bucket, importer(bucket, requests))
+                targets[number] = TargetDatabase(name, bucket, importer(bucket, requests))
+        if not merges:
+            _require_empty_destination(targets.values(), is_dry=is_dry)
         migration = RedisMigration(source, sizes, targets, limits, retry_s)
         if migration.dry_run(escape_unprintable(before.name)) and not skips_unfit:
             raise click.ClickException(
@@ -356,23 +387,26 @@ def import_from_redis(
             )
         if is_dry:
             return
+        repeat = (
+            "import again with --replace"
+            if merges
+            else "import again, after removing the imported keys with FLUSHDB in this cluster"
+        )
         migration.copy_keys()
         if migration.compare_keys(allows_unfit=skips_unfit):
             raise click.ClickException(
                 "The comparison found differences. If Redis is still in use, stop its writers and"
-                " import again with --replace."
+                f" {repeat}."
             )
         after = discovery.discover_topology()
-        _require_complete_source(
-            after, "Then import again with --replace.", allows_gaps=allows_gaps
-        )
+        _require_complete_source(after, f"Then {repeat}.", allows_gaps=allows_gaps)
         if (after.shards, after.runs) != (before.shards, before.runs):
             raise click.ClickException(
                 "Redis restarted, failed over or was resharded during the import, so keys may be"
-                " missing. Import again with --replace."
+                f" missing. You must {repeat}."
             )
         if missed := source.estimate_key_counts(url.database).keys() - sizes.keys():
             raise click.ClickException(
                 f"Redis is still in use: database {min(missed)} received its first keys during the"
-                " import and was skipped. Stop its writers and import again with --replace."
+                f" import and was skipped. Stop its writers and {repeat}."
             )

@@ -87,8 +87,9 @@ class Broker(Part):
     ) -> None:
         """`source` identifies this process. `connected` returns the connected peers."""
         self.table = SubscriptionTable(view.reachable)
-        self.feed = SubscriptionFeed(view.me, self.table, connected)
         self.polls = SubscriptionPoller(view, self.table, send)
+        # A peer's poll shows that the cluster has a Redis port, whose scripts may run on this node.
+        self.feed = SubscriptionFeed(view.me, self.table, connected, self.polls.start)
         self.parts = self, self.feed, self.polls
         self.on_batch: list[Callable[[MessageBatch], None]] = []
         self._view = view

@@ -63,9 +63,17 @@ class SubscriptionFeed(Part):
     """Answers the polls of peers for changes of this node's subscriptions."""
 
     def __init__(
-        self, me: NodeId, table: SubscriptionTable, connected: Callable[[], Set[NodeId]]
+        self,
+        me: NodeId,
+        table: SubscriptionTable,
+        connected: Callable[[], Set[NodeId]],
+        on_follower: Callable[[], None],
     ) -> None:
-        """`connected` gives the nodes with a connection to or from this one."""
+        """`connected` gives the nodes with a connection to or from this one.
+
+        `on_follower` is called when a peer begins to poll.
+        """
+        self._on_follower = on_follower
         self._me = me
         self._table = table
         self._connected_peers = connected
@@ -112,6 +120,7 @@ class SubscriptionFeed(Part):
                 self._drop(follower)
             follower = _Follower(incoming.node, self._table.topics_of(self._me))
             self._followers[incoming.node] = follower
+            self._on_follower()
         follower.confirm(follower.sent)
         follower.respond = incoming.respond
         if follower.changed or follower.is_new:

@@ -179,9 +179,9 @@ class RegionLink:
         return config.may_replicate_keys(origin, region, keys) and self.is_up(region)
 
     def keep_connected(self) -> None:
-        """Connect to the contacts of the linked regions, and to no others."""
+        """Dial the contacts of the linked and paused regions, and no others."""
         self._peers.keep_connected_to(
-            map(self._contact_name, self._view.regions.region_config.linked_regions)
+            map(self._contact_name, self._view.regions.region_config.dialled_regions)
         )
 
     def _contact_name(self, region: RegionId) -> NodeId:
@@ -245,7 +245,7 @@ class RegionLink:
             )
 
     async def ping(self, region: RegionId) -> RegionPingReply | None:
-        """Ping the node that this one dials in a linked region. Returns its reply, or None.
+        """Ping the node that this one dials in a region. Returns its reply, or None.
 
         If the ping fails, the region's next address is dialled, unless the link was only busy.
         """

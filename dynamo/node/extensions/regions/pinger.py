@@ -1,4 +1,4 @@
-"""Pings each linked region once a second, and records the status in its answer.
+"""Pings each other region once a second, and records the status in its answer.
 
 The answer has a hash of each share's settings, the region's clock, and a hash of its *offer*: its
 shares, its removed nodes and its certificate authority. The offer is fetched when its hash changes.
@@ -76,11 +76,11 @@ class RegionPinger:
         self._rollback_guard = rollback_guard
 
     async def ping_and_sleep(self, region: RegionId) -> None:
-        """Ping a region if it is linked, record its answer, and sleep until the next ping."""
+        """Ping a region unless it is removed, record its answer, and sleep until the next ping."""
         ctx = self._ctx
         sent_s = self._ctx.clock_s()
         pong = (
-            await self._link.ping(region) if region in self._local.config.linked_regions else None
+            await self._link.ping(region) if region in self._local.config.dialled_regions else None
         )
         if pong is not None:
             await self._apply_pong(region, pong, ctx.ms_since(sent_s))

@@ -183,9 +183,7 @@ class RegionReplication:
             self._is_region = True
             self._tasks.repeat(self._rollback_guard.raise_counter_if_polled, "rollback counter")
             self._tasks.repeat(self._maintain_shares, "shares")
-        for region in sorted(
-            region_config.linked_regions.keys() - self._pinger.remote_statuses.keys()
-        ):
+        for region in sorted(region_config.dialled_regions - self._pinger.remote_statuses.keys()):
             self._pinger.remote_statuses[region] = RemoteRegionStatus()
             self._tasks.repeat(partial(self._pinger.ping_and_sleep, region), "pinging a region")
 

@@ -10,6 +10,7 @@ from dynamo.errors import (
     DynamoError,
     HintsFull,
     NoDiskSpace,
+    NotReady,
     QuorumError,
     RequestError,
     out_of_space,
@@ -65,6 +66,10 @@ class WriteFailures:
         error = QuorumError(
             what, needed=needed, got=got, definite=definite, acks=len(tally.succeeded)
         )
+        refusals = {str(cause) for cause in self._errors.values() if type(cause) is NotReady}
+        if refusals:
+            error.reason = "; ".join(sorted(refusals))
+            error.add_note(error.reason)
         return self.with_cause(error, self._errors)
 
     def with_cause(self, error: QuorumError, replies: Mapping[NodeId, object]) -> QuorumError:

@@ -65,6 +65,7 @@ class History:
         self._quorums: list[WriteQuorum | None] = []
         self._before: dict[str, frozenset[str]] = {}
         self._of_key: dict[str, list[int]] = {}
+        self._win_by_clock: set[str] = set()
         # What strict writes leave due, by key, and by their W and N.
         self._strict: dict[str, dict[tuple[int, int], _Strict]] = {}
 
@@ -105,6 +106,12 @@ class History:
             if not write.deletes:
                 strict.there.add(write.value)
 
+    def ended_with_precaution(self, number: int, *, wins_by_clock: bool) -> None:
+        """A delete found no value, but stored a tombstone because nodes were unreachable."""
+        write = self._writes[number] = replace(self._writes[number], ended_s=self._clock_s())
+        if wins_by_clock:
+            self._win_by_clock.add(write.value)
+
     def show(self, key: str, values: frozenset[str]) -> None:
         """A client was shown this."""
         self.reads.append(Read(key=key, values=values))
@@ -126,10 +133,14 @@ class History:
         """Whether another write was under way after this one began, and may have replaced it.
 
         In a bucket that keeps siblings none does that whose client did not see the value.
+        The tombstone of an earlier delete that found nothing hides it only with a later timestamp.
         """
-        [began_s] = [write.began_s for write in self._tried(key) if write.value == value]
+        [own] = [write for write in self._tried(key) if write.value == value]
         return any(
-            write.ended_s > began_s
+            (
+                write.ended_s > own.began_s
+                or (write.value in self._win_by_clock and write.stamp_ms >= own.stamp_ms)
+            )
             and write.value != value
             and write.value not in self._before[value]
             for write in self._tried(key)

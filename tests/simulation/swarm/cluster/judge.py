@@ -167,7 +167,11 @@ class Judge:
                 self.note(
                     f"{what}: {outcome.value}{'' if deleted.was_there else ', nothing was there'}"
                 )
-                # Where nothing was there nothing was written, which is as if it had failed.
+                if deleted.is_precautionary:
+                    by_clock = terms.conflicts in (Conflicts.LATEST, Conflicts.LAST_WRITE_WINS)
+                    history.ended_with_precaution(numbers[0], wins_by_clock=by_clock)
+                    return
+                # Otherwise, a delete that found nothing wrote nothing, as if it had failed.
                 outcome = outcome if deleted.was_there else Outcome.FAILED
             history.ended(numbers[0], outcome, write)
             if outcome is Outcome.ACKNOWLEDGED:

@@ -18,6 +18,7 @@ from itertools import count
 
 from chaos.simulation.process import ProcessDied
 from dynamo.core.ids import Key
+from dynamo.rpc.handshake import HANDSHAKE_S_MAX
 from tests.simulation.support.redis_clients import Error
 from tests.simulation.support.service import ANY, HEALTHY, SETTLED_S
 from tests.simulation.support.sockets import RedisSocket
@@ -214,4 +215,15 @@ class PubSubClients(FeatureClients):
             all(one.is_serving and not one.is_paused for one in machines)
             and not any(link.cut for link in links)
             and all(one.changed_s < since_s - SETTLED_S for one in (*machines, *links))
+            and not self._cannot_reconnect(nodes, links)
         )
+
+    def _cannot_reconnect(self, nodes, links):
+        """Whether two nodes have lost each other, and their link is too slow for a handshake."""
+        one, other = nodes
+        is_lost = (
+            other not in self.world.node(one).view.reachable
+            or one not in self.world.node(other).view.reachable
+        )
+        round_trip_s = sum(link.base_s for link in links if link.source != link.target)
+        return is_lost and 2 * round_trip_s > HANDSHAKE_S_MAX

@@ -171,12 +171,19 @@ class SloppyWriters(GuardClients):
             is_stored = len(answer) == 2 and answer[1][0] in "+:"
             if self.plan.trigger == "redial" and "request timed out" in "".join(answer):
                 return  # four of its round trips outlast a Redis command's 4 s
-        healthy = self.triggers.healthy_beside(node, began_s)
+        healthy = self.triggers.healthy_beside(node, began_s) - self._unaware_of_flushes()
         if node in healthy and len(healthy.intersection(self.triggers.storing)) >= w:
             self.counts["promised sloppy writes"] += 1
             if not is_stored:
                 text = f"{kind} at {node}, {began_s:.3f} s, beside {sorted(healthy)}: {answer[-1:]}"
                 self.broken("sloppy", key, text)
+
+    def _unaware_of_flushes(self):
+        """The wiped nodes that refuse writes, because they cannot reach two other storage nodes."""
+        plan = self.plan
+        if plan.trigger != "wipe" or plan.nodes - len(plan.killed) > 2:
+            return set()
+        return {name for name in plan.victims if self.world.machines[name].starts > 1}
 
 
 class Sessions(GuardClients):

@@ -425,7 +425,8 @@ def test_stored_expiry_matches_decoded_values(state: Siblings) -> None:
     if None in instants and any(one.expires_at_ms is not None for one in typed):
         wanted = UNDECIDED
     may_record_delete = any(one.datatype_state.startswith(ENCODING_4_MARKS) for one in values)
-    if may_record_delete and instants and len(values) > 1:
+    may_hide_rolled_back_value = any(value.deleted for value in values)
+    if (may_record_delete or may_hide_rolled_back_value) and instants and len(values) > 1:
         wanted = UNDECIDED
     assert latest_stored_expiry_ms(encode_siblings(state)) == wanted
 

@@ -4,6 +4,10 @@ import json
 
 import pytest
 
+from dynamo.core.buckets.property_registry import PropertyRegistry
+from dynamo.core.ids import Bucket, NodeId
+from dynamo.errors import BadRequest
+
 BUCKET = "/buckets/b"
 K = f"{BUCKET}/keys/k"
 JSON = {"Content-Type": "application/json"}
@@ -128,3 +132,26 @@ async def test_policy_that_hides_siblings_is_reported_and_can_be_undone(client, 
     assert (await set_properties(client, given)).startswith("hidden-siblings:")
     await client.ask("DELETE", f"{BUCKET}/props")
     assert await shown(client) == ["a", "b"]
+
+
+@pytest.mark.parametrize("allow_mult", [False, True])
+async def test_null_undoes_allow_mult_on_the_default_type(client, allow_mult):
+    async def update_default(properties):
+        body = json.dumps({"props": properties}).encode()
+        assert (await client.ask("PUT", "/types/default/props", JSON, body)).status == 204
+        return await properties_of(client)
+
+    changed = await update_default({"allow_mult": allow_mult, "notfound_ok": False})
+    assert changed["conflict_policy"] != "causal"
+    undone = await update_default({"allow_mult": None})
+    assert (undone["conflict_policy"], undone["notfound_ok"]) == ("causal", False)
+    assert undone["allow_mult"] is False
+    await make_conflict(client)
+    assert await shown(client) == ["a", "b"]
+    assert await update_default({"allow_mult": allow_mult}) == changed
+
+
+def test_allow_mult_cannot_be_unset_while_older_nodes_may_run():
+    registry = PropertyRegistry({}, {})
+    with pytest.raises(BadRequest, match="dynamo cluster upgrade"):
+        registry.change_fact(Bucket(b"default", b""), {"allow_mult": None}, NodeId("n1"))

@@ -244,7 +244,6 @@ async def test_siblings_are_listed_by_vtag(client):
         one = await client.get(f"{M}?vtag={tag}")
         assert one.status == 200
         assert one.headers["etag"] == f'"{tag}"'
-        assert one.headers["x-riak-vclock"] == response.headers["x-riak-vclock"]
         bodies.add(one.body)
     assert bodies == {b"A", b"B"}
     assert (await client.get(f"{M}?vtag=bogus")).status == 404

@@ -54,6 +54,7 @@ async def test_bucket_reports_retry_support(node, client, send, path, consistent
     before_ms = node.cluster_ms()
     found = json.loads((await client.get(path.replace("keys/k", "retries"))).body)
     assert before_ms <= found.pop("time_ms") <= node.cluster_ms()
+    assert found.pop("conflict_policy") == ("consistent" if consistent else "causal")
     assert found == {"supported": True, "consistent": consistent, "window_ms": 30_000}
 
 

@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from dynamo.storage.disk.mounts import network_file_system
-from dynamo.system.files import read_mount_table
+from dynamo.system.files import parse_mountinfo, read_mount_table
 
 SAMPLE = r"""
 22 28 0:21 / /proc rw,relatime - proc proc rw
@@ -35,11 +35,11 @@ SAMPLE = r"""
     ],
 )
 def test_innermost_mount_determines_file_system(path, kind):
-    assert network_file_system(Path(path), SAMPLE) == kind
+    assert network_file_system(Path(path), parse_mountinfo(SAMPLE)) == kind
 
 
 def test_empty_mount_table_returns_none():
-    assert network_file_system(Path("/srv"), "") is None
+    assert network_file_system(Path("/srv"), parse_mountinfo("")) is None
 
 
 @pytest.mark.linux
