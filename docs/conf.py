@@ -32,7 +32,7 @@ def _add_navigation(_app: Sphinx, page: str, source: list[str]) -> None:
     """The navigation follows the index of the manual, so no second list of pages is kept."""
     if page != root_doc:
         return
-    source[0] += _contents("Manual", ["Index <docs/README>"])
+    source[0] += _contents("Manual", ["docs/quickstart", "Index <docs/README>"])
     for section in (ROOT / "docs/README.md").read_text().split("\n## ")[1:]:
         heading = section.partition("\n")[0]
         # A link to a section of a page is a cross-reference, not an entry.

@@ -2,7 +2,7 @@
 
 An HTML comment above a code block determines how the block is tested:
 
-    <!-- try -->                  run this shell or Python block, which must succeed
+    <!-- try -->                  run this shell, Python or JavaScript block, which must succeed
     <!-- try, exits with 3 -->    run it, and expect this exit status
     <!-- shows -->                the expected output; `...` matches any text within a line, or
                                   any number of lines if it is on a line of its own
@@ -25,6 +25,7 @@ import asyncio
 import json
 import os
 import re
+import shlex
 import signal
 import sys
 from contextlib import AsyncExitStack, suppress
@@ -42,6 +43,7 @@ DESIGN = [ROOT / "ARCHITECTURE.md", *sorted((ROOT / "docs/design").glob("*.md"))
 PAGES = [README, *sorted(set((ROOT / "docs").rglob("*.md")) - set(DESIGN))]
 
 INDEX = ROOT / "docs/README.md"
+QUICK_START = ROOT / "docs/quickstart.md"
 
 REPEATS_MAX = 20
 
@@ -84,6 +86,8 @@ class Trial(NamedTuple):
         first = re.findall(r"<!-- first: (.*) -->", self.directions)
         for status in re.findall(r"<!-- goes on after status (\d+) -->", self.directions):
             first.append(f"set +e; trap '[ $? = {status} ] || exit 125' ERR")
+        if self.language == "js":
+            commands = f"node --input-type=module --eval {shlex.quote(commands)}"
         return "\n".join([*first, commands])
 
     def is_shown_by(self, printed: str) -> bool:
@@ -212,15 +216,19 @@ async def test_readme_inline_commands_run_after_the_first_example(tmp_path: Path
 
 @pytest.mark.timeout(600)
 async def test_readme_update_merges_siblings_on_a_plain_cluster(tmp_path: Path) -> None:
-    """Without the demo's partition, the writes conflict by sending the same context."""
+    """Without the demo's partition, the writes conflict by sending the same context.
+
+    One of them expires, so the merge must keep the permanence of the other.
+    """
     conflict, merge, *_ = _trials(README)
     writes = [line for line in conflict.commands.splitlines() if "-X PUT" in line]
+    writes[0] = writes[0].replace("?w=2", "?w=2&ttl_s=600")
     read = "curl -s http://127.0.0.1:8098/buckets/carts/keys/ann/versions"
     racing = [
         f'context=$({read} | grep -o \'"context":"[^"]*"\')',
         *(write.replace("'{", "'{'$context',") for write in writes),
     ]
-    merged = merge._replace(shown='{"values":[{"value":"milk,tea",...}],"context":...}')
+    merged = merge._replace(shown='{"values":[{"value":"milk,tea",..."ttl_s":0...}],"context":...}')
     await _check_on_one_cluster([Trial("\n".join(racing), "..."), merged], tmp_path)
 
 
@@ -287,6 +295,11 @@ def test_tour_runs_directly_after_readme_on_the_same_cluster() -> None:
 
 def test_index_lists_every_page() -> None:
     assert set(PAGES) - {README, INDEX} - set(_indexed()) == set()
+
+
+def test_quick_start_is_indexed_first_and_has_at_most_600_words() -> None:
+    assert _indexed()[0] == QUICK_START
+    assert len(QUICK_START.read_text().split()) <= 600
 
 
 def test_readme_and_several_pages_have_runnable_blocks() -> None:

@@ -20,6 +20,28 @@ _PATH_STYLES = re.compile(r"Old(?=Object|Buckets|BucketProperties)|Typed|WholePa
 
 _LOCATIONS = {"path": "Path parameters", "query": "Query parameters", "header": "Request headers"}
 
+_GROUPS = {
+    "read options": "r pr node_confirms basic_quorum notfound_ok n_val sloppy_quorum timeout",
+    "write options": "w dw pw node_confirms sync_on_write asis n_val sloppy_quorum timeout",
+    "tracking headers": "X-Dynamo-Session X-Request-Id X-Dynamo-Epoch",
+    "conditions": "If-None-Match If-Match If-Unmodified-Since",
+    "retry headers": "Idempotency-Key X-Dynamo-Attempt",
+    "metadata headers": (
+        "Content-Encoding Link X-Riak-Meta-Note X-Riak-Index-Name_bin X-Riak-Index-Year_int"
+    ),
+}
+"""Parameters that occur together. An endpoint that accepts a whole group names the group."""
+
+_UNIVERSAL_ERRORS = ("400", "401", "403", "414", "426", "429", "503")
+_BODY_ERRORS = ("408", "413")
+_WRITE_ERRORS = ("507",)
+
+_VARIANTS = {"NotFound": "key", "LevelTooLow": "feature level", "WriteUnavailable": "write"}
+"""By response name, the labels that distinguish a common error from another with its status."""
+
+_REPORT = "The report, based on this node's view of the cluster."
+_POST_ALIAS = re.compile(r"This is equivalent to (\w+), but proxies do not retry it by default\.")
+
 
 def openapi_file():
     """The document as JSON, with one line per operation or component so that diffs are readable."""
@@ -47,15 +69,17 @@ def http_reference_page():
         _INTRODUCTION,
         document["info"]["description"].strip(),
     ]
-    parts.append(
-        "Every GET endpoint also supports HEAD. Each endpoint lists its own responses; the"
-        " [common errors](#common-errors)\nare described once."
-    )
+    parts += _conventions()
+    errors = _common_errors(endpoints, components)
     for tag in document["tags"]:
         parts += [f"## {tag['name']}", tag["description"]]
-        for requests, operation in endpoints:
-            if tag["name"] in operation["tags"]:
-                parts += _endpoint_section(requests, operation, components)
+        tagged = [endpoint for endpoint in endpoints if tag["name"] in endpoint[1]["tags"]]
+        reports = [endpoint for endpoint in tagged if _is_plain_report(*endpoint)]
+        if reports:
+            parts += _reports_section(reports)
+        for endpoint in tagged:
+            if endpoint not in reports:
+                parts += _endpoint_section(*endpoint, components, errors)
     for location, heading in _LOCATIONS.items():
         rows = [
             (f"`{one['name']}`", _describe_values(one["schema"]), one["description"])
@@ -67,13 +91,8 @@ def http_reference_page():
         (f"`{name}`", one["description"]) for name, one in sorted(components["headers"].items())
     ]
     parts += ["## Response headers", format_table(("Name", "Description"), rows)]
-    errors = {
-        (f"`{status}`", _resolve(response, components)["description"])
-        for _, operation in endpoints
-        for status, response in operation["responses"].items()
-        if "$ref" in response
-    }
-    parts += ["## Common errors", format_table(("Status", "Description"), sorted(errors))]
+    rows = sorted((label, description) for (_, description), label in errors.items())
+    parts += ["## Common errors", format_table(("Status", "Description"), rows)]
     rows = [
         (f"`{code}`", f"`{one['status']}`", one["description"])
         for code, one in document["x-error-codes"].items()
@@ -91,6 +110,38 @@ def http_reference_page():
     return "\n\n".join(parts) + "\n"
 
 
+def _common_errors(endpoints, components):
+    """By status and description, the label of each response that endpoints share."""
+    labels = {}
+    for _, operation in endpoints:
+        for status, response in operation["responses"].items():
+            if "$ref" in response:
+                variant = _VARIANTS.get(response["$ref"].rpartition("/")[2])
+                label = f"`{status}` ({variant})" if variant else f"`{status}`"
+                labels[status, _resolve(response, components)["description"]] = label
+    return labels
+
+
+def _conventions():
+    groups = (f"* {name}: {_code_list(members.split())}" for name, members in _GROUPS.items())
+    return [
+        "## How to read the entries",
+        "Every GET endpoint also supports HEAD. Where an entry lists POST after PUT or DELETE, the"
+        " requests are\nequivalent, but proxies do not retry POST by default. A body that is given"
+        " as a schema name, such as\n`Versions`, has the media type `application/json`.",
+        "Every endpoint can return these [common errors](#common-errors):"
+        f" {_code_list(_UNIVERSAL_ERRORS)}.\nAn endpoint with a request body adds"
+        f" {' and '.join(f'`{status}`' for status in _BODY_ERRORS)}, and one with a method other"
+        f" than GET adds {_code_list(_WRITE_ERRORS)}.\nAn entry lists any other common errors by"
+        " status, and describes the responses that are specific to it.\nThe body of such a"
+        " specific error is `text/plain` unless the entry says otherwise.",
+        "### Parameter groups",
+        "The entries refer to these groups of [query parameters](#query-parameters) and\n"
+        "[request headers](#request-headers) by name:",
+        "\n".join(groups),
+    ]
+
+
 def _group_equivalent_operations(document):
     """Each operation with the request lines of all its path styles, in the document's order."""
     requests, operations = defaultdict(list), {}
@@ -100,34 +151,120 @@ def _group_equivalent_operations(document):
                 name = _PATH_STYLES.sub("", operation["operationId"])
                 requests[name].append(f"{method.upper()} {path}")
                 operations.setdefault(name, operation)
-    return [(requests[name], operation) for name, operation in operations.items()]
+    endpoints = [(requests[name], operation) for name, operation in operations.items()]
+    return _merge_post_aliases(endpoints)
 
 
-def _endpoint_section(requests, operation, components):
+def _merge_post_aliases(endpoints):
+    """Add the request lines of each POST that stands for PUT or DELETE to that endpoint."""
+    by_request = {requests[0]: (requests, operation) for requests, operation in endpoints}
+    for requests, operation in endpoints:
+        if alias := _POST_ALIAS.fullmatch(_details(operation)):
+            path = requests[0].removeprefix("POST ").removesuffix("/delete")
+            original_requests, original = by_request[f"{alias[1]} {path}"]
+            for part in ("parameters", "requestBody", "responses", "x-permissions"):
+                if operation.get(part) != original.get(part):
+                    raise ValueError(f"{requests[0]} and {alias[1]} have different {part}")
+            original_requests += requests
+            del by_request[requests[0]]
+    return list(by_request.values())
+
+
+def _details(operation):
+    return operation["description"].removeprefix(f"{operation['summary']}.").strip()
+
+
+def _is_plain_report(requests, operation):
+    """Whether an endpoint has one path, takes no parameters, and returns nothing but a report."""
+    responses = operation["responses"]
+    return (
+        len(requests) == 1
+        and not operation.get("parameters")
+        and responses.keys() == {"200", *_UNIVERSAL_ERRORS}
+        and responses["200"]["description"] == _REPORT
+        and all("$ref" in responses[status] for status in _UNIVERSAL_ERRORS)
+    )
+
+
+def _reports_section(reports):
+    by_grants = defaultdict(list)
+    for (request,), operation in reports:
+        body = _describe_content(operation["responses"]["200"])
+        row = (f"`{request}`", operation["description"], body)
+        by_grants[_code_list(operation.get("x-permissions", ()))].append(row)
+    yield "### Reports"
+    yield (
+        "These endpoints take no parameters, and return `200` with a report. Every report is based"
+        " on this node's\nview of the cluster."
+    )
+    others = []
+    for grants, rows in by_grants.items():
+        if grants == "`dynamo.observe`":
+            yield f"The following reports require the grant {grants}:"
+            yield format_table(("Request", "Description", "Body"), rows)
+        else:
+            others += [(*row, grants or "None") for row in rows]
+    yield "The remaining reports require different grants:"
+    yield format_table(("Request", "Description", "Body", "Required grants"), others)
+
+
+def _endpoint_section(requests, operation, components, common_errors):
     yield f"### {operation['summary']}"
     yield "\n".join(["```text", *requests, "```"])
-    if details := operation["description"].removeprefix(f"{operation['summary']}.").strip():
+    if details := _details(operation):
         yield details
     parameters = [_resolve(one, components) for one in operation.get("parameters", [])]
     facts = {
-        f"[{_LOCATIONS[location]}](#{_LOCATIONS[location].lower().replace(' ', '-')})": _code_list(
-            one["name"] for one in parameters if one["in"] == location
+        f"[{_LOCATIONS[location]}](#{_LOCATIONS[location].lower().replace(' ', '-')})": (
+            _name_parameters([one["name"] for one in parameters if one["in"] == location])
         )
         for location in ("query", "header")
     }
     facts["Request body"] = _describe_content(operation.get("requestBody", {}))
     facts["Required grants"] = _code_list(operation.get("x-permissions", ()))
-    responses = operation["responses"].items()
-    facts["[Common errors](#common-errors)"] = _code_list(
-        status for status, response in responses if "$ref" in response
-    )
+    facts |= _describe_responses(requests[0], operation, components, common_errors)
     yield "\n".join(f"* {label}: {text}" for label, text in facts.items() if text)
-    rows = [
-        (f"`{status}`", response["description"], _describe_content(response))
-        for status, response in responses
-        if "$ref" not in response
-    ]
-    yield format_table(("Status", "Description", "Body"), rows)
+
+
+def _name_parameters(names):
+    groups = [group for group, members in _GROUPS.items() if set(members.split()) <= set(names)]
+    grouped = {name for group in groups for name in _GROUPS[group].split()}
+    labels = [f"[{group}](#parameter-groups)" for group in groups]
+    return ", ".join(labels + [f"`{name}`" for name in names if name not in grouped])
+
+
+def _describe_responses(request, operation, components, common_errors):
+    """By label, an endpoint's own responses, followed by what the conventions do not imply."""
+    responses = operation["responses"]
+    implied = {
+        *_UNIVERSAL_ERRORS,
+        *(_BODY_ERRORS if "requestBody" in operation else ()),
+        *(() if request.startswith("GET ") else _WRITE_ERRORS),
+    }
+    if missing := implied - responses.keys():
+        raise ValueError(f"{request} does not return {sorted(missing)}, unlike similar endpoints")
+    facts, others, statuses_by_body = {}, [], defaultdict(list)
+    for status, response in responses.items():
+        resolved = _resolve(response, components) if "$ref" in response else response
+        description, body = resolved["description"], _describe_content(response)
+        if int(status) >= 400 and body == "`text/plain`":
+            body = ""
+        if label := common_errors.get((status, description)):
+            if status not in implied:
+                others.append(label)
+            if body:
+                statuses_by_body[body].append(status)
+        elif description == _REPORT:
+            facts[f"`{status}`"] = f"The [report](#reports), as {body}."
+        else:
+            facts[f"`{status}`"] = f"{description} Body: {body}." if body else description
+    facts["Other [common errors](#common-errors)"] = ", ".join(others)
+    if statuses_by_body:  # an endpoint that reports its errors as JSON
+        usual = max(statuses_by_body, key=lambda body: len(statuses_by_body[body]))
+        del statuses_by_body[usual]
+        facts["Body of common errors"] = usual
+        facts |= {f"Body of {_code_list(some)}": body for body, some in statuses_by_body.items()}
+    return facts
 
 
 def _resolve(part, components):
@@ -136,12 +273,12 @@ def _resolve(part, components):
 
 
 def _describe_content(body):
-    """The media types of a body, with the schema name of each JSON form."""
+    """The media types of a body, in which a JSON form is given as the name of its schema."""
     forms = []
     for media_type, form in body.get("content", {}).items():
         schema = form.get("schema", {}).get("$ref", "").rpartition("/")[2]
         is_named = schema and media_type == "application/json"
-        forms.append(f"`{media_type}` (`{schema}`)" if is_named else f"`{media_type}`")
+        forms.append(f"`{schema}`" if is_named else f"`{media_type}`")
     return ", ".join(forms)
 
 

@@ -28,12 +28,17 @@ from `dynamo`, as in `from dynamo import Client`. For a tutorial with examples, 
 
 The signatures are those of the asyncio client, and also apply to the
 [blocking client](#blocking-client). Times are in seconds if their name ends in `_s`, and in
-milliseconds if it ends in `_ms`. `T` is the value type of a bucket's codec."""
+milliseconds if it ends in `_ms`. `T` is the value type of a bucket's codec. A class that is
+marked "not exported" appears only within other results, and cannot be imported from `dynamo`."""
 
 _BLOCKING = """\
 Each blocking class has the same methods, parameters and exceptions as its asyncio counterpart. Call
 the methods without `await`, and use `with` and `for` instead of `async with` and `async for`.
 Objects obtained from a blocking client, such as its buckets, are also blocking."""
+
+_REPORTS = """\
+These methods take no arguments and return a `JsonObject`, as in
+`await client.health()`."""
 
 _TOPICS = {
     "Connecting": "Client",
@@ -50,7 +55,7 @@ _TOPICS = {
         Put""",
     "Listings and queries": """
         Client.list_buckets BucketClient.list_keys BucketClient.count_keys BucketClient.query
-        BucketClient.query_page Page BucketClient.list_conflicts""",
+        BucketClient.query_page Page BucketClient.range BucketClient.list_conflicts""",
     "Watches": "BucketClient.watch WatchStatus",
     "Data types": """
         BucketClient.counter BucketClient.set BucketClient.map BucketClient.hll
@@ -60,11 +65,7 @@ _TOPICS = {
         BucketClient.flush Client.ensure_bucket_type Client.create_bucket_type
         Client.activate_bucket_type Client.update_bucket_type Client.bucket_type
         Client.bucket_types""",
-    "Monitoring": """
-        Client.health Client.stats Client.members Client.gossip Client.ring Client.placement
-        Client.bucket_sizes
-        Client.hints Client.wait_for_hints Client.tombstones Client.divergence Client.hidden_writes
-        Client.traffic Client.rights Client.each""",
+    "Monitoring": "Client.wait_for_hints Client.divergence Client.each",
     "Inspecting keys and requests": """
         BucketClient.locate BucketClient.local BucketClient.clocks Receipt""",
     "Membership and upgrades": """
@@ -78,6 +79,11 @@ _TOPICS = {
 
 Exceptions, blocking classes and type aliases are found automatically.
 """
+
+_REPORT_METHODS = """
+    health stats members gossip ring placement bucket_sizes hints tombstones hidden_writes traffic
+    rights"""
+"""The methods of `Client` that share a signature, and are therefore described in one list."""
 
 _CONSTRUCTED_BY_USERS = {"Client", "Codec", "Increment", "Members", "Put", "Session", "Value"}
 
@@ -105,6 +111,7 @@ def python_reference_page():
     topics = {heading: names.split() for heading, names in _TOPICS.items()}
     topics["Exceptions"] = list(errors)
     listed = {name for names in topics.values() for name in names}
+    listed |= {f"Client.{name}" for name in _REPORT_METHODS.split()}
     blocking = {name: get_args(classes[name].__orig_bases__[0])[0] for name in _blocking_names()}
     if missing := classes.keys() - listed - blocking.keys():
         raise LookupError(f"add {', '.join(sorted(missing))} to _TOPICS in {__name__}")
@@ -120,7 +127,11 @@ def python_reference_page():
     counterparts = [(f"`{cls.__name__}`", f"`{name}`") for name, cls in blocking.items()]
     introductions = {
         "Blocking client": [_BLOCKING, format_table(("asyncio", "Blocking"), counterparts)],
-        "Exceptions": ["\n".join(f"{'  ' * depth}* `{name}`" for name, depth in errors.items())],
+        "Monitoring": [_REPORTS, "\n".join(map(_describe_report, _REPORT_METHODS.split()))],
+        "Exceptions": [
+            "Each exception inherits from the one under which it is listed.",
+            "\n".join(f"{'  ' * depth}* `{name}`" for name, depth in errors.items()),
+        ],
     }
 
     contents = "\n".join(f"* [{one}](#{_anchor(one)})" for one in [*sections, "Type aliases"])
@@ -184,12 +195,39 @@ def _class_entries(cls, listed):
     if cls.__name__ in _blocking_names():
         return
     for name, method in _methods(cls).items():
-        if (full_name := f"{cls.__name__}.{name}") not in listed | _INTERNAL:
+        full_name = f"{cls.__name__}.{name}"
+        is_described = _is_plain_property(method) or _first_heir(method) not in (None, cls)
+        if full_name not in listed | _INTERNAL and not is_described:
             yield full_name, _describe_method(cls, method)
     for name in dict.fromkeys(re.findall(r"\w+", " ".join(field_types(cls).values()))):
         nested = getattr(sys.modules[cls.__module__], name, None)
         if name not in _EXPORTED and _is_package_class(nested):
             yield from _class_entries(nested, listed)
+
+
+def _is_plain_property(method):
+    """Whether a member is a property that needs no more than an item in the list of attributes."""
+    is_property = "property" in map(ast.unparse, method.node.decorator_list)
+    return is_property and not method.docstring.sections
+
+
+def _first_heir(method):
+    """The data type under which a method is described, if several of them inherit it."""
+    heirs = [
+        cls
+        for cls in (dynamo.CounterKey, dynamo.SetKey, dynamo.MapKey, dynamo.HllKey)
+        if any(one.node is method.node for one in _methods(cls).values())
+    ]
+    return heirs[0] if len(heirs) > 1 else None
+
+
+def _shared_methods(cls):
+    """An item for each method that is described under another data type."""
+    for name, method in _methods(cls).items():
+        if (heir := _first_heir(method)) not in (None, cls):
+            returns = _return_type(cls, method)
+            result = "" if returns == _return_type(heir, method) else f", but returns `{returns}`"
+            yield f"`{name}`: Works like `{heir.__name__}.{name}`{result}."
 
 
 def _is_package_class(value):
@@ -216,10 +254,14 @@ def _describe_class(cls):
         yield _code_block("\n".join(format_signature(name, form) for form in forms))
     yield from definition.docstring.paragraphs
     bases = [ast.unparse(base) for base in definition.node.bases]
-    if shown := [f"`{base}`" for base in bases if base in _EXPORTED or issubclass(cls, Exception)]:
+    if issubclass(cls, Exception):  # the tree of exceptions shows the exported bases
+        shown = [f"`{base}`" for base in bases if base not in _EXPORTED]
+    else:
+        shown = [f"`{base}`" for base in bases if base in _EXPORTED]
+    if shown:
         yield f"Inherits from {' and '.join(shown)}."
     if name not in _EXPORTED:
-        yield "This class appears only within other results, and is not exported from `dynamo`."
+        yield "Not exported."
     for constructor in constructors:
         if constructor.docstring.paragraphs:
             yield "**Constructor**"
@@ -228,6 +270,7 @@ def _describe_class(cls):
         yield from _titled_list("Members", _enum_members(cls))
     else:
         yield from _titled_list("Keys" if issubclass(cls, dict) else "Attributes", _attributes(cls))
+    yield from _titled_list("Shared methods", list(_shared_methods(cls)))
 
 
 def _enum_members(cls):
@@ -245,18 +288,39 @@ def _attributes(cls):
     descriptions = dict(re.sub(r"\bnull\b", "None", item).split(": ", 1) for item in items)
     if missing := types.keys() - descriptions.keys():
         raise LookupError(f"describe {', '.join(sorted(missing))} in {cls.__name__}'s docstring")
-    return [
+    if cls.__name__ in _CONSTRUCTED_BY_USERS - {"Codec"}:  # the constructor shows their types
+        types = {}
+    fields = [
         f"`{name}` (`{types[name]}`): {text}" if name in types else f"`{name}`: {text}"
         for name, text in descriptions.items()
     ]
+    properties = [
+        _item(f"`{name}` (`{_return_type(cls, method)}`, read-only)", method.docstring)
+        for name, method in _methods(cls).items()
+        if _is_plain_property(method) and f"{cls.__name__}.{name}" not in _INTERNAL
+    ]
+    return fields + properties
+
+
+def _return_type(cls, method):
+    returns = format_type(method.node.returns, method.module)
+    if "_V" in returns:  # the data types inherit their methods from a generic class
+        return returns.replace("_V", ast.unparse(class_definition(cls).node.bases[0].slice))
+    return returns
+
+
+def _describe_report(name):
+    method = _methods(dynamo.Client)[name]
+    signature = _describe_method(dynamo.Client, method)[0]
+    if signature != _code_block(f"async def {name}() -> JsonObject") or method.docstring.sections:
+        raise LookupError(f"move Client.{name} from _REPORT_METHODS to _TOPICS in {__name__}")
+    return "* " + _item(f"`Client.{name}()`", method.docstring)
 
 
 def _describe_method(cls, method):
     node = method.node
     decorators = [ast.unparse(decorator) for decorator in node.decorator_list]
-    returns = format_type(node.returns, method.module)
-    if "_V" in returns:  # the data types inherit their methods from a generic class
-        returns = returns.replace("_V", ast.unparse(class_definition(cls).node.bases[0].slice))
+    returns = _return_type(cls, method)
     # An asynchronous generator is called without `await`, like a function that returns an iterator.
     is_awaited = inspect.iscoroutinefunction(getattr(cls, node.name))
     name = f"{'async def' if is_awaited else 'def'} {node.name}"

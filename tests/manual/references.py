@@ -167,6 +167,23 @@ def _split_options(context, common):
     return [option for name, option in options.items() if name not in shared], shared
 
 
+def _describe_own_options(context, contexts, common):
+    """A command's own options. Those that an earlier command has too are described only there."""
+    own, _ = _split_options(context, common)
+    references = []
+    for earlier in contexts[: contexts.index(context)]:
+        same = [option for option in own if option in _split_options(earlier, common)[0]]
+        if len(same) > 1 and not _is_fault_verb(earlier):
+            own = [option for option in own if option not in same]
+            names = ", ".join(declaration for declaration, _ in same)
+            references.append((names, f"As for {_link_command(earlier)}."))
+    return _bullets(own + references)
+
+
+def _link_command(context):
+    return f"[`{context.command_path}`](#{context.command_path.replace(' ', '-')})"
+
+
 def _name_options(names):
     connects = set(_CONNECTION_OPTIONS) <= set(names)
     others = [f"`{name}`" for name in names if not (connects and name in _CONNECTION_OPTIONS)]
@@ -198,24 +215,39 @@ def _fault_verbs(contexts, common, inherited):
     for context in filter(_is_fault_verb, contexts):
         own, shared = _split_options(context, common)
         shared = _name_options([name for name in shared if name not in inherited])
-        parts = [context.command.get_short_help_str(200), shared and f"Options: {shared}."]
-        parts += [f"{declaration}: {meaning}" for declaration, meaning in own]
-        items.append((f"`{context.info_name} {_arguments(context)}`", " ".join(parts)))
-    return items and ["These subcommands inject a [fault](faults.md):", _bullets(items)]
+        parts = [f"{shared}."] if shared else []
+        parts += [f"{declaration}: {' '.join(meaning.split())}" for declaration, meaning in own]
+        usage = f"* `{context.info_name} {_arguments(context)}`"
+        items.append(f"{usage}: {' '.join(parts)}" if parts else usage)
+    introduction = "These subcommands inject a [fault](faults.md), and take the following options:"
+    return items and [introduction, "\n".join(items)]
+
+
+def _earlier_twin(context, contexts):
+    """An earlier command with the same help, arguments and options, if there is one."""
+
+    def describe(one):
+        return _text(one.command.help), _arguments(one), _options(one)
+
+    earlier = contexts[: contexts.index(context)]
+    return next((one for one in earlier if describe(one) == describe(context)), None)
 
 
 def _sections(context, contexts, common, inherited=()):
     """A command and its subcommands. What all of these take is stated once, at the group."""
     command, arguments = context.command, _arguments(context)
-    own, shared = _split_options(context, common)
+    _, shared = _split_options(context, common)
     shared = [name for name in shared if name not in inherited]
     below = [one for one in contexts if one.parent is context]
     taken = [_split_options(one, common)[1] for one in below]
     of_all = [name for name in common if taken and all(name in names for names in taken)]
     yield f"{'#' * min(len(context.command_path.split()), 3)} {context.command_path}"
+    if twin := _earlier_twin(context, contexts):
+        yield f"Works like {_link_command(twin)}."
+        return
     yield arguments and f"Arguments: `{arguments}`"
     yield _text(command.help)
-    yield _bullets(own)
+    yield _describe_own_options(context, contexts, common)
     yield shared and f"Options: {_name_options(shared)}."
     yield of_all and f"Options for all subcommands: {_name_options(of_all)}."
     yield _text(command.epilog)

@@ -1,5 +1,6 @@
 """The reference pages match the code."""
 
+import json
 import re
 from collections import Counter
 
@@ -43,6 +44,15 @@ def test_cli_reference_lists_every_option():
         for option in context.command.params:
             if isinstance(option, click.Option) and not option.hidden:
                 assert max(option.opts, key=len) in page, (context.command_path, option.opts)
+
+
+def test_http_reference_lists_every_request():
+    page = (DOCS / "reference/http-api.md").read_text()
+    paths = json.loads((DOCS / "reference/openapi.json").read_text())["paths"]
+    requests = {f"{method.upper()} {path}" for path in paths for method in paths[path]}
+    # A request is in the code block of an entry, or in a table of reports.
+    listed = set(re.findall(r"^(?:\| `)?([A-Z]+ /[^`\s]*)", page, re.M))
+    assert listed == {request for request in requests if not request.startswith("HEAD ")}
 
 
 def test_python_reference_documents_every_exported_name():
