@@ -39,7 +39,7 @@ def run(*command):
 async def write_data(program, version, home, base_port):
     node = SingleNode(home, base_port, has_redis=version >= (0, 2), tombstone_collection=False)
     at_node = "--node", node.url
-    create_options = at_node if version >= (0, 2) else (*at_node, "--allow-unknown")
+    create_options = at_node if (0, 2) <= version < (0, 14) else (*at_node, "--allow-unknown")
     async with node.running(program) as connection:
         if version >= (0, 2):
             print(run(*program, "cluster", "upgrade", "--yes", *at_node), end="")

@@ -163,7 +163,8 @@ async def _write_objects(node, prefix):
 
 async def _write_properties(node, prefix):
     properties = {"allow_mult": True, "notfound_ok": False, "r": "all", "colour": ["red", 1]}
-    await node.send_json("PUT", f"/buckets/{prefix}/props", {"props": properties})
+    path = f"/buckets/{prefix}/props?allow_unknown=true"
+    await node.send_json("PUT", path, {"props": properties})
     return [["properties", f"/buckets/{prefix}", list(properties)]]
 
 
@@ -242,6 +243,22 @@ async def _write_consistent_objects(node, prefix):
     return [["object", path], ["properties", "/types/consistent", ["consistent"]]]
 
 
+async def _write_with_the_default_policy(node, prefix):
+    path = f"/buckets/{prefix}-default/keys"
+    for key in "siblings", "overwritten", "half-deleted":
+        await node.send("PUT", f"{path}/{key}", b"read")
+        context = {"X-Riak-Vclock": (await node.get_json(f"{path}/{key}/versions"))["context"]}
+        await node.send("PUT", f"{path}/{key}", b"first", TEXT | context)
+        if key == "half-deleted":
+            await node.send("DELETE", f"{path}/{key}", headers=context)
+        else:
+            await node.send("PUT", f"{path}/{key}", b"second", TEXT | context)
+    await node.send("PUT", f"{path}/overwritten", b"only")
+    await node.send("PUT", f"{path}/claimed", b"winner", TEXT | {"If-None-Match": "*"})
+    keys = "siblings", "overwritten", "half-deleted", "claimed"
+    return [["object", f"{path}/{key}"] for key in keys]
+
+
 _WRITERS = (
     ((0, 1), _write_objects),
     ((0, 1), _write_properties),
@@ -252,5 +269,6 @@ _WRITERS = (
     ((0, 3), _write_sorted_set),
     ((0, 4), _write_list),
     ((0, 6), _write_consistent_objects),
+    ((0, 14), _write_with_the_default_policy),
 )
 """Each part of the sample, with the first release that can write it."""

@@ -33,6 +33,7 @@ class Write(NamedTuple):
     seen: frozenset[str] = frozenset()
     ttl_s: float | None = None
     remaining: frozenset[str] = frozenset()
+    is_fresh: bool = True
 
 
 class Read(NamedTuple):
@@ -168,6 +169,37 @@ def check_register(history):
             overtaken = [
                 old for old in overtaken if old.name in winners or _may_still_run(old, event)
             ]
+
+
+def check_overwrites(history):
+    """Yield the violations of a key with the default policy, whose writes send no context.
+
+    A write during a fault may become a sibling, but a fresh one replaces every acknowledged value.
+    """
+    written = set()
+    acknowledged = set()
+    replaced = set()
+    latest = None
+    candidates = {None}  # the latest acknowledged write, and those that may have replaced it
+    abandoned = []
+    for event in history:
+        if isinstance(event, Write):
+            written.add(event.name)
+            if event.is_acknowledged:
+                latest = event.name
+                candidates = {old.name for old in abandoned if _may_still_run(old, event)}
+                if event.is_fresh:
+                    replaced |= acknowledged
+                acknowledged.add(event.name)
+            else:
+                abandoned.append(event)
+            candidates.add(event.name)
+            continue
+        yield from (f"never written: {name}" for name in event.names - written)
+        if event.is_fresh:
+            if not candidates & {None, *event.names}:
+                yield f"lost: {latest}"
+            yield from (f"resurrected: {name}" for name in event.names & replaced)
 
 
 def _may_still_run(abandoned, event):

@@ -17,7 +17,9 @@ from tests.deployment.soak.checker import Read, Write, check_watch, ends_with_st
 from tests.deployment.soak.protocols import (
     PATIENT_S,
     HttpConnection,
+    HttpDefault,
     HttpEventStream,
+    HttpOverwrites,
     HttpRegister,
     HttpSiblings,
     RedisRegister,
@@ -48,6 +50,13 @@ WORKLOADS = (
     (HttpSiblings, EXPIRING),
     (RedisRegister, EXPIRING),
 )
+DEFAULT_POLICY_WORKLOADS = (
+    (HttpDefault, SMALL),
+    (HttpDefault, EXPIRING),
+    (HttpOverwrites, SMALL),
+)
+"""These begin after the upgrade, because the previous release has another default policy."""
+
 IMPATIENT_SHARES = (0, 0.2)
 """Each workload has a client that always waits, and one that often has a very short timeout."""
 
@@ -179,7 +188,9 @@ class Client:
             else:
                 remaining = names_of(self._connection.delete_versions(key))
             is_acknowledged = True
-        write = Write(name, is_acknowledged, began_s, time.monotonic(), seen, ttl_s, remaining)
+        ended_s = time.monotonic()
+        is_fresh = began_s >= self._load.healthy_since_s
+        write = Write(name, is_acknowledged, began_s, ended_s, seen, ttl_s, remaining, is_fresh)
         self._histories[key].append(write)
         self._latest_writes[key] = write
 
@@ -211,19 +222,26 @@ class Load:
     """All clients. Their reads must be fresh from `healthy_since_s`."""
 
     def __init__(self, front):
-        # The load begins on the previous release, so neither bucket can rely on the default policy.
         front.do("""dynamo bucket update files '{"allow_mult": false}'""")
         front.do("""dynamo bucket update baskets '{"allow_mult": true}'""")
-        authority = front.do("cat shop/ca.pem")
-        login = front.do("cat shop/logins/app.login").strip()
+        self._authority = front.do("cat shop/ca.pem")
+        self._login = front.do("cat shop/logins/app.login").strip()
         self.namespace = front.namespace
         self.healthy_since_s = math.inf
-        self.create_stream = partial(HttpEventStream, authority, login)
-        self.clients = [
-            Client(self, protocol(authority, login), profile, share)
-            for (protocol, profile), share in product(WORKLOADS, IMPATIENT_SHARES)
+        self.create_stream = partial(HttpEventStream, self._authority, self._login)
+        self.clients = []
+        self.add_clients(WORKLOADS)
+
+    @property
+    def watches(self):
+        return [watch for client in self.clients for watch in client.watches]
+
+    def add_clients(self, workloads):
+        """They take part from the next call of `running` or `watching`."""
+        self.clients += [
+            Client(self, protocol(self._authority, self._login), profile, share)
+            for (protocol, profile), share in product(workloads, IMPATIENT_SHARES)
         ]
-        self.watches = [watch for client in self.clients for watch in client.watches]
 
     @contextmanager
     def running(self):

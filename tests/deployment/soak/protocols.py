@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 from http.client import HTTPResponse
 
 from tests.deployment.guide import FRONTS
-from tests.deployment.soak.checker import check_register, check_siblings
+from tests.deployment.soak.checker import check_overwrites, check_register, check_siblings
 
 PATIENT_S = 15
 
@@ -96,10 +96,10 @@ class HttpRegister(HttpConnection):
 
     def put(self, key, value, ttl_s):
         query = f"&ttl_s={ttl_s}" if ttl_s else ""
-        self._request("PUT", f"/buckets/files/keys/{key}", value, (204,), query=query)
+        self._request("PUT", f"/buckets/{self.bucket}/keys/{key}", value, (204,), query=query)
 
     def delete(self, key):
-        self._request("DELETE", f"/buckets/files/keys/{key}", b"", (204, 404))
+        self._request("DELETE", f"/buckets/{self.bucket}/keys/{key}", b"", (204, 404))
 
 
 class HttpSiblings(HttpConnection):
@@ -121,7 +121,7 @@ class HttpSiblings(HttpConnection):
 
     def delete(self, key):
         header = f"X-Riak-Vclock: {self._context}\r\n"
-        self._request("DELETE", f"/buckets/baskets/keys/{key}", b"", (204, 404), header)
+        self._request("DELETE", f"/buckets/{self.bucket}/keys/{key}", b"", (204, 404), header)
 
     def delete_versions(self, key):
         """Delete the values that were read, and return those that remain."""
@@ -131,8 +131,26 @@ class HttpSiblings(HttpConnection):
 
     def _request_versions(self, method, key, entry, statuses):
         body = json.dumps(entry).encode() if entry else b""
-        _, content = self._request(method, f"/buckets/baskets/keys/{key}/versions", body, statuses)
+        path = f"/buckets/{self.bucket}/keys/{key}/versions"
+        _, content = self._request(method, path, body, statuses)
         return json.loads(content)
+
+
+class HttpDefault(HttpSiblings):
+    """A bucket with the default policy. A write sends the context of the preceding read."""
+
+    bucket = "notes"
+
+
+class HttpOverwrites(HttpRegister):
+    """A bucket with the default policy. A write sends no context."""
+
+    bucket = "pages"
+    check = staticmethod(check_overwrites)
+
+    def read(self, key):
+        _, content = self._request("GET", f"/buckets/pages/keys/{key}/versions", b"", (200, 404))
+        return values_of(json.loads(content))
 
 
 class HttpEventStream(HttpConnection):

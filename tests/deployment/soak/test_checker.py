@@ -4,6 +4,7 @@ from tests.deployment.soak.checker import (
     TOO_LARGE,
     Read,
     Write,
+    check_overwrites,
     check_register,
     check_siblings,
     check_watch,
@@ -43,6 +44,25 @@ def read_at(time_s, *names, is_fresh=True):
 )
 def test_checker_reports_exactly_the_wrong_reads(check, history, violations):
     assert list(check(history)) == violations
+
+
+@pytest.mark.parametrize(
+    ("history", "violations"),
+    [
+        ([PUT_A, PUT_B, Read({"b"})], []),
+        ([PUT_A, PUT_B, Read({"a", "b"})], ["resurrected: a"]),
+        ([PUT_A, PUT_B._replace(is_fresh=False), Read({"a", "b"})], []),
+        ([PUT_A, PUT_B._replace(is_fresh=False), Read({"a"})], ["lost: b"]),
+        ([PUT_A, DELETE_A, Read({"a"})], ["resurrected: a"]),
+        ([PUT_A, unanswered(PUT_B), Read({"b"}), Read(set())], ["lost: a"]),
+        ([PUT_A, unanswered(DELETE_A), Read({"a"}), Read(set())], []),
+        ([unanswered(PUT_A), PUT_B._replace(began_s=1), Read({"a"})], []),
+        ([unanswered(PUT_A), PUT_B._replace(began_s=11), Read({"a"})], ["lost: b"]),
+        ([Read({"a"}, is_fresh=False)], ["never written: a"]),
+    ],
+)
+def test_overwrite_may_become_a_sibling_only_during_a_fault(history, violations):
+    assert list(check_overwrites(history)) == violations
 
 
 def test_hidden_sibling_counts_as_lost():

@@ -13,7 +13,7 @@ from tests.benchmarks.figures import tell
 from tests.deployment.guide import FRONTS, booted_for_upgrade, run_section, upgrade
 from tests.deployment.hosts import until
 from tests.deployment.soak.cluster import ADDRESSES, NODES, SLOW_ENDS, Cluster
-from tests.deployment.soak.load import LARGE, Load
+from tests.deployment.soak.load import DEFAULT_POLICY_WORKLOADS, LARGE, Load
 from tests.support.releases import BAD_LOG, PREVIOUS_RELEASE
 
 SOAK_S = 20 * 60
@@ -76,6 +76,7 @@ def test_upgraded_deployment_keeps_its_data_and_releases_its_resources(debian, t
             load.healthy_since_s = time.monotonic() + SETTLE_S
             with load.watching():
                 time.sleep(WARM_UP_S)
+        load.add_clients(DEFAULT_POLICY_WORKLOADS)
         before = cluster.measure_idle_resources()
         warm_up_counts = {client: client.counts.copy() for client in load.clients}
 
