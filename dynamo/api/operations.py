@@ -39,7 +39,7 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.ids import Key
 from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
-from dynamo.errors import BadRequest, DynamoError, OutcomeUnknown, RequestError
+from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, OutcomeUnknown, RequestError
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateRequest
 from dynamo.node.node import Node
 from dynamo.node.requests.phases import ENDED
@@ -47,6 +47,11 @@ from dynamo.node.requests.scope import RequestScope
 
 _ONLY_READ: Final = (READ_KEY,)
 _MEMBER_BYTES: Final = 256  # memory overhead of each decoded member or field
+
+_REPEATS_TIMED_OUT: Final = (
+    "request timed out while repeating reads to keep their order; if the keys change often, read"
+    " fewer of them at once, or set the database's independent_keys property"
+)
 
 Step: TypeAlias = tuple[Key, Sequence[Operation]]
 """One update of a key, or one read if all its operations are a `ReadKey`."""
@@ -165,6 +170,8 @@ class OperationRunner:
                 done[at] = result
                 if isinstance(result, DynamoError):
                     rounds.record_failure(at)
+                if repeats_until_s is not None and type(result) is DeadlineExceeded:
+                    done[at] = DeadlineExceeded(_REPEATS_TIMED_OUT, definite=True)
             results.clear()
             if repeats_until_s is None:
                 repeats_until_s = clock_s() + timeout_s

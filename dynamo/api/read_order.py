@@ -14,6 +14,8 @@ A result is not fresh in these cases:
 
 Every round keeps at least one result, so a hot key cannot starve a pipeline. After the second
 round, each reads at most twice as many keys as the one before has kept, so n reads cost at most 4n.
+Many hot keys still take up to one round each. Wider rounds gain little, because the read of a key
+that is being written may have to go through its coordinator, and so delays its whole round.
 """
 
 import math

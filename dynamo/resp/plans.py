@@ -1,7 +1,8 @@
 """Runs the key operations (`CommandPlan`) of several commands as one batch, and renders replies."""
 
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import accumulate
+from itertools import accumulate, groupby
+from operator import itemgetter
 
 from dynamo.api.operations import Done, Step, combined_error_of, is_read
 from dynamo.api.pipeline_order import PipelineOrder
@@ -23,7 +24,7 @@ async def run(
     in_order: bool = False,
 ) -> Iterable[Reply]:
     """Run the plans, and render replies lazily. A plan's operations on a key form one update."""
-    of_plans = [_key_requests(plan) for plan in plans]
+    of_plans = [_key_requests(plan, in_order=in_order) for plan in plans]
     key_requests = [key_request for some in of_plans for key_request in some]
     keeps_order = any(
         is_list_push(operation) or type(operation) is Script
@@ -108,12 +109,18 @@ def failure_reply(client: RedisClient, error: Failure | DynamoError) -> Failure:
     return error_reply_for(error, counts_machines=counts_machines)
 
 
-def _key_requests(plan: CommandPlan) -> list[Step]:
+def _key_requests(plan: CommandPlan, *, in_order: bool) -> list[Step]:
     """Group a plan's operations by key.
 
     Keys with a list push or a script come last, because a push waits for the writes before it. Each
     such key is placed by its last push, or by its last script if it has no push.
+
+    With `in_order`, a plan that only reads keeps its order: the second `a` in `MGET a b a` must be
+    at least as recent as `b`.
     """
+    if in_order and len(plan.steps) > 2 and not may_write(plan):
+        runs = groupby(plan.steps, key=itemgetter(0))
+        return [(key, [operation for _, operation in steps]) for key, steps in runs]
     by_key: dict[Key, list[Operation]] = {}
     for key, operation in plan.steps:
         by_key.setdefault(key, []).append(operation)
@@ -133,9 +140,9 @@ def render_plan_reply(
         return plan.render(done[0])
     if (error := combined_error_of(key_requests, done)) is not None:
         return failure_reply(client, error)
-    by_key = {
-        key: iter(outcomes)
-        for (key, _), outcomes in zip(key_requests, done, strict=True)
-        if not isinstance(outcomes, DynamoError)
-    }
-    return plan.render([next(by_key[key]) for key, _ in plan.steps])
+    by_key: dict[Key, list[Outcome]] = {}
+    for (key, _), outcomes in zip(key_requests, done, strict=True):
+        if not isinstance(outcomes, DynamoError):
+            by_key.setdefault(key, []).extend(outcomes)
+    rest = {key: iter(outcomes) for key, outcomes in by_key.items()}
+    return plan.render([next(rest[key]) for key, _ in plan.steps])

@@ -77,11 +77,10 @@ def reads_out_of_order(seed, style):
             connection = RedisConnection(world, node)
             while not writer.done():
                 first = max(len(states) - 2, 0)
+                keys = rng.choices(KEYS, k=5)
                 if rng.random() < 0.5:
-                    keys = rng.choices(KEYS, k=5)
                     values = await connection.ask(*[f"GET {key}" for key in keys])
                 else:
-                    keys = rng.sample(KEYS, k=len(KEYS))
                     [values] = await connection.ask(("MGET", *keys))
                 judged += 1
                 if not is_in_order(states[first:], keys, values):
@@ -156,6 +155,32 @@ def test_keys_that_always_change_cannot_starve_a_pipeline(monkeypatch):
         assert await redis(world, first, *[f"GET {number}" for number in range(40)]) == [None] * 40
 
     assert len(reads) <= 4 * 40
+
+
+def test_timeout_of_repeated_reads_names_the_remedy(monkeypatch):
+    monkeypatch.setattr(ReadRounds, "record_result", lambda *_arguments: None)
+
+    @story(replace(THREE, weather=LatencyProfile(base_s=(0.025, 0.025), spike_share=0)))
+    async def _(world, first, *_others):
+        [reply] = await redis(world, first, ("MGET", *map(str, range(200))))
+        assert reply.startswith("TRYAGAIN")
+        assert "independent_keys" in reply
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [["MGET a b a"], ["EXISTS a b a"], ["MULTI", "GET a", "GET b", "GET a", "EXEC"]],
+    ids=lambda commands: commands[0],
+)
+def test_key_that_a_command_names_twice_is_read_again_after_a_recent_write(commands, read_keys):
+    @story()
+    async def _(world, first, *_others):
+        await redis(world, first, "SET a 1")
+        await asyncio.sleep(1)
+        await redis(world, first, "SET b 2")
+        assert (await redis(world, first, *commands))[-1] in (["1", "2", "1"], 3)
+
+    assert Counter(read_keys) == {"a": 2, "b": 1}
 
 
 def test_independent_keys_are_read_once(read_keys):
