@@ -182,7 +182,9 @@ class LowerLayers:
             can_split_repairs=self._slow_link_sender.can_split_repairs,
         )
         self._handlers: HandlerTable = {}
-        self._lost_flushes = LostFlushCheck(view, self.stores.refill, self.links.gossip)
+        self._lost_flushes = LostFlushCheck(
+            ctx, view, self.stores.refill, self._votes, self.links.gossip, epochs.send
+        )
         self.dispatch = RequestDispatcher(
             view,
             objects,

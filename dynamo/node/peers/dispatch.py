@@ -32,8 +32,8 @@ from dynamo.rpc.messages.base import Request
 from dynamo.storage.objects import ObjectStore
 
 
-class WriteCheck(Protocol):
-    """Refuses writes between this node and its peers (`extensions/flush/lost_flushes.py`)."""
+class FlushCheck(Protocol):
+    """Refuses requests that could miss a flush (`extensions/flush/lost_flushes.py`)."""
 
     has_passed: bool
 
@@ -54,7 +54,7 @@ class RequestDispatcher:
         objects: ObjectStore,
         epochs: EpochSynchroniser,
         rollback_check: RollbackCheck,
-        lost_flushes: WriteCheck,
+        lost_flushes: FlushCheck,
         to_peer: Send,
         handlers: Handlers,
     ) -> None:
@@ -85,12 +85,15 @@ class RequestDispatcher:
         ):
             self._loop.call_soon(on_reply, node, rollback_check.refusal_error())
             return
-        if not is_mine:
-            lost_flushes = self._lost_flushes
-            if not lost_flushes.has_passed and (refusal := lost_flushes.refusal_of(request)):
+        lost_flushes = self._lost_flushes
+        if not lost_flushes.has_passed:
+            # Its own copy must not count for a read, and its peers' copies not for its writes.
+            is_checked = not request.is_write if is_mine else request.is_write
+            if is_checked and (refusal := lost_flushes.refusal_of(request)):
                 self._loop.call_soon(on_reply, node, refusal)
-            else:
-                self._send_to_peer(node, request, timeout_s, on_reply, lane)
+                return
+        if not is_mine:
+            self._send_to_peer(node, request, timeout_s, on_reply, lane)
             return
         incoming = IncomingCall(node, self._loop.time() + timeout_s, partial(on_reply, node))
         hints = self.awaited_hints

@@ -10,7 +10,7 @@ from dynamo.node.membership.restore import RestoredBackupCheck
 from dynamo.node.membership.rollback_check import RollbackCheck
 from dynamo.node.part import Handler, Handlers, IncomingCall
 from dynamo.node.peers.cold_reads import defer_if_space_short, handle_when_fetched
-from dynamo.node.peers.dispatch import WriteCheck
+from dynamo.node.peers.dispatch import FlushCheck
 from dynamo.node.peers.epochs import EpochSynchroniser
 from dynamo.node.peers.hint_wait import HintWait
 from dynamo.rpc.messages.base import EpochCheck, Request
@@ -27,7 +27,7 @@ class InboundRequestGate:
         objects: ObjectStore,
         epochs: EpochSynchroniser,
         rollback_check: RollbackCheck,
-        lost_flushes: WriteCheck,
+        lost_flushes: FlushCheck,
         own: OwnMemberRecord,
         restore: RestoredBackupCheck,
         handlers: Handlers,

@@ -34,6 +34,7 @@ from dynamo.errors import (
     CodecError,
     DeadlineExceeded,
     DynamoError,
+    NotReady,
     QuorumError,
     StaleEpoch,
 )
@@ -397,7 +398,20 @@ class SlowPathRead:
                 return
         what, needed, got = self._tally.shortfall()
         self._trace_lost_quorum()
-        self.done.set_exception(QuorumError(what, needed=needed, got=got, definite=True))
+        error = QuorumError(what, needed=needed, got=got, definite=True)
+        if reasons := self._reasons_for_failures():
+            error.reason = "; ".join(sorted(reasons))
+            error.add_note(error.reason)
+        self.done.set_exception(error)
+
+    def _reasons_for_failures(self) -> set[str]:
+        """Why nodes that have answered do not count towards the quorum."""
+        reasons = {str(reply) for reply in self.failures().values() if type(reply) is NotReady}
+        return reasons | {
+            f"{node} may have lost data, and does not count until it is repaired (see `dynamo"
+            " status`)"
+            for node in self._refilling_nodes
+        }
 
     def _trace_lost_quorum(self) -> None:
         if self._trace_recorder is not None:
