@@ -104,7 +104,8 @@ _CLASSES: dict[int, type[DynamoError]] = {
 
 def to_failed(error: DynamoError) -> Failed:
     """The reply for a request that failed with `error`."""
-    text = error.reason if isinstance(error, OutOfSpace) else str(error)
+    # The message of a quorum error follows from its fields, so its text carries the reason.
+    text = error.reason if isinstance(error, QuorumError) and error.reason else str(error)
     return Failed(
         code=_code_of(error),
         # Texts may quote bytes of a client that are not valid UTF-8.
@@ -125,6 +126,7 @@ def to_error(failed: Failed) -> DynamoError:
     is not, because it is always decoded and checked before it is shown.
     """
     error: DynamoError
+    text = failed.text[:TEXT_CHARS_MAX]
     if failed.code in (FailureCode.QUORUM, FailureCode.OUT_OF_SPACE):
         error = QuorumError(
             failed.what[:TEXT_CHARS_MAX],
@@ -133,9 +135,11 @@ def to_error(failed: Failed) -> DynamoError:
             definite=failed.definite,
         )
         if failed.code == FailureCode.OUT_OF_SPACE:
-            error = out_of_space(error, failed.text[:TEXT_CHARS_MAX])
+            error = out_of_space(error, text)
+        elif text != str(error):
+            error.reason = text
     else:
-        error = _CLASSES.get(failed.code, RequestError)(failed.text[:TEXT_CHARS_MAX])
+        error = _CLASSES.get(failed.code, RequestError)(text)
         error.definite = failed.definite
     if isinstance(error, RequestError):
         error.acks = min(max(failed.acks, 0), N_MAX)

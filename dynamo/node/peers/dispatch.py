@@ -88,7 +88,7 @@ class RequestDispatcher:
         lost_flushes = self._lost_flushes
         if not lost_flushes.has_passed:
             # Its own copy must not count for a read, and its peers' copies not for its writes.
-            is_checked = not request.is_write if is_mine else request.is_write
+            is_checked = (is_mine and not request.is_write) or (not is_mine and request.is_write)
             if is_checked and (refusal := lost_flushes.refusal_of(request)):
                 self._loop.call_soon(on_reply, node, refusal)
                 return

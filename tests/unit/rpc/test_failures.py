@@ -58,6 +58,14 @@ def test_quorum_error_keeps_counts(definite: bool) -> None:
     assert str(arrived) == "PW-value unsatisfied: 1/3"
     assert (arrived.what, arrived.needed, arrived.got, arrived.definite) == ("PW", 3, 1, definite)
     assert arrived.acks == 2
+    assert arrived.reason == ""
+
+
+def test_quorum_error_keeps_reason() -> None:
+    error = QuorumError("R", needed=2, got=1, definite=True)
+    error.reason = "n2 lost its disk"
+    arrived = across(error)
+    assert (str(arrived), arrived.reason) == ("R-value unsatisfied: 1/2", "n2 lost its disk")
 
 
 @pytest.mark.parametrize("definite", [False, True])
