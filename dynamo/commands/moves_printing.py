@@ -41,7 +41,12 @@ def print_move_status(status: MoveStatus) -> None:
         notes.append(
             ("waiting", "for all nodes to confirm that earlier writes span enough machines")
         )
-    if silent := ",".join(wait.node for wait in status.waits if wait.reason == "does not answer"):
+    awaited = [wait.node for wait in status.waits if wait.reason == "does not answer"]
+    if status.needs_removal:
+        for node in awaited:
+            remove = suggested_command_line("remove", node)
+            notes.append(("", f"if {node} will never return: {remove}"))
+    elif silent := ",".join(awaited):
         dead = suggested_command_line("cluster", "change", "--dead", silent)
         notes.append(("", f"if {silent} will never return: {dead}"))
     needed = status.majority.needed

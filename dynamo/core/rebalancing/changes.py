@@ -20,6 +20,7 @@ from dynamo.core.rebalancing.lanes import Alignment, can_align, default_alignmen
 from dynamo.core.rebalancing.move_progress import ClusterMoveProgress, estimate_replica_bytes
 from dynamo.core.rebalancing.next_placement import (
     has_avoidable_shared_machine,
+    has_too_few_staying_members,
     with_enough_staying_members,
 )
 from dynamo.core.rebalancing.quorum_unit import UnitName, switched_placement
@@ -199,8 +200,8 @@ def _members_after(
             members[mate] = members[mate]._replace(zone=zone)
     if dead and not changes.leave:
         members = with_enough_staying_members(members, survey.placement)
-    left = sum(seat.takes_partitions for seat in members.values())
-    if left < min(n, len(survey.placement.staying_members)):
+    if has_too_few_staying_members(members, survey.placement):
+        left = sum(seat.takes_partitions for seat in members.values())
         or_else = (
             ". If a node only lost its disk, no plan is needed: start it with an empty data"
             " directory"

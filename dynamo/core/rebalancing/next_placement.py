@@ -145,6 +145,13 @@ def with_enough_staying_members(
     return needed
 
 
+def has_too_few_staying_members(
+    members: dict[NodeId, PlacementMember], placement: Placement
+) -> bool:
+    """Whether keys would have fewer replicas with these members than they have now."""
+    return len(_staying_nodes(members)) < min(placement.n_max, len(placement.staying_members))
+
+
 def has_avoidable_shared_machine(
     replicas: Iterable[Replicas], members: Mapping[NodeId, PlacementMember]
 ) -> bool:

@@ -22,6 +22,10 @@ from dynamo.core.rebalancing.move_progress import (
     estimate_replica_bytes,
     median_copy_bytes_per_s,
 )
+from dynamo.core.rebalancing.next_placement import (
+    has_too_few_staying_members,
+    with_enough_staying_members,
+)
 from dynamo.core.rebalancing.votes import voters_needed
 
 ASSUMED_BYTES_PER_S: Final = 5_000_000
@@ -120,6 +124,8 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
         resize_due: Whether the placement has yet to be adjusted for a changed `n_val` or a new
             bucket type.
         quorum_unit_pending: Whether a requested switch to machine quorums has yet to finish.
+        needs_removal: Whether the nodes that do not answer can be given up only by removing them,
+            because a plan that declares them dead would lack a majority or leave too few members.
         notes: Warnings, such as that the new nodes take load from only some zones or machines.
     """
 
@@ -139,6 +145,7 @@ class MoveStatus(msgspec.Struct, frozen=True, kw_only=True):
     notes: list[str] = []
     waiting_machines: dict[NodeId, str] = {}
     quorum_unit_pending: bool = False
+    needs_removal: bool = False
 
     @property
     def is_settled(self) -> bool:
@@ -218,7 +225,17 @@ def move_status_of(
         quorum_unit_pending=placement.quorum_unit is QuorumUnit.MACHINE_PENDING
         and not has_default_unit,
         notes=_notes(placement),
+        needs_removal=_needs_removal(survey, {wait.node for wait in waits} - told.keys()),
     )
+
+
+def _needs_removal(survey: ClusterMoveProgress, silent: Set[NodeId]) -> bool:
+    """Whether `changes.py` would reject a plan that declares these members dead."""
+    if not silent:
+        return False
+    members = {node: seat for node, seat in survey.members.items() if node not in silent}
+    members = with_enough_staying_members(members, survey.placement)
+    return not survey.has_voter_quorum or has_too_few_staying_members(members, survey.placement)
 
 
 def preview_of(plan: str, after: Placement, told: Mapping[NodeId, MoveProgress]) -> PlanPreview:

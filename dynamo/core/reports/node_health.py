@@ -277,12 +277,14 @@ class MoveSummary(Struct, frozen=True, kw_only=True):
         partitions: The number of partitions being transferred.
         waits: The nodes that are blocking the rebalance, each with the reason.
         lacks_majority: Whether too few members are reachable to decide the next placement.
+        needs_removal: Whether a plan that declares the unreachable nodes dead would be rejected.
         left_s: The estimated time until the rebalance completes, or null if unknown.
     """
 
     partitions: int = 0
     waits: Mapping[NodeId, str] = {}
     lacks_majority: bool = False
+    needs_removal: bool = False
     left_s: Amount | None = None
 
 

@@ -106,10 +106,11 @@ def _with_rebalance_advice(to_do: str, seen: HealthSummary) -> str:
     awaited = sorted(node for node in seen.away if node in moving.waits)
     if not awaited or moving.lacks_majority:
         return to_do
-    return (
-        f"{to_do} If {list_nodes(awaited)} will never return, unblock the rebalance with"
-        f" `dynamo cluster change --dead {','.join(awaited)}`."
-    )
+    commands = f"`dynamo cluster change --dead {','.join(awaited)}`"
+    if moving.needs_removal:
+        commands = " and ".join(f"`dynamo remove {node}`" for node in awaited)
+    condition = f"If {list_nodes(awaited)} will never return"
+    return f"{to_do} {condition}, unblock the rebalance with {commands}."
 
 
 def _cause(seen: HealthSummary, n: int) -> tuple[str, str]:

@@ -224,6 +224,7 @@ class ClusterReports(Part):
                 partitions=len(status.moves),
                 waits={wait.node: wait.reason for wait in status.waits},
                 lacks_majority=status.majority.reached < status.majority.needed,
+                needs_removal=status.needs_removal,
                 left_s=status.left_s,
             )
         return MoveSummary(partitions=len(placement.targets))

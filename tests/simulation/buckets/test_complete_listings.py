@@ -8,9 +8,11 @@ from itertools import combinations
 import pytest
 
 from chaos.simulation.world import WorldOptions, until
+from dynamo.commands.moves_printing import print_move_status
 from dynamo.core.cluster.levels import LEVEL_MAX, LEVEL_MIN
 from dynamo.core.ids import Bucket
 from dynamo.core.rebalancing.changes import MembershipChanges
+from dynamo.errors import BadRequest
 from dynamo.node.extensions.coverage.empty_gateways import CHECK_INTERVAL_S
 from dynamo.node.extensions.coverage.hint_survey import WAIT_S_MAX
 from dynamo.node.repair.hint_finder import HintFinder
@@ -224,6 +226,26 @@ def check_increase_of_n_val(*, level=LEVEL_MAX, is_holder_down=False):
 @pytest.mark.parametrize("is_holder_down", [False, True])
 def test_increase_of_n_val_waits_for_older_hints(level, is_holder_down):
     check_increase_of_n_val(level=level, is_holder_down=is_holder_down)
+
+
+@pytest.mark.parametrize("nodes", [3, 4])
+def test_status_names_the_command_that_unblocks_an_increase_of_n_val(nodes, capsys):
+    async def program(world, _ports):
+        await set_n_val(world, 2)
+        world.crash("n3")
+        await set_n_val(world, 3)
+        print_move_status(await world.call("n1", lambda node: node.reports.moves.get()))
+        advice = capsys.readouterr().out
+        assert ("dynamo remove n3" in advice) == (nodes == 3) != ("--dead n3" in advice)
+        if nodes == 3:
+            with pytest.raises(BadRequest, match="only 2 would remain"):
+                await change_membership(world, MembershipChanges(dead=["n3"]))
+            await world.call("n1", lambda node: node.removal.remove("n3", even_if_up=False))
+        else:
+            await change_membership(world, MembershipChanges(dead=["n3"]))
+        await until(lambda: not is_resizing(world), within_s=60)
+
+    with_cluster(program, nodes=nodes)
 
 
 def test_planted_bug_raises_n_val_despite_older_hints():

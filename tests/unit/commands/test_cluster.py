@@ -121,7 +121,7 @@ async def test_status_reports_required_operator_actions(node):
     answers(node, STATUS, move_status_of(surveyed(LEAVING, silent=["n3", "n4"], n5={}, n6=ASKS)))
     done = await run(node, "status")
     assert done.exit_code == 0
-    for fact in "0 of 24", "n4 (24 partitions)", "--dead n3,n4", "no majority", "--join n6":
+    for fact in "0 of 24", "n4 (24 partitions)", "remove n4", "no majority", "--join n6":
         assert fact in done.output
 
 

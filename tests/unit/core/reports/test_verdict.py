@@ -97,6 +97,13 @@ def test_majority_is_told_how_to_unblock_a_rebalance_that_waits_for_a_dead_node(
     assert ("`dynamo cluster change --dead n3`" in verdict.to_do) == has_majority
 
 
+def test_removal_is_advised_if_the_dead_node_cannot_be_declared_dead():
+    moving = MoveSummary(partitions=9, waits={"n3": "does not answer"}, needs_removal=True)
+    to_do = judge_health(situation(down=["n3"], moving=moving)).to_do
+    assert "`dynamo remove n3`" in to_do
+    assert "--dead" not in to_do
+
+
 def test_all_findings_are_listed_worst_first():
     verdict = judge_health(situation(down=["n3"], n2={"room_bytes": 0}))
     assert [finding.sentence[:2] for finding in (verdict, *verdict.also)] == ["n2", "n3"]
