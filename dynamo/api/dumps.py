@@ -27,13 +27,14 @@ from dynamo.core.dumps.decisions import RestoreRules, decide
 from dynamo.core.dumps.roll_back import ROLL_BACK_LEVEL
 from dynamo.core.dumps.states import DumpedState, iter_validated_states
 from dynamo.core.dumps.tombstone_hold import TombstoneHold
+from dynamo.core.dumps.unfinished import RollBackRecord
 from dynamo.core.dumps.verdicts import OUTCOMES, Outcome, Verdict
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import Bucket, decode_bucket, decode_key, encode_bucket
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.regions.region_config import prefixes_overlap
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
-from dynamo.errors import BadRequest, NotReady, OutcomeUnknown, Overloaded, UnknownBucketType
+from dynamo.errors import BadRequest, NotReady, Overloaded, UnknownBucketType
 from dynamo.node.membership.lone_founder import why_cluster_is_unconfirmed
 from dynamo.node.node import Node
 from dynamo.system.times import format_time
@@ -204,39 +205,60 @@ class DumpService:
     async def _prepare_roll_back(self, request: RestoreKeysRequest) -> RestoredKeys:
         """Begin or continue a roll-back. Returns the response, without verdicts."""
         self._view.require_level(ROLL_BACK_LEVEL, "a roll-back")
-        restorer = self._node.dump_restorer
-        now_ms = self._node.cluster_ms()
-        is_page = bool(request.keys or request.pieces)
-        before_ms = request.before_ms
-        held_since_ms = 0
-        if request.undelete and not (request.dry_run or request.completes):
-            hold = TombstoneHold.read(self._view.facts.get)
-            if is_page and before_ms is not None and hold.has_lapsed_after(before_ms, now_ms):
-                raise _forgotten_deletes_error(before_ms)
-            held_since_ms = (await restorer.hold_tombstones(now_ms)).since_ms
-        began_ms = None
-        if before_ms is None:
-            began_ms = await restorer.begin_roll_back(request, now_ms)
-            if began_ms is not None and began_ms < held_since_ms:
-                raise _forgotten_deletes_error(began_ms)
-            before_ms = now_ms if began_ms is None else began_ms
-        response = RestoredKeys([], before_ms, is_continued=began_ms is not None)
-        if is_page or request.completes:
+        response = RestoredKeys([], request.before_ms)
+        if request.completes:
             return response
+        restorer = self._node.dump_restorer
+        now_ms = restorer.confirmed_now_ms()
+        hold = TombstoneHold.read(self._view.facts.get).extended(now_ms)
+        if request.held_since_ms is not None and not hold.continues(request.held_since_ms):
+            raise _forgotten_deletes_error(request.before_ms or request.held_since_ms)
+        has_begun = bool(request.keys or request.pieces) or request.held_since_ms is not None
+        if request.before_ms is None or not has_begun:
+            return await self._begin_roll_back(request, hold, now_ms)
+        await self._hold_tombstones(request, hold)
+        return response
+
+    async def _begin_roll_back(
+        self, request: RestoreKeysRequest, hold: TombstoneHold, now_ms: int
+    ) -> RestoredKeys:
+        """Handle the first request of a run, which may continue an unfinished roll-back."""
         generations = {bucket: one.number for bucket, one in self._view.generations.known.items()}
+        record = RollBackRecord(self._view.facts.get, request, generations)
+        before_ms = request.before_ms
+        began_ms = record.began_ms if before_ms is None else None
+        if began_ms is not None and request.undelete:
+            if record.predates_flush:
+                raise _flush_error("a selected bucket", began_ms)
+            if began_ms < hold.since_ms:
+                raise _forgotten_deletes_error(began_ms)
+        held_since_ms = await self._hold_tombstones(request, hold)
+        if began_ms is not None:
+            before_ms = began_ms
+        elif before_ms is None:
+            before_ms = now_ms
+            if not request.dry_run:
+                await self._node.dump_restorer.publish(record.beginning_fact(now_ms))
         # A write that is to be undone may still be in a hint.
         behind = await self._node.dump_reader.wait_for_hints()
-        return replace(response, behind=behind, generations=generations)
+        return RestoredKeys([], before_ms, behind, began_ms is not None, generations, held_since_ms)
+
+    async def _hold_tombstones(
+        self, request: RestoreKeysRequest, hold: TombstoneHold
+    ) -> int | None:
+        """Publish `hold` and return its start, if the roll-back needs it."""
+        if request.dry_run or not request.undelete:
+            return None
+        if hold != TombstoneHold.read(self._view.facts.get):
+            await self._node.dump_restorer.publish(hold.to_fact())
+        return hold.since_ms
 
     def _require_no_flush(self, request: RestoreKeysRequest) -> None:
         for bucket, number in request.generations.items():
             known = self._view.generations.known.get(bucket)
             if known is not None and known.number != number:
                 name = b"/".join(decode_bucket(bucket)).decode(errors="replace")
-                raise BadRequest(
-                    f"{name} was flushed during the roll-back; to restore its keys anyway, run the"
-                    " command again, and to leave it empty, select other buckets with --bucket"
-                )
+                raise _flush_error(name, request.before_ms or 0)
 
     async def _validate_states(self, request: RestoreKeysRequest) -> dict[bytes, DumpedState]:
         """The dumped states, by their keys in the current generation of their buckets."""
@@ -272,8 +294,7 @@ class DumpService:
                 ]
             )
         verdicts = await self._node.dump_restorer.restore_page(states, request, self._origin)
-        if generations.known and not all(map(generations.is_in_current_generation, states)):
-            raise OutcomeUnknown("a bucket was flushed during the restore: restore the page again")
+        self._node.dump_restorer.require_current_generation(states)
         return verdicts
 
     async def _predict(
@@ -304,6 +325,14 @@ class DumpService:
             else:
                 break
         return verdicts
+
+
+def _flush_error(bucket_name: str, began_ms: int) -> BadRequest:
+    return BadRequest(
+        f"{bucket_name} was flushed during the roll-back; to restore its keys anyway, pass"
+        f" --before={format_time(began_ms)}, and to leave them out, omit --undelete or select other"
+        " buckets with --bucket"
+    )
 
 
 def _forgotten_deletes_error(began_ms: int) -> BadRequest:

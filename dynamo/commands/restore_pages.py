@@ -1,6 +1,7 @@
 """Sends the selected keys of a dump to the cluster, one page at a time."""
 
 import hashlib
+import time
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -22,6 +23,7 @@ from dynamo.core.dumps.contents import (
     encode,
 )
 from dynamo.core.dumps.frames import FrameReader
+from dynamo.core.dumps.tombstone_hold import RENEWAL_MS
 from dynamo.core.ids import Bucket, bucket_and_type_prefixes
 from dynamo.errors import CodecError
 from dynamo.system.times import format_time
@@ -79,6 +81,7 @@ class RestoreRun:
         may_lack: the pages so far may lack acknowledged writes.
         gaps: the nodes and buckets that they may lack.
         generations: the generations of the flushed buckets when a roll-back began.
+        sent_s: when the last request was sent, by the monotonic clock.
     """
 
     keys: KeyFilter
@@ -94,12 +97,15 @@ class RestoreRun:
     may_lack: bool = False
     gaps: DumpGaps = field(default_factory=DumpGaps)
     generations: dict[bytes, int] = field(default_factory=dict)
+    sent_s: float = 0.0
 
     async def run(self, urls: list[str], reader: FrameReader, buckets: set[Bucket]) -> None:
         """Restore the selected keys. `buckets` are those that are known to have any."""
         header = self._selected_header(reader.header)
+        selections = reader.header.selection, self.keys.selection
+        narrowest = max(selections, key=lambda one: len(one.encoded_key_prefix()))
         async with DumpClient(urls) as client:
-            request = await self._begin(client, header)
+            request = await self._begin(client, header, narrowest)
             preparation = RestorePreparation(header, self.keep_properties, self.apply_properties)
             properties = PropertyRestorer(client, preparation, dry_run=self.dry_run)
             await properties.begin(buckets)
@@ -115,8 +121,6 @@ class RestoreRun:
                 progress.update(page.cursor.partition, self.report.counts.total())
             self.keys.require_matches()
             if not self.dry_run and (self.roll_back or not self.keys.names):
-                selections = reader.header.selection, self.keys.selection
-                narrowest = max(selections, key=lambda one: len(one.encoded_key_prefix()))
                 await self._send(client, replace(request, completes=narrowest))
 
     def _selected_header(self, header: DumpHeader) -> DumpHeader:
@@ -126,7 +130,9 @@ class RestoreRun:
         entries = [entry for entry in header.buckets if selection.includes(entry.name)]
         return replace(header, selection=selection, buckets=entries)
 
-    async def _begin(self, client: DumpClient, header: DumpHeader) -> RestoreKeysRequest:
+    async def _begin(
+        self, client: DumpClient, header: DumpHeader, selection: KeySelection
+    ) -> RestoreKeysRequest:
         """Check, before anything changes, that the cluster supports the options."""
         request = RestoreKeysRequest(
             origin=header.origin,
@@ -136,8 +142,10 @@ class RestoreRun:
             roll_back=self.roll_back,
             before_ms=self.before_ms,
             selection_id=self.keys.id,
+            key_prefix=selection.encoded_key_prefix(),
             dry_run=self.dry_run,
         )
+        self.sent_s = time.monotonic()
         try:
             response = await client.post("/admin/restore/keys", request, RestoredKeys)
         except Refused as error:
@@ -149,7 +157,7 @@ class RestoreRun:
         self.generations = response.generations
         if response.before_ms is not None:
             self._announce_roll_back(response, format_time(response.before_ms))
-        return replace(request, before_ms=response.before_ms)
+        return replace(request, before_ms=response.before_ms, held_since_ms=response.held_since_ms)
 
     def _announce_roll_back(self, response: RestoredKeys, began_at: str) -> None:
         if self.before_ms is None and not self.dry_run:
@@ -181,6 +189,10 @@ class RestoreRun:
             buckets = {bucket_and_type_prefixes(key)[0] for key in keys}
             generations = {bucket: self.generations.get(bucket, 0) for bucket in buckets}
             request = replace(request, generations=generations)
+        is_renewal_due = time.monotonic() - self.sent_s >= RENEWAL_MS / 1000
+        if request.held_since_ms is not None and is_renewal_due:
+            # The hold must also last while the command reads pages that have no selected keys.
+            await self._send(client, request)
         while keys or pieces:
             part = replace(request, keys=keys, states=[states[key] for key in keys], pieces=pieces)
             verdicts = (await self._send(client, part)).verdicts
@@ -189,5 +201,6 @@ class RestoreRun:
             pieces = []
 
     async def _send(self, client: DumpClient, request: RestoreKeysRequest) -> RestoredKeys:
+        self.sent_s = time.monotonic()
         post = partial(client.post, "/admin/restore/keys", request, RestoredKeys)
         return await retry_request(lambda _has_failed: post(), self.retry_s)

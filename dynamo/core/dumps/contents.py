@@ -323,9 +323,12 @@ class RestoreKeysRequest(Struct, frozen=True, kw_only=True, forbid_unknown_field
         replace: whether the dump wins a conflict with a live key.
         roll_back: replace the values that were written up to `before_ms`.
         before_ms: None in the first request of a roll-back, whose response has the time to use.
+        held_since_ms: from the response to the first request. The request is refused if tombstones
+            may have been collected since. Without keys, it only extends the hold.
         generations: the generations of encoded buckets when the roll-back began. The request is
             refused if one of these buckets has been flushed since.
         selection_id: a hash of the options that select keys, which identifies a roll-back.
+        key_prefix: the encoded prefix of all selected keys of the dump.
         dry_run: change nothing.
         with_siblings: for a dry run, as in `RestoreNotes`.
         completes: all keys of this selection have been restored or rolled back by earlier requests.
@@ -340,10 +343,12 @@ class RestoreKeysRequest(Struct, frozen=True, kw_only=True, forbid_unknown_field
     replace: bool = False
     roll_back: bool = False
     before_ms: _Instant | None = None
+    held_since_ms: _Instant | None = None
     generations: Annotated[dict[bytes, int], Meta(max_length=PAGE_KEYS_MAX)] = field(
         default_factory=dict
     )
     selection_id: Annotated[bytes, Meta(max_length=32)] = b""
+    key_prefix: bytes = b""
     dry_run: bool = False
     with_siblings: Annotated[frozenset[Bucket], Meta(max_length=BUCKETS_MAX)] = frozenset()
     completes: KeySelection | None = None
@@ -358,6 +363,7 @@ class RestoredKeys(Struct, frozen=True):
         behind: when a roll-back begins, the nodes whose latest writes it may fail to read.
         is_continued: `before_ms` is that of an earlier, unfinished roll-back.
         generations: when a roll-back begins, the generations of the buckets that were ever flushed.
+        held_since_ms: when the pause of tombstone collection began, if the roll-back needs one.
     """
 
     verdicts: list[Verdict]
@@ -365,6 +371,7 @@ class RestoredKeys(Struct, frozen=True):
     behind: list[NodeId] = field(default_factory=list)
     is_continued: bool = False
     generations: dict[bytes, int] = field(default_factory=dict)
+    held_since_ms: int | None = None
 
 
 encode = msgspec.msgpack.Encoder().encode

@@ -5,6 +5,7 @@ Once it was collected, the key would look like one that was deleted earlier, and
 
 The pause is a lease in one gossiped fact, so that an abandoned roll-back does not fill the disks.
 Its version is the end of the pause, and its body is the start. Each request extends it.
+Every node obeys it, because the collector of a shared bucket may be in another region.
 """
 
 from collections.abc import Callable
@@ -16,7 +17,7 @@ _NAME: Final = BACKUP + b"holding tombstones"
 _TIME_BYTES: Final = 8
 
 HOLD_MS: Final = 300_000
-_RENEWAL_MS: Final = 60_000
+RENEWAL_MS: Final = 60_000
 
 
 class TombstoneHold(NamedTuple):
@@ -35,13 +36,16 @@ class TombstoneHold(NamedTuple):
         """Whether collection is paused."""
         return now_ms < self.until_ms
 
-    def has_lapsed_after(self, began_ms: int, now_ms: int) -> bool:
-        """Whether the hold has ended since a roll-back began."""
-        return began_ms < self.until_ms <= now_ms
+    def continues(self, since_ms: int) -> bool:
+        """Whether there is no gap between this hold and the one that started at `since_ms`.
+
+        Two nodes may start a hold at the same time, but each hold lasts at least `HOLD_MS`.
+        """
+        return self.since_ms < since_ms + HOLD_MS
 
     def extended(self, now_ms: int) -> "TombstoneHold":
         """The hold after a request. It changes at most once a minute."""
-        if now_ms + HOLD_MS - self.until_ms < _RENEWAL_MS:
+        if now_ms + HOLD_MS - self.until_ms < RENEWAL_MS:
             return self
         return TombstoneHold(self.since_ms if self.is_active(now_ms) else now_ms, now_ms + HOLD_MS)
 

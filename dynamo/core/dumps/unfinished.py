@@ -4,47 +4,71 @@ A roll-back replaces only the values that were written before it began. Without 
 run after an interruption would begin later, and undo the writes that the first run had to keep.
 
 Gossiped facts are never forgotten, so the records reuse a fixed number of facts, called slots. The
-body of a slot is the time at which a roll-back began and its ID, or is empty once that has ended.
+body of a slot is the time at which a roll-back began, a hash of the generations of its buckets at
+that time, and its ID. It is empty once the roll-back has ended.
 """
 
 import hashlib
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Final
 
 from dynamo.core.cluster.facts import BACKUP, Fact
 from dynamo.core.dumps.contents import RestoreKeysRequest, encode
+from dynamo.core.regions.region_config import prefixes_overlap
 
 _NAME_START: Final = BACKUP + b"rolling back/"
 _SLOTS: Final = 256
 _NUMBER_BYTES: Final = 8
+_HASH_BYTES: Final = 16
 
 
 class RollBackRecord:
     """The record of the roll-backs of one dump with one selection of keys."""
 
     def __init__(
-        self, get_fact: Callable[[bytes], Fact | None], request: RestoreKeysRequest
+        self,
+        get_fact: Callable[[bytes], Fact | None],
+        request: RestoreKeysRequest,
+        generations: Mapping[bytes, int],
     ) -> None:
+        """`generations` has the current generation of each encoded bucket that was ever flushed."""
+        selected = [
+            (bucket, number)
+            for bucket, number in sorted(generations.items())
+            if number and prefixes_overlap(bucket, request.key_prefix)
+        ]
+        self._generations_hash = _hash_of(selected)
         names = request.origin.name, request.origin.born_ms, request.dumped_ms, request.selection_id
-        self._id = hashlib.blake2b(encode(names), digest_size=16).digest()
+        self._id = _hash_of(names)
         # The order depends on the ID, so that simultaneous roll-backs prefer different slots.
         slots = [_NAME_START + bytes([(self._id[0] + at) % _SLOTS]) for at in range(_SLOTS)]
         self._slots = [get_fact(name) or Fact(name, b"", b"") for name in slots]
-        self._own = [slot for slot in self._slots if slot.body[_NUMBER_BYTES:] == self._id]
+        self._own = [slot for slot in self._slots if slot.body.endswith(self._id)]
 
     @property
     def began_ms(self) -> int | None:
         """When the unfinished roll-back began, or None if there is none."""
         return min((int.from_bytes(slot.body[:_NUMBER_BYTES]) for slot in self._own), default=None)
 
+    @property
+    def predates_flush(self) -> bool:
+        """Whether a selected bucket has been flushed since the unfinished roll-back began."""
+        return not all(slot.body.endswith(self._generations_hash + self._id) for slot in self._own)
+
     def beginning_fact(self, began_ms: int) -> Fact:
         """The fact that records a new roll-back in a free slot, or else in the oldest one."""
         slot = min(self._slots, key=lambda one: one.body)
-        return _next_version(slot, began_ms.to_bytes(_NUMBER_BYTES) + self._id)
+        return _next_version(
+            slot, began_ms.to_bytes(_NUMBER_BYTES) + self._generations_hash + self._id
+        )
 
     def ending_facts(self) -> list[Fact]:
         """The facts that record the end of the roll-back."""
         return [_next_version(slot, b"") for slot in self._own]
+
+
+def _hash_of(value: object) -> bytes:
+    return hashlib.blake2b(encode(value), digest_size=_HASH_BYTES).digest()
 
 
 def _next_version(slot: Fact, body: bytes) -> Fact:

@@ -5,6 +5,7 @@ import hashlib
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
+from dynamo.core.dumps.tombstone_hold import TombstoneHold
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import check_encoded_key
 from dynamo.core.objects.dead_keys import is_collectable
@@ -63,6 +64,9 @@ class TombstoneState(enum.IntEnum):
 
     ALIVE = 6
     """The node holds the same state, but according to its clock a value has not expired yet."""
+
+    HELD = 7
+    """A roll-back has paused collection in this cluster (`core/dumps/tombstone_hold.py`)."""
 
 
 _SETTLED = int(TombstoneState.SETTLED)
@@ -175,6 +179,8 @@ class TombstoneRequestHandler(Part):
         objects = self._objects
         keys = request.keys
         now_ms = self._cluster_ms()
+        if TombstoneHold.read(self._view.facts.get).is_active(now_ms):
+            return TombstoneStates([int(TombstoneState.HELD)] * len(keys))
         for key in keys:
             self._forget_detached(key)
         storage_keys = objects.storage_keys_of(keys)

@@ -112,7 +112,7 @@ from dynamo.node.pacing import EventDrivenMinimumRate
 from dynamo.node.part import Job, Part
 from dynamo.node.stores.stores import Stores
 from dynamo.node.tombstones.answers import KEYS_MAX, PARTITIONS_MAX, state_clock_digest
-from dynamo.node.tombstones.questions import SETTLING, CollectableKey, LocalTombstoneInquiry
+from dynamo.node.tombstones.questions import HELD, SETTLING, CollectableKey, LocalTombstoneInquiry
 from dynamo.node.tombstones.rounds import ClockPoll, ClockPoller
 from dynamo.storage.tombstones import DeadKeyList, DueEntriesPage
 
@@ -142,7 +142,6 @@ If there are more, the report shows the count of the last scan.
 """
 
 NOT_CHECKED = "not checked yet"
-HELD = "a roll-back with --undelete has run in the last 5 minutes"
 SWITCHED_OFF = "collection is disabled"
 
 
@@ -355,7 +354,9 @@ class TombstoneCollector(Part):
 
     def _obstacle(self, proof: SharedBucketCheck | None = None) -> str:
         """Why no key can be collected now; "" if some may be."""
-        if TombstoneHold.read(self._view.facts.get).is_active(self._cluster_ms()):
+        # Without a majority the time is 0, and a hold that has long ended would seem active.
+        now_ms = self._cluster_ms()
+        if now_ms and TombstoneHold.read(self._view.facts.get).is_active(now_ms):
             return HELD
         return (proof or self._rounds).obstacle
 

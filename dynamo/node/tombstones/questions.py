@@ -23,6 +23,7 @@ from dynamo.rpc.messages.tombstones import (
 )
 
 SETTLING: Final = "settling"
+HELD: Final = "a roll-back with --undelete has run in the last 5 minutes"
 
 _REASONS: Final = {
     int(TombstoneState.SETTLING): SETTLING,
@@ -31,6 +32,7 @@ _REASONS: Final = {
     int(TombstoneState.SURPLUS): "{} has a copy but is not a replica",
     int(TombstoneState.HINT): "{} has an undelivered hint",
     int(TombstoneState.ALIVE): "not yet expired on {}",
+    int(TombstoneState.HELD): HELD,
 }
 
 

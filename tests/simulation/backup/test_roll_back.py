@@ -14,12 +14,12 @@ import pytest
 from msgspec.structs import replace
 
 from chaos.simulation.process import ProcessDied
-from chaos.simulation.world import WorldOptions
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.buckets.properties import RequestOptions
 from dynamo.core.dumps.contents import DumpOrigin, KeySelection, RestoreKeysRequest
 from dynamo.core.ids import Bucket, Key, encode_bucket, encode_key
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest, DynamoError
+from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
 from dynamo.node.extensions.coverage.dump_restorer import DumpRestorer
 from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.memory_engine import SimulatedDisk
@@ -29,6 +29,7 @@ from tests.simulation.support.one_object import bodies, context_in, if_match, re
 from tests.simulation.support.redis_clients import redis
 from tests.simulation.support.restoring import states_in, take_dump
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sides import split
 
 pytestmark = pytest.mark.simulation
 
@@ -67,7 +68,12 @@ async def begin(world, dump, node="n1", **options):
     begun = await world.ask(node, lambda api: api.dumps.restore_keys(request))
     redis_db = encode_bucket(Bucket(b"redis", b"0"))
     generations = {redis_db: 0} | begun.generations
-    return replace(request, before_ms=begun.before_ms, generations=generations)
+    return replace(
+        request,
+        before_ms=begun.before_ms,
+        held_since_ms=begun.held_since_ms,
+        generations=generations,
+    )
 
 
 async def send(world, dump, request, node="n1"):
@@ -78,6 +84,10 @@ async def send(world, dump, request, node="n1"):
         assert len(done.verdicts) == len(page.keys)
         verdicts.update(done.verdicts)
     return verdicts
+
+
+def is_stored(world, key):
+    return any(node.stores.objects.get(encode_key(key)) for node in world.running_nodes())
 
 
 async def roll_back(world, dump, **options):
@@ -330,7 +340,7 @@ def test_slow_roll_back_does_not_undelete_what_was_removed_meanwhile(change):
         assert await send(world, dump, request) == {"changed": 5}
 
         await asyncio.sleep(340)
-        assert not any(node.stores.objects.get(encode_key(PLAIN)) for node in world.running_nodes())
+        assert not is_stored(world, PLAIN)
         with pytest.raises(BadRequest, match="--before"):
             await send(world, dump, request)
         with pytest.raises(BadRequest, match="--before"):
@@ -338,6 +348,124 @@ def test_slow_roll_back_does_not_undelete_what_was_removed_meanwhile(change):
         assert await roll_back(world, dump, undelete=True, before_ms=request.before_ms) == {
             "undeleted": 5
         }
+
+    run(scenario)
+
+
+def test_roll_back_notices_a_lapse_although_another_has_renewed_the_hold():
+    async def scenario(world):
+        await write(world, "n1", PLAIN, b"good")
+        dump = await take_dump(world)
+        stalled = await begin(world, dump, roll_back=True, undelete=True)
+        await asyncio.sleep(0.1)
+        await remove(world, "n2", PLAIN)
+        await until(lambda: not is_stored(world, PLAIN), within_s=600, every_s=5)
+        await begin(world, dump, roll_back=True, undelete=True, selection_id=b"other")
+        with pytest.raises(BadRequest, match="--before"):
+            await send(world, dump, stalled)
+
+    run(scenario)
+
+
+def test_refused_roll_back_does_not_hold_tombstones():
+    async def scenario(world):
+        await write(world, "n1", PLAIN, b"good")
+        dump = await take_dump(world)
+        await begin(world, dump, roll_back=True, undelete=True)
+        await asyncio.sleep(310)
+        await remove(world, "n2", PLAIN)
+        with pytest.raises(BadRequest, match="--before"):
+            await begin(world, dump, roll_back=True, undelete=True)
+        await until(lambda: not is_stored(world, PLAIN), within_s=200, every_s=5)
+
+    run(scenario)
+
+
+def test_isolated_node_with_a_wrong_clock_does_not_begin_a_roll_back():
+    async def scenario(world):
+        await write(world, "n1", PLAIN, b"good")
+        dump = await take_dump(world)
+        world.crash("n1")
+        world.set_clock("n1", 86_400_000)
+        split(world, ["n1"], ["n2", "n3"])
+        await world.start("n1")
+        with pytest.raises(NotReady, match="cluster time"):
+            await begin(world, dump, roll_back=True, undelete=True)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("delay_s", [0.001, 0.02])
+def test_flush_during_a_page_is_not_undone(delay_s):
+    async def scenario(world):
+        await redis(world, "n1", *(f"SET k{at} good" for at in range(300)))
+        header, pages = await take_dump(world)
+        await redis(world, "n1", *(f"SET k{at} bad" for at in range(300)))
+        await asyncio.sleep(0.1)
+        request = await begin(world, (header, pages), roll_back=True, undelete=True)
+
+        async def flush():
+            await asyncio.sleep(delay_s)
+            assert await redis(world, "n2", "FLUSHDB") == ["OK"]
+
+        async def roll():
+            with pytest.raises((BadRequest, OutcomeUnknown), match="was flushed"):
+                await send(world, (header, pages), request)
+
+        await asyncio.gather(roll(), flush())
+        assert await redis(world, "n3", "KEYS *") == [[]]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("undelete", [False, True])
+def test_flush_between_the_read_and_the_update_is_not_undone(undelete):
+    async def scenario(world):
+        await redis(world, "n1", "SET k good")
+        dump = await take_dump(world)
+        await redis(world, "n1", "SET k bad")
+        await asyncio.sleep(0.1)
+        request = await begin(world, dump, roll_back=True, undelete=undelete)
+        has_read, is_flushed = asyncio.Event(), asyncio.Event()
+
+        def paused(right):
+            async def store(*arguments):
+                has_read.set()
+                await is_flushed.wait()
+                await right(*arguments)
+
+            return store
+
+        async def flush():
+            await has_read.wait()
+            await redis(world, "n1", "FLUSHDB")
+            is_flushed.set()
+
+        with replaced(DumpRestorer, "_store", paused), pytest.raises(OutcomeUnknown):
+            await asyncio.gather(send(world, dump, request), flush())
+        assert await redis(world, "n3", "GET k") == [None]
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("bucket", [b"0", b"1"])
+def test_interrupted_roll_back_is_not_continued_after_a_flush_of_its_bucket(bucket):
+    async def scenario(world):
+        await redis(world, "n1", "SET k good")
+        dump = await take_dump(world)
+        prefix = encode_bucket(Bucket(b"redis", bucket))
+        options = {"roll_back": True, "undelete": True, "key_prefix": prefix}
+        first = await begin(world, dump, **options)
+        await redis(world, "n2", "FLUSHDB")
+        await asyncio.sleep(3)
+        if bucket == b"1":
+            assert (await begin(world, dump, "n3", **options)).before_ms == first.before_ms
+            return
+        with pytest.raises(BadRequest, match=r"flushed.*--before"):
+            await begin(world, dump, "n3", **options)
+        assert await send(world, dump, await begin(world, dump, roll_back=True)) == {"missing": 1}
+        forced = await begin(world, dump, before_ms=first.before_ms, **options)
+        assert await send(world, dump, forced) == {"undeleted": 1}
 
     run(scenario)
 

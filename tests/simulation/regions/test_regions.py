@@ -9,7 +9,7 @@ from chaos.simulation.world import until
 from dynamo.api.api import Api
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Delete, Script, SetText, Touch
-from dynamo.core.dumps.contents import KeySelection, RestorePageRequest
+from dynamo.core.dumps.contents import KeySelection, RestoreKeysRequest, RestorePageRequest
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.regions.changes import ShareRequest
@@ -170,6 +170,25 @@ def test_dump_of_another_region_does_not_resurrect_a_collected_key():
             ]
 
     on_globe(story, CALM)
+
+
+def test_other_region_does_not_collect_a_key_during_a_roll_back():
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us")
+        await globe.put("eu1", KEY, "dumped")
+        eu = globe.worlds["eu"]
+        header, _ = await take_dump(eu, "eu1")
+        request = RestoreKeysRequest(
+            origin=header.origin, dumped_ms=header.began_at_ms, roll_back=True, undelete=True
+        )
+        await eu.ask("eu1", lambda api: api.dumps.restore_keys(request))
+        await globe.delete("eu1", KEY)
+        await asyncio.sleep(200)
+        assert globe.holders(KEY, ["eu"])
+        await globe.collected(KEY, within_s=200)
+
+    on_globe(story)
 
 
 def test_status_reports_conflict_policy_changed_by_settings():

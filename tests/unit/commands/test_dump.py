@@ -7,6 +7,7 @@ import gzip
 import io
 import itertools
 import os
+import re
 import shlex
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -17,11 +18,11 @@ from msgspec.structs import replace
 
 from dynamo.cli import main
 from dynamo.client.client import Client
-from dynamo.commands import dump_requests
+from dynamo.commands import dump_requests, restore_pages
 from dynamo.core.dumps.contents import BucketEntry, DumpCursor, DumpGaps
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.errors import NotReady
-from dynamo.node.extensions.coverage import dump_restorer, scans
+from dynamo.node.extensions.coverage import dump_reader, dump_restorer, scans
 from dynamo.system.times import format_time
 from tests.support.http_client import serving
 from tests.unit.http.nodes import STARTED_AT_MS, running
@@ -460,7 +461,7 @@ async def test_advice_to_undelete_keeps_the_writes_since_the_roll_back():
         assert [await bodies(own, name) for name in ("k1", "k2")] == [[b"later"], [b"v"]]
 
 
-async def test_flush_during_a_roll_back_is_undone_only_by_another_run(monkeypatch):
+async def test_flush_during_a_roll_back_is_undone_only_with_before(monkeypatch):
     async with served(NAMES) as own:
 
         async def flush():
@@ -474,7 +475,32 @@ async def test_flush_during_a_roll_back_is_undone_only_by_another_run(monkeypatc
         assert (done.exit_code, await own.names()) == (1, set())
         assert "default/b was flushed" in done.stderr
         monkeypatch.delattr(own.node.dump_reader, "wait_for_hints")
-        assert ((await own.run(*command)).exit_code, await own.names()) == (0, NAMES)
+        again = await own.run(*command)
+        assert (again.exit_code, await own.names()) == (1, set())
+        [before] = re.findall(r"--before=[^,]+", again.stderr)
+        assert ((await own.run(*command, before)).exit_code, await own.names()) == (0, NAMES)
+
+
+async def test_roll_back_holds_tombstones_while_it_skips_unselected_pages(monkeypatch):
+    now_ms = STARTED_AT_MS
+    states_in = restore_pages.KeyFilter.states_in
+
+    def slowly(keys, page):
+        nonlocal now_ms
+        now_ms += 200_000
+        return states_in(keys, page)
+
+    async with served(NAMES, wall_ms=lambda: now_ms) as own:
+        monkeypatch.setattr(dump_reader, "PAGE_S", 0.0)
+        await own.run("dump", str(DUMP))
+        await own.bucket.delete_many(NAMES)
+        monkeypatch.setattr(restore_pages.KeyFilter, "states_in", slowly)
+        monkeypatch.setattr(restore_pages, "RENEWAL_MS", 0)
+        for name in ("k1", "k2"):
+            selection = "--bucket", "b", "--key", name
+            done = await own.run("restore", "--roll-back", "--undelete", *selection, str(DUMP))
+            assert done.exit_code == 0, done.stderr
+        assert await own.names() == {"k1", "k2"}
 
 
 @pytest.mark.parametrize("is_rebuilt", [False, True])

@@ -15,7 +15,7 @@ A dry run reads and decides in the same way, and then sends nothing.
 import asyncio
 import dataclasses
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
@@ -30,7 +30,6 @@ from dynamo.core.dumps.decisions import RestoreRules, decide
 from dynamo.core.dumps.origins import completed_restore_fact, restored_until_ms
 from dynamo.core.dumps.roll_back import ROLL_BACK_LEVEL
 from dynamo.core.dumps.states import DumpedState
-from dynamo.core.dumps.tombstone_hold import TombstoneHold
 from dynamo.core.dumps.unfinished import RollBackRecord
 from dynamo.core.dumps.verdicts import FINAL_VERDICTS, OUTCOMES, Outcome, Verdict, verdict_of_update
 from dynamo.core.encoding.codec import clock_of, decode_siblings
@@ -54,7 +53,7 @@ from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import FACTS_MAX, ClusterView
 from dynamo.node.membership.publisher import FactPublisher
 from dynamo.node.peers.put_batches import BATCH_BYTES_MAX, split_batch_reply
-from dynamo.node.requests.key_request import KeyRequest
+from dynamo.node.requests.key_request import KeyRequest, WriteRequest
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.work_budget import BYTES_PER_STEP
 from dynamo.rpc.messages.replicas import KEYS_MAX, ReplicaPut, ReplicaPuts
@@ -91,7 +90,7 @@ class DumpRestorer:
         time: ClusterTime,
         replica_client: BulkReplicaClient,
         modes: UpdateModeSelector,
-        update: Callable[..., KeyRequest[Any]],
+        update: Callable[..., WriteRequest[Any]],
         publisher: FactPublisher,
     ) -> None:
         self._publisher = publisher
@@ -101,6 +100,7 @@ class DumpRestorer:
         self._update_bytes_max = ctx.config.siblings_bytes_max - _UPDATE_HEADER_BYTES
         self._view = view
         self._replica_client = replica_client
+        self._time = time
         self._cluster_ms = time.majority_lower_bound_ms
         self._stragglers_s_max = ctx.cluster.stragglers_s_max
         self._batch_bytes_max = min(ctx.config.siblings_bytes_max, BATCH_BYTES_MAX)
@@ -132,32 +132,40 @@ class DumpRestorer:
             verdicts |= await self._restore_batch(states, groups, request)
         return list(verdicts.values())
 
-    async def begin_roll_back(self, request: RestoreKeysRequest, now_ms: int) -> int | None:
-        """Return when the same, unfinished roll-back began. If there is none, record a new one."""
-        record = RollBackRecord(self._view.facts.get, request)
-        if record.began_ms is None and not request.dry_run:
-            await self._publish(record.beginning_fact(now_ms))
-        return record.began_ms
+    def confirmed_now_ms(self) -> int:
+        """The cluster time, for a roll-back.
 
-    async def hold_tombstones(self, now_ms: int) -> TombstoneHold:
-        """Pause tombstone collection, or extend the pause."""
-        before = TombstoneHold.read(self._view.facts.get)
-        if (hold := before.extended(now_ms)) != before:
-            await self._publish(hold.to_fact())
-        return hold
+        Raises:
+            NotReady: it is in doubt. A time in the future would let the roll-back replace later
+                writes, and would pause tombstone collection until then.
+        """
+        reason = self._time.why_unsynchronised
+        if reason or not self._cluster_ms():
+            raise NotReady(
+                f"a roll-back needs the cluster time, which {self._view.me} does not have:"
+                f" {reason or 'too few machines have replied'}"
+            )
+        return self._time.now_ms()
+
+    def require_current_generation(self, keys: Iterable[bytes]) -> None:
+        """Raise `OutcomeUnknown` if the bucket of one of these encoded keys has been flushed."""
+        generations = self._view.generations
+        if generations.known and not all(map(generations.is_in_current_generation, keys)):
+            raise OutcomeUnknown("a bucket was flushed during the restore: restore the page again")
 
     async def end_roll_back(self, request: RestoreKeysRequest) -> None:
         """Record that a roll-back has ended, so that the same command begins a new one."""
-        for fact in RollBackRecord(self._view.facts.get, request).ending_facts():
-            await self._publish(fact)
+        for fact in RollBackRecord(self._view.facts.get, request, {}).ending_facts():
+            await self.publish(fact)
 
     async def record_completion(self, request: RestoreKeysRequest, selection: KeySelection) -> None:
         """Remember that this cluster has had the keys of a dump (`core/dumps/origins.py`)."""
         if not selection.prefix and self._view.level >= ROLL_BACK_LEVEL:
             fact = completed_restore_fact(request.origin, selection, request.dumped_ms)
-            await self._publish(fact)
+            await self.publish(fact)
 
-    async def _publish(self, fact: Fact) -> None:
+    async def publish(self, fact: Fact) -> None:
+        """Send a record of a restore to all nodes."""
         with suppress(OutcomeUnknown):  # this node's disk is full, but gossip spreads the fact
             await self._publisher.publish(fact, peers_max=FACTS_MAX)
 
@@ -231,6 +239,8 @@ class DumpRestorer:
         operations: Mapping[bytes, MergeDumped | RestoreObject],
         groups: Mapping[bytes, _RestoreGroup],
     ) -> dict[bytes, Outcome | Verdict]:
+        # The verdicts predate any flush, so no update may begin or be repeated after one.
+        self.require_current_generation(operations)
         requests = [
             self._update(
                 decode_key(key),
@@ -241,8 +251,11 @@ class DumpRestorer:
             )
             for key, operation in operations.items()
         ]
+        for request in requests:
+            request.has_idempotency_key = True
         outcomes = {}
         replies = await asyncio.gather(*map(_result_of, requests), return_exceptions=True)
+        self.require_current_generation(operations)
         for key, reply in zip(operations, replies, strict=True):
             if isinstance(reply, BaseException):
                 raise reply
