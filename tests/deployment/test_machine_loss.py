@@ -1,6 +1,7 @@
 """The guide's deployment under load, while one machine is isolated, destroyed and replaced."""
 
 import io
+import json
 import re
 from base64 import b64decode
 
@@ -17,6 +18,10 @@ FRONT = FRONTS["front"]
 VICTIM = "10.0.0.1"  # founded the cluster, and is first in every node list
 SURVIVORS = ("10.0.0.2", "10.0.0.3")
 REPLACEMENT = "10.0.0.4"
+
+
+def quorum_unit(front):
+    return json.loads(front.do("dynamo status --json"))["quorum_unit"]
 
 
 def keys_in_nightly_dump(front):
@@ -39,6 +44,8 @@ def test_losing_isolated_machine_loses_no_acknowledged_write(debian, software, t
     with booted([FRONT, VICTIM, *SURVIVORS, REPLACEMENT], debian, software, tmp_path) as machines:
         front = machines[FRONT]
         run_section(machines, "operate/deployment.md", "Three machines")
+        # While the unit is pending, as it is after growth, a dump needs every machine.
+        until(lambda: quorum_unit(front) == "machine")
         application = Application(front)
 
         with application.writing():
