@@ -19,11 +19,13 @@ from dynamo.core.datatypes.operations import (
     Remove,
     SetText,
 )
-from dynamo.core.encoding.codec import decode_context, decode_siblings
-from dynamo.core.ids import Bucket
+from dynamo.core.encoding.codec import CounterContext, decode_context, decode_siblings
+from dynamo.core.ids import ACTOR_BYTES, Actor, Bucket
 from dynamo.core.quorums.quorum import ReadQuorum, WriteQuorum
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DeadlineExceeded, DynamoError, QuorumError, RequestError
+from dynamo.node.repair.early_handoff import EarlyHandoff
+from dynamo.node.repair.handoff import Handoff
 from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.hints.hints import HintStore
 from tests.planted import datatype_bugs as bugs
@@ -131,6 +133,90 @@ def test_delete_of_an_unreachable_counter_does_not_discard_later_increments():
         return await value(world)
 
     assert in_world(1, THREE, scenario) == 1
+
+
+async def counter_in_bucket(world):
+    """Count 5 on n1. Returns n2's API, and the context of a read."""
+    await world.start_all()
+    api = Api(world.node("n2"))
+    await api.buckets.change_properties(Bucket(*KEY[:2]), {"allow_mult": True})
+    await asyncio.sleep(3.0)
+    await update(world, "n1", KEY, *TWO, AddInteger(Kind.COUNTER, 5))
+    view = await api.objects.get(KEY, NO_OPTIONS, RequestScope(5.0))
+    return api, decode_context(view.context)
+
+
+@pytest.mark.parametrize("nodes", [3, 5])
+@pytest.mark.parametrize("removal", ["delete", "expiry", "flush"])
+def test_delete_of_a_counter_succeeds_after_its_context_was_collected(removal, nodes):
+    async def scenario(world):
+        api, context = await counter_in_bucket(world)
+        if removal == "delete":
+            await api.objects.delete(KEY, context, NO_OPTIONS, RequestScope(5.0))
+        elif removal == "expiry":
+            await api.objects.touch(KEY, RequestOptions(ttl_s=1), RequestScope(5.0))
+        else:
+            await api.buckets.flush(Bucket(*KEY[:2]))
+        await until(lambda: not holders(world, KEY), within_s=300, every_s=1.0)
+        for name in world.names:
+            await Api(world.node(name)).objects.delete(KEY, context, NO_OPTIONS, RequestScope(5.0))
+        await update(world, "n3", KEY, *TWO, PLUS_ONE)
+        await api.objects.delete(KEY, context, NO_OPTIONS, RequestScope(5.0))
+        return await value(world)
+
+    assert in_world(1, replace(THREE, nodes=nodes), scenario) == 1
+
+
+def test_delete_with_a_partly_lost_context_removes_the_remaining_increments():
+    async def scenario(world):
+        api, context = await counter_in_bucket(world)
+        lost = CounterContext({**context, Actor(bytes(ACTOR_BYTES)): 1}, context.key_hash)
+        await update(world, "n3", KEY, *TWO, PLUS_ONE)
+        await api.objects.delete(KEY, lost, NO_OPTIONS, RequestScope(5.0))
+        return await value(world)
+
+    assert in_world(1, THREE, scenario) == 1
+
+
+def test_delete_is_refused_while_its_context_is_only_in_a_hint():
+    async def scenario(world):
+        await world.start_all()
+        await Api(world.node("n1")).buckets.change_properties(
+            Bucket(*KEY[:2]), {"allow_mult": True}
+        )
+        await asyncio.sleep(3.0)
+        outsiders = sorted(set(world.names) - set(primaries(world.node("n1"), KEY)))
+        await split(world, outsiders)
+        await update(world, outsiders[0], KEY, *ONE, PLUS_ONE)
+        api = Api(world.node(outsiders[0]))
+        view = await api.objects.get(KEY, RequestOptions(r=1), RequestScope(5.0))
+        with (
+            replaced(Handoff, "_begin", lambda _: lambda *_: None),
+            replaced(EarlyHandoff, "_find_rows", lambda _: lambda *_: []),
+        ):
+            await world.heal_all()
+            await asyncio.sleep(5.0)
+            with pytest.raises(RequestError, match="no reachable replica"):
+                await api.objects.delete(
+                    KEY, decode_context(view.context), NO_OPTIONS, RequestScope(5.0)
+                )
+
+    in_world(1, replace(THREE, nodes=5), scenario)
+
+
+@pytest.mark.parametrize("has_context", [False, True])
+def test_counter_can_be_deleted_when_all_disks_are_full(has_context):
+    async def scenario(world):
+        api, context = await counter_in_bucket(world)
+        for machine in world.machines.values():
+            machine.disk.full, machine.disk.reserve_bytes = True, 2**20
+        spaces = [node.stores.objects.space for node in world.running_nodes()]
+        await until(lambda: all(space.has_given_up_freeing for space in spaces), within_s=30)
+        sent = context if has_context else None
+        await api.objects.delete(KEY, sent, NO_OPTIONS, RequestScope(5.0))
+        return await value(world)
+
+    assert in_world(1, THREE, scenario, excused=["failed to store a write"]) is None
 
 
 def test_delete_on_a_node_that_is_short_of_space_keeps_later_increments():

@@ -16,6 +16,7 @@ from dynamo.core.datatypes.operations import (
 )
 from dynamo.core.datatypes.versions import DatatypeVersion, encode_version
 from dynamo.core.encoding.codec import decode_clock
+from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.objects.deletes import DeleteAction, DeletePolicy, choose_delete
@@ -24,8 +25,8 @@ from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.quorums.replication import NORMAL_REPLICATION, Replication
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.cancellations import DATATYPE_RETRY
-from dynamo.core.versioning.siblings import Context
-from dynamo.errors import AttemptRejected, DynamoError, NotReady
+from dynamo.core.versioning.siblings import Context, DottedVersionVector
+from dynamo.errors import AttemptRejected, DynamoError, NotReady, RequestError
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.modes import UpdateModeSelector
 from dynamo.node.extensions.updates.groups import UpdateGrouper
@@ -298,11 +299,14 @@ class DataTypeCoordinator(Coordinator):
             case DeleteAction.UPDATE:
                 return await self._make_delete_update(deletion, seen).with_result(deletion.result)
             case DeleteAction.UPDATE_OR_TOMBSTONE:
-                has_counters = (
-                    datatype in _WITH_COUNTERS if datatype else deletion.found.holds_datatype
-                )
-                needs_resets = policy.records_exact_resets and has_counters
-                result = await self._try_delete_update(deletion, seen, needs_resets=needs_resets)
+                if datatype:
+                    may_have_counters = datatype in _WITH_COUNTERS
+                else:
+                    may_have_counters = policy.is_redis or deletion.found.holds_datatype
+                if policy.records_exact_resets and may_have_counters:
+                    result = await self._delete_with_resets(deletion, seen or {})
+                else:
+                    result = await self._try_delete_update(deletion, seen)
                 if result is not None:
                     return result
         # The action is TOMBSTONE, or the update had no effect. None selects a plain tombstone.
@@ -321,23 +325,64 @@ class DataTypeCoordinator(Coordinator):
         self.late_attempts.admit(updating, deletion.attempt)
         return updating
 
+    async def _delete_by_update(
+        self, deletion: Deletion, seen: Context | None
+    ) -> DeleteResult | None:
+        """Delete by an update. Returns None if the key holds a plain object, which refuses it."""
+        updating = self._make_delete_update(deletion, seen)
+        _, [result], _ = await updating
+        return deletion.result(updating) if result.refusal is None else None
+
     async def _try_delete_update(
-        self, deletion: Deletion, seen: Context | None, *, needs_resets: bool
+        self, deletion: Deletion, seen: Context | None
     ) -> DeleteResult | None:
         """Delete by an update. Returns None if the update certainly had no effect.
 
-        A tombstone may then still succeed, because it needs no read. But it records no counter
-        resets, and so would also discard later increments. With `needs_resets`, the update's error
-        is therefore raised.
+        A tombstone may then still succeed, because it needs no read.
         """
         try:
-            updating = self._make_delete_update(deletion, seen)
-            _, [result], _ = await updating
+            return await self._delete_by_update(deletion, seen)
         except DynamoError as error:
-            if needs_resets or not error.definite:
+            if not error.definite:
                 raise
             return None
-        return deletion.result(updating) if result.refusal is None else None
+
+    async def _delete_with_resets(self, deletion: Deletion, seen: Context) -> DeleteResult | None:
+        """Delete a key that may hold counters. Returns None if it holds a plain object.
+
+        A tombstone records no counter resets, and so would also discard later increments. The
+        update's errors are therefore raised. But the update rejects a context that its replicas
+        have not seen, and they never will once the key was collected or flushed. The update is then
+        repeated without the dots that no longer exist.
+        """
+        try:
+            return await self._delete_by_update(deletion, seen)
+        except RequestError as error:
+            # That rejection has no class of its own in a forwarded update's reply.
+            if type(error) is not RequestError or not error.definite:
+                raise
+            existing = await self._without_vanished_dots(deletion, seen)
+            if existing == seen:
+                raise
+        if not existing:
+            return DeleteResult(deletion.was_there)
+        return await self._delete_by_update(deletion, existing)
+
+    async def _without_vanished_dots(self, deletion: Deletion, seen: Context) -> Context:
+        """Remove the dots from `seen` that provably no node or region has, not even in a hint.
+
+        A read with a session token performs that search (`requests/reads/session_search.py`).
+        """
+        session = SessionState()
+        clock = DottedVersionVector(entries={actor: (last, 0) for actor, last in seen.items()})
+        session.record_read(self.encode_key(deletion.key), clock, primaries=0)
+        scope = RequestScope(max(deletion.deadline_s - self._clock_s(), 0.0), session=session)
+        try:
+            state = await self.get(deletion.key, deletion.read, scope)
+        except DynamoError:
+            return seen
+        found = state.version_vector()
+        return {actor: min(seen[actor], found[actor]) for actor in seen if actor in found}
 
 
 def _touch_result(
