@@ -27,7 +27,7 @@ from dynamo.core.regions.region_config import (
     join_configs,
     merge_mappings,
 )
-from dynamo.core.versioning.actors import make_actor_for_region
+from dynamo.core.versioning.actors import make_actor_for_node, make_actor_for_region
 from dynamo.errors import BadRequest, NotReady
 
 ROLLBACK_COUNTERS: Final = REGIONS + b"marks"
@@ -220,9 +220,16 @@ class RegionFacts:
         shares = self.region_config.entries.values()
         return bool(shares) and any(share.era and key.startswith(share.prefix) for share in shares)
 
-    def is_actor_of_this_region(self, actor: Actor) -> bool:
-        """Whether an actor has this region's checksum. Actors older than the region do not."""
-        return make_actor_for_region(actor, self.region_config.me) == actor
+    def is_actor_of_this_region(self, actor: Actor, owners: Iterable[str]) -> bool:
+        """Whether a node of this region created an actor. False if it is older than the region.
+
+        The actor of a write without a local copy has only its node's checksum, so it is compared
+        with `owners`, which has "cluster/node" for each member.
+        """
+        me = self.region_config.me
+        return make_actor_for_region(actor, me) == actor or any(
+            make_actor_for_node(actor, owner, me) == actor for owner in owners
+        )
 
     def expiries_final_until_ms(self, key: bytes, at_ms: int) -> int:
         """The time, at most `at_ms`, up to which a key's expiries are final.

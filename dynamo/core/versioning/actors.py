@@ -20,9 +20,9 @@ An actor has these eight bytes:
 
 The region checksum lets a coordinator distinguish the dots of other regions from those of its own
 (`node/extensions/updates/update.py`). The node checksum lets anyone who knows the members find an
-actor's node (`core/reports/dots.py`). Only reports do that: with M members, M in 65,536 actors
-match a member by chance (twice as many in a region), and are then shown without a node or, if they
-belong to no member, with a wrong one.
+actor's node (`core/reports/dots.py`). With M members, M in 65,536 actors match a member by chance
+(twice as many in a region). Reports then show them without a node or, if they belong to no member,
+with a wrong one, and the check for copied lists (`core/datatypes/lists.py`) accepts them.
 
 The checksum is short because it takes the place of random bits. Two actors of the same node collide
 with a probability of 2^-48, or 2^-32 if they end in a region's checksum: once in a million nodes

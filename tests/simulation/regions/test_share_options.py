@@ -9,6 +9,7 @@ from dynamo.core.datatypes.operations import SetText
 from dynamo.core.regions.changes import ShareRequest
 from dynamo.errors import BadRequest
 from tests.simulation.regions.globe import CARTS, cart, on_globe, options_of, redis
+from tests.simulation.support.copies import primaries
 from tests.simulation.support.redis_clients import RedisConnection
 
 pytestmark = pytest.mark.simulation
@@ -71,6 +72,39 @@ def test_only_the_region_that_wrote_a_list_can_pop_it_after_unsharing(length):
         assert await RedisConnection(world, "eu1").ask(push) == [length]
 
     on_globe(story, CALM)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("fault", ["restart", "full disk"])
+def test_list_written_after_unsharing_is_not_mistaken_for_a_copy(fault):
+    """A restarted node writes with a new actor, and a full one with an actor for just this key."""
+
+    async def story(globe):
+        await globe.link("eu", "us")
+        await globe.share("eu", "us", bucket_type="redis", bucket="0", claims="each")
+        for name in ("eu", "us"):
+            unshare = ShareRequest(bucket_type="redis", bucket="0")
+            await globe.operate(name, lambda it, unshare=unshare: it.share(unshare))
+        await asyncio.sleep(3)
+        world = globe.worlds["us"]
+        first = primaries(world.node("us1"), redis("jobs"))[0]
+        if fault == "restart":
+            world.crash(first)
+            await world.start(first)
+        else:
+            world.machines[first].disk.full = True
+        us = RedisConnection(world, first)
+        pushed = []
+        for job in map(str, range(20)):
+            [reply] = await us.ask(f"RPUSH jobs {job}")
+            if isinstance(reply, int):
+                pushed.append(job)
+            await asyncio.sleep(0.1)
+        assert len(pushed) > 10
+        for job in pushed:
+            assert await us.ask("LPOP jobs") == [job]
+
+    on_globe(story, CALM, excused=["failed to store a write"])
 
 
 def test_new_redis_share_requires_a_delete_policy():

@@ -181,6 +181,7 @@ class RegionReplication:
         self._link.keep_connected()
         if region_config.me and not self._is_region:
             self._is_region = True
+            self._actor_renewer.enter_region()
             self._tasks.repeat(self._rollback_guard.raise_counter_if_polled, "rollback counter")
             self._tasks.repeat(self._maintain_shares, "shares")
         for region in sorted(region_config.dialled_regions - self._pinger.remote_statuses.keys()):
@@ -229,7 +230,6 @@ class RegionReplication:
 
     async def _maintain_shares(self) -> None:
         await asyncio.sleep(PING_S / 2)
-        self._actor_renewer.enter_region()
         self._piece_assembler.forget_stored_states()
         await self._actor_renewer.renew_actor_for_pause(self._rounds.values())
         await self._share_joiner.request_sync_barriers()

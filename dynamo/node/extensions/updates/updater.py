@@ -117,6 +117,7 @@ class Updater:
         objects: ObjectUpdater,
     ) -> None:
         self._clock_s = ctx.clock_s
+        self._cluster_name = ctx.cluster.name
         self._stragglers_s_max = ctx.cluster.stragglers_s_max
         self._retry_window_ms = retry_window_ms(ctx.cluster.stragglers_s_max)
         self._siblings_bytes_max = ctx.config.siblings_bytes_max
@@ -317,7 +318,7 @@ class Updater:
             encoding=4 if needs_merge_metadata else 3,
             deletes_win=deletes_win,
             is_remote=regions.is_actor_of_other_region,
-            is_own=regions.is_actor_of_this_region if may_be_copy else None,
+            is_own=self._is_actor_of_this_region if may_be_copy else None,
             is_ordered=stamping is not None,
             stamping=stamping,
             workspace=workspace,
@@ -325,6 +326,11 @@ class Updater:
             compresses=compresses,
             retry_window_ms=self._retry_window_ms,
         )
+
+    def _is_actor_of_this_region(self, actor: Actor) -> bool:
+        members = self._view.membership.all_members()
+        owners = (f"{self._cluster_name}/{member.node_id}" for member in members)
+        return self._view.regions.is_actor_of_this_region(actor, owners)
 
     def _generation_of(self, key: bytes) -> int:
         """The generation (flush counter) in an encoded key.
