@@ -71,7 +71,9 @@ class BucketAdmin:
     async def flush(self, *, timeout_s: float | None = None) -> None:
         """Delete all keys, in every region that replicates the bucket. The properties are kept."""
         request = ClientRequest(method="POST", path=f"{self._path}/flush")
-        expect_status(await self._client_parts.exchange(request, timeout_s), 204, read=False)
+        shared = self._client_parts
+        await shared.loads.invalidate_bucket(self._requests.bucket, timeout_s or shared.timeout_s)
+        expect_status(await shared.exchange(request, timeout_s), 204, read=False)
 
     def query(
         self,

@@ -433,8 +433,9 @@ class BucketClient(SingleKeyRequests[T]):
         the newest instead of raising `Conflict`. If only stand-ins responded, the loaded value is
         stored only if the bucket has `allow_mult`, or the default policy and a resolver.
 
-        The loaded value is not stored if this client deletes the key during the load, or if any
-        client deletes the expired value that is being reloaded.
+        The loaded value is not stored if this client deletes the key or flushes the bucket during
+        the load, or if any client deletes the expired value that is being reloaded. Another
+        client's delete of an absent key does not prevent a stale value, so set `ttl_s`.
 
         A value that the codec cannot decode, for example after a change to its class, is loaded
         again and replaced. The client logs a warning when that happens.

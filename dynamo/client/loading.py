@@ -1,8 +1,8 @@
 """One loader at a time for each key, so that a cold cache does not overload its source.
 
-A delete of a key *invalidates* its load in progress, which may have read the source before the
-change that the delete announces. Such a result is not stored, and the callers that have joined the
-load start another.
+A delete of a key, or a flush of its bucket, *invalidates* its load in progress, which may have read
+the source before the change that the delete announces. Such a result is not stored, and the callers
+that have joined the load start another.
 """
 
 import os
@@ -12,7 +12,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 
 from dynamo.client.network.connections import Connections
-from dynamo.core.ids import Key
+from dynamo.core.ids import Bucket, Key
 from dynamo.core.values import Value
 from dynamo.errors import DeadlineExceeded
 
@@ -80,6 +80,12 @@ class SingleFlightLoads:
         if running.is_storing:
             with suppress(TimeoutError):
                 await self._connections.wait(running.outcome, wait_s)
+
+    async def invalidate_bucket(self, bucket: Bucket, wait_s: float) -> None:
+        """Prepare a flush of `bucket`, as `invalidate` does for each of its keys."""
+        for _, key in self._running.copy():  # other threads may change the original
+            if key[:2] == bucket:
+                await self.invalidate(key, wait_s)
 
     async def _wait(self, running: Load, wait_s: float) -> Value | None:
         try:

@@ -195,6 +195,10 @@ async def test_delete_invalidates_load_of_the_same_client(client, bucket_type, i
     assert await load_across(bucket, delete) == "new"
 
 
+async def test_flush_invalidates_load_of_the_same_client(bucket):
+    assert await load_across(bucket, bucket.flush) == "new"
+
+
 @pytest.mark.parametrize(
     ("bucket_type", "resolve"), [("default", None), ("default", max), ("lww", None), ("multi", max)]
 )
