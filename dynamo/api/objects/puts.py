@@ -14,6 +14,7 @@ from dynamo.api.keys import Work
 from dynamo.api.objects.results import PutResult
 from dynamo.api.objects.writes import ObjectWrites
 from dynamo.core.buckets.properties import Properties, RequestOptions
+from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Bucket, Key
 from dynamo.core.objects.plain_writes import (
@@ -70,7 +71,8 @@ class ObjectPuts(ObjectWrites):
         """
         properties = self._properties(key.bucket_type, key.bucket)
         require_plain_writes_allowed(key.bucket_type, properties, options)
-        if context is not None and properties.conflicts is Conflicts.SIBLINGS:
+        # In a Redis database, `as_object` has asked to replace whatever the key holds.
+        if properties.conflicts is Conflicts.SIBLINGS and key.bucket_type != REDIS_TYPE:
             require_no_counter_covered(context)
         if (size_bytes := value_bytes(value)) > self._bytes_max:
             raise ObjectTooLarge(

@@ -15,9 +15,12 @@ from dynamo.api.memory.budget import MemoryBudget
 from dynamo.api.memory.gate import MemoryGate, group_of
 from dynamo.api.memory.sizes import ValueSizes
 from dynamo.core.buckets.properties import RequestOptions
+from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.cluster.levels import CAUSAL_DEFAULT_LEVEL
 from dynamo.core.datatypes.content import Content, Kind
 from dynamo.core.datatypes.join import content_at_current_time, decoded_siblings_of
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
+from dynamo.core.datatypes.merging.resets import may_have_counters
 from dynamo.core.encoding.codec import mark_as_counter, mark_as_miss
 from dynamo.core.encoding.session_tokens import SessionState
 from dynamo.core.ids import Key
@@ -237,11 +240,17 @@ class ObjectReads:
             )
         if not view.exists and view.values and request.conflicts in _WITHOUT_SIBLINGS:
             properties = self._properties(*request.key[:2])
-            if properties.has_causal_default and not properties.consistent:
+            if self.level >= CAUSAL_DEFAULT_LEVEL and not properties.consistent:
                 view = structs.replace(view, context=mark_as_miss(view.context))
-        elif view.content is not None and view.content.kind is Kind.COUNTER:
+        elif view.content is not None and (
+            view.content.kind is Kind.COUNTER
+            or (
+                request.key.bucket_type == REDIS_TYPE
+                and may_have_counters(view.content, is_partial=view.selected is not None)
+            )
+        ):
             properties = self._properties(*request.key[:2])
-            if properties.has_causal_default and not properties.datatype:
+            if self.level >= CAUSAL_DEFAULT_LEVEL and not properties.datatype:
                 view = structs.replace(view, context=mark_as_counter(view.context))
         if request.size_bytes >= SLOW_PATH_BYTES_MIN or request.key in self._sizes.seen:
             self._sizes.record(request.key, request.encoded, request.size_bytes)

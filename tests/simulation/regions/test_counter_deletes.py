@@ -4,12 +4,17 @@ import asyncio
 
 import pytest
 
-from dynamo.core.buckets.properties import NO_OPTIONS
+from chaos.simulation.world import WorldOptions
+from dynamo.core.buckets.properties import NO_OPTIONS, RequestOptions
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import AddInteger, Delete
+from dynamo.core.encoding.codec import CounterContext, decode_context
+from dynamo.core.values import Value
 from dynamo.errors import RequestError
 from dynamo.node.requests.scope import RequestScope
 from tests.simulation.regions.globe import on_globe, redis
+from tests.simulation.support.redis_clients import RedisConnection
+from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
 
@@ -31,7 +36,7 @@ async def count_five_in_eu(globe, *, is_cut):
     view = await globe.worlds["eu"].ask(
         "eu1", lambda api: api.objects.get(KEY, NO_OPTIONS, RequestScope(5.0))
     )
-    return view.state.context()
+    return decode_context(view.context)
 
 
 async def numbers_after_healing(globe):
@@ -55,6 +60,40 @@ def test_http_delete_of_a_redis_key_is_refused_until_its_context_has_arrived():
         assert await numbers_after_healing(globe) == [1, 1]
 
     on_globe(story)
+
+
+@pytest.mark.parametrize(
+    ("command", "is_marked"),
+    [
+        ("INCR k", True),
+        ("HINCRBY k f 1", True),
+        ("ZINCRBY k 1 m", True),
+        ("SET k session", False),
+        ("HSET k f session", False),
+        pytest.param("HSET k " + " ".join(map(str, range(6000))), True, id="large hash"),
+        pytest.param("SADD k " + " ".join(map(str, range(3000))), False, id="large set"),
+    ],
+)
+def test_context_of_a_redis_key_is_marked_if_it_may_cover_increments(command, is_marked):
+    """A logout, which has an unmarked context, thus succeeds while the link is down."""
+
+    async def scenario(world):
+        await world.start_all()
+        await RedisConnection(world, "n1").ask(command)
+        view = await world.ask(
+            "n1", lambda api: api.objects.get(KEY, NO_OPTIONS, RequestScope(5.0))
+        )
+        context = decode_context(view.context)
+        assert isinstance(context, CounterContext) is is_marked
+        as_object = RequestOptions(as_object=True)
+        await world.ask(
+            "n1",
+            lambda api: api.objects.put(
+                KEY, Value(body=b"x"), context, as_object, RequestScope(5.0)
+            ),
+        )
+
+    in_world(1, WorldOptions(nodes=3, partitions=8), scenario)
 
 
 def test_delete_succeeds_after_its_context_was_collected_in_all_regions():

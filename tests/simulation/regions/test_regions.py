@@ -1,7 +1,9 @@
 """One scenario for each documented guarantee of regions."""
 
 import asyncio
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -127,7 +129,10 @@ def test_changing_claims_region_requires_all_granted_claims_to_be_replicated():
         assert (await globe.update("eu1", redis("lock"), claim)).number == 1
         await asyncio.sleep(12)
         globe.heal("eu", "us")
-        await globe.share("eu", "us", at=["eu", "us"], bucket_type="redis", bucket="0", claims="us")
+        hand_over = partial(globe.share, "eu", "us", bucket_type="redis", bucket="0", claims="us")
+        with suppress(NotReady):  # the first call may use a connection from before the cut
+            await hand_over(at=["eu"])
+        await hand_over(at=["eu", "us"])
         assert (await globe.update("us1", redis("lock"), claim)).number == 0
         moved = {"bucket_type": "redis", "bucket": "0", "claims": "eu"}
         await globe.share("eu", "us", at=["us"], **moved)

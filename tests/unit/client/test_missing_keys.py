@@ -14,6 +14,7 @@ POLICIES = {
     "latest": {"allow_mult": False},
     "last_write_wins": {"allow_mult": False, "last_write_wins": True, "dvv_enabled": False},
     "consistent": {"consistent": True},
+    "type from the settings": "lww",
 }
 
 
@@ -26,6 +27,8 @@ async def bucket(request):
     ):
         if (properties := POLICIES[request.param]) is None:
             yield client.bucket("b", codec=JSON)
+        elif isinstance(properties, str):
+            yield client.bucket("b", bucket_type=properties, codec=JSON)
         else:
             await client.ensure_bucket_type("t", properties)
             yield client.bucket("b", bucket_type="t", codec=JSON)

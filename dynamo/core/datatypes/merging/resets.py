@@ -75,6 +75,16 @@ def actor_totals_in(
     return {_id(path, run): run for root in roots for path, run in _runs(root, ())}
 
 
+def may_have_counters(content: Content, *, is_partial: bool) -> bool:
+    """Whether a key has increments. A large collection counts if its kind allows them.
+
+    `is_partial` means that `content` has only some of the key's members.
+    """
+    if is_partial or is_chunked(content.root):
+        return content.kind in (Kind.HASH, Kind.ZSET, Kind.MAP)
+    return content.kind not in _WITHOUT_RUNS and any(_runs(content.root, ()))
+
+
 def latest_resets(versions: Iterable[DatatypeVersion]) -> dict[RunId, CounterReset]:
     """The latest reset of each per-actor counter total: the one that covers the most increments."""
     resets = (reset for version in versions for reset in version.resets)

@@ -34,7 +34,7 @@ KEY_HASH_BYTES: Final = 8
 _WHOLE, _HEADS = b"\x01", b"\x02"  # a context's version byte: all actors, or only live ones
 _BOUND_CONTEXT_VERSION = b"\x03"
 _MISS_CONTEXT_VERSION = b"\x04"  # bound, and from a read that found only tombstones
-_COUNTER_CONTEXT_VERSION = b"\x05"  # bound, and from a read that found a Riak 1.4 counter
+_COUNTER_CONTEXT_VERSION = b"\x05"  # bound, and from a read that found counters
 _CHECKSUM_BYTES = 4
 _CONTEXT_ENTRY = struct.Struct(f">{ACTOR_BYTES}sQ")
 
@@ -57,7 +57,7 @@ class MissContext(BoundContext):
 
 
 class CounterContext(BoundContext):
-    """The context of a read that found a Riak 1.4 counter. See `mark_as_counter`."""
+    """The context of a read that found counters. See `mark_as_counter`."""
 
     __slots__ = ()
 
@@ -86,8 +86,8 @@ def mark_as_miss(bound: bytes) -> bytes:
 def mark_as_counter(bound: bytes) -> bytes:
     """Record in an encoded, bound context that it covers a counter. Requires feature level 13.
 
-    A Riak 1.4 counter shares its bucket with plain objects. The mark tells a put or a delete what
-    it would replace, even if no reachable replica has the key.
+    Its bucket does not identify a Riak 1.4 counter, or a Redis key with increments. The mark tells
+    a put or a delete what it would replace, even if no reachable replica has the key.
     """
     return _with_version(_COUNTER_CONTEXT_VERSION, bound)
 

@@ -299,11 +299,10 @@ class DataTypeCoordinator(Coordinator):
             case DeleteAction.UPDATE:
                 return await self._make_delete_update(deletion, seen).with_result(deletion.result)
             case DeleteAction.UPDATE_OR_TOMBSTONE:
-                if datatype:
-                    may_have_counters = datatype in _WITH_COUNTERS
-                else:
-                    may_have_counters = policy.is_redis or deletion.found.holds_datatype
-                if policy.records_exact_resets and may_have_counters:
+                has_counters = (
+                    datatype in _WITH_COUNTERS if datatype else deletion.found.holds_datatype
+                )
+                if policy.records_exact_resets and has_counters:
                     result = await self._delete_with_resets(deletion, seen or {})
                 else:
                     result = await self._try_delete_update(deletion, seen)
