@@ -43,7 +43,7 @@ def retry_flushed_requests(
 
 
 def _retry(generations: GenerationRegistry, on_done: _OnDone, first: AnyKeyRequest) -> None:
-    if isinstance(first, WriteRequest) and first.has_idempotency_key:
+    if isinstance(first, WriteRequest) and first.fails_after_flush:
         rejection = AttemptRejected("the idempotency key may predate the bucket's last flush")
         rejection.definite = getattr(first.error, "definite", False)
         first.error = rejection

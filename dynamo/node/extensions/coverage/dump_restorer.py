@@ -252,7 +252,7 @@ class DumpRestorer:
             for key, operation in operations.items()
         ]
         for request in requests:
-            request.has_idempotency_key = True
+            request.fails_after_flush = True
         outcomes = {}
         replies = await asyncio.gather(*map(_result_of, requests), return_exceptions=True)
         self.require_current_generation(operations)

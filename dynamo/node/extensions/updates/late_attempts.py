@@ -37,7 +37,7 @@ class LateAttemptGuard:
         """`check` a write that has not begun, and prevent it from being repeated after a flush."""
         if attempt is not None:
             self.check(Bucket(*request.key[:2]), attempt, has_ledger=has_ledger)
-            request.has_idempotency_key = True
+            request.fails_after_flush = True
 
     def needs_record(self, attempt: Attempt) -> bool:
         """Whether a retry is so late that it is safe only as a `RecordedAttempt`."""
