@@ -19,11 +19,10 @@ from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.nemesis import LINKS, Nemesis, Troubles
 from tests.simulation.swarm.cluster.ttl_clients import LONG_S, Visitors, Visits
 
-OPTIONS = WorldOptions(
-    nodes=5, clocks_ms=5000, cluster=ClusterConfig(bucket_types={"siblings": {"allow_mult": True}})
-)
+TYPES = {"siblings": {"allow_mult": True}, "newest": {"allow_mult": False}}
+OPTIONS = WorldOptions(nodes=5, clocks_ms=5000, cluster=ClusterConfig(bucket_types=TYPES))
 TROUBLES = Troubles(kinds=(*LINKS, "kill", "kill", "power"))
-KEYS = [f"{bucket_type}s{number}" for bucket_type in ("", "siblings/") for number in range(4)]
+KEYS = [f"{prefix}s{number}" for prefix in ("", "siblings/", "newest/") for number in range(4)]
 
 
 def visit(seed: int, lasts_s: float, *, with_token: bool) -> Counter[str]:

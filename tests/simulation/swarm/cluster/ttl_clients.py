@@ -43,7 +43,8 @@ class Visits:
     """What these clients do.
 
     Attributes:
-        keys: names; those of the type `siblings` keep siblings, the others show the newest value.
+        keys: names; those without a type have the default policy, those of the type `siblings`
+            keep siblings, and the others show the newest value.
         quorums: one is drawn for each request.
         ttls_s: one is drawn for each write and touch; 0 for none.
     """
@@ -162,7 +163,7 @@ class Visitors:
             )
             if change.is_safe:  # a token promises nothing for a write whose only disk is lost
                 mine.gone |= change.saw or set()
-                if change.step == "put" and not _keeps_siblings(key):
+                if change.step == "put" and _is_overwrite(key, context):
                     mine.gone |= mine.values | ({mine.own.value} if mine.own else set())
             mine.own = change if change.step == "put" else None
         return token
@@ -241,6 +242,12 @@ class Visitors:
 
 def _keeps_siblings(key: str) -> bool:
     return key.startswith("siblings/")
+
+
+def _is_overwrite(key: str, context: Context | None) -> bool:
+    """Whether a put replaces all that its client has read or written, whatever its context."""
+    has_default_policy = "/" not in key
+    return context is None if has_default_policy else not _keeps_siblings(key)
 
 
 def _bodies(state: Siblings) -> frozenset[str]:
