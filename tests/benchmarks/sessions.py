@@ -3,7 +3,8 @@
     python -m tests.benchmarks.sessions [--operations 10000] [--first-seed 0]
 
 In the simulation: five nodes, R = W = 1, sloppy quorums, each request through a random node, while
-links are cut and nodes are killed.
+links are cut and nodes are killed. With a token, only the type `newest` has rare violations: clocks
+decide there between a put and an earlier delete that its node could not reach.
 """
 
 import argparse
