@@ -224,9 +224,10 @@ class TermRegistry(Part):
     async def _promise(self, key: bytes, terms: dict[int, bytes], floor_us: int) -> None:
         outcomes: asyncio.Queue[StorageError | None] = asyncio.Queue(2)
         began_s = self._stopwatch_s()
+        n = len(self._view.primaries(key))  # a change of `n_val` would not wake the check
 
         def give_up_if_stalled() -> bool:
-            if is_stalled := self._is_disk_straggling(key, began_s):
+            if is_stalled := self._is_disk_straggling(key, n, began_s):
                 outcomes.put_nowait(StorageError("disk has stalled"))
             return not is_stalled
 
@@ -242,14 +243,13 @@ class TermRegistry(Part):
             self._stragglers.unwatch(give_up_if_stalled)
         self._has_disk_failed = False
 
-    def _is_disk_straggling(self, key: bytes, since_s: float) -> bool:
+    def _is_disk_straggling(self, key: bytes, n: int, since_s: float) -> bool:
         """Whether a majority of the key's primaries could take over from this node's slow disk."""
         view = self._view
-        primaries = self._view.primaries(key)
-        needed = majority(len(primaries))
-        preference = view.preference_list(key, len(primaries))
+        needed = majority(n)
+        preference = view.preference_list(key, n)
         verdict = self._stragglers.find({view.me: since_s}, needed, preference, is_write=True)
-        return len(verdict.responsive & set(primaries)) >= needed
+        return len(verdict.responsive & set(preference.primaries)) >= needed
 
     async def _end_others(self, key: bytes, partition: int) -> tuple[bytes, int]:
         """Ask the primaries and the last coordinator to end their Paxos terms for a partition.
