@@ -266,6 +266,21 @@ def surveys_answered_late(delay_s):
         yield
 
 
+def test_short_timeout_is_not_blamed_on_healthy_nodes():
+    async def program(world, ports):
+        paths = [f"{path}&timeout=50" for path in RESULTS if "/count" not in path]
+        for path in paths:
+            assert await ask(ports, "n1", path) == "timeout", path
+        for name in ("n2", "n3"):
+            world.crash(name)
+        await asyncio.sleep(NOTICED_S)
+        for path in paths:
+            assert await ask(ports, "n1", path) == "quorum-not-met", path
+
+    with surveys_answered_late(0.1):
+        with_cluster(program)
+
+
 def check_handoff_between_first_page_and_survey():
     async def program(world, ports):
         await write_without(world, ports, ["n1", "n2", "n3"])

@@ -28,7 +28,7 @@ from typing import Any, Final, TypeVar
 
 from dynamo.core.ids import NodeId, bucket_and_type_prefixes, decode_bucket
 from dynamo.core.reports.wording import list_nodes, subject_and_verb
-from dynamo.errors import NotReady, QuorumError
+from dynamo.errors import DeadlineExceeded, NotReady, QuorumError
 from dynamo.node.calls import call_all
 from dynamo.node.extensions.coverage.scans import ListingContext
 from dynamo.node.peers.hint_targets import targets_in_reply
@@ -57,6 +57,7 @@ async def complete_pages(
 
     Raises:
         QuorumError: too many nodes do not answer, and partial results are not allowed.
+        DeadlineExceeded: the listing's timeout left reachable nodes too little time to answer.
         NotReady: hints were not delivered in time, and partial results are not allowed.
     """
     if _may_have_sloppy_writes(coverage):
@@ -109,6 +110,7 @@ class HintSurvey:
         self._view = view
         self._began_s = coverage.clock_s()
         self._elapsed_s = 0.0
+        self._was_hurried = False
         self._has_find_hints = view.level >= FindHints.level
         # Leaving nodes and new gateways may hold hints too.
         self._members = placement.replica_nodes.union(
@@ -137,6 +139,7 @@ class HintSurvey:
             if self._targets_by_holder.get(node) != set()
         ]
         timeout_s = max(min(coverage.replica_timeout_s, coverage.remaining_s / 2), 0.001)
+        self._was_hurried = timeout_s < coverage.replica_timeout_s
         lagging = [] if waits else [node for node in nodes if node in view.lagging]
         if lagging and self._is_tolerable((self._members - view.reachable).union(lagging)):
             prompt = [node for node in nodes if node not in lagging]
@@ -169,6 +172,8 @@ class HintSurvey:
                 coverage.completeness.is_partial = True
                 break
             if not self._is_tolerable(self._silent):
+                if self._was_hurried and self._is_tolerable(self._silent - self._view.reachable):
+                    raise DeadlineExceeded(definite=True)
                 raise self._silent_nodes_error()
             if coverage.clock_s() >= until_s:
                 raise self._pending_hints_error()
