@@ -154,7 +154,8 @@ class KeyClients(FeatureClients):
             self.broken("planned", one.node, f"{one}: {error}")
         elif one.outcome is Outcome.UNKNOWN and self.was_prompt(one.node, began_s, 0) == HEALTHY:
             self.broken("certain", one.node, f"{one}: {error}")
-        is_owed = one.is_plain_read or (not needs_space and self._had_reserves(began_s))
+        never_writes = one.is_plain_read and not one.is_watched
+        is_owed = never_writes or (not needs_space and self._had_reserves(began_s))
         if "no free space" in error and is_owed:
             self.broken("space", one.node, f"{one}: {error}")
 

@@ -118,6 +118,7 @@ class JudgedKey:
 
     async def _invoke(self, connection, kind, expected=None, before=()):
         one = self._begin_drawn(connection.node, kind, expected)
+        one.is_watched = bool(before)
         replies = await connection.send(f"SELECT {self.database}", *before, *one.lines(self.name))
         self._end_with(one, replies)
         return one

@@ -237,6 +237,7 @@ class Invocation:
         expected: or whatever else it names: a count, members, a dump.
         ended_s: infinite unless it was acknowledged.
         is_plain_read: it has only the weaker promise of GET.
+        is_watched: it follows a WATCH, so it goes through the coordinator and may rewrite its key.
         sent_s: `began_s` by the loop's clock.
         failed_s: when its node answered with an error.
         pipeline: the same for equal commands that were sent in one.
@@ -253,6 +254,7 @@ class Invocation:
     outcome: Outcome = Outcome.UNKNOWN
     node: str = ""
     is_plain_read: bool = False
+    is_watched: bool = False
     sent_s: float = 0.0
     failed_s: float = math.inf
     pipeline: object = None
