@@ -9,6 +9,8 @@ from urllib.parse import quote
 
 from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
+from dynamo.core.buckets.ignored_properties import ignored_property_errors
+from dynamo.core.ids import Bucket
 from dynamo.settings.schema import ClusterConfig
 from tests.simulation.round_trips.crossed import combinations_of
 from tests.simulation.support.scenario import in_world
@@ -40,8 +42,7 @@ def run_seed(seed):
     settings, *buckets = combinations_of(seed)
     # The first bucket has its own properties, and the others inherit them from their types.
     types = {f"t{number}": bucket.properties for number, bucket in enumerate(buckets)}
-    own = {name: value for name, value in types["t0"].items() if name not in SET_PER_TYPE}
-    types["t0"] = {name: value for name, value in types["t0"].items() if name in SET_PER_TYPE}
+    types["t0"], own = _split_between_type_and_bucket(types["t0"])
     options = WorldOptions(
         nodes=5,
         partitions=8,
@@ -63,6 +64,18 @@ def run_seed(seed):
         return seen
 
     return in_world(seed, settings.world_options(options), run)
+
+
+def _split_between_type_and_bucket(properties):
+    """Leave a property with the type if a request to set it on a bucket would be refused.
+
+    That includes properties without an effect, which a type from an earlier release can have.
+    """
+    refused = {*SET_PER_TYPE, *ignored_property_errors(Bucket(b"t0", b"b"), properties, {})}
+    return (
+        {name: value for name, value in properties.items() if name in refused},
+        {name: value for name, value in properties.items() if name not in refused},
+    )
 
 
 class _BucketTrial:
