@@ -43,7 +43,7 @@ class _Topic:
         error: the event about the latest listing, if it has failed.
         counted: how many of its keys count towards the limits.
         deleted_bytes: the memory of the other keys, apart from their watches.
-        retry_count: the partial listings in a row.
+        retry_count: the pauses that have elapsed since a listing was complete.
     """
 
     __slots__ = (
@@ -381,10 +381,13 @@ class WatchTopics:
         if topic.is_partial and topic.watches:
             retry_s = max(SLOW_RETRY_S, len(self._retries) / LISTING_RETRIES_PER_S_MAX)
             retry_s = backoff_s(retry_s, topic.retry_count)
-            topic.retry_count += 1
-            self._retries[topic] = self._loop.call_later(retry_s, self._list_soon, topic)
+            self._retries[topic] = self._loop.call_later(retry_s, self._retry_listing, topic)
         else:
             topic.retry_count = 0
+
+    def _retry_listing(self, topic: _Topic) -> None:
+        topic.retry_count += 1
+        self._list_soon(topic)
 
     def _cancel_retry(self, topic: _Topic) -> None:
         if timer := self._retries.pop(topic, None):
