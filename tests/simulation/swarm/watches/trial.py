@@ -195,6 +195,8 @@ class _Trial:
         await self._wait_until_healthy()
         self._set_reading(is_reading=True)
         await asyncio.sleep(CONVERGED_S)
+        if self._plan.has_backlog:
+            await self._wait_for_listings_after_backlog()
         await self._check_convergence()
 
     def _open_watches(self, opening):
@@ -237,6 +239,19 @@ class _Trial:
         await until(is_healthy, within_s=HEALTHY_S_MAX, every_s=0.1)
         if self._globe:
             await self._globe.wait("us", "eu")
+
+    async def _wait_for_listings_after_backlog(self):
+        """A backlog may have just ended, which a watch learns only from its next listing."""
+
+        def can_be_judged():
+            clients = self._clients_at(self._world.names)
+            return self._has_hints() or all(client.synced != "partial" for client in clients)
+
+        with suppress(TimeoutError):
+            await until(can_be_judged, within_s=CONVERGED_S, every_s=0.1)
+
+    def _has_hints(self):
+        return any(node.stores.hints.counts_by_target() for node in self._world.running_nodes())
 
     def _clients_at(self, nodes):
         return [client for client in self._clients if client.node in nodes]
@@ -292,9 +307,8 @@ class _Trial:
             map(bool, unrepaired.values())
         )
         # Pending hints may hide keys from a listing, and the watch must then say so.
-        hints = [node.stores.hints.counts_by_target() for node in world.running_nodes()]
         is_handoff_off = self._plan.settings.values.get("hinted_handoff") is False
-        has_backlog = (self._plan.has_backlog or is_handoff_off) and any(hints)
+        has_backlog = (self._plan.has_backlog or is_handoff_off) and self._has_hints()
         for client in clients:
             client.check_heartbeat()
             if client.synced != "complete" and not (client.synced and has_backlog):
