@@ -86,6 +86,8 @@ class Trial(NamedTuple):
         first = re.findall(r"<!-- first: (.*) -->", self.directions)
         for status in re.findall(r"<!-- goes on after status (\d+) -->", self.directions):
             first.append(f"set +e; trap '[ $? = {status} ] || exit 125' ERR")
+            if self.status == 0:  # the last command may exit with that status too
+                commands = f"{commands}\ntrue"
         if self.language == "js":
             commands = f"node --input-type=module --eval {shlex.quote(commands)}"
         return "\n".join([*first, commands])
@@ -335,6 +337,7 @@ async def test_doc_directives_substitute_output_and_allow_expected_exit_status(
         return await _run(Trial(typed, ""), tmp_path, 0)
 
     assert await run("sh -c 'exit 3'\necho ID") == "2\n"
+    assert await run("echo ID\nsh -c 'exit 3'") == "2\n"
     with pytest.raises(AssertionError):
         await run("sh -c 'exit 4'\necho ID")
 
