@@ -19,7 +19,7 @@ NAME: Final = LEVEL + b"cluster"
 LEVEL_MIN: Final = 12
 """The feature level of the previous release, which is the lowest that a node runs at."""
 
-LEVEL_MAX: Final = 13
+LEVEL_MAX: Final = 14
 """The highest cluster feature level that this release supports."""
 
 STOP_ALL_NODES: Final = "stop all nodes, then start the new release on each of them"
@@ -39,6 +39,15 @@ FENCED_CONDITIONS_LEVEL: Final = 13
 
 TYPE_REMOVAL_LEVEL: Final = 13
 """From this level, bucket types can be removed."""
+
+ORDERED_CONDITIONS_LEVEL: Final = 14
+"""From this level, conditional writes are ordered with each other and with overwrites."""
+
+KEPT_ATTRIBUTES_LEVEL: Final = 14
+"""From this level, a write's coordinator keeps attributes, and a kept expiry follows touches."""
+
+TRANSACTIONS_LEVEL: Final = 14
+"""From this level, commands on several keys of an ordered database are atomic."""
 
 _NAMED_MAX: Final = 10
 _Name = TypeVar("_Name", bound=str)
