@@ -1,16 +1,13 @@
-"""The client for one bucket. It inherits from `single_keys.py` and `bucket_admin.py`."""
+"""The client for one bucket. It inherits from `cache_aside.py`, and through it `single_keys.py`."""
 
-import inspect
 import time
 from collections.abc import (
     AsyncGenerator,
     AsyncIterable,
     AsyncIterator,
-    Awaitable,
     Callable,
     Iterable,
     Mapping,
-    Sequence,
 )
 from contextlib import aclosing, suppress
 from dataclasses import replace
@@ -23,16 +20,15 @@ from dynamo.client.bucket_requests import OnReceipt as OnReceipt
 from dynamo.client.bulk.ranges import RangeCall
 from dynamo.client.bulk.reads import found_of_result, make_bulk_read_call
 from dynamo.client.bulk.writes import Put, delete_many, put_many
-from dynamo.client.codecs import NO_CODEC, T, decode_with, encode_with
-from dynamo.client.conditions import can_be_condition, condition_headers
+from dynamo.client.cache_aside import CacheAside
+from dynamo.client.codecs import NO_CODEC, T, decode_with
+from dynamo.client.conditions import condition_headers
 from dynamo.client.conflicts import select_conflicts, why_no_conflicts
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
-from dynamo.client.errors import ConditionFailed, Conflict, Denied, Undecodable
+from dynamo.client.errors import ConditionFailed, Conflict, Denied
 from dynamo.client.headers import VCLOCK
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.inheritance import Inheritance
-from dynamo.client.loading import Load
-from dynamo.client.network.endpoint_log import log
 from dynamo.client.options import (
     DeleteOptions,
     PutOptions,
@@ -43,11 +39,11 @@ from dynamo.client.options import (
 )
 from dynamo.client.paths import Name, Option, Quorum, name_bytes
 from dynamo.client.retries import RETRY_S, UpdateRetries
-from dynamo.client.single_keys import SingleKeyRequests, expect_stored
+from dynamo.client.single_keys import SingleKeyRequests
 from dynamo.client.update_groups import SharedRead, WriteResult, as_if_read, contains_only
 from dynamo.client.update_queue import UpdateTurn
-from dynamo.client.usage_warnings import warn_at_caller, warn_of_stand_ins
-from dynamo.client.values import Context, Found, covers_no_write, has_conflict
+from dynamo.client.usage_warnings import warn_at_caller
+from dynamo.client.values import Context, Found, has_conflict
 from dynamo.client.watches.status import WatchStatus
 from dynamo.client.watches.watch import ReconnectingWatch
 from dynamo.core.buckets.properties import WITH_SIBLINGS
@@ -57,7 +53,7 @@ from dynamo.errors import DynamoError, only_stand_ins
 KeyName = TypeVar("KeyName", bound=Name)
 
 
-class BucketClient(SingleKeyRequests[T]):
+class BucketClient(CacheAside[T]):
     """A client for one bucket, returned by `Client.bucket`. `T` is the type of its values.
 
     Methods accept quorums, timeouts and other settings as keyword `options`, which are described in
@@ -419,101 +415,6 @@ class BucketClient(SingleKeyRequests[T]):
                 read_back = SharedRead(stored, now_s, time.monotonic())
         return WriteResult(is_stored=True, read_back=read_back)
 
-    async def get_or_load(
-        self,
-        key: Name,
-        load: Callable[[], Awaitable[T | Value | bytes] | T | Value | bytes],
-        **options: Unpack[UpdateOptions],
-    ) -> T:
-        """Return the value of `key`. If it has none, store and return the result of `load()`.
-
-        Within one client, only one caller loads a key at a time, and the others wait up to
-        `timeout_s` for its result or error. Other processes may load the key too. Without a
-        resolver, the value that is stored first wins. If the key has siblings, this method returns
-        the newest instead of raising `Conflict`. If only stand-ins responded, the loaded value is
-        stored only if the bucket has `allow_mult`, or the default policy and a resolver.
-
-        The loaded value is not stored if this client deletes the key or flushes the bucket during
-        the load, or if any client deletes the expired value that is being reloaded. Another
-        client's delete of an absent key does not prevent a stale value, so set `ttl_s`.
-
-        A value that the codec cannot decode, for example after a change to its class, is loaded
-        again and replaced. The client logs a warning when that happens.
-        """
-        check_options(options, UpdateOptions)
-        has_loaded = False
-
-        async def read_again_or_load(own: Load) -> Value:
-            nonlocal has_loaded
-            seen = await self.get(
-                key, **options_declared_by(options, ReadOptions)
-            )  # read again, since another caller may just have loaded the key
-            if (cached := self._newest_if_decodable(seen)) is not None:
-                return cached
-            if seen:
-                log.warning(
-                    "reloading a value in bucket %r that the codec cannot decode",
-                    self._requests.key(key).bucket.decode(errors="replace"),
-                )
-            has_loaded = True
-            loaded = load()
-            value = encode_with(
-                await loaded if inspect.isawaitable(loaded) else loaded, self._codec
-            )
-            if await self._could_hide_value(seen, options):
-                warn_of_stand_ins(
-                    "the loaded value was not stored, because the key may already have a value"
-                )
-                return value
-            await self._check_resolver(options.get("timeout_s"))
-            if not own.begin_storing():
-                return value
-            try:
-                await self._store_loaded(key, value, seen, options)
-            except ConditionFailed:  # another process has stored or deleted the key
-                seen = await self.get(key, **options_declared_by(options, ReadOptions))
-                if (cached := self._newest_if_decodable(seen)) is not None:
-                    return cached
-                own.is_invalidated = True
-            return value
-
-        value = _newest((await self.get(key, **options_declared_by(options, ReadOptions))).siblings)
-        if value is not None:
-            with suppress(Undecodable):
-                return decode_with(value, self._codec, key)
-        wait_s = options.get("timeout_s") or self._client_parts.timeout_s
-        full_key = self._requests.key(key)
-        loads = self._client_parts.loads
-        while True:
-            value = await loads.join_or_load(full_key, read_again_or_load, wait_s)
-            try:
-                return decode_with(value, self._codec, key)
-            except Undecodable:
-                if has_loaded:  # otherwise, it came from a concurrent caller with another codec
-                    raise
-
-    async def _store_loaded(
-        self, key: Name, value: Value, seen: Found[T], options: UpdateOptions
-    ) -> None:
-        """Store a loaded value. Raises `ConditionFailed` if the key has changed since `seen`."""
-        conditions = condition_headers(seen.context, seen if self._needs_condition(seen) else None)
-        if seen.reached_primary and not covers_no_write(seen.context):
-            # Unlike an ETag, the context also changes when an expired value is deleted.
-            conditions["x-riak-if-not-modified"] = str(seen.context)
-        # Either of two loaded values will do, so the condition need not cost availability.
-        available: UpdateOptions = {"sloppy_condition": True, **options}
-        answer = await self._write(
-            key, value, conditions, options_declared_by(available, PutOptions)
-        )
-        expect_stored(answer)
-
-    def _newest_if_decodable(self, seen: Found[T]) -> Value | None:
-        if (value := _newest(seen.siblings)) is not None:
-            with suppress(Undecodable):
-                decode_with(value, self._codec)
-                return value
-        return None
-
     def counter(self, key: Name) -> CounterKey:
         """Return the counter at `key`.
 
@@ -533,29 +434,3 @@ class BucketClient(SingleKeyRequests[T]):
     def hll(self, key: Name) -> HllKey:
         """Return the HyperLogLog at `key`. The bucket type must have the datatype `hll`."""
         return HllKey(self._requests, key)
-
-    def _needs_condition(self, seen: Found[T]) -> bool:
-        """Whether a write after the read `seen` needs a condition, since nothing would merge it."""
-        can_merge = (
-            self._resolve is not None and self._requests.bucket in self._client_parts.checked
-        )
-        return not can_merge and can_be_condition(seen)
-
-    async def _could_hide_value(self, seen: Found[T], options: UpdateOptions) -> bool:
-        """Whether a write after the read `seen` could overwrite a value that the read missed.
-
-        That is so if only stand-ins said "not found", unless the application is prepared for the
-        sibling: it has enabled `allow_mult`, or has a resolver for a bucket that keeps siblings.
-        """
-        if seen.exists or seen.reached_primary:
-            return False
-        timeout_s = options.get("timeout_s")
-        if self._resolve is None:
-            return not await self._has_siblings_policy(timeout_s)
-        await self._check_resolver(timeout_s)
-        return self._requests.bucket not in self._client_parts.with_siblings
-
-
-def _newest(siblings: Sequence[Value]) -> Value | None:
-    values = (sibling for sibling in siblings if not sibling.deleted)
-    return max(values, key=lambda value: value.modified_at_ms, default=None)

@@ -17,7 +17,7 @@ from dynamo.client.answers import (
 from dynamo.client.bucket_admin import CHECK_S, BucketAdmin
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.codecs import Codec, T, encode_with
-from dynamo.client.conditions import Expected, condition_headers
+from dynamo.client.conditions import Expected, can_be_condition, condition_headers
 from dynamo.client.headers import VCLOCK, headers_for_put, parse_context
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.options import (
@@ -247,3 +247,24 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         if not is_consistent:
             shared.with_siblings.add(bucket)
         return None
+
+    def _needs_condition(self, seen: Found[T]) -> bool:
+        """Whether a write after the read `seen` needs a condition, since nothing would merge it."""
+        can_merge = (
+            self._resolve is not None and self._requests.bucket in self._client_parts.checked
+        )
+        return not can_merge and can_be_condition(seen)
+
+    async def _could_hide_value(self, seen: Found[T], options: UpdateOptions) -> bool:
+        """Whether a write after the read `seen` could overwrite a value that the read missed.
+
+        That is so if only stand-ins said "not found", unless the application is prepared for the
+        sibling: it has enabled `allow_mult`, or has a resolver for a bucket that keeps siblings.
+        """
+        if seen.exists or seen.reached_primary:
+            return False
+        timeout_s = options.get("timeout_s")
+        if self._resolve is None:
+            return not await self._has_siblings_policy(timeout_s)
+        await self._check_resolver(timeout_s)
+        return self._requests.bucket not in self._client_parts.with_siblings
