@@ -21,11 +21,7 @@ from dynamo.api.fairness.key_windows import KeyWindow
 from dynamo.api.fairness.scheduler import SEAT_S
 from dynamo.api.fairness.waits import RequestWait, wait_of
 from dynamo.api.fairness.workloads import Ticket
-from dynamo.api.pipeline_order import (
-    PipelineOrder,
-    PipelineOrderViolation,
-    earlier_write_failed_error,
-)
+from dynamo.api.pipeline_order import PipelineOrder, PipelineOrderViolation
 from dynamo.core.quorums.grace import latest_grace_start_s
 from dynamo.core.support.work_units import DECODED_BYTES_PER_STEP
 from dynamo.errors import DeadlineExceeded, DynamoError
@@ -114,7 +110,7 @@ class MultiKeyRunner:
             join: groups consecutive updates of a key into one write.
             is_pipeline: the client sent these as separate commands, so one can delay the next.
             commands: identifies the command of each index, if any command has several keys.
-            stops_at_failure: after a write has failed, the later writes of its key are refused.
+            stops_at_failure: has no effect.
 
         Raises:
             Overloaded: nothing was begun.
@@ -134,7 +130,6 @@ class MultiKeyRunner:
         run = _MultiKeyRun(
             keys, work, is_read, order, join, timeout_s, grace_start_s, share, client, commands
         )
-        run.stops_at_failure = stops_at_failure
         if client is not None and commands is not None:
             client.has_command_started = run.has_command_started
         progressed_s = self._clock_s()
@@ -220,8 +215,6 @@ class _MultiKeyRun(Generic[_T]):
         self._unchecked_wait: RequestWait | None = None  # until it allows this step's writes
         self._ended_requests: deque[KeyRequest[_T] | asyncio.Task[_T]] = deque()
         self._wakeup: asyncio.Future[None] = self._loop.create_future()
-        self.stops_at_failure = False
-        self._refused_writes: set[int] = set()  # they follow a failed write of their key
         self.results: list[_T | DynamoError] = [DeadlineExceeded(definite=True)] * len(keys)
 
     async def step(self, at_once: int, seats: int, stall_s: float | None) -> int:
@@ -271,8 +264,6 @@ class _MultiKeyRun(Generic[_T]):
 
     def _begin(self, lane: list[int]) -> None:
         at = lane[-1]
-        if at in self._refused_writes:
-            raise earlier_write_failed_error()
         left_s = self._deadline_s - self._loop.time()
         if left_s <= (0 if self._is_read(at) else self._no_new_writes_s):
             raise DeadlineExceeded(definite=True)
@@ -366,12 +357,10 @@ class _MultiKeyRun(Generic[_T]):
             self.results[at] = result
         if self._commands is not None and not (self._is_read(first) or _had_no_effect(result)):
             self._written_commands.add(self._commands[first])
-        is_failed_write = isinstance(result, DynamoError) and not self._is_read(first)
-        if is_failed_write and self.stops_at_failure:
-            self._refused_writes.update(at for at in lane if not self._is_read(at))
         if lane and goes_on:
             self._ready_lanes.appendleft(lane)
         if (order := self._order) is not None:
+            is_failed_write = isinstance(result, DynamoError) and not self._is_read(first)
             for at in finished_indexes:
                 order.record_end(at, is_failed_write=is_failed_write)
             self._release(order)

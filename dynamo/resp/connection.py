@@ -1,7 +1,8 @@
 """One Redis client's socket: flow control, limits on buffered input, and closing.
 
-Many clients send a whole pipeline before they read a reply. So while a client does not read, no
-command is run, but its input is still read, up to a limit; otherwise both sides would deadlock.
+Many clients send a whole pipeline before they read a reply, and send it again if that takes too
+long. So input is read ahead of the running command, up to a limit. While a client does not read, no
+command is run, but its input is still read; otherwise both sides would deadlock.
 """
 
 import asyncio
@@ -443,8 +444,9 @@ class RedisConnection(asyncio.Protocol):
             elif session.source.wait is not None:
                 session.source.wait.end(self._input)
         waits = self._writer.is_blocked or self.client.waiter is not None
-        takes_more = waits and held_bytes < self._api.config.object_bytes_max
-        pauses = self._is_over_limit or (is_large and session.has_input and not takes_more)
+        pauses = self._is_over_limit
+        if is_large and session.has_input and not pauses:
+            pauses = not self._input.may_read_ahead(held_bytes, is_essential=waits)
         if self._input.waiting is not None and not pauses:
             # A command that has arrived completely runs anyway, and needs to see a disconnect.
             pauses = session.has_more_input() or not session.has_unanswered_commands

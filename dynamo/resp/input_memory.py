@@ -29,6 +29,16 @@ class InputMemory:
         self._command_bytes_max = client.api.config.object_bytes_max
         self._size_bytes = 0
 
+    def may_read_ahead(self, held_bytes: int, *, is_essential: bool) -> bool:
+        """Whether to read more, although a complete command is already waiting.
+
+        A long pipeline holds its input for minutes. So unless the connection cannot advance without
+        reading (`is_essential`), it leaves half of the node's input memory to other requests.
+        """
+        buffers = self._client.api.memory.buffers
+        has_spare_memory = buffers.input_bytes < buffers.bytes_max // 2
+        return held_bytes < self._command_bytes_max and (is_essential or has_spare_memory)
+
     def resize(self, size_bytes: int, on_wait_ended: Callable[[bool], None]) -> None:
         """Charge `size_bytes`. After any wait, the callback is told whether they were granted."""
         if size_bytes == self._size_bytes:

@@ -6,6 +6,7 @@ split into packets.
 """
 
 import re
+from itertools import accumulate
 from typing import Final, NamedTuple
 
 from dynamo.core.datatypes.content import parse_number
@@ -16,6 +17,8 @@ WORD_BYTES: Final = 64
 _HEADER_BYTES_MAX: Final = 24  # a type byte, a 64-bit number, CRLF
 _ARRAY, _STRING = b"*$"
 _LENGTHS: Final = {b"%d" % length: length for length in range(1024)}
+
+_JOINED_BYTES_MIN: Final = 64 * 1024
 
 _SHORT_BYTES: Final = 4096
 _COUNTS: Final = {b"*%d" % count: count for count in range(1, 17)}
@@ -95,10 +98,13 @@ class Parser:
         """
         while (joined := len(self._data) - self._offset) + self._chunks_bytes >= self._wanted_bytes:
             if joined < self._wanted_bytes:
-                self._data = b"".join([self._data[self._offset :], *self._chunks])
-                self._offset = 0
+                chunks = self._chunks
                 self._chunks = []
                 self._chunks_bytes = 0
+                if len(chunks) > 1:
+                    self._put_back_surplus(chunks, self._wanted_bytes - joined)
+                self._data = b"".join([self._data[self._offset :], *chunks])
+                self._offset = 0
             self._wanted_bytes = 1
             words = self._parse_short(limits) or self._parse(limits)
             if words is None or self._offset == len(self._data):
@@ -107,6 +113,15 @@ class Parser:
             if words is not None:
                 return words
         return None
+
+    def _put_back_surplus(self, chunks: list[bytes], missing_bytes: int) -> None:
+        """Leave the chunks that are not needed yet, so that a pipeline frees memory as it runs."""
+        for count, total_bytes in enumerate(accumulate(map(len, chunks)), 1):
+            if total_bytes >= max(missing_bytes, _JOINED_BYTES_MIN):
+                self._chunks = chunks[count:]
+                self._chunks_bytes = sum(map(len, self._chunks))
+                del chunks[count:]
+                return
 
     def _parse_short(self, limits: CommandLimits) -> list[bytes] | None:
         """The fast path of `_parse`, for a short, complete command without CRLF in a word."""

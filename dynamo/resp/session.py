@@ -17,11 +17,9 @@ from typing import Final
 
 from dynamo.api.databases import DATABASES
 from dynamo.api.keys import KeyRequest
-from dynamo.api.pipeline_order import earlier_write_failed_error
 from dynamo.core.commands.command import CommandPlan, Words, constant_reply_plan
 from dynamo.core.commands.replies import (
     OK,
-    EncodedReply,
     Failure,
     Reply,
     StatusReply,
@@ -39,7 +37,7 @@ from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
 from dynamo.resp.commands.table import Command, find_command
 from dynamo.resp.parser import CommandLimits, MalformedCommand, Parser
 from dynamo.resp.transaction import Transaction
-from dynamo.resp.write_order import BatchFootprint, FailedPipeline, changes_keys, is_store_failure
+from dynamo.resp.write_order import BatchFootprint
 
 BATCH_MAX: Final = 64
 """The most commands of a pipeline that run as one batch."""
@@ -50,6 +48,9 @@ _BATCH_STEPS_MAX: Final = 2**14
 This is independent of the work budget's slices, because clients can observe where a batch ends:
 with `independent_keys`, a failed write aborts only the pushes and messages of its own batch.
 """
+
+_BATCH_BYTES_MAX: Final = 256 * 1024
+"""A batch also ends once this much input follows its first command, since all share a timeout."""
 
 WORDS_MAX: Final = 2**16
 """The most words in one command, and in all commands of a MULTI together."""
@@ -97,8 +98,6 @@ class RedisSession:
         # A planned command that may not join the current batch, with its size.
         self._deferred: tuple[Command, Words, CommandPlan, int] | None = None
         self._footprint: BatchFootprint | None = None  # None if the batch's keys are independent
-        self._failed_pipeline: FailedPipeline | None = None
-        self._ends_with_refused_write = False
         self._operations = client.api.operations
         self._batch: list[CommandPlan] = []
         self._batch_bytes = 0
@@ -182,7 +181,6 @@ class RedisSession:
         self._collect_batch()
         if len(batch) == 1 == len(batch[0].steps) and not (
             self._waiting_command
-            or self._failed_pipeline
             or self.source.wait
             or client.work_counter.is_pause_due
             or self._is_stale()
@@ -218,9 +216,6 @@ class RedisSession:
             self._replies = [reply]
             return None
         if data[:1] == b"-":
-            if self._stops_pipeline(plan, data):
-                self._replies = [EncodedReply(data)]
-                return None
             self._count_error(0, data)
         client.memory.release()
         self._end_batch()
@@ -261,20 +256,9 @@ class RedisSession:
         while client.deliveries:
             await client.deliveries.pop().wait()
         self.commands += len(batch)
-        if not keeps_order:
-            client.has_failed_write = False
-            self._failed_pipeline = None
-        elif client.has_failed_write or self._ends_with_refused_write:
-            await self._track_failed_pipeline()
+        client.has_failed_write = False
         self._end_batch()
         return encoded
-
-    async def _track_failed_pipeline(self) -> None:
-        """After a batch of a pipeline in which a write has failed, see if the pipeline goes on."""
-        pipeline = self._failed_pipeline or FailedPipeline()
-        has_ended = await pipeline.has_ended(self.has_more_input, self._resume_reading)
-        self._failed_pipeline = None if has_ended else pipeline
-        self._client.has_failed_write = not has_ended
 
     async def _resume_reading(self) -> None:
         """End the pause that a large command has caused, so that a disconnect is noticed."""
@@ -313,7 +297,6 @@ class RedisSession:
         self._batch.clear()
         self._batch_bytes = 0
         self._refused = {}
-        self._ends_with_refused_write = False
         if self._deferred is None and not self._parser.has_input:
             client.work_counter.restart()
 
@@ -324,12 +307,6 @@ class RedisSession:
         name = self._refused.get(at) or next(names, client.last_command)
         code = client.totals.errors.count(reply, name, client.socket.peer)
         self.source.record_failure(code)
-        client.has_failed_write |= self._stops_pipeline(plan, reply)
-
-    def _stops_pipeline(self, plan: CommandPlan, error_reply: bytes) -> bool:
-        """Whether the writes that follow a command with this error reply must be refused."""
-        is_failure = is_store_failure(error_reply[1:])
-        return self._footprint is not None and is_failure and changes_keys(plan)
 
     def _collect_batch(self) -> None:
         """Plan the commands that have arrived, stopping at the first that must be awaited."""
@@ -344,8 +321,10 @@ class RedisSession:
             self._deferred = None
             self._batch_bytes += deferred[-1]
             self._join_batch(*deferred)
+        first_bytes = 0
         for _ in range(BATCH_MAX - len(self._batch)):
-            if self._deferred is not None or self._ends_with_refused_write:
+            first_bytes = first_bytes or self._batch_bytes
+            if self._deferred is not None or self._batch_bytes > first_bytes + _BATCH_BYTES_MAX:
                 return
             command = words = None
             try:
@@ -385,9 +364,6 @@ class RedisSession:
     ) -> None:
         """Add a planned command to the batch, or defer it if it must wait for the batch."""
         if (footprint := self._footprint) is not None:
-            if self._failed_pipeline and changes_keys(plan):
-                self._refuse(None, words, earlier_write_failed_error())
-                return
             is_message = command.name in _MAY_PUBLISH and not (plan.steps or self._transaction)
             if not footprint.admit(plan, may_publish=is_message):
                 self._deferred = command, words, plan, size_bytes
@@ -403,12 +379,6 @@ class RedisSession:
             self._refused[len(self._batch)] = words[0][:32].lower().decode(errors="replace")
         failure = plans.failure_reply(self._client, error)
         self._batch.append(constant_reply_plan(failure))
-        if (
-            command is not None
-            and self._footprint is not None
-            and is_store_failure(str(failure).encode())
-        ):
-            self._ends_with_refused_write |= _is_write(command)
         self._abort(command)
         if command and command.changes_connection and isinstance(error, _OVERLOAD_ERRORS):
             self._client.is_closing = True
@@ -464,8 +434,6 @@ class RedisSession:
     async def _run_unbatched(self, command: Command, words: Words) -> Reply:
         assert command.run is not None
         if not _WRITES.isdisjoint(command.needs or ()):
-            if self._failed_pipeline is not None:
-                raise earlier_write_failed_error()
             self._require_fresh_input()
             if self.source.wait is not None:
                 if self._batch_bytes > SEPARATE_WORKLOAD_BYTES_MIN:
@@ -540,7 +508,3 @@ class RedisSession:
 
     def _end_transaction(self) -> None:
         self._transaction = self._client.watched = None
-
-
-def _is_write(command: Command) -> bool:
-    return command.name in _MAY_PUBLISH or not _WRITES.isdisjoint(command.needs or ())

@@ -8,27 +8,15 @@ enough to end a batch before a command that would run beside a write of another 
 Plain reads share a batch, because `api/read_order.py` orders them. Read-only scripts and the reads
 of a watched key run as updates, so they end a batch as writes do.
 
-A write that fails must not be overtaken either: after `SET data` has failed, or may still take
-effect, `SET ready` must not run. So the rest of the pipeline's writes are refused. Its reads run.
+As in Redis, each command succeeds or fails by itself. Many clients share one connection among
+unrelated callers, so a failure says nothing about the commands that follow it.
 """
-
-import asyncio
-from collections.abc import Awaitable, Callable
-from typing import Final
 
 from msgspec import Struct, field
 
 from dynamo.core.commands.command import CommandPlan
 from dynamo.core.datatypes.operations import CheckVersion, Operation, ReadKey, Script
 from dynamo.core.ids import Key
-
-QUIET_S: Final = 0.02
-"""How long a failed pipeline's last reply is held back, in case more commands are in flight."""
-
-QUIET_WAITS_MAX: Final = 5
-"""Ends a failed pipeline on a connection that many threads share, and that is never quiet."""
-
-_STORE_FAILURES: Final = (b"TRYAGAIN", b"OOM", b"UNSUPPORTED", b"ERR outcome unknown")
 
 
 class BatchFootprint(Struct):
@@ -50,30 +38,10 @@ class BatchFootprint(Struct):
                 is_write = is_write or changes_key(operation)
         if is_write and self._has_message:  # messages are sent after the batch's writes
             return False
+        if may_publish and self._has_update:  # a failed write aborts the messages of its batch
+            return False
         self._has_message |= may_publish
         return is_first or not (plan.steps and self._has_update and len(keys) > 1)
-
-
-class FailedPipeline:
-    """Finds the end of a pipeline in which a write has failed.
-
-    The protocol does not mark that end. A command certainly belongs to the pipeline if it arrives
-    before the client has all earlier replies. So the pipeline ends when no input is left, and none
-    arrives while the last reply is held back.
-    """
-
-    def __init__(self) -> None:
-        self._waits = 0
-
-    async def has_ended(
-        self, has_input: Callable[[], bool], resume_reading: Callable[[], Awaitable[None]]
-    ) -> bool:
-        """Whether the batch that is about to be answered is the pipeline's last."""
-        if not has_input() and self._waits < QUIET_WAITS_MAX:
-            self._waits += 1
-            await resume_reading()
-            await asyncio.sleep(QUIET_S)
-        return not has_input()
 
 
 def changes_key(operation: Operation) -> bool:
@@ -81,13 +49,3 @@ def changes_key(operation: Operation) -> bool:
     if type(operation) is Script:
         return not operation.is_read_only
     return not isinstance(operation, ReadKey | CheckVersion)
-
-
-def changes_keys(plan: CommandPlan) -> bool:
-    """Whether a command may change any key."""
-    return any(changes_key(operation) for _, operation in plan.steps)
-
-
-def is_store_failure(error: bytes) -> bool:
-    """Whether Redis would not have returned this error. Its own errors do not stop a pipeline."""
-    return error.startswith(_STORE_FAILURES)

@@ -24,7 +24,7 @@ from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.stores.stores import Stores
 from dynamo.resp import transaction
-from dynamo.resp.write_order import BatchFootprint, FailedPipeline
+from dynamo.resp.write_order import BatchFootprint
 from dynamo.storage.promises import PaxosPromiseStore
 from tests.planted.replacing import replaced
 
@@ -337,15 +337,6 @@ def repeated_reads_are_trusted():
         return end if start else right(rounds, start, end)
 
     return _instead(ReadRounds, "_end_of_kept_results", kept)
-
-
-def writes_follow_a_failed_write():
-    """A pipeline goes on after one of its writes has failed."""
-
-    async def has_ended(*_arguments):
-        return True
-
-    return _instead(FailedPipeline, "has_ended", has_ended)
 
 
 def multi_writes_several_keys():

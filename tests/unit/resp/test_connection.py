@@ -4,10 +4,12 @@ import asyncio
 
 import pytest
 
+from dynamo.api.logins import ConnectionOrigin
 from dynamo.api.memory import buffers, disconnects
 from dynamo.http.server import clients
 from dynamo.resp import connection, input_memory
-from dynamo.resp.session import WORDS_MAX
+from dynamo.resp.commands.command import RedisClient
+from dynamo.resp.session import WORDS_MAX, RedisSession
 from tests.support.redis_client import CLOSED, HeldUpdates, encode_command, front_end
 from tests.unit.http.nodes import until
 
@@ -110,6 +112,19 @@ async def test_client_may_send_whole_pipeline_before_reading():
         assert all([await at.client.read() == VALUE for _ in range(48)])
 
 
+@pytest.mark.parametrize(("others_bytes", "read_mib"), [(0, 8), (16 * MIB, 0)])
+async def test_pipeline_is_read_ahead_into_spare_memory(others_bytes, read_mib):
+    async with front_end(object_bytes_max=8 * MIB, queued_bytes_max=8 * MIB) as at:
+        assert buffers.Reservation(at.api.memory.buffers).try_input("b", others_bytes, others_bytes)
+        held = HeldUpdates(at)
+        at.client.send(("INCR", "n"), *[("SET", "k", bytes(MIB // 8))] * 96)
+        await until(lambda: held.keys and all(client._is_paused for client in at.clients.open))
+        assert at.server.totals.received_bytes // MIB == read_mib
+        held.let_go.set()
+        assert [await at.client.read() for _ in range(97)] == [1, *["OK"] * 96]
+        await until(lambda: at.api.memory.reserved_bytes == others_bytes)
+
+
 async def test_client_that_does_not_read_uses_bounded_memory_and_is_disconnected(monkeypatch):
     monkeypatch.setattr(connection, "STALL_S_MAX", 0.3)
     async with front_end(**SMALL) as at:
@@ -167,6 +182,24 @@ async def test_stop_replies_to_received_commands_and_closes(monkeypatch):
         assert await at.client.read() == 2
         assert await at.client.read() == CLOSED
         await draining
+
+
+async def test_stop_answers_exactly_the_commands_of_a_pipeline_that_have_run(monkeypatch):
+    monkeypatch.setattr(clients, "GRACE_S", 0.01)
+    monkeypatch.setattr(connection, "SHUTDOWN_GRACE_S", 0.0)
+    async with front_end() as at:
+        at.client.send(*[("INCR", number) for number in range(50_000)])
+        replies = [await at.client.read()]
+        draining = asyncio.create_task(at.clients.drain())
+        while (reply := await at.client.read()) != CLOSED:
+            replies.append(reply)
+        at.client.writer.close()
+        await draining
+        origin = ConnectionOrigin("127.0.0.1", True, False)
+        later = RedisSession(RedisClient(at.api, origin, at.api.new_answer_memory(), 2))
+        later.feed(b"DBSIZE\r\n")
+        assert replies == [1] * int((await later.answer_next_batch())[1:])
+        assert len(replies) < 50_000
 
 
 async def test_stop_closes_only_after_transaction_ends(monkeypatch):

@@ -103,3 +103,13 @@ def test_rpc_handshake_is_rejected_immediately():
     parser.feed(encode_frame(b"hello"))
     with pytest.raises(MalformedCommand):
         parser.next_command(LIMITS)
+
+
+def test_long_pipeline_frees_memory_as_it_is_parsed():
+    parser = Parser()
+    limits = CommandLimits(10, 2**20, 2**20)
+    for _ in range(100):
+        parser.feed(b"ECHO %b\r\n" % (b"x" * 9993))
+    for left in reversed(range(100)):
+        assert parser.next_command(limits) == [b"ECHO", b"x" * 9993]
+        assert 10_000 * left <= parser.buffered_bytes <= 10_000 * (left + 7)

@@ -1,14 +1,11 @@
 """A connection's commands take effect in order, and a MULTI is never applied in part."""
 
-import asyncio
-
 import pytest
 
 from dynamo.api.databases import DATABASES
 from dynamo.errors import OutcomeUnknown, QuorumError
-from dynamo.resp import write_order
 from dynamo.resp.session import BATCH_MAX
-from tests.support.redis_client import HeldUpdates, fail_updates, front_end
+from tests.support.redis_client import Error, HeldUpdates, fail_updates, front_end
 from tests.unit.http.nodes import HeldKeyRequests, until
 
 INCREMENT = "return redis.call('incr', KEYS[1])"
@@ -58,33 +55,24 @@ async def test_message_is_not_overtaken_by_later_write():
 
 
 @pytest.mark.parametrize("error", ERRORS, ids=["definite", "unknown"])
-async def test_failed_write_stops_the_writes_of_its_pipeline(error):
+async def test_failed_write_does_not_affect_the_rest_of_its_pipeline(error):
     writes = [("SET", number, 1) for number in range(2 * BATCH_MAX)]
-    writes += [("EVAL", INCREMENT, 1, "n"), ("RENAME", "kept", "new"), ("PUBLISH", "news", 1)]
+    writes += [("EVAL", INCREMENT, 1, "n"), ("RENAME", "kept", "new")]
     async with front_end() as at:
         await at.client.ask("SET", "kept", 1)
         fail_updates(at, {b"data": error})
-        _, read, *refused = await at.client.pipeline(("SET", "data", 1), ("GET", "kept"), *writes)
-        assert read == b"1"
-        assert {reply.code for reply in refused} == {"TRYAGAIN"}
-        assert await at.client.ask("SET", "later", 1) == "OK"
-        assert sorted(await at.client.ask("KEYS", "*")) == [b"kept", b"later"]
+        failure, *replies = await at.client.pipeline(
+            ("SET", "data", 1), ("PUBLISH", "news", 1), ("GET", "kept"), *writes
+        )
+        assert isinstance(failure, Error)
+        assert replies == [0, b"1", *["OK"] * 2 * BATCH_MAX, 1, "OK"]
+        assert await at.client.ask("DBSIZE") == len(writes)
 
 
-async def test_failed_write_stops_a_write_that_is_still_in_transit(monkeypatch):
-    monkeypatch.setattr(write_order, "QUIET_S", 0.5)
+async def test_failed_write_does_not_affect_later_write_of_the_same_key():
     async with front_end() as at:
-        fail_updates(at, {b"data": ERRORS[0]})
-        at.client.send(("SET", "data", 1))
-        await asyncio.sleep(0.05)
-        at.client.send(("SET", "ready", 1))
-        assert [(await at.client.read()).code for _ in range(2)] == ["TRYAGAIN"] * 2
-
-
-async def test_failed_write_stops_later_write_of_the_same_key():
-    async with front_end() as at:
-        replies = await at.client.pipeline(("SADD", "s", *range(10_001)), ("SADD", "s", "last"))
-        assert [reply.code for reply in replies] == ["UNSUPPORTED", "TRYAGAIN"]
+        failure, added = await at.client.pipeline(("SADD", "s", *range(10_001)), ("SADD", "s", "x"))
+        assert [failure.code, added] == ["UNSUPPORTED", 1]
 
 
 async def test_error_that_redis_also_returns_does_not_stop_a_pipeline():
@@ -104,8 +92,8 @@ async def test_error_that_redis_also_returns_does_not_stop_a_pipeline():
 async def test_multi_writes_several_keys_only_with_independent_keys(queued):
     multi = [("SELECT", 3), ("MULTI",), *queued, ("EXEC",)]
     async with front_end() as at:
-        *_, refusal, later = await at.client.pipeline(*multi, ("SET", "ready", 1))
-        assert [refusal.code, later.code] == ["UNSUPPORTED", "TRYAGAIN"]
+        *_, refusal = await at.client.pipeline(*multi)
+        assert refusal.code == "UNSUPPORTED"
         assert refusal.endswith("""bucket update --type redis 3 '{"independent_keys": true}'""")
         assert await at.client.ask("DBSIZE") == 0
         await at.node.bucket_properties.change(DATABASES[3], {"independent_keys": True})

@@ -1,13 +1,15 @@
 """Pipelines and transactions that write several keys, in a database with default properties.
 
-in order  once a client has read a write of a pipeline, it finds all the earlier ones
+in order  once a client has read a write of a pipeline, it finds all earlier ones that succeed
+refused   a write of a pipeline that fails without effect is never found
+by itself no write is refused because an earlier one has failed
 atomic    the writes of a MULTI take effect together or not at all
 """
 
 import asyncio
 from collections import Counter
 
-from tests.simulation.support.checks import Violation
+from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.redis_clients import Error, send
 from tests.simulation.swarm.ordering.keys import LINEARIZABLE_READS
 
@@ -30,29 +32,44 @@ class WriteSequences:
         rng = self._rng
         names = [f"sequence{len(self._sequences)}:{at}" for at in range(KEYS)]
         is_multi = rng.random() < 0.25
-        self._sequences.append((names, is_multi))
+        replies = []
+        self._sequences.append((names, is_multi, replies))
         lines = [rng.choice(WRITES).format(name) for name in names]
         if is_multi:
             lines = ["MULTI", *lines, "EXEC"]
+        node = rng.choice(self._world.names)
+        looks = []
         async with asyncio.TaskGroup() as group:
-            group.create_task(send(self._world, rng.choice(self._world.names), _SELECT, *lines))
+            sent = group.create_task(send(self._world, node, _SELECT, *lines))
             for _ in range(0 if is_multi else LOOKS):
                 await asyncio.sleep(rng.expovariate(100))
-                group.create_task(self._check_order(names))
+                looks.append(group.create_task(self._read_backwards(names)))
+        if not is_multi:
+            replies.extend(sent.result()[1:])
+            for look in looks:
+                self._check_pipeline(names, replies, look.result())
 
     async def judge(self):
         """Check all sequences, once every write that can still take effect has done so."""
-        for names, is_multi in self._sequences:
+        for names, is_multi, replies in self._sequences:
             if not is_multi:
-                await self._check_order(names)
+                self._check_pipeline(names, replies, await self._read_backwards(names))
             elif {"1", None} <= set(found := [await self._get(name) for name in names]):
                 self._broken("atomic", names, found)
             self.counts["sequences judged"] += 1
 
-    async def _check_order(self, names):
-        found = [await self._get(name) for name in reversed(names)]
-        if "1" in found and None in found[found.index("1") :]:
-            self._broken("in order", names, found[::-1])
+    async def _read_backwards(self, names):
+        return [await self._get(name) for name in reversed(names)][::-1]
+
+    def _check_pipeline(self, names, replies, found):
+        for at, reply in enumerate(replies):
+            if not isinstance(reply, Error):
+                if found[at] is None and "1" in found[at + 1 :]:
+                    self._broken("in order", names, found)
+            elif reply.outcome is Outcome.FAILED and found[at] == "1":
+                self._broken("refused", names, found)
+            elif "earlier write" in reply:
+                self._broken("by itself", names, found)
 
     async def _get(self, name):
         node = self._rng.choice(self._world.names)

@@ -73,7 +73,6 @@ def test_planted_group_bug_is_detected(bug):
     ("bug", "rule"),
     [
         (ordering_bugs.writes_run_side_by_side, "in order"),
-        (ordering_bugs.writes_follow_a_failed_write, "in order"),
         (ordering_bugs.multi_writes_several_keys, "atomic"),
         (ordering_bugs.linearizable_reads_are_plain, "linearizable"),
     ],
