@@ -38,10 +38,13 @@ if TYPE_CHECKING:
     )
     from dynamo.client.indexes import Indexes, Page, Term
     from dynamo.client.options import (
+        ConditionOptions,
         DeleteOptions,
         KeyOptions,
+        LoadOptions,
         PutOptions,
         ReadOptions,
+        StoreOptions,
         UpdateOptions,
         WriteOptions,
     )
@@ -92,6 +95,7 @@ __all__ = [
     "ClientError",
     "Codec",
     "ConditionFailed",
+    "ConditionOptions",
     "ConfigError",
     "Conflict",
     "Conflicts",
@@ -113,6 +117,7 @@ __all__ = [
     "JsonObject",
     "KeyOptions",
     "Link",
+    "LoadOptions",
     "Lost",
     "MapKey",
     "Members",
@@ -138,6 +143,7 @@ __all__ = [
     "SetKey",
     "StandInWarning",
     "State",
+    "StoreOptions",
     "SyncBucketClient",
     "SyncClient",
     "SyncCounterKey",
@@ -190,10 +196,13 @@ _EXPORTS = {
     ),
     "dynamo.client.indexes": ("Indexes", "Page", "Term"),
     "dynamo.client.options": (
+        "ConditionOptions",
         "DeleteOptions",
         "KeyOptions",
+        "LoadOptions",
         "PutOptions",
         "ReadOptions",
+        "StoreOptions",
         "UpdateOptions",
         "WriteOptions",
     ),

@@ -294,7 +294,7 @@ class BucketClient(CacheAside[T]):
             self._client_parts, self._requests.key(key), retry_s, options.get("timeout_s")
         )
         if conditional is None:  # where a second winner would be lost, the condition is strict
-            options = {"sloppy_condition": WITH_SIBLINGS, **options}
+            options = {"sloppy_condition": cast("bool", WITH_SIBLINGS), **options}
         if self._requests.on_receipt is None:
             retries.turn.settings = (options, keep_ttl, conditional, self._resolve is None)
         return await retries.retry_until_condition_holds(

@@ -1,6 +1,6 @@
 """The keyword arguments of requests for a key, and the query parameters that they become."""
 
-from typing import Literal, TypedDict, TypeVar, cast
+from typing import TypedDict, TypeVar, cast
 
 from dynamo.client.paths import Option, Quorum
 from dynamo.client.sessions import Session
@@ -50,19 +50,26 @@ class WriteOptions(KeyOptions, total=False):
         pw: The number of primaries that must acknowledge it.
         dw: The number of replicas that must store it durably.
         node_confirms: The number of distinct machines that must acknowledge it.
-        sloppy_condition: Whether a conditional write uses these quorums instead of a majority of
-            the primaries. Each side of a network partition can then have a winner.
-            `"with_siblings"` means True only in a bucket that keeps siblings.
     """
 
     w: Quorum | None
     pw: Quorum | None
     dw: Quorum | None
     node_confirms: Quorum | None
-    sloppy_condition: bool | Literal["with_siblings"] | None
 
 
-class DeleteOptions(WriteOptions, total=False):
+class ConditionOptions(WriteOptions, total=False):
+    """Keyword options of a write that can have a condition.
+
+    Attributes:
+        sloppy_condition: Whether a conditional write uses its usual quorums instead of a majority
+            of the primaries. Each side of a network partition can then have a winner.
+    """
+
+    sloppy_condition: bool | None
+
+
+class DeleteOptions(ConditionOptions, total=False):
     """Keyword options of a delete. A delete without a context reads the key first.
 
     Attributes:
@@ -74,7 +81,7 @@ class DeleteOptions(WriteOptions, total=False):
     pr: Quorum | None
 
 
-class PutOptions(WriteOptions, total=False):
+class StoreOptions(WriteOptions, total=False):
     """Keyword options of a write that stores a value.
 
     Attributes:
@@ -90,8 +97,16 @@ class PutOptions(WriteOptions, total=False):
     as_object: bool | None
 
 
-class UpdateOptions(ReadOptions, PutOptions, total=False):
+class PutOptions(StoreOptions, ConditionOptions, total=False):
+    """Keyword options of a put."""
+
+
+class UpdateOptions(ReadOptions, StoreOptions, ConditionOptions, total=False):
     """Keyword options of an operation that reads a key and then writes it."""
+
+
+class LoadOptions(UpdateOptions, ConditionOptions, total=False):
+    """Keyword options of `get_or_load`."""
 
 
 _O = TypeVar("_O", bound=KeyOptions)

@@ -32,7 +32,7 @@ from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.indexes import Indexes
 from dynamo.client.network.blocking import BlockingConnections, iterate_blocking, run_blocking
 from dynamo.client.network.health import HEDGE_S
-from dynamo.client.options import PutOptions, ReadOptions, UpdateOptions
+from dynamo.client.options import LoadOptions, PutOptions, ReadOptions, UpdateOptions
 from dynamo.client.paths import Name, Quorum
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.retries import RETRY_S
@@ -293,7 +293,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         self,
         key: Name,
         load: Callable[[], Awaitable[T | Value | bytes] | T | Value | bytes],
-        **options: Unpack[UpdateOptions],
+        **options: Unpack[LoadOptions],
     ) -> T:
         return run_blocking(self._wrapped.get_or_load(key, load, **options))
 
