@@ -30,6 +30,7 @@ One in 64 reads soon after a fault, while hints are pending (`healing/`, or `--o
 One in 64 repairs a node behind a slow link (`bottlenecks/`, or `--only bottlenecks`).
 One in 64 watches keys and prefixes through faults (`watches/`, or `--only watches`).
 One in 64 checks that the default conflict policy keeps every write (`causal/`, or `--only causal`).
+`--only updates` runs the client's `update` beside other writes (`updates/`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -89,6 +90,8 @@ from tests.simulation.swarm.outages.plans import draw as draw_outages
 from tests.simulation.swarm.regions import trial as of_regions
 from tests.simulation.swarm.retries import trial as of_retries
 from tests.simulation.swarm.retries.plans import draw as draw_retries
+from tests.simulation.swarm.updates import trial as of_updates
+from tests.simulation.swarm.updates.plans import draw as draw_updates
 from tests.simulation.swarm.watches import trial as of_watches
 from tests.simulation.swarm.watches.plans import draw as draw_watches
 
@@ -101,6 +104,7 @@ HEALING = "healing"
 BOTTLENECKS = "bottlenecks"
 WATCHES = "watches"
 CAUSAL = "causal"
+UPDATES = "updates"
 
 SEEDS_BY_KIND = {
     # kind: (first seed, modulus, remainders)
@@ -188,6 +192,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_watches.run_plan(seed, draw_watches(seed), keep_all=keep_all)
     if kind == CAUSAL:
         return of_causal.run_plan(seed, draw_causal(seed), keep_all=keep_all)
+    if kind == UPDATES:
+        return of_updates.run_plan(seed, draw_updates(seed), keep_all=keep_all)
     if kind == LATE:
         return of_late.run_plan(seed, draw_late(seed), keep_all=keep_all)
     if kind == GUARDS:
@@ -306,6 +312,7 @@ def main() -> None:
             BOTTLENECKS,
             WATCHES,
             CAUSAL,
+            UPDATES,
             *FEATURES,
         ],
         help="the clients of this feature alone",

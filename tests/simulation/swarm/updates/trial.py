@@ -1,0 +1,167 @@
+"""Runs the Python client's updates beside other writes and through faults, and checks each key.
+
+A key gets only a few writes in a round, so that a later write seldom hides a mistake. Some keys are
+used again in the next round, when all replicas have their earlier values.
+"""
+
+import asyncio
+import warnings
+from collections import Counter
+from contextlib import AsyncExitStack
+
+from chaos.simulation.application import application
+from chaos.simulation.links import LatencyProfile
+from chaos.simulation.world import WorldOptions
+from dynamo.settings.schema import ClusterConfig
+from tests.simulation.support.scenario import in_world
+from tests.simulation.support.upgrades import upgrade
+from tests.simulation.swarm.causal.plans import Round
+from tests.simulation.swarm.cluster.trial import Result
+from tests.simulation.swarm.ordering.events import ClusterEvents
+from tests.simulation.swarm.updates.faults import UpdateFaults
+from tests.simulation.swarm.updates.history import KeyHistory
+from tests.simulation.swarm.updates.rules import KeyCheck
+from tests.simulation.swarm.updates.site import CONSISTENT, Site
+from tests.simulation.swarm.updates.users import User
+
+LEAD_S = 0.3
+"""The fault begins this long after the round."""
+
+STARTS_S = ((LEAD_S - 0.03, LEAD_S), (0, 2 * LEAD_S), (0, 4.5))
+"""When the users of a key start. The first range makes the fault meet requests in flight."""
+
+PAUSES_S = (0.002, 0.01, 0.02, 0.05, 0.1, 0.1, 0.5, 2.0)
+"""The longest pause before each step. Each key has one of these."""
+
+USERS = (1, 2, 2, 3, 3, 4)
+STEPS_MAX = (1, 1, 2, 3)
+PREPARED_SHARE = 0.75
+"""This fraction of a round's keys has been written before."""
+
+STRAGGLERS_S_MAX = 3.0
+COLLECTION_S = 10 * STRAGGLERS_S_MAX
+"""By then, the nodes have collected the tombstones."""
+
+
+def run_plan(seed, plan, *, keep_all=False):
+    """Run and check a plan. The seed determines everything that the plan leaves open."""
+    settings = {"stragglers_s_max": STRAGGLERS_S_MAX} if plan.collects_tombstones else {}
+    options = WorldOptions(
+        nodes=plan.nodes,
+        seeds=plan.nodes,
+        partitions=8,
+        weather=LatencyProfile(spike_s=0.02),
+        cluster=ClusterConfig(bucket_types={CONSISTENT: {"consistent": True}}, **settings),
+        keep_all=keep_all,
+    )
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", message=".*stand-ins")
+        return in_world(seed, options, lambda world: _Trial(world, plan).run())
+
+
+class _Trial:
+    def __init__(self, world, plan):
+        self._world = world
+        self._plan = plan
+        self._site = Site(world, plan)
+        self._faults = UpdateFaults(self._site)
+        self._rng = world.rng("trial")
+        self._keys = []
+        self._is_reshaped = False
+        self._violations = []
+        self._seen = Counter()
+
+    async def run(self):
+        world = self._world
+        world.trace.note_readable_event(str(self._plan))
+        await self._site.start()
+        with application(world):
+            async with AsyncExitStack() as stack:
+                await self._site.open_clients(stack)
+                await self._write_first_values()
+                for planned in self._plan.rounds:
+                    if not self._violations:
+                        await self._run_round(planned)
+        if self._plan.collects_tombstones and not self._violations:
+            await asyncio.sleep(COLLECTION_S)
+            await self._check_keys()
+        return Result(
+            violations=self._violations,
+            digest=world.trace.digest(),
+            trace=str(world.trace),
+            seen=self._seen + world.sum_counters(),
+            troubles=len(self._plan.rounds),
+            callbacks=world.loop.callbacks_run,
+            virtual_s=world.loop.time(),
+        )
+
+    def _new_key(self):
+        kinds = [(mix, "default") for mix in self._plan.mixes]
+        kinds += [(mix, CONSISTENT) for mix in self._plan.consistent_mixes]
+        key = KeyHistory(f"k{len(self._keys)}", *self._rng.choice(kinds))
+        self._keys.append(key)
+        return key
+
+    def _new_user(self, key):
+        return User(self._site, key, self._world.rng(f"user {self._rng.random()}"))
+
+    async def _write_first_values(self):
+        keys = [self._new_key() for _ in range(int(self._plan.keys * PREPARED_SHARE))]
+        await asyncio.gather(*(self._new_user(key).put() for key in keys))
+        await self._finish_round(Round())
+
+    async def _run_round(self, planned):
+        self._seen.update(f"updates: {name}" for name in (planned.fault, planned.event) if name)
+        keys = self._rng.sample(self._keys, int(self._plan.keys * PREPARED_SHARE))
+        keys += [self._new_key() for _ in range(self._plan.keys - len(keys))]
+        async with asyncio.TaskGroup() as tasks:
+            for key in keys:
+                start_s = self._rng.uniform(*self._rng.choice(STARTS_S))
+                pause_s = self._rng.choice(PAUSES_S)
+                steps_max = self._rng.choice(STEPS_MAX)
+                for _ in range(self._rng.choice(USERS)):
+                    tasks.create_task(self._use(key, start_s, pause_s, steps_max))
+            await asyncio.sleep(LEAD_S / 2)
+            event = tasks.create_task(self._begin_event(planned.event))
+            await asyncio.sleep(LEAD_S / 2)
+            if planned.event != "move":
+                await event  # an operator's command needs a healthy cluster
+            await getattr(self._faults, planned.fault)()
+        await self._finish_round(planned)
+
+    async def _begin_event(self, event):
+        world = self._world
+        self._is_reshaped |= event in ("join", "move", "raise_n_val")
+        if event == "join":
+            await world.start(world.add_machine())
+        elif event == "move":
+            await ClusterEvents(world).move()
+        elif event == "raise_n_val":
+            await self._site.raise_n_val()
+        elif event == "upgrade":
+            await asyncio.sleep(LEAD_S / 2 - 0.01)  # among the requests that the fault meets
+            await upgrade(world, self._rng.choice(world.names))
+
+    async def _use(self, key, start_s, pause_s, steps_max):
+        user = self._new_user(key)
+        await asyncio.sleep(start_s)
+        for _ in range(self._rng.randint(1, steps_max)):
+            await asyncio.sleep(self._rng.uniform(0, pause_s))
+            await getattr(user, self._rng.choice(key.mix.split()))()
+
+    async def _finish_round(self, planned):
+        await self._site.settle()
+        for key in self._keys:
+            for request in key.requests:
+                if request.settled_s > self._site.now_s():
+                    self._faults.classify(request, planned.fault)
+                    self._seen[f"updates: {request.step} {request.outcome.value}"] += 1
+        await self._check_keys()
+
+    async def _check_keys(self):
+        for key in self._keys:
+            siblings = await self._site.read_all_replicas(self._rng.choice(self._world.names), key)
+            primaries = None if self._is_reshaped else self._site.primaries(key)
+            check = KeyCheck(key, siblings, primaries, self._plan.skew_ms / 1000)
+            self._violations += check.violations()
+            self._seen["updates: keys with siblings"] += check.has_conflict
