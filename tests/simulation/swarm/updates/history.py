@@ -9,6 +9,9 @@ from tests.simulation.swarm.causal.faults import Period
 TTL_STEP_S = 1000
 """The TTLs of a key differ by much more than a simulation lasts, so an expiry shows its origin."""
 
+SHORT_TTL_S = 0.25
+"""The exception, which ends before the key is checked."""
+
 OVERWRITES = ("put", "delete")
 UPDATES = ("update", "merging_update")
 
@@ -48,7 +51,7 @@ class Request:
     outcome: Outcome = Outcome.UNKNOWN
     error: str = ""
     inputs: list[list[int]] = field(default_factory=list)
-    ttl_s: int = 0
+    ttl_s: float = 0
     has_attributes: bool = True
     patience_s: float | None = None
     has_conflict: bool = False
@@ -90,6 +93,11 @@ class Request:
         if not (self.side and other.side):
             return False
         return self.faults[-1] is other.faults[-1] and self.side != other.side
+
+    @property
+    def is_creation(self):
+        """Whether it may have started a new list."""
+        return self.step == "put" or (self.step in UPDATES and [] in self.inputs)
 
     def has_read(self, other):
         return any(other.number in numbers for numbers in self.inputs)

@@ -40,6 +40,7 @@ MIXES = (
     "update update delete_if_match",
     "update touch",
     "update update touch put",
+    "update update update touch touch expiring_put",
     "update update abandoned_put",
     "update update abandoned_delete",
     "put delete abandoned_put abandoned_delete",
@@ -47,6 +48,7 @@ MIXES = (
     "merging_update touch",
     "merging_update merging_update put delete",
     "merging_update merging_update abandoned_put abandoned_delete",
+    "merging_update merging_update touch expiring_put",
     "merging_update update",
     "merging_update update put delete touch read",
 )

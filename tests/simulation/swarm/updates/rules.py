@@ -28,6 +28,7 @@ from chaos.simulation.world import EPOCH_MS
 from tests.simulation.support.checks import Violation
 from tests.simulation.swarm.updates.history import (
     OVERWRITES,
+    SHORT_TTL_S,
     TTL_STEP_S,
     UPDATES,
     attributes_of_put,
@@ -70,6 +71,7 @@ class KeyCheck:
         self.has_conflict = bool(self._versions) and len(siblings) > 1
         self._present = {number for version in self._versions for number in version.numbers}
         self._writes = key.writes(*OVERWRITES, *UPDATES, "delete_if_match")
+        self._updates = key.writes(*UPDATES)
         self._by_number = {write.number: write for write in self._writes}
 
     def violations(self):
@@ -96,11 +98,14 @@ class KeyCheck:
     # -- values ------------------------------------------------------------------------------------
 
     def _lost(self):
-        """A chain of replacements must end at a write that is present, or at a delete."""
+        """A chain of replacements must end at a write that is present or expired, or a delete."""
+        expired = [put for put in self._writes if self._may_have_expired(put)]
         accounted = [
             write
             for write in self._writes
-            if write.step in DELETES or write.number in self._present
+            if write.step in DELETES
+            or write.number in self._present
+            or any(write is put or write.has_read(put) for put in expired)
         ]
         missing = [write for write in self._writes if write not in accounted]
         while accounted:
@@ -110,6 +115,15 @@ class KeyCheck:
         for write in missing:
             if write.is_acknowledged:
                 yield f"{write.number} is missing, and nothing may have replaced it"
+
+    def _may_have_expired(self, put):
+        if put.ttl_s != SHORT_TTL_S:
+            return False
+        expiry_s = put.began_s + SHORT_TTL_S - self._skew_s
+        return not any(
+            touch.has_majority and touch.ended_s < expiry_s and self._has_found(touch, put)
+            for touch in self._key.writes("touch")
+        )
 
     def _may_replace(self, write, other):
         if write.step == "delete_if_match":
@@ -214,10 +228,14 @@ class KeyCheck:
                 if stored != expected:
                     yield f"{version} has the {name} {stored}, expected {expected}"
 
+    def _creators(self, version):
+        return [
+            write for write in self._reflected_in(version, "put", *UPDATES) if write.is_creation
+        ]
+
     def _origins(self, version):
         """The requests that may have given a value its expiry."""
-        reflected = self._reflected_in(version, "put", *UPDATES)
-        creators = [write for write in reflected if write.step == "put" or [] in write.inputs]
+        creators = self._creators(version)
         created_s = min((write.began_s for write in creators), default=0)
         touches = [
             touch
@@ -240,7 +258,7 @@ class KeyCheck:
 
     def _moved_expiry(self, version, origin):
         expires_at_ms = version.value.expires_at_ms
-        old_updates = [update for update in self._key.writes(*UPDATES) if update.is_old]
+        old_updates = [update for update in self._updates if update.is_old]
         drift_s = sum(update.ended_s - update.began_s + ROUNDING_S for update in old_updates)
         if any(not update.is_acknowledged for update in old_updates):
             return
@@ -256,33 +274,27 @@ class KeyCheck:
     def _lost_touches(self):
         for version in self._versions:
             origins = self._origins(version)
+            creators = self._creators(version)
+            if not origins or len(creators) != 1:
+                continue
             for touch in self._key.writes("touch"):
-                if not origins or not self._must_apply(touch, version):
+                if not self._has_found(touch, creators[0]):
                     continue
                 if not any(self._may_prevail(origin, touch, version) for origin in origins):
                     yield f"{version} has lost touch {touch.number}"
 
-    def _must_apply(self, touch, version):
-        """Whether a touch has certainly found this value, or one from which it was derived."""
-        reflected = self._reflected_in(version, "put", *UPDATES)
-        creators = [write for write in reflected if write.step == "put" or [] in write.inputs]
-        if not touch.is_acknowledged or len(creators) != 1:
+    def _has_found(self, touch, creator):
+        """Whether a touch has certainly found this write's value, or one derived from it."""
+        if not touch.is_acknowledged or not self._is_found_by(creator, touch):
             return False
-        if any(
-            write.is_old and write.step in UPDATES and not write.settled_s <= touch.began_s
-            for write in reflected
-        ):
+        if any(update.is_old and update.settled_s > touch.began_s for update in self._updates):
             return False
-        [creator] = creators
         rivals = [
             write
             for write in self._writes
-            if write is not creator and (write.step == "put" or [] in write.inputs)
+            if write.is_creation and write is not creator and write.began_s <= touch.ended_s
         ]
-        has_replaced_rivals = creator.has_majority and all(
-            rival.precedes(creator) for rival in rivals
-        )
-        return self._is_found_by(creator, touch) and (not rivals or has_replaced_rivals)
+        return all(creator.has_majority and rival.precedes(creator) for rival in rivals)
 
     def _is_found_by(self, write, touch):
         if self._key.is_consistent:

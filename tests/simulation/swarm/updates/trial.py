@@ -19,7 +19,7 @@ from tests.simulation.swarm.causal.plans import Round
 from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.ordering.events import ClusterEvents
 from tests.simulation.swarm.updates.faults import UpdateFaults
-from tests.simulation.swarm.updates.history import KeyHistory
+from tests.simulation.swarm.updates.history import SHORT_TTL_S, KeyHistory
 from tests.simulation.swarm.updates.rules import KeyCheck
 from tests.simulation.swarm.updates.site import CONSISTENT, Site
 from tests.simulation.swarm.updates.users import User
@@ -31,7 +31,7 @@ STARTS_S = ((LEAD_S - 0.03, LEAD_S), (0, 2 * LEAD_S), (0, 4.5))
 """When the users of a key start. The first range makes the fault meet requests in flight."""
 
 PAUSES_S = (0.002, 0.01, 0.02, 0.05, 0.1, 0.1, 0.5, 2.0)
-"""The longest pause before each step. Each key has one of these."""
+"""Each key has one of these as the longest pause before its steps, most of which then overlap."""
 
 USERS = (1, 2, 2, 3, 3, 4)
 STEPS_MAX = (1, 1, 2, 3)
@@ -119,6 +119,8 @@ class _Trial:
                 start_s = self._rng.uniform(*self._rng.choice(STARTS_S))
                 pause_s = self._rng.choice(PAUSES_S)
                 steps_max = self._rng.choice(STEPS_MAX)
+                if "expiring" in key.mix:
+                    tasks.create_task(self._store_expiring_value(key, start_s))
                 for _ in range(self._rng.choice(USERS)):
                     tasks.create_task(self._use(key, start_s, pause_s, steps_max))
             await asyncio.sleep(LEAD_S / 2)
@@ -142,15 +144,23 @@ class _Trial:
             await asyncio.sleep(LEAD_S / 2 - 0.01)  # among the requests that the fault meets
             await upgrade(world, self._rng.choice(world.names))
 
+    async def _store_expiring_value(self, key, start_s):
+        """The value expires at about the time when the key's users start."""
+        lead_s = min(start_s, SHORT_TTL_S * self._rng.uniform(0.5, 1.02))
+        await asyncio.sleep(start_s - lead_s)
+        await self._new_user(key).expiring_put()
+
     async def _use(self, key, start_s, pause_s, steps_max):
         user = self._new_user(key)
-        await asyncio.sleep(start_s)
-        for _ in range(self._rng.randint(1, steps_max)):
-            await asyncio.sleep(self._rng.uniform(0, pause_s))
+        await asyncio.sleep(start_s + self._rng.uniform(0, pause_s))
+        for number in range(self._rng.randint(1, steps_max)):
+            if number:
+                longest_s = self._rng.choice((pause_s, max(PAUSES_S)))
+                await asyncio.sleep(self._rng.uniform(0, longest_s))
             await getattr(user, self._rng.choice(key.mix.split()))()
 
     async def _finish_round(self, planned):
-        await self._site.settle()
+        await self._site.settle()  # takes longer than the short TTL
         for key in self._keys:
             for request in key.requests:
                 if request.settled_s > self._site.now_s():

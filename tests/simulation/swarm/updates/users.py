@@ -15,7 +15,7 @@ from dynamo import JSON, Conflict, DynamoError
 from dynamo.core.values import Value
 from tests.simulation.support.checks import Outcome
 from tests.simulation.swarm.late.keys import send
-from tests.simulation.swarm.updates.history import Request, attributes_of_put
+from tests.simulation.swarm.updates.history import SHORT_TTL_S, Request, attributes_of_put
 from tests.simulation.swarm.updates.site import BUCKET
 
 TIMEOUT_S = 3.0
@@ -46,14 +46,17 @@ class User:
     async def merging_update(self):
         await self._update("merging_update", resolve=merge)
 
-    async def put(self, patience_s=None):
+    async def put(self, patience_s=None, ttl_s=None):
         async with self._request("put", patience_s) as (request, bucket):
-            request.ttl_s = self._key.new_ttl_s(self._rng)
+            request.ttl_s = ttl_s or self._key.new_ttl_s(self._rng)
             body = json.dumps([request.number]).encode()
             value = Value(
                 body=body, content_type="application/json", **attributes_of_put(request.number)
             )
             await bucket.put(self._key.name, value, ttl_s=request.ttl_s, **self._limit(request))
+
+    async def expiring_put(self):
+        await self.put(ttl_s=SHORT_TTL_S)
 
     async def delete(self, patience_s=None):
         async with self._request("delete", patience_s) as (request, bucket):
@@ -97,7 +100,7 @@ class User:
 
             options = {"timeout_s": TIMEOUT_S, "retry_s": 2 * TIMEOUT_S}
             if await bucket.update(self._key.name, append, **options) is None:
-                request.error = "the update wrote nothing"
+                request.how += " of an expired value"
                 request.outcome = Outcome.FAILED
 
     async def _abandon(self, step, with_python_client):
