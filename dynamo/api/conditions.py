@@ -9,7 +9,7 @@ from dynamo.core.encoding.codec import is_tombstone
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import ReadQuorum, majority
 from dynamo.core.retries.attempts import Attempt
-from dynamo.core.values import Value
+from dynamo.core.values import Keep, Value
 from dynamo.core.versioning.conditions import ALWAYS, Condition, condition_in_consistent_bucket
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import ConditionFailed
@@ -56,6 +56,7 @@ def make_replace_operation(
     read: ReadQuorum,
     *,
     returns_state: bool = False,
+    keep: Keep | None = None,
 ) -> ReplaceObject:
     """The operation that stores an encoded value or tombstone, if a condition holds.
 
@@ -79,13 +80,15 @@ def make_replace_operation(
         seen,
         read.notfound_ok,
         read.basic_quorum,
+        keep=keep,
     )
 
 
 def with_attempt(
-    operation: ReplaceObject, attempt: Attempt | None, value: Value, ttl_s: float | None = None
+    operation: ReplaceObject, attempt: Attempt | None, value: Value, options: RequestOptions
 ) -> ReplaceObject:
     """Make a write of `value` retryable, if it has an attempt and its bucket is consistent."""
     if attempt is None or not operation.is_ordered:
         return operation
-    return replace(operation, attempt=attempt.with_fingerprint(value, operation.condition, ttl_s))
+    attempt = attempt.with_fingerprint(value, operation.condition, options.ttl_s, options.keep)
+    return replace(operation, attempt=attempt)

@@ -4,6 +4,8 @@ import enum
 from dataclasses import dataclass, field
 from typing import Any
 
+from msgspec import Struct
+
 Link = tuple[bytes, bytes, bytes]
 """The bucket, key and tag of a link to another object, as in Riak's `Link` header."""
 
@@ -100,6 +102,22 @@ class Value:
     def is_touch(self) -> bool:
         """Whether this is a touch: a marker that changes the expiry of its siblings."""
         return self.deleted and self.content_type == TOUCH_TYPE
+
+
+class Keep(Struct, frozen=True, array_like=True, cache_hash=True):
+    """The attributes that a write keeps (`objects/kept_attributes.py`).
+
+    Attributes:
+        except_indexes: the index fields that are not kept.
+        except_metadata: the metadata names that are not kept.
+    """
+
+    ttl: bool = False
+    indexes: bool = False
+    metadata: bool = False
+    links: bool = False
+    except_indexes: tuple[str, ...] = ()
+    except_metadata: tuple[str, ...] = ()
 
 
 def is_reclaimed(value: Value) -> bool:

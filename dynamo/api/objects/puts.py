@@ -1,8 +1,12 @@
 """Puts of objects: one decision, at most one read, and one write."""
 
+import asyncio
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Final
+from typing import Any, Final
+
+from msgspec import structs
 
 from dynamo.api.client_source import ClientSource
 from dynamo.api.conditions import condition_for_key, options_for_condition
@@ -15,29 +19,43 @@ from dynamo.api.objects.results import PutResult
 from dynamo.api.objects.writes import ObjectWrites
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.buckets.property_settings import REDIS_TYPE
-from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.cluster.levels import KEPT_ATTRIBUTES_LEVEL
+from dynamo.core.datatypes.operations import ReplaceObject
+from dynamo.core.encoding.codec import decode_siblings, is_context_of_miss, with_provenance
 from dynamo.core.ids import Bucket, Key
+from dynamo.core.objects.kept_attributes import (
+    KeptValue,
+    live_versions,
+    versions_read_with,
+    with_kept_attributes,
+)
 from dynamo.core.objects.plain_writes import (
     require_no_counter_covered,
     require_plain_writes_allowed,
 )
-from dynamo.core.objects.views import object_view_of
+from dynamo.core.objects.views import ObjectView, object_view_of
 from dynamo.core.objects.write_plan import PriorRead, Write, WritePlan, read_needed
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.retries.attempts import Attempt
-from dynamo.core.values import Value, value_bytes
+from dynamo.core.retries.cancellations import may_have_taken_effect
+from dynamo.core.values import Keep, Value, value_bytes
 from dynamo.core.versioning.conditions import (
     Condition,
 )
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import (
+    AttemptRejected,
     CodecError,
+    ConditionFailed,
+    NotReady,
     ObjectTooLarge,
+    only_stand_ins,
 )
 from dynamo.node.extensions.updates.object_requests import object_result
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.key_request import AnyWriteRequest
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.requests.writes.put import PutRequest
 
 _STORED: Final = PutResult()
 
@@ -65,7 +83,8 @@ class ObjectPuts(ObjectWrites):
         Raises:
             ConditionFailed: `condition` does not hold. In a consistent bucket also if `context` is
                 not the current one, or the key exists and neither `context` nor `condition` names
-                its version.
+                its version. With `options.keep` also if the versions that `context` names were
+                deleted or have expired.
             BadRequest: as for `require_plain_writes_allowed`, `expires_at_ms` and `plan_write`.
             ObjectTooLarge: the value with its metadata exceeds `object_bytes_max`.
         """
@@ -92,9 +111,41 @@ class ObjectPuts(ObjectWrites):
             return_object,
             may_omit_object,
         )
+        if options.keep is not None:
+            if context is None or not is_context_of_miss(context):
+                return self._put_keeping(write, properties, scope)
+            write.options = structs.replace(options, keep=None)  # it replaces no value
         if (need := read_needed(write, properties)) is None:
             return self._send(write, WritePlan(attempt), properties, scope)
-        properties.write_quorum(options)  # refuses an invalid quorum before the read
+        return self._put(write, properties, need, scope)
+
+    def _put_keeping(
+        self, write: Write, properties: Properties, scope: RequestScope
+    ) -> Work[PutResult]:
+        """Put a value that keeps attributes, preferably from its coordinator's copy of the key."""
+        is_conditional = write.condition is not None or properties.consistent
+        needs_read = self.level < KEPT_ATTRIBUTES_LEVEL or not (is_conditional or write.context)
+        need = read_needed(write, properties, keeps_attributes=needs_read)
+        if needs_read or is_conditional:
+            return self._put(write, properties, need, scope)
+        return self._read_if_coordinator_lacks_versions(write, properties, need, scope)
+
+    async def _read_if_coordinator_lacks_versions(
+        self, write: Write, properties: Properties, need: PriorRead | None, scope: RequestScope
+    ) -> PutResult:
+        clock_s = asyncio.get_running_loop().time
+        deadline_s = clock_s() + scope.timeout_s
+        with suppress(NotReady):
+            return await self._put(write, properties, need, scope)
+        need = read_needed(write, properties, keeps_attributes=True)
+        return await self._put(write, properties, need, scope.with_timeout(deadline_s - clock_s()))
+
+    def _put(
+        self, write: Write, properties: Properties, need: PriorRead | None, scope: RequestScope
+    ) -> Work[PutResult]:
+        if need is None:
+            return self._send(write, WritePlan(write.attempt), properties, scope)
+        properties.write_quorum(write.options)  # refuses an invalid quorum before the read
         return self._read_then_send(write, properties, need, scope)
 
     async def _read_then_send(
@@ -110,8 +161,14 @@ class ObjectPuts(ObjectWrites):
         value = write.value
         if (at_ms := expires_at_ms(self._node, properties, write.options)) is not None:
             value = replace(value, expires_at_ms=at_ms)
+        keep = write.options.keep
+        provenance = None
+        if keep is not None and plan.view is not None:
+            value, provenance = self._keep_from_read(write, value, keep, plan.view, properties)
+            at_ms = value.expires_at_ms
+            keep = None
         if write.condition is not None or properties.consistent:
-            return self._send_conditional(write, value, plan.attempt, properties, scope)
+            return self._send_conditional(write, value, keep, plan.attempt, properties, scope)
         request = self._coordinator.put(
             write.key,
             value,
@@ -124,13 +181,44 @@ class ObjectPuts(ObjectWrites):
             found=plan.found,
             alias=None if plan.attempt is None else plan.attempt.alias,
         )
+        if provenance is not None and self.level >= KEPT_ATTRIBUTES_LEVEL:
+            request.change.value = with_provenance(request.change.value, provenance)
+        request.change.keep = keep
         request.is_wanted_after_read = _is_wanted_after_read
         if plan.attempt is not None:
             self._coordinator.late_attempts.admit(request, plan.attempt)
             request.is_wanted_after_read = partial(self._is_attempt_wanted, plan.attempt)
+        if keep is not None:
+            return request.with_result(partial(self._kept_put_result, write.return_object))
         if at_ms is None and not write.return_object:
             return request.with_result(_empty_put_result)
         return request.with_result(partial(self._put_result, at_ms, write.return_object))
+
+    def _keep_from_read(
+        self, write: Write, value: Value, keep: Keep, view: ObjectView, properties: Properties
+    ) -> KeptValue:
+        """Give a value the attributes that the read before its write has found.
+
+        Raises:
+            ConditionFailed: the versions that its context names were deleted or have expired.
+            AttemptRejected: the same for a retry, whose earlier attempt may have taken effect.
+            QuorumError: it has no context, and only stand-ins say that the key is absent.
+        """
+        state = view.state
+        now_ms = self._cluster_ms()
+        if write.condition is not None or properties.consistent or not write.context:
+            versions = live_versions(state, properties.conflicts, now_ms)
+            if view.is_from_stand_ins and not versions:
+                raise only_stand_ins()
+        elif (
+            read := versions_read_with(write.context, state, properties.conflicts, now_ms)
+        ) is not None:
+            versions = read
+        elif write.attempt is not None and may_have_taken_effect(state, write.attempt.alias):
+            raise AttemptRejected("the versions whose attributes the write keeps no longer exist")
+        else:
+            raise ConditionFailed(is_stale=True, is_from_stand_ins=view.is_from_stand_ins)
+        return with_kept_attributes(value, keep, versions, state, self._bytes_max)
 
     def _is_attempt_wanted(self, attempt: Attempt, put: AnyWriteRequest, read_s: float) -> bool:
         self._coordinator.late_attempts.check(Bucket(*put.key[:2]), attempt)
@@ -140,6 +228,7 @@ class ObjectPuts(ObjectWrites):
         self,
         write: Write,
         value: Value,
+        keep: Keep | None,
         attempt: Attempt | None,
         properties: Properties,
         scope: RequestScope,
@@ -153,6 +242,7 @@ class ObjectPuts(ObjectWrites):
             properties.read_quorum(write.options),
             properties.write_quorum(write.options),
             scope,
+            keep,
         )
         needs_view = write.return_object and not (write.may_omit_object or properties.consistent)
         return request.with_result(partial(self._replace_result, value.expires_at_ms, needs_view))
@@ -162,7 +252,8 @@ class ObjectPuts(ObjectWrites):
     ) -> PutResult:
         result = object_result(request)
         view = None
-        if result.is_replay:
+        operation = request.object_operation
+        if result.is_replay or (type(operation) is ReplaceObject and operation.keep is not None):
             at_ms = result.expires_at_ms
         if result.state:
             conflicts = self._properties(*request.key[:2]).conflicts
@@ -179,6 +270,9 @@ class ObjectPuts(ObjectWrites):
             )
         replication = request.replication(is_read_from_stand_ins=result.is_from_stand_ins)
         return PutResult(view, self._ttl_left_ms(at_ms), replication)
+
+    def _kept_put_result(self, return_object: bool, request: PutRequest[Any]) -> PutResult:
+        return self._put_result(request.change.expires_at_ms, return_object, request)
 
     def _put_result(
         self, at_ms: int | None, return_object: bool, request: AnyWriteRequest

@@ -238,7 +238,8 @@ class ObjectReads:
             view = object_view_of(
                 request.state, request.conflicts, lambda: last_ms, key_hash=key_hash
             )
-        if not view.exists and view.values and request.conflicts in _WITHOUT_SIBLINGS:
+        may_mislead = view.expired or request.conflicts in _WITHOUT_SIBLINGS
+        if not view.exists and view.values and may_mislead:
             properties = self._properties(*request.key[:2])
             if self.level >= CAUSAL_DEFAULT_LEVEL and not properties.consistent:
                 view = structs.replace(view, context=mark_as_miss(view.context))

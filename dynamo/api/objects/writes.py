@@ -27,7 +27,7 @@ from dynamo.core.objects.write_plan import (
 )
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.retries.attempts import Attempt
-from dynamo.core.values import Value
+from dynamo.core.values import Keep, Value
 from dynamo.core.versioning.conditions import (
     Condition,
 )
@@ -107,6 +107,7 @@ class ObjectWrites(ObjectReads):
         read: ReadQuorum,
         quorum: WriteQuorum,
         scope: RequestScope,
+        keep: Keep | None = None,
     ) -> AnyUpdateRequest:
         """Make the update in which a key's coordinator checks a condition and writes `value`."""
         is_strict = not properties.allows_several_winners(write.options)
@@ -126,8 +127,9 @@ class ObjectWrites(ObjectReads):
             properties,
             read,
             returns_state=write.return_object,
+            keep=keep,
         )
-        operation = with_attempt(operation, attempt, value, write.options.ttl_s)
+        operation = with_attempt(operation, attempt, write.value, write.options)
         return self._object_requests.update(write.key, operation, read, quorum, scope, attempt)
 
     def _ttl_left_ms(self, at_ms: int | None) -> int | None:

@@ -40,6 +40,7 @@ from msgspec import Struct
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import ChunkWorkspace
+from dynamo.core.conditional_order import is_of_earlier_term
 from dynamo.core.datatypes.content import Content, Kind, Sketch, Text
 from dynamo.core.datatypes.join import (
     content_of,
@@ -55,9 +56,11 @@ from dynamo.core.dumps.comparing import (
 )
 from dynamo.core.dumps.verdicts import Outcome
 from dynamo.core.encoding.codec import (
+    NO_PROVENANCE,
     consistent_version_of,
     encode_siblings,
     split_single_value,
+    with_provenance,
     with_value_of_new_actor,
     with_write_and_expiry_times,
     without_alias,
@@ -309,6 +312,9 @@ def _can_merge(
         )
     if any(value.datatype_state for value in old.shown + live.shown):
         return False
+    # After a recovery from a backup, the dump can have a later Paxos term than the live writes.
+    if any(is_of_earlier_term(value, old.seen) for _, value in live.stored.dots()):
+        return False
     # Do not merge if a value written without `allow_mult` is a tombstone or expires: an older value
     # that loses to it would be deleted or expire with it.
     if conflicts is Conflicts.SIBLINGS and any(
@@ -368,7 +374,7 @@ def give_plain_value_new_dot(encoded: bytes) -> bytes:
 
 def reissued(value: bytes) -> bytes:
     """A dumped value without the fields by which the key's later history could hide it."""
-    return without_stamp(without_alias(value))
+    return without_stamp(without_alias(with_provenance(value, NO_PROVENANCE)))
 
 
 def new_actor(dumped: bytes, replaced: bytes) -> Actor:

@@ -118,7 +118,7 @@ def roll_back_single_object(
         return None
     seen = {one: entry[0] for one, entry in entries.items()}
     seen[actor] = max(counter, seen.get(actor, 0))
-    value = with_write_and_expiry_times(old, written_ms, old_head[-3])
+    value = reissued(with_write_and_expiry_times(old, written_ms, old_head[-3]))
     return _state_after_write([value], seen, _actor_of(dumped, held), conflicts, written_ms)
 
 

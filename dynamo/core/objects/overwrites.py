@@ -2,8 +2,10 @@
 
     put or delete                 replaces                          is stored as
     with a context                what the context covers           a sibling of anything else
-    without one (an overwrite)    what a read for it finds, and     see below
+    without one (an overwrite)    what a read for it finds, and     rules 1 to 3
                                   what its coordinator holds
+    with a condition              what the condition was checked    rules 4 to 7
+                                  against
 
 Overwrites that run at the same time have not read each other. Their clients want one value, so
 they *compete by time*: a read shows all siblings, and only the newest competing overwrite. That is
@@ -19,16 +21,30 @@ Therefore, whatever its `r` and `w`:
 One overwrite can still be cut off between its read and its write, and then competes with those on
 the other side. So overwrites carry the cluster time, in which a wrong clock is outvoted.
 
+A conditional write runs in a Paxos term, so of two that are concurrent, at most one succeeds. An
+overwrite takes no part in that. But it does not depend on the old value, so it can always be
+ordered after a conditional write that is concurrent with it:
+
+4. A competing overwrite supersedes the conditional writes that it has not seen, if they began at
+   most `OVERWRITE_WINDOW_MS` after it. For later ones it has arrived late, so it is their sibling.
+5. It is a sibling of all of them once its coordinator has given up on a majority.
+6. A conditional write supersedes those of earlier terms that it has not seen. None of them was
+   acknowledged, or its read would have found them.
+7. What a superseded write has replaced is lost with it. So rule 6 applies to a write only if a
+   majority had the unconditional writes that it replaces. Shared buckets have none of these rules.
+
 Each write has one dot. Writing first, and again with a better context, would save the read, but a
 delete between the two writes would be undone.
 
-A value records how it was stored (`Value.policy`), and `conflicts.py` derives what a read shows.
+A value records how it was stored (`Value.policy` and its provenance). `conflicts.py` and
+`../conditional_order.py` derive what a read shows.
 """
 
 from dataclasses import replace
 from typing import NamedTuple
 
-from dynamo.core.encoding.codec import decode_value
+from dynamo.core.conditional_order import supersedes_until_ms, yields_to
+from dynamo.core.encoding.codec import decode_value, provenance_of
 from dynamo.core.expiry.expiry_times import context_covering_dots, newest_value_sort_key
 from dynamo.core.quorums.quorum import WriteQuorum, majority
 from dynamo.core.retries.cancellations import uncancelled_siblings
@@ -54,8 +70,17 @@ def quorum_of_competing_overwrite(quorum: WriteQuorum, replicas: int) -> WriteQu
     return replace(quorum, preferred_acks=majority(replicas))
 
 
+def replaced_without_term(state: Siblings) -> Context:
+    """The siblings that a majority must have before a conditional write replaces them (rule 7)."""
+    return {
+        actor: counter
+        for actor, (counter, values) in state.entries.items()
+        if any(provenance_of(value).term is None for value in values)
+    }
+
+
 def context_of_beaten_overwrites(held: Siblings, context: Context) -> Context:
-    """The overwrites in `held` that have lost to one which `context` covers.
+    """The writes in `held` that have lost to an overwrite which `context` covers.
 
     A write replaces these with their winner, so that a hidden value does not appear beside it.
 
@@ -70,6 +95,8 @@ def context_of_beaten_overwrites(held: Siblings, context: Context) -> Context:
     if not seen:
         return {}
     winner = max(map(newest_value_sort_key, seen))
-    return context_covering_dots(
-        held, {entry[0] for entry in competing if newest_value_sort_key(entry) <= winner}
-    )
+    beaten = {entry[0] for entry in competing if newest_value_sort_key(entry) <= winner}
+    clock = held.version_vector()
+    until_ms = max(supersedes_until_ms(dot, value, clock) for dot, value in seen)
+    beaten.update(dot for dot, encoded in held.dots() if yields_to(encoded, until_ms))
+    return context_covering_dots(held, beaten)

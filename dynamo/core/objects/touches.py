@@ -21,6 +21,7 @@ from dynamo.core.encoding.codec import (
     encode_value,
     has_expiry_or_datatype,
     is_tombstone,
+    provenance_of,
 )
 from dynamo.core.expiry.expiry_times import NEVER_MS, encode_expiry_times, values_with_expiry
 from dynamo.core.ids import ACTOR_BYTES, Actor
@@ -81,6 +82,10 @@ def state_after_touch(
         for dot, value in values.items()
         if not value.deleted
     }
+    # Name the origins of kept expiries too, so that the touch applies to concurrent updates.
+    for dot, encoded in state.dots():
+        if dot in shown and (origin := provenance_of(encoded).expiry_origin) is not None:
+            instants.setdefault(origin, instants[dot])
     writers = {dot.actor for dot in values}
     touches = {
         toucher: seen for toucher, seen in state.version_vector().items() if toucher not in writers

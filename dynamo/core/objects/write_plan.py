@@ -1,11 +1,13 @@
 """Decides whether a put or delete must first read its key, and what follows from that read.
 
-Most writes need no values from their key. Four kinds do, and any combination shares one read:
+Most writes need no values from their key. Five kinds do, and any combination shares one read:
 
     a value that looks like a rendered counter      is refused if the key holds a data type
     a retry after its window has ended              needs an earlier attempt to be visible
     a condition with a session token                is checked against the session's writes
     a date as the only safeguard                    is refused if it cannot tell versions apart
+    a put that keeps attributes                     takes them from the read, if its coordinator
+                                                    cannot supply them
 
 An overwrite (`overwrites.py`) uses the same read. If it has no other, it reads only clocks.
 """
@@ -58,6 +60,7 @@ class PriorRead(NamedTuple):
     checks_datatype: bool
     checks_condition: bool
     checks_date: bool = False
+    keeps_attributes: bool = False
 
 
 class PriorReadResult(NamedTuple):
@@ -68,13 +71,19 @@ class PriorReadResult(NamedTuple):
 
 
 class WritePlan(Struct, gc=False):
-    """The parts of a write that its read can change. `found` is None if there was no read."""
+    """The parts of a write that its read can change. `found` is None if there was no read.
+
+    `view` is set if the write must keep its attributes from there.
+    """
 
     attempt: Attempt | None
     found: OverwriteRead | None = None
+    view: ObjectView | None = None
 
 
-def read_needed(write: Write, properties: Properties) -> PriorRead | None:
+def read_needed(
+    write: Write, properties: Properties, *, keeps_attributes: bool = False
+) -> PriorRead | None:
     """The read that must precede a write; None if it can be sent at once."""
     checks_datatype = write.value.content_type == RENDERED_COUNTER and (
         write.context is not None or write.condition not in (None, ONLY_CREATES)
@@ -86,8 +95,14 @@ def read_needed(write: Write, properties: Properties) -> PriorRead | None:
     checks_date = write.condition is not None and _relies_on_date(
         write, write.condition, properties
     )
-    if checks_datatype or write.is_late_retry or checks_condition or checks_date:
-        return PriorRead(checks_datatype, checks_condition, checks_date)
+    if (
+        checks_datatype
+        or write.is_late_retry
+        or checks_condition
+        or checks_date
+        or keeps_attributes
+    ):
+        return PriorRead(checks_datatype, checks_condition, checks_date, keeps_attributes)
     return None
 
 
@@ -127,7 +142,7 @@ def plan_write(
         QuorumError: a check needs a primary, and only stand-ins say that the key is absent.
     """
     view = seen.view
-    plan = WritePlan(write.attempt)
+    plan = WritePlan(write.attempt, view=view if need.keeps_attributes else None)
     if properties.conflicts is Conflicts.CAUSAL:
         plan.found = OverwriteRead(view.state.context(), seen.primaries)
     if need.checks_datatype:

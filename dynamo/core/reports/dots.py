@@ -7,6 +7,7 @@ from typing import Final
 
 from msgspec import Struct
 
+from dynamo.core.conditional_order import TERM_PREFIX
 from dynamo.core.ids import Actor, Dot, NodeId
 from dynamo.core.regions.region_config import RegionConfig
 from dynamo.core.reports.fields import Digest
@@ -87,6 +88,8 @@ class ActorNames:
         name = node or self._origins.region_of(actor)
         if not name and looks_like_cancellation(dot):
             name = f"retry#{actor.hex()}"
+        elif not name and actor.startswith(TERM_PREFIX):
+            name = f"term#{actor[len(TERM_PREFIX) :].hex()}"
         elif node is None or self._actors_by_node[node] > 1:
             name += (
                 "#" + (actor[:2] if self._actor_counts_by_prefix[actor[:2]] == 1 else actor).hex()

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from dynamo.core.chunks.workspace import ChunkSource, ChunkWorkspace
 from dynamo.core.cluster.preference_list import Route
+from dynamo.core.conditional_order import without_superseded
 from dynamo.core.datatypes.as_objects import render_value
 from dynamo.core.datatypes.content import Content, ContentNode
 from dynamo.core.datatypes.members.chunked import is_chunked
@@ -99,11 +100,15 @@ class _ClockEntry(Struct, frozen=True, array_like=True):
 
 
 class CopyExcerpt(Struct, frozen=True):
-    """A node's copy of a key, or a hint for another node, with large values truncated."""
+    """A node's copy of a key, or a hint for another node, with large values truncated.
+
+    `hidden` has the dots of the conditional writes that have been superseded.
+    """
 
     hint_for: NodeId | None
     version: str
     entries: Sequence[_ClockEntry]
+    hidden: Sequence[tuple[bytes, int]] = ()
 
     def state(self) -> Siblings:
         """The state with empty values, which is all that a merge needs."""
@@ -207,7 +212,9 @@ def summarize_copy(
     entries = [
         _ClockEntry(actor, seen, siblings[actor]) for actor, seen in state.version_vector().items()
     ]
-    return CopyExcerpt(hint_for, version_tag(clock_of(encoded)), entries)
+    left = dict(without_superseded(state, state.dots()))
+    hidden = [dot for dot, _ in state.dots() if dot not in left]
+    return CopyExcerpt(hint_for, version_tag(clock_of(encoded)), entries, hidden)
 
 
 def _first_members(
@@ -296,7 +303,8 @@ def compare_copies(
     known = {dot: value for excerpt in ordered for dot, value in excerpt.siblings().items()}
     stamps = {dot: bytes.fromhex(known[dot].stamp) for dot, _ in merged.dots() if dot in known}
     highest = winning_stamps(stamps.values())
-    live = [dot for dot, stamp in stamps.items() if stamp in highest]
+    hidden = {dot for excerpt in ordered for dot in excerpt.hidden}
+    live = [dot for dot, stamp in stamps.items() if stamp in highest and dot not in hidden]
     dots = sorted(live, key=lambda dot: (known[dot].modified_at_ms, dot), reverse=True)
     is_causal = conflicts is Conflicts.CAUSAL
     if is_causal:

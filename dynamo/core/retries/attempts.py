@@ -10,7 +10,7 @@ from msgspec.structs import astuple
 from dynamo.core.encoding.codec.heads import pack_head
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.retries.limits import ATTEMPTS_MAX
-from dynamo.core.values import Value
+from dynamo.core.values import Keep, Value
 from dynamo.core.versioning.conditions import Condition
 from dynamo.errors import AttemptRejected
 
@@ -50,12 +50,14 @@ class Attempt(Struct, frozen=True, array_like=True, gc=False):
             )
 
     def with_fingerprint(
-        self, value: Value, condition: Condition, ttl_s: float | None
+        self, value: Value, condition: Condition, ttl_s: float | None, keep: Keep | None = None
     ) -> "Attempt":
         """Add a checksum of the request. It omits timestamps, which differ between attempts."""
         entries = sorted(value.meta), sorted(value.links), sorted(value.indexes)
         kind = value.content_type, value.content_encoding, value.deleted
         described = pack_head((kind, entries, astuple(condition), ttl_s))
+        if keep is not None:
+            described += pack_head(astuple(keep))
         return Attempt(self.key, self.number, zlib.crc32(value.body, zlib.crc32(described)))
 
 

@@ -19,7 +19,7 @@ def bucket_with(properties):
         ({}, {"sloppy_quorum": True}, True),
         ({}, {"sloppy_quorum": True, "sloppy_condition": False}, False),
         ({"last_write_wins": True}, {"sloppy_condition": True}, True),
-        ({"allow_mult": True}, {"sloppy_condition": "with_siblings"}, True),
+        ({"allow_mult": True}, {"sloppy_condition": "with_siblings"}, False),
         ({"allow_mult": False}, {"sloppy_condition": "with_siblings"}, False),
         ({"last_write_wins": True}, {"sloppy_condition": "with_siblings"}, False),
     ],

@@ -18,6 +18,8 @@ clock can be read without the values (Dynamo §4.4, §4.7):
                are the same text to every msgpack decoder
                a retryable write has its alias directly before `deleted`:
                C4 09 | actor (8 bytes) | attempt number (u8)
+               a provenance stands before that: yields to overwrites (C2 or C3) | C4 10, term |
+               C4 10, origin of the expiry | CF, time of the last touch. An absent dot is all zeros
     order      stands in the place of that state in an object of a consistent bucket:
                C4 24 | stamp (36 bytes) | C1 | version: actor (8 bytes), counter (u64)
                a ledger may follow (`core/retries/ledger.py`)
@@ -57,6 +59,12 @@ from dynamo.core.encoding.codec.inspection import (
     single_value_death_ms,
     single_value_header,
 )
+from dynamo.core.encoding.codec.provenance import (
+    NO_PROVENANCE,
+    Provenance,
+    provenance_of,
+    with_provenance,
+)
 from dynamo.core.encoding.codec.siblings import (
     STATE_ENTRIES_MAX,
     VIEWED_BYTES_MIN,
@@ -88,13 +96,16 @@ from dynamo.core.encoding.codec.values import (
     has_compressed_body,
     has_expiry_or_datatype,
     is_tombstone,
+    policy_of,
     siblings_bytes,
     split_header_and_body,
     stored_content_bytes,
     uncompressed_bytes,
+    with_attributes,
     with_policy,
     with_write_and_expiry_times,
     without_alias,
+    without_body,
     write_and_expiry_times,
 )
 
@@ -102,12 +113,14 @@ __all__ = [
     "CONTEXT_ACTORS_MAX",
     "CONTEXT_COUNTER_MAX",
     "KEY_HASH_BYTES",
+    "NO_PROVENANCE",
     "STAMPED",
     "STATE_ENTRIES_MAX",
     "UNDECIDED",
     "VIEWED_BYTES_MIN",
     "BoundContext",
     "CounterContext",
+    "Provenance",
     "alias_of",
     "are_all_stamped",
     "bind_context_to_key",
@@ -135,6 +148,8 @@ __all__ = [
     "ledger_of",
     "mark_as_counter",
     "mark_as_miss",
+    "policy_of",
+    "provenance_of",
     "siblings_bytes",
     "single_value_death_ms",
     "single_value_header",
@@ -145,11 +160,14 @@ __all__ = [
     "stored_content_bytes",
     "supersedes",
     "uncompressed_bytes",
+    "with_attributes",
     "with_policy",
+    "with_provenance",
     "with_stamp_and_version",
     "with_value_of_new_actor",
     "with_write_and_expiry_times",
     "without_alias",
+    "without_body",
     "without_stamp",
     "write_and_expiry_times",
 ]

@@ -78,7 +78,8 @@ def mark_as_miss(bound: bytes) -> bytes:
     """Record in an encoded, bound context that its read found no value. Requires feature level 13.
 
     In a bucket without siblings, a tombstone also beats the values that its context does not cover.
-    The mark tells a delete that its client has seen no value, so that it stores no tombstone.
+    The mark tells a delete that its client has seen no value, so that it stores no tombstone. It
+    also tells a put that keeps attributes that its client has not read a value that has expired.
     """
     return _with_version(_MISS_CONTEXT_VERSION, bound)
 

@@ -30,11 +30,19 @@ _HEAD_TYPES = [
 _SHORT_FIELDS = 7
 LONG_HEAD = 0x99  # msgpack's tag for a head of 9 fields, which has an expiry and a state length
 # A head with an alias (`core/retries/cancellations.py`) has one more field, before the last one.
-ALIASED_HEADS: Final = (0x98, 0x9A)
-LONG_HEADS: Final = (LONG_HEAD, 0x9A)
+ALIASED_HEADS: Final = (0x98, 0x9A, 0x9C, 0x9E)
+# A provenance (`provenance.py`) adds four fields of fixed width, before the alias.
+PROVENANCE_HEADS: Final = (0x9B, 0x9C, 0x9D, 0x9E)
+PROVENANCE_FIELDS: Final = 4
+PROVENANCE: Final = struct.Struct(f">B2s{ACTOR_BYTES}sQ2s{ACTOR_BYTES}sQBQ")
+DOT_START: Final = b"\xc4\x10"  # msgpack's tag for 16 bytes
+LONG_HEADS: Final = (LONG_HEAD, 0x9A, 0x9D, 0x9E)
 _ALIAS: Final = struct.Struct(f">2s{ACTOR_BYTES}sB")
 _ALIAS_START: Final = b"\xc4\x09"  # msgpack's tag for 9 bytes
+ALIAS_FIELD_BYTES: Final = _ALIAS.size
 _ALIAS_OFFSET: Final = -_ALIAS.size - 1
+_PROVENANCE_OFFSET: Final = -PROVENANCE.size - 1
+_EXTENDED_HEADS: Final = frozenset(ALIASED_HEADS + PROVENANCE_HEADS)
 # One Packer for all values: creating one costs more than packing a head.
 pack_head = msgpack.Packer(unicode_errors=TEXT_ERRORS).pack
 # Most value heads are valid UTF-8 and have no metadata, links or indexes. msgspec decodes and
@@ -56,8 +64,8 @@ def decode_head(data: bytes) -> Head:
     try:
         if data[0] == LONG_HEAD:
             return _decode_plain_long(data)
-        if data[0] in ALIASED_HEADS:
-            return decode_head(head_without_alias(data))
+        if data[0] in _EXTENDED_HEADS:
+            return decode_head(_plain_head(data))
         content_type, encoding, _, _, _, time_ms, deleted = _decode_plain_short(data)
     except (msgspec.DecodeError, UnicodeDecodeError, IndexError):
         return decode_any_head(data)
@@ -65,9 +73,9 @@ def decode_head(data: bytes) -> Head:
 
 
 def decode_any_head(data: bytes) -> Head:
-    """Decode and validate a head of any form. Its alias is left out."""
-    if data and data[0] in ALIASED_HEADS:
-        data = head_without_alias(data)
+    """Decode and validate a head of any form. Its alias and provenance are left out."""
+    if data:
+        data = _plain_head(data)
     if (
         len(data) > _METADATA_ITEMS_MAX
         and count_msgpack_items(data, _METADATA_ITEMS_MAX) > _METADATA_ITEMS_MAX
@@ -113,6 +121,19 @@ def head_without_alias(head: bytes) -> bytes:
     if not (head[1:].startswith(_ALIAS_START, _ALIAS_OFFSET) and head[-2]):
         raise CodecError("invalid fields in value header: malformed alias")
     return b"%c%b%c" % (head[0] - 1, head[1:_ALIAS_OFFSET], head[-1])
+
+
+def head_without_provenance(head: bytes) -> bytes:
+    """Remove the provenance from a head that has no alias. Raises `CodecError` if it has none."""
+    if len(head) < PROVENANCE.size + 2 or not head.startswith(DOT_START, _PROVENANCE_OFFSET + 1):
+        raise CodecError("invalid fields in value header: malformed provenance")
+    return b"%c%b%c" % (head[0] - PROVENANCE_FIELDS, head[1:_PROVENANCE_OFFSET], head[-1])
+
+
+def _plain_head(head: bytes) -> bytes:
+    if head[0] in ALIASED_HEADS:
+        head = head_without_alias(head)
+    return head_without_provenance(head) if head[0] in PROVENANCE_HEADS else head
 
 
 def alias_of(value: Encoded) -> Dot | None:
