@@ -15,9 +15,9 @@ from dynamo.client.errors import ConditionFailed, Undecodable
 from dynamo.client.loading import Load
 from dynamo.client.network.endpoint_log import log
 from dynamo.client.options import (
+    LoadOptions,
     PutOptions,
     ReadOptions,
-    UpdateOptions,
     check_options,
     options_declared_by,
 )
@@ -35,7 +35,7 @@ class CacheAside(SingleKeyRequests[T]):
         self,
         key: Name,
         load: Callable[[], Awaitable[T | Value | bytes] | T | Value | bytes],
-        **options: Unpack[UpdateOptions],
+        **options: Unpack[LoadOptions],
     ) -> T:
         """Return the value of `key`. If it has none, store and return the result of `load()`.
 
@@ -52,7 +52,7 @@ class CacheAside(SingleKeyRequests[T]):
         A value that the codec cannot decode, for example after a change to its class, is loaded
         again and replaced. The client logs a warning when that happens.
         """
-        check_options(options, UpdateOptions)
+        check_options(options, LoadOptions)
         has_loaded = False
 
         async def read_again_or_load(own: Load) -> Value:
@@ -105,7 +105,7 @@ class CacheAside(SingleKeyRequests[T]):
                     raise
 
     async def _store_loaded(
-        self, key: Name, value: Value, seen: Found[T], options: UpdateOptions
+        self, key: Name, value: Value, seen: Found[T], options: LoadOptions
     ) -> None:
         """Store a loaded value. Raises `ConditionFailed` if the key has changed since `seen`."""
         conditions = condition_headers(seen.context, seen if self._needs_condition(seen) else None)
@@ -113,7 +113,7 @@ class CacheAside(SingleKeyRequests[T]):
             # Unlike an ETag, the context also changes when an expired value is deleted.
             conditions["x-riak-if-not-modified"] = str(seen.context)
         # Either of two loaded values will do, so the condition need not cost availability.
-        available: UpdateOptions = {"sloppy_condition": True, **options}
+        available: LoadOptions = {"sloppy_condition": True, **options}
         answer = await self._write(
             key, value, conditions, options_declared_by(available, PutOptions)
         )
