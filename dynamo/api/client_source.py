@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager, nullcontext
 from typing import cast
 
-from dynamo.api.fairness.waits import RequestWait
+from dynamo.api.fairness.waits import RequestWait, is_overwrite_wanted_after_read
 from dynamo.api.fairness.workloads import LARGE, Ticket
 from dynamo.api.logins import LoginChecker, LoginCredentials
 from dynamo.api.memory.buffers import ClientBuffers, ClientLink, Reservation
@@ -127,6 +127,10 @@ class ClientSource:
             return self._address
         self._verified = credentials
         return "user", credentials.user
+
+    def is_waiting_after_read(self, read_s: float) -> bool:
+        """See `RequestSource`."""
+        return is_overwrite_wanted_after_read(self, read_s)
 
     def verified_user(self) -> str:
         """The user if the password is known to be correct; else the empty string."""

@@ -63,6 +63,7 @@ class RequestWait:
         "_client",
         "_clock_s",
         "_delayed_since_s",
+        "_has_closed_late",
         "_long_stall_expires_s",
         "_long_stall_s",
         "_memory_timeouts",
@@ -77,6 +78,7 @@ class RequestWait:
         self._waiters: dict[Hashable, Callable[[], None] | None] = {}
         self._memory_timeouts: dict[asyncio.Timeout, None] = {}
         self._delayed_since_s = self._clock_s()
+        self._has_closed_late = False
         self._waited_s = 0.0  # for resources, not including the time since `_began_s`
         self._began_s = 0.0
         self._behind_requests_s = 0.0  # what slow earlier requests add to that
@@ -115,12 +117,13 @@ class RequestWait:
         stalled_s = self.stalled_s
         if self._active_clock_s() < self._long_stall_expires_s:
             stalled_s = max(stalled_s, self._long_stall_s)
-        presence = self._observe_client()
+        presence = self.observe_client()
         return may_write_start(presence, waited_s=self._total_wait_s(), stalled_s=stalled_s)
 
     # -- measurements ----------------------------------------------------------------------------
 
-    def _observe_client(self) -> Presence:
+    def observe_client(self) -> Presence:
+        """What the node can see of the client now."""
         client = self._client
         transport = client.transport
         if transport is None:
@@ -132,7 +135,9 @@ class RequestWait:
                 and is_reset(client.descriptor)
             ):
                 transport.abort()  # a reset is reported only once
-            return Presence.RESET if transport.is_closing() else Presence.ENDED
+            if transport.is_closing():
+                return Presence.RESET
+            return Presence.LEFT if self._has_closed_late else Presence.ENDED
         if client.is_body_arriving():
             return Presence.OPEN  # the write is checked again after its last byte
         # The socket can be empty for a moment while input that was held back is still on its way.
@@ -172,6 +177,11 @@ class RequestWait:
             self._waited_s = self._resource_wait_s()
             self._began_s = self._clock_s()
             del self._waiters[waiter]
+
+    @property
+    def has_waiters(self) -> bool:
+        """Whether anything is waiting now."""
+        return bool(self._waiters)
 
     def is_waiting(self, waiter: Hashable) -> bool:
         """Whether `begin` was called for this waiter, and `end` was not."""
@@ -221,6 +231,10 @@ class RequestWait:
             self.end(waiter)
 
     # -- events of the connection ----------------------------------------------------------------
+
+    def record_late_close(self) -> None:
+        """Record that the client has closed its side after it had waited for a response."""
+        self._has_closed_late = True
 
     def hurry(self) -> None:
         """End the waits that are not essential."""
@@ -281,24 +295,24 @@ def require_write_is_wanted_after_read(client: WaitingClient, read_s: float) -> 
 
 
 def is_overwrite_wanted_after_read(client: WaitingClient, read_s: float) -> bool:
-    """Whether a client is known to be waiting for an overwrite whose read took this long.
+    """Whether a client is known to be waiting for a write whose read took this long.
 
-    If that is unknown, the overwrite is stored beside the key's values instead of being refused,
-    so that a half-closed connection is served.
+    If that is unknown, the write may replace only values that were written before it arrived.
 
     Raises:
-        RequestError: the client has certainly left, or its request has expired.
+        RequestError: the client has left, or its request has expired.
     """
+    if read_s <= NOTICEABLE_DELAY_S:
+        return True
     if client.check_write is not None:
         client.check_write()
-    wait = RequestWait(client)
-    wait.record_slow_request(read_s)
-    wait.record_stall(read_s)
-    if wait.is_write_wanted():
-        return True
-    if client.transport is not None and client.transport.is_closing():
-        raise Overloaded("the client closed its connection while the key was being read")
-    return False
+    presence = (client.wait or RequestWait(client)).observe_client()
+    if presence in (Presence.LEFT, Presence.RESET):
+        raise Overloaded(
+            "the client closed its connection while the key was being read;"
+            " send the write again, and keep the connection open until the response arrives"
+        )
+    return may_write_start(presence, waited_s=read_s, stalled_s=read_s)
 
 
 def record_stall_before_response(client: WaitingClient, stalled_s: float) -> None:

@@ -97,9 +97,11 @@ class PreferenceList:
         """The old and new replica sets of a moving partition; otherwise just the primaries."""
         return self.sets or (frozenset(self.primaries),)
 
-    def misses_new_replicas(self, nodes: Set[NodeId]) -> bool:
-        """Whether the partition is moving, and `nodes` include no majority of its new replicas."""
-        return any(2 * len(new & nodes) <= len(new) for new in self.sets[1:])
+    def is_joint_majority(self, nodes: Set[NodeId]) -> bool | None:
+        """Whether `nodes` include most old and most new replicas; None if nothing is moving."""
+        if not self.sets:
+            return None
+        return all(2 * len(replicas & nodes) > len(replicas) for replicas in self.sets)
 
     def requirements_for(
         self, needs: Sequence[QuorumRequirement], n: int, sloppy_slots: Slots = ()

@@ -17,7 +17,11 @@ from contextlib import suppress
 from typing import Final, cast
 
 from dynamo.api.client_source import ClientSource
-from dynamo.api.fairness.waits import record_stall_before_response, record_wait_behind_request
+from dynamo.api.fairness.waits import (
+    record_stall_before_response,
+    record_wait_behind_request,
+    wait_of,
+)
 from dynamo.api.logins import ConnectionOrigin, origin_of
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import DeadlineExceeded, NotReady, OutcomeUnknown, RequestError
@@ -32,6 +36,7 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.server.body import ArrivingBody
 from dynamo.http.server.clients import ClientConnections
 from dynamo.http.server.heads import UnknownMethod, UnreadableRequest
+from dynamo.http.server.input_ages import InputPeriod
 from dynamo.http.server.reader import RequestReader
 from dynamo.http.server.sender import ReplySender
 from dynamo.http.server.shedding import OverloadReplies
@@ -101,6 +106,8 @@ class HttpConnection(asyncio.Protocol):
         self._is_ending = False  # the connection closes after the current answer
         self._is_reading = True
         self._is_half_closed = False
+        self._input_ages = clients.input_ages
+        self._last_input = InputPeriod()
         self._pipelined_s: float | None = None  # since when a request waits behind the current one
         self._freeze_count = 0  # when the current request began
         # The body of an answered request, which is still arriving and is discarded.
@@ -133,6 +140,7 @@ class HttpConnection(asyncio.Protocol):
             return
         if self._linger_until_s is not None and data:
             self._deadline_s = min(self._loop.time() + UNREAD_S_MAX, self._linger_until_s)
+        self._last_input = self._input_ages.current or self._input_ages.begin_period()
         self._reader.feed(data)
         self.advance()
 
@@ -145,8 +153,25 @@ class HttpConnection(asyncio.Protocol):
         if has_work and not (self._origin.is_encrypted or self._is_dropped_for_overload()):
             self._is_half_closed = True
             self._close_in(HALF_CLOSED_S_MAX)
+            if self._last_input.is_old:
+                self._on_late_close()
             self._dispatcher.gate.on_end_of_input(self._source)
         return self._is_half_closed
+
+    def _on_late_close(self) -> None:
+        """Cancel the write in progress, whose client may now send a newer one to another node."""
+        wait = wait_of(self._source)
+        wait.record_late_close()
+        request = self._unanswered_request
+        if request is None or not (_is_write(request) and is_data_path(request.raw_path)):
+            return
+        # A write that has not started is rejected definitely when its wait ends.
+        if not (wait.has_waiters or cast("ArrivingBody", request.content).unread_bytes):
+            error = OutcomeUnknown(
+                "the client closed its connection while the write was running; keep the connection"
+                " open until the response arrives"
+            )
+            self._cancel_and_close(request, error)
 
     def _is_dropped_for_overload(self) -> bool:
         """Whether the end of input cancels the requests. A delayed write always gets a response."""
@@ -215,6 +240,9 @@ class HttpConnection(asyncio.Protocol):
             error = OutcomeUnknown("this node was frozen while it was executing the request")
         else:
             return
+        self._cancel_and_close(request, error)
+
+    def _cancel_and_close(self, request: HttpRequest, error: RequestError) -> None:
         self._cancel_request()
         reply = self._dispatcher.counted_error_reply(error, request.method)
         reply = format_error_for_path(reply, request.method, request.raw_path)

@@ -1,4 +1,4 @@
-"""Attributes key requests to clients, for reports and logs but never for access control."""
+"""Attributes key requests to clients, for reports and late writes but never for access control."""
 
 from contextvars import ContextVar
 from typing import Final, Protocol
@@ -11,6 +11,14 @@ class RequestSource(Protocol):
 
     def identify(self) -> ClientName:
         """The client that sent the connection's current request."""
+        ...
+
+    def is_waiting_after_read(self, read_s: float) -> bool:
+        """Whether the client is known to be waiting for a write whose read took this long.
+
+        Raises:
+            RequestError: the client has left, or its request has expired.
+        """
         ...
 
 

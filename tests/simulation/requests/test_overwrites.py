@@ -6,7 +6,7 @@ import random
 import pytest
 
 from chaos.simulation.links import Cut, LatencyProfile
-from chaos.simulation.world import WorldOptions
+from chaos.simulation.world import WorldOptions, until
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.values import Conflicts
 from tests.simulation.support import lasting_faults
@@ -94,6 +94,39 @@ def test_overwrites_compete_while_n_val_is_lowered():
         assert world.node(first).view.replica_count_overrides.is_changing
         await asyncio.gather(*(write(world, node, KEY, b"v") for node in (first, second)))
         assert bodies(await read(world, first, KEY, r=3)) == [b"v"]
+
+
+async def race_overwrites(world, nodes):
+    """Race two overwrites on each of many keys while the cluster changes. Returns the conflicts."""
+    keys = [Key(b"default", b"b", b"%d" % number) for number in range(40)]
+    moving_count = 0
+    for key in keys:
+        view = world.node(nodes[0]).view
+        moving_count += bool(view.preference_list(encode_key(key), 3).sets)
+        await asyncio.gather(*(write(world, node, key, b"v") for node in nodes))
+    assert moving_count
+    await world.wait_until_healthy()
+    return [key for key in keys if len((await read(world, nodes[0], key)).values) > 1]
+
+
+@pytest.mark.parametrize(("before", "after"), [(3, 5), (1, 5), (2, 3), (5, 1)])
+def test_overwrites_compete_while_n_val_changes(before, after):
+    @story(nodes=5)
+    async def _(world, first, second, *_):
+        await set_n_val(world, first, before)
+        await asyncio.sleep(10)
+        await world.wait_until_healthy()
+        await set_n_val(world, first, after)
+        assert not await race_overwrites(world, [first, second])
+
+
+@pytest.mark.parametrize("nodes", [1, 2, 3])
+def test_overwrites_compete_while_a_node_joins(nodes):
+    @story(nodes=nodes)
+    async def _(world, first, *_):
+        await world.start(new := world.add_machine(join="auto"))
+        await until(lambda: world.node(first).view.placement.joint_replicas, within_s=60)
+        assert not await race_overwrites(world, [first, new])
 
 
 def test_delete_with_a_low_r_reads_most_primaries():

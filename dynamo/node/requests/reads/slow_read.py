@@ -500,10 +500,10 @@ class SlowPathRead:
             for node in self._copies.clocks
         )
 
-    def misses_new_replicas(self) -> bool:
-        """Whether the partition is moving, and no majority of its new replicas has answered."""
+    def has_joint_majority(self) -> bool | None:
+        """Whether most old and most new replicas have answered; None if nothing is moving."""
         primaries = {node for node in self.answered_nodes() if self._stands_in_for[node] is None}
-        return self.route.preference.misses_new_replicas(primaries)
+        return self.route.preference.is_joint_majority(primaries)
 
     def awaited_nodes(self) -> dict[NodeId, float]:
         """The nodes whose replies are outstanding, with the times at which they were asked."""

@@ -19,6 +19,7 @@ from dynamo.core.ids import Key, encode_key
 from dynamo.core.objects.conflicts import has_non_tombstone_value
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.objects.deletes import DeleteFindings
+from dynamo.core.objects.late_writes import require_no_later_write
 from dynamo.core.objects.overwrites import OverwriteRead
 from dynamo.core.quorums.grace import primaries_needed
 from dynamo.core.quorums.quorum import (
@@ -122,8 +123,10 @@ class DeleteSteps:
         Raises:
             QuorumError: too few replicas can be reached for the read or the tombstone, or the
                 bucket has the default policy and no primary has answered.
+            Overloaded: the client may have left during the read.
         """
         key = deletion.key
+        began_s = self._ctx.stopwatch_s()
         try:
             self._check_reachable(key, deletion.write, deletion.scope.trace)
         except QuorumError as error:
@@ -146,7 +149,18 @@ class DeleteSteps:
             await reading
         if is_causal and not reading.primaries:
             raise _no_primary_error()
+        self._require_no_late_delete(reading, began_s)
         self._record_read(deletion, reading)
+
+    def _require_no_late_delete(self, reading: AnyKeyRequest, began_s: float) -> None:
+        """Check the read of a delete that began at this stopwatch time (`late_writes.py`).
+
+        Raises:
+            RequestError: the read may have found what its client wrote after giving up.
+        """
+        read_s = self._ctx.stopwatch_s() - began_s
+        if reading.source is not None and not reading.source.is_waiting_after_read(read_s):
+            require_no_later_write(reading.state, self._time.now_ms() - int(1000 * read_s))
 
     async def _try_majority_read(
         self, coordinator: Coordinator, deletion: Deletion

@@ -3,21 +3,22 @@
 `core/objects/overwrites.py` has the rule. The read fetches only clocks, from a majority of the
 primaries, in the batches of ordinary reads. The put starts from the read's callback, so neither
 needs a task. If the read fails, the put goes ahead with the answers so far, so the key stays
-writable.
+writable. `core/objects/late_writes.py` has the rule for a put whose client may have left meanwhile.
 """
 
 from functools import lru_cache, partial
 from operator import attrgetter
 from typing import Any, Final, cast
 
-from dynamo.core.encoding.codec import with_policy
+from dynamo.core.encoding.codec import with_policy, write_and_expiry_times
+from dynamo.core.objects.late_writes import require_no_later_write
 from dynamo.core.objects.overwrites import competes_by_time, quorum_of_competing_overwrite
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, majority
 from dynamo.errors import DynamoError
 from dynamo.node.context import NodeContext
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.batcher import Batcher
-from dynamo.node.requests.key_request import AnyKeyRequest, ClockRead
+from dynamo.node.requests.key_request import AnyKeyRequest, ClockRead, make_extra_read
 from dynamo.node.requests.phases import ENDED
 from dynamo.node.requests.writes.put import PutRequest
 
@@ -59,41 +60,53 @@ class Overwriter:
         on_done = put.on_done
         if on_done is None:  # it was cancelled
             return
+        began_s = put.began_s if reading.needs_values else reading.began_s
         try:
-            is_wanted = put.is_wanted_after_read(put, self._stopwatch_s() - reading.began_s)
+            if not put.is_wanted_after_read(put, self._stopwatch_s() - began_s):
+                if not reading.needs_values:
+                    self._read_values(put, reading)
+                    return
+                require_no_later_write(
+                    reading.result(), write_and_expiry_times(put.change.value)[0]
+                )
         except DynamoError as error:
             put.error = error.with_traceback(None)
             put.phase = ENDED
             put.on_done = None
             on_done(put)
             return
-        if is_wanted:
-            found = reading.make_result(reading)
-            if put.session is not None:
-                found = put.session.context_with_session_dots(put.encoded, found)
-            put.change.context = found
-            self.settle(put, reading.majority_votes)
-        else:  # the read may have found what its client wrote after giving up on this write
-            put.change.is_blind = False
-            self.settle(put, primaries=0)
+        found = reading.state.context() if reading.needs_values else reading.make_result(reading)
+        if put.session is not None:
+            found = put.session.context_with_session_dots(put.encoded, found)
+        put.change.context = found
+        self.settle(put, reading.majority_votes)
         put.start_function = self._begin
         self._begin(put)
-        put.began_s = reading.began_s  # its latency and its grace period include the read
+        put.began_s = began_s  # its latency and its grace period include the read
+
+    def _read_values(self, put: PutRequest[Any], clocks: AnyKeyRequest) -> None:
+        """Read the key again for a put whose client may have left, since clocks show no times."""
+        reading = make_extra_read(clocks, clocks.read, put.deadline_s)
+        reading.conflicts = Conflicts.CAUSAL
+        put.began_s = clocks.began_s
+        reading.begin(partial(self._begin_put, put))
 
     def settle(self, put: PutRequest[Any], primaries: int) -> None:
-        """Apply the rule to an overwrite, given how many primaries have answered its read.
+        """Apply the rule to an overwrite, given the `majority_votes` of its read.
 
         Its value was encoded to compete by time, as nearly all do.
         """
         view = self._view
+        n = put.write.n
         properties = view.properties.properties_of(put.key[:2])
-        n_val = put.write.n if properties is None else properties.n_val
-        replicas = min(n_val, len(view.ring.nodes))
-        voters = replicas
-        if view.replica_count_overrides.is_changing:  # other nodes may still use a higher `n_val`
-            voters = max(voters, *map(len, view.preference_list(put.encoded, n_val).replica_sets))
+        if properties is not None and properties.n_val != n:
+            # The request has chosen its own `n_val`, unless it began before the bucket's changed.
+            count = view.replica_count_overrides.override_for(put.encoded, n)
+            if count is None or n not in (count.n, count.former):
+                n = properties.n_val
+        replicas = min(n, len(view.ring.nodes))
         is_shared = put.encoded.startswith(view.regions.region_config.prefixes)
-        if competes_by_time(primaries, voters, is_shared=is_shared):
+        if competes_by_time(primaries, replicas, is_shared=is_shared):
             put.write = quorum_of_competing_overwrite(put.write, replicas)
         else:
             put.change.value = with_policy(put.change.value, Conflicts.SIBLINGS)

@@ -83,6 +83,8 @@ def test_job_is_delayed_or_rejected(plan, events):
 def test_missing_safeguard_is_detected(monkeypatch, name):
     method, constant, plan, rule = MISSING_SAFEGUARDS[name]
     monkeypatch.setattr(method, lambda *_, **__: constant)
+    if name == "disconnect":  # a second safeguard would stop the same writes
+        monkeypatch.setattr(f"{WAIT}.record_late_close", lambda _: None)
     assert is_detected(plan, rule)
 
 

@@ -29,6 +29,6 @@ async def test_write_is_rejected_after_a_long_read_if_its_client_has_left(
         check_write=None,
         wait=None,
     )
-    assert is_overwrite_wanted_after_read(client, read_s) is not is_rejected
+    assert is_overwrite_wanted_after_read(client, read_s) is not has_input_ended
     with pytest.raises(Overloaded, match="closed") if is_rejected else nullcontext():
         require_write_is_wanted_after_read(client, read_s)

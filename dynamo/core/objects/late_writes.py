@@ -1,0 +1,64 @@
+"""Keeps a delayed write without a context from replacing what was written after it arrived.
+
+Its client may have given up, and written a newer value or deleted the key through another node.
+Such a write replaces values that its client has not seen at two points:
+
+1. It replaces what its read finds. If the client has left by the end of that read, the write is
+   rejected (`api/fairness/delayed_writes.py`). If the node cannot tell, `require_no_later_write`
+   decides.
+2. It replaces what its coordinator holds. The coordinator of a forwarded write cannot see the
+   client, so it spares the later writes (`context_sparing_later_writes`).
+
+Both functions compare cluster times, so they miss a write that follows within the clocks' skew.
+"""
+
+from typing import Final
+
+from dynamo.core.encoding.codec import write_and_expiry_times
+from dynamo.core.expiry.expiry_times import context_covering_dots
+from dynamo.core.ids import Dot
+from dynamo.core.versioning.siblings import Context, Siblings, join_contexts
+from dynamo.errors import Overloaded
+
+OVERTAKEN_MS_MIN: Final = 20
+"""Writes that arrive within this time of each other race, and either may replace the other."""
+
+
+def require_no_later_write(found: Siblings, arrived_ms: int) -> None:
+    """Check what was read for a write whose client may have left.
+
+    Raises:
+        Overloaded: a value or tombstone was written after `arrived_ms`, in cluster time.
+        CodecError: a stored value is malformed.
+    """
+    if any(write_and_expiry_times(value)[0] > arrived_ms for _, value in found.dots()):
+        raise Overloaded(
+            "the key was written again after this request arrived, and its client may have closed"
+            " the connection; send it again, and keep the connection open until the response"
+            " arrives"
+        )
+
+
+def context_sparing_later_writes(held: Siblings, value: bytes, context: Context) -> Context | None:
+    """The context for an overwrite that other writes have overtaken on the way to its coordinator.
+
+    It covers `context`, which is the result of the overwrite's read, and the earlier values in
+    `held`. Returns None if no write has overtaken it.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    unseen = [
+        (Dot(actor, counter - age), encoded)
+        for actor, (counter, live) in held.entries.items()
+        if counter > context.get(actor, 0)
+        for age, encoded in enumerate(live[: counter - context.get(actor, 0)])
+    ]
+    if not unseen:
+        return None
+    later_ms = write_and_expiry_times(value)[0] + OVERTAKEN_MS_MIN
+    later = {dot for dot, encoded in unseen if write_and_expiry_times(encoded)[0] > later_ms}
+    if not later:
+        return None
+    earlier = {dot for dot, _ in held.dots()} - later
+    return join_contexts(context, context_covering_dots(held, earlier))

@@ -1,0 +1,166 @@
+"""A write whose client has left replaces nothing that was written after it arrived."""
+
+import asyncio
+import json
+import re
+from contextlib import closing
+from itertools import product
+
+import pytest
+
+from chaos.simulation.application import application
+from chaos.simulation.front_ends import HTTP_PORT, serve_clients
+from chaos.simulation.links import LatencyProfile
+from chaos.simulation.world import WorldOptions
+from dynamo.core.ids import Key
+from tests.simulation.support.copies import primaries
+from tests.simulation.support.scenario import in_world
+from tests.simulation.swarm.late.keys import send
+from tests.support.http_client import HttpClient
+
+pytestmark = pytest.mark.simulation
+
+OPTIONS = WorldOptions(nodes=5, partitions=8, weather=LatencyProfile(spike_share=0))
+BUCKET = "/buckets/b"
+PATH = f"{BUCKET}/keys/k"
+SLOW_S = 0.3
+FORWARDED_S = 0.8
+"""By this time a slow node has read the key and forwarded the write, which has not arrived yet."""
+TEXT = "Content-Type: text/plain"
+JSON = "Content-Type: application/json"
+WRITES = {
+    "put": ("PUT", PATH, TEXT, "<late>"),
+    "delete": ("DELETE", PATH, TEXT, ""),
+    "bulk put": (
+        "POST",
+        f"{BUCKET}/bulk/put",
+        JSON,
+        json.dumps({"items": [{"key": "k", "value": "<late>"}]}),
+    ),
+    "bulk delete": ("POST", f"{BUCKET}/bulk/delete", JSON, json.dumps({"keys": ["k"]})),
+}
+
+
+def encode(method, path, header, body):
+    head = f"{method} {path} HTTP/1.1\r\nHost: localhost\r\n{header}\r\n"
+    return f"{head}Content-Length: {len(body)}\r\n\r\n{body}".encode()
+
+
+class SlowNode:
+    """A key, and a node whose messages to its peers can be delayed."""
+
+    def __init__(self, world, *, is_primary):
+        self._world = world
+        holders = primaries(world.node("n1"), Key(b"default", b"b", b"k"))
+        self._slow = holders[2] if is_primary else min({*world.names} - {*holders})
+        self._other = holders[0]
+
+    def delay(self, delay_s):
+        for peer in self._world.names:
+            if peer != self._slow:
+                self._world.network.link(self._slow, peer).base_s = delay_s
+
+    async def connect(self):
+        return HttpClient(*await asyncio.open_connection(self._slow, HTTP_PORT))
+
+    async def write_elsewhere(self, method, body=b""):
+        response = await send(self._other, method, PATH, body=body)
+        assert response.status in (204, 404), response
+
+    async def final_values(self):
+        await asyncio.sleep(3 * SLOW_S)
+        self.delay(0.001)
+        await asyncio.sleep(3)
+        response = await send(self._other, "GET", f"{PATH}?r=all")
+        return re.findall(r"<(\w+)>", response.text)
+
+
+def run(scenario, *, is_primary=True):
+    async def main(world):
+        serve_clients(world)
+        await world.start_all()
+        await asyncio.sleep(1)
+        with application(world):
+            return await scenario(SlowNode(world, is_primary=is_primary))
+
+    return in_world(1, OPTIONS, main)
+
+
+def values_after_abandoning(request, patience_s, later, *, exists=True, is_primary=True):
+    """Send a request to the slow node, close the connection, and write through another node."""
+
+    async def scenario(node):
+        if exists:
+            await node.write_elsewhere("PUT", b"<first>")
+        client = await node.connect()
+        node.delay(SLOW_S)
+        with closing(client.writer):
+            client.writer.write(request)
+            await asyncio.sleep(patience_s)
+        await asyncio.sleep(0.01)
+        await node.write_elsewhere(later, b"<new>" if later == "PUT" else b"")
+        return await node.final_values()
+
+    return run(scenario, is_primary=is_primary)
+
+
+@pytest.mark.parametrize(("write", "patience_s"), [*product(WRITES, (0, 0.15))])
+def test_write_that_is_abandoned_during_its_read_spares_a_later_put(write, patience_s):
+    assert values_after_abandoning(encode(*WRITES[write]), patience_s, "PUT") == ["new"]
+
+
+@pytest.mark.parametrize(("patience_s", "exists"), [(0, True), (0.15, True), (0.15, False)])
+def test_abandoned_put_does_not_undo_a_later_delete(patience_s, exists):
+    request = encode(*WRITES["put"])
+    assert values_after_abandoning(request, patience_s, "DELETE", exists=exists) == []
+
+
+def test_pipelined_put_does_not_start_after_a_late_close():
+    request = encode("GET", PATH, TEXT, "") + encode(*WRITES["put"])
+    assert values_after_abandoning(request, 0.15, "PUT") == ["new"]
+
+
+@pytest.mark.parametrize(("write", "values"), [("put", ["late"]), ("delete", [])])
+def test_half_closed_client_is_served_over_slow_links(write, values):
+    async def scenario(node):
+        await node.write_elsewhere("PUT", b"<first>")
+        client = await node.connect()
+        node.delay(0.1)
+        with closing(client.writer):
+            client.writer.write(encode(*WRITES[write]))
+            client.writer.write_eof()
+            assert (await client.hear()).status == 204
+        return await node.final_values()
+
+    assert run(scenario) == values
+
+
+def test_abandoned_touch_does_not_expire_a_later_put():
+    request = encode("POST", f"{PATH}/touch?ttl_s=1", TEXT, "")
+    assert values_after_abandoning(request, 0.15, "PUT") == ["new"]
+
+
+REMOVED_RULES = {
+    "dynamo.http.server.input_ages.PERIOD_S": (
+        1000,
+        lambda: values_after_abandoning(encode(*WRITES["put"]), 0.15, "DELETE", exists=False),
+        ["late"],
+    ),
+    "dynamo.node.requests.writes.overwriter.require_no_later_write": (
+        lambda *_: None,
+        lambda: values_after_abandoning(encode(*WRITES["put"]), 0, "PUT"),
+        ["late"],
+    ),
+    "dynamo.node.requests.writes.delete.require_no_later_write": (
+        lambda *_: None,
+        lambda: values_after_abandoning(encode(*WRITES["delete"]), 0, "PUT"),
+        [],
+    ),
+}
+
+
+@pytest.mark.parametrize("name", REMOVED_RULES)
+def test_later_write_is_lost_without_each_rule(monkeypatch, name):
+    replacement, find_values, values = REMOVED_RULES[name]
+    monkeypatch.setattr(name, replacement)
+    assert find_values() == values
