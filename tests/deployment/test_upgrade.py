@@ -37,6 +37,6 @@ def test_prepared_deployment_is_checked_and_upgraded(debian, tmp_path):
 
         upgrade(machines, ADDRESSES)
 
-        assert "6 answer, level 13" in front.do("dynamo status --wait-s 120")
+        assert "6 answer, level 14" in front.do("dynamo status --wait-s 120")
         assert front.do("dynamo get carts alice").strip() == "milk"
         check_problems_are_found_while_node_runs(machines[ADDRESSES[1]])

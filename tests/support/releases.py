@@ -23,7 +23,7 @@ class Release(NamedTuple):
     level_max: int
 
 
-PREVIOUS_RELEASE = Release("ed0a541", "0.13.0", level_max=12)
+PREVIOUS_RELEASE = Release("456e96d", "0.14.0", level_max=13)
 """The release from which rolling upgrades start."""
 
 
