@@ -119,9 +119,8 @@ def with_kept_attributes(
     if longest.expires_at_ms != value.expires_at_ms:
         value = replace(value, expires_at_ms=longest.expires_at_ms)
     counter, stored = state.entries[dot.actor]
-    earlier = provenance_of(stored[counter - dot.counter])
-    origin = earlier.expiry_origin or dot
-    touched_ms = max(earlier.touched_ms, last_touch_ms(state, (dot, origin)))
+    origin = provenance_of(stored[counter - dot.counter]).expiry_origin or dot
+    touched_ms = last_touch_ms(state, (dot, origin))
     return KeptValue(value, Provenance(expiry_origin=origin, touched_ms=touched_ms))
 
 
