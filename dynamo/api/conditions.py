@@ -87,8 +87,10 @@ def make_replace_operation(
 def with_attempt(
     operation: ReplaceObject, attempt: Attempt | None, value: Value, options: RequestOptions
 ) -> ReplaceObject:
-    """Make a write of `value` retryable, if it has an attempt and its bucket is consistent."""
-    if attempt is None or not operation.is_ordered:
+    """Make a write of `value` retryable, if it has an attempt."""
+    if attempt is None:
         return operation
+    if not operation.is_ordered:
+        return replace(operation, attempt=attempt)
     attempt = attempt.with_fingerprint(value, operation.condition, options.ttl_s, options.keep)
     return replace(operation, attempt=attempt)

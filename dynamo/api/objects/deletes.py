@@ -71,7 +71,8 @@ class ObjectDeletes(ObjectWrites):
                 await self.require_condition(key, condition, options, scope)
             return DeleteResult(was_there=False)
         if (need := read_needed(write, properties)) is not None:
-            plan, scope = await self._read_and_plan(write, properties, need, scope)
+            reading = self._read_and_plan(write, properties, need, scope)
+            plan, scope = await self._guard_against_copies(write, properties, reading)
             attempt = plan.attempt
         if condition is not None or properties.consistent:
             request = self._make_replace_request(

@@ -117,7 +117,8 @@ class ObjectPuts(ObjectWrites):
             write.options = structs.replace(options, keep=None)  # it replaces no value
         if (need := read_needed(write, properties)) is None:
             return self._send(write, WritePlan(attempt), properties, scope)
-        return self._put(write, properties, need, scope)
+        work = self._put(write, properties, need, scope)
+        return self._guard_against_copies(write, properties, work)
 
     def _put_keeping(
         self, write: Write, properties: Properties, scope: RequestScope
@@ -126,9 +127,13 @@ class ObjectPuts(ObjectWrites):
         is_conditional = write.condition is not None or properties.consistent
         needs_read = self.level < KEPT_ATTRIBUTES_LEVEL or not (is_conditional or write.context)
         need = read_needed(write, properties, keeps_attributes=needs_read)
-        if needs_read or is_conditional:
+        if is_conditional and need is None:
             return self._put(write, properties, need, scope)
-        return self._read_if_coordinator_lacks_versions(write, properties, need, scope)
+        if needs_read or is_conditional:
+            work = self._put(write, properties, need, scope)
+        else:
+            work = self._read_if_coordinator_lacks_versions(write, properties, need, scope)
+        return self._guard_against_copies(write, properties, work)
 
     async def _read_if_coordinator_lacks_versions(
         self, write: Write, properties: Properties, need: PriorRead | None, scope: RequestScope

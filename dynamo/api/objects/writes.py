@@ -1,7 +1,7 @@
 """The steps that puts and deletes share: the read before a write, and conditional writes."""
 
 import asyncio
-from typing import Any
+from typing import Any, TypeVar
 
 from dynamo.api.client_source import current_client
 from dynamo.api.conditions import (
@@ -11,7 +11,7 @@ from dynamo.api.conditions import (
     with_attempt,
 )
 from dynamo.api.fairness.waits import require_write_is_wanted_after_read
-from dynamo.api.keys import KeyRequest
+from dynamo.api.keys import KeyRequest, Work
 from dynamo.api.objects.reads import ObjectReads
 from dynamo.core.buckets.properties import Properties, RequestOptions
 from dynamo.core.cluster.levels import FENCED_CONDITIONS_LEVEL
@@ -27,13 +27,16 @@ from dynamo.core.objects.write_plan import (
 )
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum
 from dynamo.core.retries.attempts import Attempt
+from dynamo.core.retries.recent_attempts import resent_copy_error
 from dynamo.core.values import Keep, Value
 from dynamo.core.versioning.conditions import (
     Condition,
 )
-from dynamo.errors import DeadlineExceeded
+from dynamo.errors import ConditionFailed, DeadlineExceeded
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.scope import RequestScope
+
+_T = TypeVar("_T")
 
 
 class ObjectWrites(ObjectReads):
@@ -61,6 +64,20 @@ class ObjectWrites(ObjectReads):
             raise DeadlineExceeded(definite=True)
         require_condition_holds(condition_for_key(key, condition), view, properties)
         return left_s
+
+    def _guard_against_copies(
+        self, write: Write, properties: Properties, work: Work[_T]
+    ) -> Work[_T]:
+        """Wrap a write whose condition this node may check itself, in the read before the write.
+
+        If it is a resent copy, a failed condition may be due to the first copy's success.
+        """
+        attempt = write.attempt
+        if attempt is None or attempt.number > 1 or properties.consistent:
+            return work
+        if self._coordinator.late_attempts.record_and_check_for_copy(write.key, attempt):
+            return _with_unknown_outcome_if_refused(work)
+        return work
 
     def _is_late_retry(self, attempt: Attempt, properties: Properties) -> bool:
         return not properties.consistent and self._coordinator.late_attempts.needs_record(attempt)
@@ -134,3 +151,10 @@ class ObjectWrites(ObjectReads):
 
     def _ttl_left_ms(self, at_ms: int | None) -> int | None:
         return None if at_ms is None else max(at_ms - self._cluster_ms(), 0)
+
+
+async def _with_unknown_outcome_if_refused(work: Work[_T]) -> _T:
+    try:
+        return await work
+    except ConditionFailed:
+        raise resent_copy_error() from None

@@ -122,8 +122,6 @@ class ResentWrite(CheckedKey):
             self.report("lost write", f"found {values} after {[r.status for r in responses]}")
         for attempt, response in zip(self._attempts, responses, strict=True):
             # A client takes 412 for proof as well, but reads only its latest attempt's response.
-            is_final = attempt == max(self._attempts) and (
-                is_undisturbed or self.kind == CONSISTENT
-            )
+            is_final = attempt == max(self._attempts)
             if is_final if response.status == 412 else is_definite(response):
                 self.report("definite response", f"{response.status} {response.text!r}")
