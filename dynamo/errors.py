@@ -21,6 +21,7 @@
         |   |-- QuorumTooLarge   it asks for more replicas than the bucket has
         |   |-- ConditionFailed  the condition of a write does not hold
         |   |-- NotPresent       a member or field to remove is missing
+        |   |-- NotAtomic        the keys cannot be part of one transaction
         |   |-- AttemptRejected, IdempotencyKeyReused
         |   `-- ObjectTooLarge
         |-- AccessRefused        the caller may not ask this, or not now (definite)
@@ -264,6 +265,10 @@ class NotPresent(BadRequest):
     """
 
     is_from_stand_ins = False
+
+
+class NotAtomic(BadRequest):
+    """The keys cannot be part of one transaction, although each could be used by itself."""
 
 
 class AttemptRejected(BadRequest):

@@ -29,7 +29,7 @@ _NAME_BYTES: Final = 48  # memory overhead of each name in a list
 
 
 class DatabaseService:
-    """Requests on whole databases (scan, count, flush), and RENAME. Only a flush is atomic.
+    """Requests on whole databases (scan, count, flush), and RENAME.
 
     Listings take time in proportion to the number of keys, up to `request_timeout_s`.
 
@@ -76,6 +76,10 @@ class DatabaseService:
     def has_independent_keys(self, database: Bucket) -> bool:
         """Whether the database waives the order and atomicity of writes to different keys."""
         return database in self._node.modes.independent
+
+    def has_linearizable_reads(self, database: Bucket) -> bool:
+        """Whether the database's reads must be linearizable."""
+        return database in self._node.modes.linearizable
 
     def watch_lifetime_s(self, key: Key, version: int) -> float:
         """How long a key that still has the same WATCH version is known to be unchanged.

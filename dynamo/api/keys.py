@@ -91,7 +91,6 @@ class MultiKeyRunner:
         join: Join | None = None,
         is_pipeline: bool = False,
         commands: Sequence[int] | None = None,
-        stops_at_failure: bool = False,
     ) -> list[_T | DynamoError]:
         """Run one request for each item of `keys`. Returns the result or the error of each.
 
@@ -110,7 +109,6 @@ class MultiKeyRunner:
             join: groups consecutive updates of a key into one write.
             is_pipeline: the client sent these as separate commands, so one can delay the next.
             commands: identifies the command of each index, if any command has several keys.
-            stops_at_failure: has no effect.
 
         Raises:
             Overloaded: nothing was begun.

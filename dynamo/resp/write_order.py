@@ -15,7 +15,7 @@ unrelated callers, so a failure says nothing about the commands that follow it.
 from msgspec import Struct, field
 
 from dynamo.core.commands.command import CommandPlan
-from dynamo.core.datatypes.operations import CheckVersion, Operation, ReadKey, Script
+from dynamo.core.datatypes.operations import ReadKey, changes_key
 from dynamo.core.ids import Key
 
 
@@ -42,10 +42,3 @@ class BatchFootprint(Struct):
             return False
         self._has_message |= may_publish
         return is_first or not (plan.steps and self._has_update and len(keys) > 1)
-
-
-def changes_key(operation: Operation) -> bool:
-    """Whether an operation may change its key."""
-    if type(operation) is Script:
-        return not operation.is_read_only
-    return not isinstance(operation, ReadKey | CheckVersion)

@@ -17,6 +17,9 @@ REDIS_TYPE: Final = b"redis"
 
 SCRIPTS_BUCKET: Final = Bucket(REDIS_TYPE, b"scripts")
 
+SLOTS_BUCKET: Final = Bucket(REDIS_TYPE, b"transactions")
+"""Holds the commit records of transactions (`node/extensions/transactions/`)."""
+
 DATABASES: Final = tuple(Bucket(REDIS_TYPE, b"%d" % number) for number in range(16))
 
 

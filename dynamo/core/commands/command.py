@@ -1,5 +1,6 @@
 """The types and helpers that all Redis commands share."""
 
+import enum
 from collections.abc import Callable, Sequence, Set
 from typing import Final, Generic, Protocol, TypeAlias, TypeVar
 
@@ -47,6 +48,22 @@ class CommandCaller(Protocol):
         """A new seed of at most 63 bits, for commands that pick random members."""
 
 
+class Atomicity(enum.Enum):
+    """When a plan with several keys runs as a transaction.
+
+    Attributes:
+        PREFERRED: unless the keys are independent, or cannot be part of one transaction (MSET).
+        MULTI: unless the keys are independent.
+        WATCHED: always. It takes effect only if its `CheckVersion` operations succeed.
+        ALL_OR_NONE: always. It takes effect only if each of its conditional writes succeeds.
+    """
+
+    PREFERRED = enum.auto()
+    MULTI = enum.auto()
+    WATCHED = enum.auto()
+    ALL_OR_NONE = enum.auto()
+
+
 class CommandPlan(Struct, frozen=True):
     """A command as operations on keys, which a pipeline or MULTI can batch with other commands.
 
@@ -58,6 +75,7 @@ class CommandPlan(Struct, frozen=True):
 
     steps: Sequence[tuple[Key, Operation]]
     render: Callable[[Sequence[Outcome]], Reply]
+    atomicity: Atomicity = Atomicity.PREFERRED
 
 
 Words: TypeAlias = Sequence[bytes]

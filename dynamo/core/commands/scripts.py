@@ -44,6 +44,7 @@ from dynamo.core.datatypes.operations import (
     Touch,
     allows_only_one_winner,
     is_list_push,
+    repeatable_write,
 )
 from dynamo.core.datatypes.updates import CLAIMED_MS, SETTLED_MS
 from dynamo.core.ids import Key
@@ -131,6 +132,8 @@ def run_script(
     except Failure as failure:
         if caller.undo is not None:
             caller.undo()
+        if draft.journal:
+            draft.journal.clear()
         return Result(0, b"".join(next(encode(failure, script.protocol))))
     finally:
         draft.claims_texts = False
@@ -229,6 +232,8 @@ class _Caller:
             was_changed = draft.is_changed
             draft.is_changed = False
             outcome = draft.apply(operation)
+            if draft.journal is not None:
+                draft.journal.append(repeatable_write(operation, outcome))
             self.has_announced |= is_list_push(operation)
             self.has_decided |= draft.is_changed and (
                 may_decide or allows_only_one_winner(operation)

@@ -5,6 +5,7 @@ from typing import Final, Literal
 
 from dynamo.core.commands.command import (
     SYNTAX,
+    Atomicity,
     CommandCaller,
     CommandPlan,
     Planner,
@@ -17,7 +18,7 @@ from dynamo.core.commands.command import (
     whole_key_read_command,
 )
 from dynamo.core.commands.expiry import EX, EXAT, PX, PXAT, Expiry, ExpiryTimeFormat
-from dynamo.core.commands.replies import OK, Failure, Reply, unsupported_error
+from dynamo.core.commands.replies import OK, Failure, Reply
 from dynamo.core.datatypes.content import NUMBERS, ContentNode, Kind
 from dynamo.core.datatypes.operations import (
     READ_KEY,
@@ -123,13 +124,10 @@ def mset(caller: CommandCaller, words: Words) -> CommandPlan:
 
 
 def msetnx(caller: CommandCaller, words: Words) -> CommandPlan:
-    """MSETNX key value."""
-    (name, text), *others = parse_pairs(words, 1).items()
-    if others:
-        raise unsupported_error(
-            "MSETNX accepts only one key, because multi-key transactions are not supported"
-        )
-    return single_operation_plan(caller, name, SetText(text, only_if="missing"), integer_reply)
+    """MSETNX key value [key value ...]."""
+    pairs = parse_pairs(words, 1).items()
+    steps = [(caller.key(name), SetText(text, only_if="missing")) for name, text in pairs]
+    return CommandPlan(steps, lambda outcomes: outcomes[0].number, Atomicity.ALL_OR_NONE)
 
 
 def getrange(caller: CommandCaller, words: Words) -> CommandPlan:

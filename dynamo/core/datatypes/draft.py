@@ -46,12 +46,15 @@ from dynamo.core.datatypes.operations import (
     Pop,
     ReadKey,
     Refusal,
+    ReleaseLock,
     Remove,
     Restore,
     Result,
     Script,
     SetIfEqual,
     SetText,
+    SwapSlot,
+    TakeLock,
     Touch,
     Trim,
     feature_needing_ordered_db,
@@ -67,9 +70,11 @@ class Draft(ListEditor):
 
     Attributes:
         version: returns the key's version after the operations applied so far, for `CheckVersion`.
+        journal: if set, a script adds the writes that it has made to this list (`locks.py`).
     """
 
     version: Callable[["Draft"], int] = staticmethod(lambda _draft: 0)
+    journal: list[Operation] | None = None
 
     def take_snapshot(self) -> Callable[[], None]:
         """Take a snapshot of the draft, and return a function that rolls back to it."""
@@ -163,7 +168,7 @@ class Draft(ListEditor):
                 self._restore(content)
             case Confirm():
                 self._confirm(operation)
-            case MergeDumped() | ObjectOperation():
+            case MergeDumped() | ObjectOperation() | TakeLock() | ReleaseLock() | SwapSlot():
                 raise BadRequest(
                     f"{type(operation).__name__} must be the only operation in its update"
                 )

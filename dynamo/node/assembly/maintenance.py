@@ -193,7 +193,7 @@ class MaintenanceJobs:
         )
         victims = VictimSelector(ctx, view, time, stores)
         survey = EvictionReplicaReader(ctx, view, stores, send, ask_hints)
-        replacing = Evictor(ctx, view, time, stores, send, victims, survey)
+        self._evictor = replacing = Evictor(ctx, view, time, stores, send, victims, survey)
         self.parts: list[Part] = [
             self.pacer,
             ctx.slow_links,
@@ -218,3 +218,7 @@ class MaintenanceJobs:
         ]
         if config.tombstone_collection:
             self.parts += [rounds, self.tombstones]
+
+    def keep_locked_keys(self, is_locked: Callable[[bytes, bytes], bool]) -> None:
+        """Keep collection and eviction away from the keys that transactions have locked."""
+        self.tombstones.is_locked = self.expired.is_locked = self._evictor.is_locked = is_locked

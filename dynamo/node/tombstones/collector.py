@@ -142,6 +142,7 @@ If there are more, the report shows the count of the last scan.
 """
 
 NOT_CHECKED = "not checked yet"
+LOCKED = "locked by a transaction"
 SWITCHED_OFF = "collection is disabled"
 
 
@@ -180,6 +181,7 @@ class TombstoneCollector(Part):
     Attributes:
         cross_region_proofs: callbacks that return, for an encoded key with copies in other
             regions, the protocol that decides when its tombstone is safe to collect; else None.
+        is_locked: whether a transaction has locked an encoded key, given its state.
         waiting_for: for each such protocol, how many keys still waited for it after the last pass.
     """
 
@@ -207,6 +209,7 @@ class TombstoneCollector(Part):
             allowance: the minimum rate of collection, which holds even if the pacer allows less.
         """
         self.cross_region_proofs: list[Callable[[bytes], SharedBucketCheck | None]] = []
+        self.is_locked: Callable[[bytes, bytes], bool] = lambda _key, _state: False
         self.waiting_for = Counter[SharedBucketCheck | None]()
         self._view = view
         self._store = store
@@ -440,6 +443,8 @@ class TombstoneCollector(Part):
                     self._store.remove_wrong_entry(key, _removed)
             elif at_ms > now_ms:
                 found.owned -= 1
+            elif self.is_locked(key, state):
+                found.add_waiting([key], LOCKED)
             elif obstacle := check.questions.why_not_collectable(state):
                 found.add_waiting([key], obstacle)
             else:

@@ -1,4 +1,4 @@
-"""Reads and replaces the ordering stamps of encoded values."""
+"""Reads and replaces the ordering stamps of encoded values, and reads their locks."""
 
 import re
 import struct
@@ -14,6 +14,12 @@ from dynamo.errors import CodecError
 
 STAMPED: Final = 0xC4
 """The first byte of a stamped data type state. The stamp's length and the stamp follow."""
+
+LOCK_START: Final = b"\xc5L"
+"""Follows the stamp of a locked value, and precedes the lock's length and the lock."""
+
+may_have_lock = re.compile(b".{0,160}" + LOCK_START, re.DOTALL).match
+"""A quick test of an encoded value, which is false for nearly all that have no lock."""
 
 _ORDER = struct.Struct(f">2s36sc{ACTOR_BYTES}sQ")
 ORDER_BYTES = _ORDER.size
@@ -78,13 +84,25 @@ def stamp_of(value: Encoded, at: int = 0) -> bytes:
         return b""
 
 
+def lock_of(value: Encoded) -> bytes:
+    """The encoded lock (`datatypes/locks.py`) of an encoded value, or b"". Never raises."""
+    if not (stamp := stamp_of(value)):
+        return b""
+    at = U32_BYTES + length_at(value)[0] + 2 + len(stamp)
+    if value[at : at + 2] != LOCK_START or len(value) <= at + 2:
+        return b""
+    return bytes(value[at + 3 : at + 3 + value[at + 2]])
+
+
 def without_stamp(value: bytes) -> bytes:
-    """A valid encoded value without its stamp, so that it merges like an unordered write."""
+    """A valid encoded value without its stamp and lock, which merges like an unordered write."""
     state = U32_BYTES + length_at(value)[0]
     *fields, state_bytes, deleted = decode_head(value[U32_BYTES:state])
     if not state_bytes or value[state] != STAMPED:
         return value
     stamp_bytes = state_bytes if consistent_version_of(value) else 2 + value[state + 1]
+    if lock := lock_of(value):
+        stamp_bytes += len(LOCK_START) + 1 + len(lock)
     head: bytes = pack_head((*fields, state_bytes - stamp_bytes, deleted))
     return b"".join((pack_length(len(head)), head, value[state + stamp_bytes :]))
 

@@ -13,7 +13,6 @@ client is told that the outcome is unknown, so only one client gets the answer 6
     terms.py                 the coordinator: its terms and ballots
     acceptor.py              the replica: which ballots and stamps it admits
     ../updates/linearizable_reads.py    reads, which usually need no coordinator
-    rename_locks.py          lets updates wait for a RENAME
     ../updates/paxos_steps.py    the steps of one update
 
 The rules

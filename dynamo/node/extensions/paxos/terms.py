@@ -19,7 +19,6 @@ from dynamo.errors import NotReady, StorageError
 from dynamo.node.calls import raise_if_error
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.paxos.acceptor import Acceptor
-from dynamo.node.extensions.paxos.rename_locks import RenameLocks
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Handlers, IncomingCall, Part
@@ -52,7 +51,6 @@ class Term:
         last_stamps: by key, the last stamp written in this term. Kept while the key has updates in
             flight, or is among `failed_keys`.
         failed_keys: the keys whose last write was not acknowledged, so that a read may miss it.
-        holds: the keys that are being renamed.
         is_over: no further update may be stamped in it.
     """
 
@@ -60,7 +58,6 @@ class Term:
         self.partition = partition
         self.name = name
         self.last_stamps: dict[bytes, bytes] = {}
-        self.holds = RenameLocks()
         self.is_over = False
         self.failed_keys: set[bytes] = set()
         self._running_updates: dict[bytes, int] = {}

@@ -64,7 +64,11 @@ class _Commits:
 
 
 class Evictor:
-    """Replaces expired and evicted values by tombstones."""
+    """Replaces expired and evicted values by tombstones.
+
+    Attributes:
+        is_locked: whether a transaction has locked an encoded key, given its state.
+    """
 
     def __init__(
         self,
@@ -76,6 +80,7 @@ class Evictor:
         victims: VictimSelector,
         survey: EvictionReplicaReader,
     ) -> None:
+        self.is_locked: Callable[[bytes, bytes], bool] = lambda _key, _state: False
         self._view = view
         self._stores = stores
         self._ctx = ctx
@@ -113,6 +118,8 @@ class Evictor:
         return await commits.any_stored()
 
     def _may_evict(self, victim: Victim, state: bytes, by_ms: int, *, evicts_small: bool) -> bool:
+        if self.is_locked(victim.key, state):
+            return False
         at_ms = death_ms(state)
         if at_ms is not None and at_ms <= max(by_ms, 0):
             return True

@@ -8,7 +8,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from dynamo.core.datatypes.operations import NEVER_DELETING, CheckVersion, RenameLock, Update
+from dynamo.core.datatypes.operations import NEVER_DELETING
 from dynamo.core.encoding.codec import stamp_of
 from dynamo.core.ids import Actor, NodeId
 from dynamo.core.versioning.siblings import EMPTY, Context, Siblings
@@ -23,6 +23,7 @@ from dynamo.core.versioning.stamps import (
 from dynamo.errors import BallotTooLow, DeadlineExceeded, DynamoError
 from dynamo.node.extensions.paxos.modes import UpdateMode
 from dynamo.node.extensions.paxos.terms import Term, TermRegistry
+from dynamo.node.extensions.updates.lock_guard import KeyLocked
 from dynamo.node.extensions.updates.request import AnyUpdateRequest, UpdateAttempt
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.phases import QUEUED, ReadingPhase
@@ -59,9 +60,7 @@ def take_ballot(terms: TermRegistry, request: AnyUpdateRequest) -> bool:
         if request.mode is UpdateMode.CLAIM and request.object_operation is not None:
             may_delete = False  # its key has no stamps
         attempt.ballot = terms.ballot_for_update(term, may_delete=may_delete)
-        if operations and type(operations[0]) is RenameLock:
-            attempt.hold = operations[0]
-        if not attempt.ballot or (term.holds.by_key and _is_locked_by_other(request, term)):
+        if not attempt.ballot:
             return False
         attempt.term = term
         term.record_update_started(request.encoded)
@@ -142,33 +141,8 @@ def _check_term(terms: TermRegistry, request: AnyUpdateRequest, term: Term, base
         # The local copy has lost a write of this term, so end the term. The next term's majority
         # read finds that write (rules 3 and 2 in `../paxos/__init__.py`).
         term.is_over = True
-    if not terms.is_current(term) or (term.holds.by_key and _is_locked_by_other(request, term)):
+    if not terms.is_current(term):
         raise BallotTooLow
-
-
-def _is_locked_by_other(request: AnyUpdateRequest, term: Term) -> bool:
-    held = term.holds.by_key.get(request.encoded)
-    own = request.attempt.hold
-    return held is not None and (own is None or own.holder != held.holder)
-
-
-def apply_rename_lock(
-    request: AnyUpdateRequest, hold: RenameLock, position: OrderPosition
-) -> Update:
-    """Lock the key if a RENAME's update asks for that. Returns the operations to apply."""
-    update = request.change
-    term = request.attempt.term
-    assert term is not None, "`take_ballot` has found the hold"
-    if hold.expected is None:
-        term.holds.acquire(request.encoded, hold.holder, position.stamp)
-    elif term.holds.is_overwritten(request.encoded, position.base):
-        return Update((CheckVersion(),) * len(update.operations))
-    return update
-
-
-def has_majority(request: AnyUpdateRequest, found: Siblings, dots: Context) -> bool:
-    """Whether a majority had these dots of `found` when they accepted the update's ballot."""
-    return _is_agreed(request, found) or _is_replicated(request, dots)
 
 
 def _is_agreed(request: AnyUpdateRequest, found: Siblings) -> bool:
@@ -194,17 +168,12 @@ def _is_replicated(request: AnyUpdateRequest, dots: Context) -> bool:
 
 
 def record_outcome(request: AnyUpdateRequest, term: Term) -> None:
-    """Record an update's outcome in its Paxos term.
-
-    A RENAME keeps its lock on the key only if its update has succeeded and read a value.
-    """
+    """Record an update's outcome in its Paxos term."""
     attempt = request.attempt
     key = request.encoded
     answered = attempt.updated if request.error is None and request.on_done else None
     if (term.failed_keys or not answered) and term.last_stamps.get(key) == attempt.stamp:
         (term.failed_keys.discard if answered else term.failed_keys.add)(key)
-    if attempt.hold and not (answered and answered.results[-1].packed):
-        term.holds.release(key, attempt.hold.holder)
     attempt.term = None
     term.record_update_ended(key)
 
@@ -237,7 +206,7 @@ async def reset_for_retry(
                 with suppress(DynamoError):
                     partition = view.ring.partition_of(request.encoded)
                     await terms.acceptor.fetch_promises(NodeId(error.node), [partition])
-            await asyncio.sleep(pause_s)
+            await (error.released.wait() if type(error) is KeyLocked else asyncio.sleep(pause_s))
     except TimeoutError:
         raise DeadlineExceeded(f"request timed out: {error}", definite=True) from None
 

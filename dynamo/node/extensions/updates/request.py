@@ -13,7 +13,6 @@ from dynamo.core.datatypes.operations import (
     REMOVALS,
     MergeDumped,
     ObjectOperation,
-    RenameLock,
     ReplaceObject,
     Result,
     Update,
@@ -41,7 +40,6 @@ class UpdateAttempt(WriteAttempt):
         settled_ms: data that expired by this time can no longer have its TTL extended
             (`UpdateContext`).
         term: the Paxos term of this attempt, from which the inherited `ballot` and `stamp` come.
-        hold: the operation that locks or unlocks the key, if the update is part of a RENAME.
         round_trip_s: how long a majority takes to answer (`Updater._estimate_round_trip`).
         is_read_timed: the duration of this attempt's read is already included in `round_trip_s`.
         replicated_version: the stamp and clock of a state that a majority has stored.
@@ -61,7 +59,6 @@ class UpdateAttempt(WriteAttempt):
     last_claim_serial: int = 0
     settled_ms: int = 0
     term: Term | None = None
-    hold: RenameLock | None = None
     round_trip_s: float = 0.0
     replicated_version: tuple[bytes, DottedVersionVector] | None = None
 
@@ -88,7 +85,8 @@ class UpdateRequest(WriteRequest[_T], kw_only=True):
         has_waited: it has waited for the read of another update, and does not wait again.
         is_alone: the group that combined it with other updates was refused, so it runs by itself.
         has_missed_winner: its read has lacked the key's last conditional write (`last_winners.py`).
-        defers_until_s: until this time, it retries if a rival coordinator is active (`rivals.py`).
+        defers_until_s: until this time, it retries if a rival coordinator is active (`rivals.py`),
+            or, for a plain SET, if the key is locked (`lock_guard.py`).
         results: the result of each operation.
         clock: the encoded clock of the key afterwards.
     """

@@ -17,7 +17,14 @@ from dynamo.core.chunks.heads import (
 )
 from dynamo.core.chunks.workspace import WorkSliceExceeded
 from dynamo.core.cluster.preference_list import Route
-from dynamo.core.datatypes.operations import Delete, GroupUpdate, Script, adds_no_data
+from dynamo.core.datatypes.operations import (
+    Delete,
+    GroupUpdate,
+    ReleaseLock,
+    Script,
+    SwapSlot,
+    adds_no_data,
+)
 from dynamo.core.encoding.codec import decode_siblings, encode_siblings
 from dynamo.core.ids import NodeId
 from dynamo.core.quorums.tally import QuorumVerdict
@@ -271,6 +278,10 @@ def _is_removal(request: AnyUpdateRequest, before: Siblings, after: Siblings) ->
     """Whether an update counts as a removal: the key does not grow, or no operation adds data.
 
     Sizes alone are not enough, because the merge of siblings may be larger than each sibling.
+    A committed transaction must be applied even on a full disk, so that counts as a removal too.
     """
+    for step in request.change.operations[:1]:
+        if type(step) is ReleaseLock or (type(step) is SwapSlot and step.may_use_reserve):
+            return True
     is_no_larger = content_bytes(after) <= content_bytes(before)
     return is_no_larger or all(map(adds_no_data, request.change.operations))

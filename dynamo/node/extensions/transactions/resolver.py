@@ -1,0 +1,181 @@
+"""Finishes or aborts the transactions that their drivers have left unfinished (rule 7).
+
+A lock is resolved when it holds up an update, an eviction or the collection of a tombstone. A
+sweeper also applies and empties each commit record that has been in its slot for a while. So
+listings converge without any reader, and a record does not keep deleted data on disk.
+"""
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from functools import partial
+from itertools import compress
+from typing import Final
+
+from dynamo.core.buckets.property_settings import SLOTS_BUCKET
+from dynamo.core.cluster.levels import TRANSACTIONS_LEVEL
+from dynamo.core.datatypes.locks import slot_in, unpack_operations, visible_lock
+from dynamo.core.datatypes.operations import Lock, Operation, ReleaseLock, SlotState, SwapSlot
+from dynamo.core.encoding.codec import LOCK_START, decode_siblings
+from dynamo.core.ids import Key, decode_key, encode_bucket
+from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
+from dynamo.errors import DynamoError, Overloaded
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.transactions.requests import StepRunner
+from dynamo.node.extensions.transactions.slots import SlotPool
+from dynamo.node.membership.cluster_time import ClusterTime
+from dynamo.node.membership.cluster_view import ClusterView
+from dynamo.node.part import Job, Part
+from dynamo.node.stores.stores import Stores
+from dynamo.storage.records import PARTITION_BYTES, partition_prefix, prefix_range_end
+from dynamo.storage.tables import Table
+
+SWEEP_PAUSE_S: Final = 5.0
+"""The pause between sweeps. A record is finished by the second sweep that finds it."""
+
+RESOLVE_S_MAX: Final = 2.0
+FINISH_S_MAX: Final = 10.0
+RESOLVING_MAX: Final = 256
+
+BLOCKED_S: Final = 3 * SWEEP_PAUSE_S
+"""How long a transaction is reported as blocked after the last failure to resolve it."""
+
+_SLOTS_PER_PARTITION_MAX: Final = 2**16
+
+
+class LockResolver(Part):
+    """Resolves overdue locks, and sweeps the slots that this node coordinates."""
+
+    def __init__(
+        self,
+        ctx: NodeContext,
+        view: ClusterView,
+        time: ClusterTime,
+        stores: Stores,
+        steps: StepRunner,
+        slots: SlotPool,
+    ) -> None:
+        self._ctx = ctx
+        self._view = view
+        self._time = time
+        self._stores = stores
+        self._steps = steps
+        self._slots = slots
+        self._resolving: set[tuple[Key, int]] = set()
+        self._swept_versions: dict[bytes, int] = {}
+        self._blocked: dict[int, tuple[float, str]] = {}  # by attempt: when and why it last failed
+        self._resolved_count = 0
+
+    def jobs(self) -> Mapping[str, Job]:
+        return {"transaction slots": self.sweep}
+
+    def metrics(self) -> Sequence[Metric]:
+        resolved = "locks that were removed because their transaction was overdue"
+        blocked = "transactions that this node can neither finish nor abort"
+        return [
+            CounterMetric("transaction_locks_resolved", resolved, lambda: self._resolved_count),
+            Gauge("transactions_blocked", blocked, lambda: len(self.blocked_reasons())),
+        ]
+
+    def blocked_reasons(self) -> list[str]:
+        """For each transaction that this node has recently failed to resolve, the reason."""
+        since_s = self._ctx.clock_s() - BLOCKED_S
+        self._blocked = {at: last for at, last in self._blocked.items() if last[0] > since_s}
+        return [reason for _, reason in self._blocked.values()]
+
+    def resolve_if_locked(self, key: bytes, state: bytes) -> bool:
+        """Whether an encoded state is locked. If so, the lock is resolved once it is overdue."""
+        if LOCK_START not in state:
+            return False
+        if (lock := visible_lock(decode_siblings(state))) is not None:
+            self.resolve_if_overdue(decode_key(key), lock)
+        return lock is not None
+
+    def resolve_if_overdue(self, key: Key, lock: Lock) -> None:
+        """Resolve a lock in the background, unless its driver deserves more time."""
+        is_overdue = abs(self._time.now_ms() - lock.at_ms) > lock.patience_ms
+        entry = key, lock.attempt_id
+        if is_overdue and entry not in self._resolving and len(self._resolving) < RESOLVING_MAX:
+            try:
+                self._ctx.tasks.spawn(self._resolve(key, lock), "resolve a lock")
+            except Overloaded:
+                return
+            self._resolving.add(entry)
+
+    async def _resolve(self, key: Key, lock: Lock) -> None:
+        until_s = self._ctx.clock_s() + RESOLVE_S_MAX
+        obstacle = "its commit record cannot be read"
+        try:
+            writes = await self.decide(key, lock, until_s)
+            obstacle = "a key cannot be unlocked"
+            await self._steps.update(key, (ReleaseLock(lock.attempt_id), *writes), until_s)
+            self._resolved_count += 1
+            self._blocked.pop(lock.attempt_id, None)
+        except DynamoError as error:
+            self._record_failure(lock.attempt_id, f"{obstacle}: {error}")
+        finally:
+            self._resolving.discard((key, lock.attempt_id))
+
+    async def decide(self, key: Key, lock: Lock, until_s: float) -> Sequence[Operation]:
+        """Abort the lock's attempt unless it has committed. Returns its writes for the key."""
+        if not lock.slot:
+            return ()
+        abort = SwapSlot(lock.version, SlotState(lock.version + 1), (key,), may_use_reserve=True)
+        state, _ = await self._slots.swap(lock.slot, abort, until_s)
+        if state.attempt_id != lock.attempt_id or not state.writes:
+            return ()
+        return unpack_operations(state.writes[0][1])
+
+    def _record_failure(self, attempt_id: int, reason: str) -> None:
+        if attempt_id in self._blocked or len(self.blocked_reasons()) < RESOLVING_MAX:
+            self._blocked[attempt_id] = self._ctx.clock_s(), reason
+
+    async def sweep(self) -> None:
+        """Pause, then finish the records that the previous sweep has found too."""
+        await asyncio.sleep(SWEEP_PAUSE_S)
+        if self._view.level < TRANSACTIONS_LEVEL or self._view.ring.placement is None:
+            return
+        earlier = self._swept_versions
+        self._swept_versions = {}
+        run = self._stores.engine.steps.run
+        for key in await run(self._local_slots):
+            state = await run(self._stores.objects.get, key)
+            if state and (slot := slot_in(decode_siblings(state))).writes:
+                self._swept_versions[key] = slot.version
+                if earlier.get(key) == slot.version:
+                    await self._finish(decode_key(key).key, slot.attempt_id)
+            await asyncio.sleep(0)
+
+    def _local_slots(self) -> list[bytes]:
+        """The encoded slots on this node's disk, of which it is the first reachable primary."""
+        view = self._view
+        engine = self._stores.engine
+        bucket = encode_bucket(SLOTS_BUCKET)
+        stop = prefix_range_end(bucket) or b""
+        prefixes = map(partition_prefix, range(view.ring.partitions))
+        ranges = [(prefix + bucket, prefix + stop) for prefix in prefixes]
+        keys = [
+            storage_key[PARTITION_BYTES:]
+            for bounds in compress(ranges, engine.may_hold(Table.OBJECTS, ranges))
+            for storage_key in engine.keys(Table.OBJECTS, *bounds, _SLOTS_PER_PARTITION_MAX)
+        ]
+        reachable = partial(filter, view.reachable.__contains__)
+        return [key for key in keys if next(reachable(view.primaries(key)), None) == view.me]
+
+    async def _finish(self, name: bytes, attempt_id: int) -> None:
+        """Apply a slot's record to all its keys, and only then empty the slot (rule 6)."""
+        until_s = self._ctx.clock_s() + FINISH_S_MAX
+        obstacle = "its commit record cannot be read"
+        try:
+            # The local copy may be a commit that has failed, so ask for the slot's final state.
+            state, has_record = await self._slots.swap(name, SwapSlot(), until_s)
+            if has_record:
+                obstacle = "it has committed, but a key cannot be written"
+                writes = {key: unpack_operations(packed) for key, packed in state.writes}
+                await self._steps.release(state.attempt_id, writes, until_s, retries=False)
+                obstacle = "its commit record cannot be removed"
+                emptied = SlotState(state.version, state.attempt_id)
+                step = SwapSlot(state.version, emptied, (), may_use_reserve=True)
+                await self._slots.swap(name, step, until_s)
+            self._blocked.pop(attempt_id, None)
+        except DynamoError as error:
+            self._record_failure(attempt_id, f"{obstacle}: {error}")

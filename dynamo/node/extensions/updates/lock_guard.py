@@ -1,0 +1,102 @@
+"""Applies the steps of transactions at a key's coordinator, and makes other updates wait for locks.
+
+Rule numbers refer to `../transactions/__init__.py`.
+"""
+
+import asyncio
+from collections.abc import Callable
+from typing import Final
+
+from dynamo.core.datatypes import locks
+from dynamo.core.datatypes.operations import Lock, Refusal, ReleaseLock, SwapSlot, TakeLock
+from dynamo.core.datatypes.update_context import UpdateContext
+from dynamo.core.datatypes.updates import RunScript, UpdateOutcome
+from dynamo.core.ids import Key
+from dynamo.core.versioning.siblings import Siblings
+from dynamo.errors import BallotTooLow
+from dynamo.node.context import NodeContext
+from dynamo.node.extensions.paxos.modes import UpdateMode
+from dynamo.node.extensions.updates.request import AnyUpdateRequest
+
+RETRY_S: Final = 0.1
+"""A waiting update looks again after this time, in case another node has removed the lock."""
+
+SET_WAIT_S_MAX: Final = 0.1
+
+_LOCKED: Final = "the key is locked by a transaction; `dynamo status` shows if it is blocked"
+
+
+class KeyLocked(BallotTooLow):
+    """An update has found a lock, and has had no effect. It is retried once `released` is set."""
+
+    def __init__(self, released: asyncio.Event) -> None:
+        super().__init__(_LOCKED)
+        self.released = released
+
+
+class LockGuard:
+    """Enforces the locks on the keys whose updates this node coordinates.
+
+    Attributes:
+        on_blocked: callbacks for each time that a lock holds up an update.
+    """
+
+    def __init__(self, ctx: NodeContext, run_script: RunScript) -> None:
+        self.on_blocked: list[Callable[[Key, Lock], None]] = []
+        self._loop = ctx.loop
+        self._run_script = run_script
+        self._released: dict[bytes, asyncio.Event] = {}
+
+    def apply_step(
+        self,
+        request: AnyUpdateRequest,
+        state: Siblings,
+        context: UpdateContext,
+        apply: locks.ApplyUpdate,
+    ) -> UpdateOutcome:
+        """Apply an update that begins with a `TransactionStep`."""
+        update = request.change
+        step = update.operations[0]
+        if type(step) is SwapSlot:
+            return locks.swap_slot(state, step, context, apply)
+        held = locks.visible_lock(state)
+        if type(step) is ReleaseLock:
+            outcome = locks.release_lock(held, update, context, apply)
+            if locks.is_held_by(held, step.attempt_id):
+                self._wake(request.encoded)
+            return outcome
+        assert type(step) is TakeLock
+        if context.stamping is None:
+            raise BallotTooLow("the database is not ordered at the key's coordinator")
+        if held is not None and held.attempt_id != step.lock.attempt_id:
+            if step.waits:
+                raise self._blocked_by(request, held)
+            return locks.refuse(state, update, Refusal.LOCKED)
+        return locks.take_lock(state, update, context, apply, self._run_script)
+
+    def require_unlocked(self, request: AnyUpdateRequest, state: Siblings) -> None:
+        """Rule 7: raise `KeyLocked` if an update must wait. Call it if any sibling has a lock."""
+        if request.mode is UpdateMode.OVERWRITE:
+            self.delay_plain_set(request)
+        elif (held := locks.visible_lock(state)) is not None:
+            raise self._blocked_by(request, held)
+
+    def delay_plain_set(self, request: AnyUpdateRequest) -> None:
+        """Rule 8: make a plain SET retry for a short time before it overwrites a lock."""
+        now_s = self._loop.time()
+        wait_s = min(SET_WAIT_S_MAX, (request.deadline_s - now_s) / 4)
+        request.defers_until_s = min(request.defers_until_s, now_s + wait_s)
+        if now_s < request.defers_until_s:
+            raise BallotTooLow(_LOCKED)
+
+    def _blocked_by(self, request: AnyUpdateRequest, held: Lock) -> KeyLocked:
+        for callback in self.on_blocked:
+            callback(request.key, held)
+        if request.encoded not in self._released:
+            self._released[request.encoded] = asyncio.Event()
+            self._loop.call_later(RETRY_S, self._wake, request.encoded)
+        return KeyLocked(self._released[request.encoded])
+
+    def _wake(self, key: bytes) -> None:
+        if (released := self._released.pop(key, None)) is not None:
+            released.set()
