@@ -145,6 +145,11 @@ def _check_term(terms: TermRegistry, request: AnyUpdateRequest, term: Term, base
         raise BallotTooLow
 
 
+def has_majority(request: AnyUpdateRequest, found: Siblings, dots: Context) -> bool:
+    """Whether a majority had these dots of `found` when they accepted the update's ballot."""
+    return _is_agreed(request, found) or _is_replicated(request, dots)
+
+
 def _is_agreed(request: AnyUpdateRequest, found: Siblings) -> bool:
     """Whether all replicas that answered the read hold exactly `found`.
 
