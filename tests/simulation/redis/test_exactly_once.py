@@ -8,11 +8,12 @@ from itertools import count
 import pytest
 
 from chaos.simulation.links import LatencyProfile
+from dynamo.api import operations
 from dynamo.api.renames import RenameCommand
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.content import Kind
 from dynamo.core.datatypes.operations import Pop
 from dynamo.errors import DynamoError
-from dynamo.node.extensions.paxos.rename_locks import HOLD_S_MAX
 from tests.simulation.support.redis_clients import Error, RedisConnection, send
 from tests.simulation.support.redis_scenarios import KEY, THREE, run_command, story
 
@@ -103,23 +104,26 @@ def test_continuous_set_commands_do_not_starve_rename():
     [
         ([], ["RPUSH k c"], "OK", "", "abc"),
         ([], ["RPUSH k c", "LPOP new"], "ERR outcome unknown", "abc", "b"),
-        (["FLUSHDB", "RPUSH k c"], [], "OK", "c", ""),
+        (["FLUSHDB", "RPUSH k c"], [], "OK", "", "c"),
         ([], ["FLUSHDB", "RPUSH k c"], "OK", "c", ""),
     ],
 )
 def test_stalled_rename_does_not_delete_other_writes(monkeypatch, before, after, reply, old, new):
+    """Below the feature level of transactions, a RENAME copies and then deletes."""
+    monkeypatch.setattr(operations, "TRANSACTIONS_LEVEL", LEVEL_MAX + 1)
+    apply = RenameCommand._apply
+    after_read, after_copy = list(before), list(after)
+
     @story()
     async def _(world, first, second, _third):
-        async def stall(*given):
-            monkeypatch.undo()
-            for line in before:
-                await run_command(world, first, line)
-            await RenameCommand._copy(*given)
-            await asyncio.sleep(HOLD_S_MAX)
-            for line in after:
-                await run_command(world, first, line)
+        async def stall(command, key, *steps):
+            outcomes = await apply(command, key, *steps)
+            lines = after_read if key == KEY else after_copy
+            while lines:
+                await run_command(world, first, lines.pop(0))
+            return outcomes
 
-        monkeypatch.setattr(RenameCommand, "_copy", stall)
+        monkeypatch.setattr(RenameCommand, "_apply", stall)
         await run_command(world, first, "RPUSH k a b")
         [actual] = await send(world, second, "RENAME k new")
         assert actual.startswith(reply)

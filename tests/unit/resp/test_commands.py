@@ -180,11 +180,12 @@ async def test_multi_key_command_has_bounded_concurrency():
 
 async def test_pipelined_reads_are_batched_and_see_earlier_writes():
     async with front_end() as at:
-        await at.client.ask("MSET", "a", 1, "b", 2, "c", 3)
+        for name, value in zip("abc", "123", strict=True):
+            await at.client.ask("SET", name, value)
         replies = await at.client.pipeline(
-            ("MGET", "a", "b", "c", "d"), ("SET", "c", 4), ("GET", "c")
+            *[("GET", name) for name in "abcd"], ("SET", "c", 4), ("GET", "c")
         )
-        assert replies[::2] == [[b"1", b"2", b"3", None], b"4"]
+        assert replies == [b"1", b"2", b"3", None, "OK", b"4"]
         # `a` has just been written, so the three keys after it are read again.
         assert values_by_name(at.node.metrics)["keys_paged_total"] == 3 + 4 + 3 + 2
 

@@ -31,7 +31,7 @@ async def test_errors_are_counted_by_code_including_multi_and_scripts():
 
 async def test_first_rejection_per_command_is_logged_without_arguments(caplog):
     async with front_end() as at:
-        commands = 2 * [("PING",), ("FROB", "secret"), TWO_KEYS, ("WATCH", "a", "b"), ("GET",)]
+        commands = 2 * [("PING",), ("FROB", "secret"), TWO_KEYS, ("WATCH", ""), ("GET",)]
         at.client.send(*commands)
         for _ in commands:
             await at.client.read()

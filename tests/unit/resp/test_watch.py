@@ -53,14 +53,20 @@ async def test_watch_can_be_cancelled(ending):
         assert await executed(at.client, ("INCR", "k")) == [2]
 
 
-@pytest.mark.parametrize(
-    ("watches", "code"),
-    [([["k", "b"]], "EXECABORT"), ([["k"], ["b"]], "EXECABORT"), ([["b"]], "UNSUPPORTED")],
-)
-async def test_multi_with_unsupported_watch_has_no_effect(watches, code):
+@pytest.mark.parametrize("watches", [[["k", "b"]], [["k"], ["b"]], [["b"]]])
+@pytest.mark.parametrize("changed", ["b", "other"])
+async def test_exec_checks_every_watched_key(watches, changed):
     async with front_end() as at:
-        await at.client.pipeline(*(("WATCH", *keys) for keys in watches))
-        assert (await executed(at.client, ("INCR", "k"))).startswith(code)
+        await at.client.pipeline(*(("WATCH", *keys) for keys in watches), ("SET", changed, 1))
+        runs = changed != "b"
+        assert await executed(at.client, ("INCR", "k")) == ([1] if runs else None)
+        assert await at.client.ask("EXISTS", "k") == int(runs)
+
+
+async def test_multi_after_failed_watch_has_no_effect():
+    async with front_end() as at:
+        assert (await at.client.ask("WATCH", *range(1001))).code == "UNSUPPORTED"
+        assert (await executed(at.client, ("INCR", "k"))).startswith("EXECABORT")
         assert await at.client.ask("EXISTS", "k") == 0
 
 

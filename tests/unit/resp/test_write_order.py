@@ -33,7 +33,7 @@ async def test_command_waits_for_earlier_command_on_another_key(first, second):
         held.let_go.set()
         for _ in range(2):
             await at.client.read()
-        assert len(held.keys) == 2
+        assert [key.key for key in held.keys].index(b"b") == len(held.keys) - 1
 
 
 async def test_consecutive_reads_run_in_parallel():
@@ -89,12 +89,13 @@ async def test_error_that_redis_also_returns_does_not_stop_a_pipeline():
         [("EVAL", INCREMENT, 1, "a"), ("EVAL", INCREMENT, 1, "b")],
     ],
 )
-async def test_multi_writes_several_keys_only_with_independent_keys(queued):
+async def test_unordered_multi_writes_several_keys_only_with_independent_keys(queued):
     multi = [("SELECT", 3), ("MULTI",), *queued, ("EXEC",)]
     async with front_end() as at:
+        await at.node.bucket_properties.change(DATABASES[3], {"sloppy_quorum": True})
         *_, refusal = await at.client.pipeline(*multi)
         assert refusal.code == "UNSUPPORTED"
-        assert refusal.endswith("""bucket update --type redis 3 '{"independent_keys": true}'""")
+        assert "independent_keys" in refusal
         assert await at.client.ask("DBSIZE") == 0
         await at.node.bucket_properties.change(DATABASES[3], {"independent_keys": True})
         await at.client.pipeline(*multi)

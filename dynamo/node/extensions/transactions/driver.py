@@ -32,6 +32,7 @@ from dynamo.node.extensions.transactions.requests import PAUSE_S_MIN, StepRunner
 from dynamo.node.extensions.transactions.slots import SlotPool
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
+from dynamo.node.requests.sources import TASK_SOURCE, RequestSource
 
 KEYS_MAX: Final = 1000
 BYTES_MAX: Final = 16 * 2**20
@@ -76,6 +77,7 @@ class _Request:
     queued_s: float
     deadline_s: float
     done: asyncio.Future[Outcomes | None]
+    source: RequestSource | None = field(default_factory=TASK_SOURCE.get)
 
     def require_wanted(self) -> None:
         if self.done.done():
@@ -260,6 +262,7 @@ class TransactionDriver(Part):
         self._holders.update(batches)
 
     async def _run_batch(self, batch: _Batch) -> None:
+        TASK_SOURCE.set(batch.requests[0].source)
         timer = self._ctx.loop.call_later(QUEUED_S_MAX, self._let_others_start, batch)
         try:
             await self._retry_until_decided(batch)

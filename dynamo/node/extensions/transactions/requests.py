@@ -19,6 +19,7 @@ from dynamo.node.extensions.updates.request import UpdateRequest
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
 from dynamo.node.requests.scope import RequestScope
+from dynamo.node.requests.sources import TASK_SOURCE
 
 AT_ONCE_MAX: Final = 64
 """The most requests of one transaction in flight."""
@@ -100,6 +101,7 @@ class StepRunner:
                     errors[key] = error.with_traceback(None)
                     continue
                 request.owner = owner
+                request.source = TASK_SOURCE.get()
                 request.begin(on_done)
                 running += 1
                 work.steps += _REQUEST_STEPS
