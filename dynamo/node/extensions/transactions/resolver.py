@@ -64,6 +64,10 @@ class LockResolver(Part):
         self._swept_versions: dict[bytes, int] = {}
         self._blocked: dict[int, tuple[float, str]] = {}  # by attempt: when and why it last failed
         self._resolved_count = 0
+        bucket = encode_bucket(SLOTS_BUCKET)
+        stop = prefix_range_end(bucket) or b""
+        prefixes = map(partition_prefix, range(view.ring.partitions))
+        self._slot_ranges = [(prefix + bucket, prefix + stop) for prefix in prefixes]
 
     def jobs(self) -> Mapping[str, Job]:
         return {"transaction slots": self.sweep}
@@ -149,10 +153,7 @@ class LockResolver(Part):
         """The encoded slots on this node's disk, of which it is the first reachable primary."""
         view = self._view
         engine = self._stores.engine
-        bucket = encode_bucket(SLOTS_BUCKET)
-        stop = prefix_range_end(bucket) or b""
-        prefixes = map(partition_prefix, range(view.ring.partitions))
-        ranges = [(prefix + bucket, prefix + stop) for prefix in prefixes]
+        ranges = self._slot_ranges
         keys = [
             storage_key[PARTITION_BYTES:]
             for bounds in compress(ranges, engine.may_hold(Table.OBJECTS, ranges))
