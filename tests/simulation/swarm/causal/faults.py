@@ -23,12 +23,14 @@ class Period:
     Attributes:
         nodes: those that are stopped, or are on the smaller side of a partition.
         is_partition: no message passes between `nodes` and the other nodes.
+        is_crash: the processes of `nodes` were killed.
     """
 
     nodes: frozenset[str]
     began_s: float
     ended_s: float = math.inf
     is_partition: bool = False
+    is_crash: bool = False
 
     @property
     def recovered_s(self):
@@ -91,6 +93,7 @@ class Faults:
     async def kill(self, count=1, *, silent=False):
         names = self._rng.sample(self._world.names, count)
         period = self._begin(names)
+        period.is_crash = True
         self._site.stopped = {*names}
         for name in names:
             self._world.crash(name, silent=silent)

@@ -85,6 +85,11 @@ class Request:
         return self.is_acknowledged and (self.is_calm or is_conditional)
 
     @property
+    def last_effect_s(self):
+        """A coordinator has stored it by this time, if at all."""
+        return self.ended_s if self.is_acknowledged else self.settled_s
+
+    @property
     def meets_onset(self):
         return any(self.began_s <= period.began_s for period in self.faults)
 

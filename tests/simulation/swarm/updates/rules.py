@@ -37,6 +37,9 @@ from tests.simulation.swarm.updates.history import (
 NOTICE_S = 0.03
 """A node learns within this time that a client has left. It exceeds the longest latency spike."""
 
+DEADLINE_S = 2.0
+"""If its coordinator crashes, nothing records that a write has failed, and only this limits it."""
+
 ROUNDING_S = 0.002
 DELETES = ("delete", "delete_if_match")
 
@@ -140,7 +143,11 @@ class KeyCheck:
             return write.ended_s
         if write.is_old or (self._key.is_consistent and not write.is_acknowledged):
             return write.settled_s
-        return write.ended_s + (0 if write.is_acknowledged else NOTICE_S)
+        if write.is_acknowledged:
+            return write.ended_s
+        if any(period.is_crash for period in write.faults):
+            return max(write.ended_s + NOTICE_S, write.began_s + DEADLINE_S)
+        return write.ended_s + NOTICE_S
 
     def _values_seen(self):
         for request in self._key.requests:
@@ -219,14 +226,37 @@ class KeyCheck:
 
     def _attributes(self):
         for version in self._versions:
-            puts = [put for put in self._reflected_in(version, "put") if put.has_attributes]
+            puts = self._reflected_in(version, "put")
+            successors = self._successors(version)
+            unreplaced = [
+                put for put in puts if not any(_may_follow(write, put) for write in successors)
+            ]
             for name in ("meta", "indexes", "links"):
-                stored = sorted(getattr(version.value, name))
-                expected = sorted(
-                    entry for put in puts for entry in attributes_of_put(put.number)[name]
-                )
-                if stored != expected:
-                    yield f"{version} has the {name} {stored}, expected {expected}"
+                stored = getattr(version.value, name)
+                required = _entries(unreplaced, name)
+                is_complete = required <= set(stored) <= _entries([*puts, *successors], name)
+                if not is_complete or len(stored) > len(set(stored)):
+                    yield f"{version} has the {name} {stored}, expected {sorted(required)}"
+
+    def _successors(self, version):
+        """The new values that may have replaced what a merging update had read, before it wrote.
+
+        The attributes that it would have kept are then gone, so it keeps those of the successor.
+        """
+        return [
+            write
+            for update in self._reflected_in(version, "merging_update")
+            for write in self._writes
+            if write.is_creation
+            and write is not update
+            and not self._key.is_consistent
+            and write.began_s <= update.last_effect_s
+            and any(
+                update.has_read(creator) and _may_follow(write, creator)
+                for creator in self._creators(version)
+            )
+            and write.number not in update.inputs[-1]
+        ]
 
     def _creators(self, version):
         return [
@@ -235,13 +265,9 @@ class KeyCheck:
 
     def _origins(self, version):
         """The requests that may have given a value its expiry."""
-        creators = self._creators(version)
+        creators = [*self._creators(version), *self._successors(version)]
         created_s = min((write.began_s for write in creators), default=0)
-        touches = [
-            touch
-            for touch in self._key.writes("touch")
-            if created_s <= (touch.ended_s if touch.is_acknowledged else touch.settled_s)
-        ]
+        touches = [touch for touch in self._key.writes("touch") if created_s <= touch.last_effect_s]
         expires_at_ms = version.value.expires_at_ms
         ttl_s = 0
         if expires_at_ms is not None:
@@ -264,8 +290,7 @@ class KeyCheck:
             return
         tolerance_s = self._skew_s * (1 + 2 * len(old_updates)) + drift_s + ROUNDING_S
         set_s = (expires_at_ms - EPOCH_MS) / 1000 - origin.ttl_s
-        ended_s = origin.ended_s if origin.is_acknowledged else origin.settled_s
-        if not origin.began_s - tolerance_s <= set_s <= ended_s + tolerance_s:
+        if not origin.began_s - tolerance_s <= set_s <= origin.last_effect_s + tolerance_s:
             yield f"the expiry of {version} has moved since {origin.step} {origin.number}"
         first_ms = self._key.expiries_ms.setdefault(origin, expires_at_ms)
         if first_ms != expires_at_ms and not old_updates and origin.step == "put":
@@ -338,3 +363,13 @@ class KeyCheck:
             reachable = update.side.intersection(self._primaries)
             if update.is_acknowledged and 2 * len(reachable) < len(self._primaries):
                 yield f"{update.number} was acknowledged among {sorted(update.side)}"
+
+
+def _may_follow(write, other):
+    return write is not other and not (other.has_majority and write.precedes(other))
+
+
+def _entries(writes, name):
+    """The entries of one attribute that these writes have stored."""
+    puts = [write for write in writes if write.step == "put" and write.has_attributes]
+    return {entry for put in puts for entry in attributes_of_put(put.number)[name]}
