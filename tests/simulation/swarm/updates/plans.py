@@ -64,6 +64,7 @@ class UpdatePlan:
 
     Attributes:
         keys: how many are in use in each round.
+        onset_share: the fraction of the keys whose first request is in flight when a fault begins.
         skew_ms: the clocks of a minority of the nodes are wrong by up to this much.
         starts_at_level_13: the cluster stays at that feature level until an "upgrade" event.
         collects_tombstones: the keys are checked once more after their tombstones are collected.
@@ -74,6 +75,7 @@ class UpdatePlan:
     keys: int = 60
     mixes: tuple[str, ...] = MIXES
     consistent_mixes: tuple[str, ...] = ()
+    onset_share: float = 0.3
     skew_ms: int = 0
     starts_at_level_13: bool = False
     collects_tombstones: bool = False
@@ -95,6 +97,7 @@ def draw(seed):
         rounds=tuple(Round(rng.choice(faults), event) for event in events),
         mixes=tuple(rng.sample(MIXES, 6)),
         consistent_mixes=tuple(rng.sample(CONSISTENT_MIXES, rng.randint(0, 1))),
+        onset_share=rng.choice((0.2, 0.5, 0.8)),
         skew_ms=rng.choice((0, 0, 50, 1500, 60_000)),
         starts_at_level_13=starts_at_level_13,
         collects_tombstones=rng.random() < 0.25,

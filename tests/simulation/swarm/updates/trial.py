@@ -27,13 +27,15 @@ from tests.simulation.swarm.updates.users import User
 LEAD_S = 0.3
 """The fault begins this long after the round."""
 
-STARTS_S = ((LEAD_S - 0.03, LEAD_S), (0, 2 * LEAD_S), (0, 4.5))
-"""When the users of a key start. The first range makes the fault meet requests in flight."""
+ONSET_S = (LEAD_S - 0.012, LEAD_S)
+"""The fault meets the requests that start in this range, for example between a read and a write."""
+
+STARTS_S = ((0, 2 * LEAD_S), (0, 4.5), (0, 4.5))
 
 PAUSES_S = (0.002, 0.01, 0.02, 0.05, 0.1, 0.1, 0.5, 2.0)
 """Each key has one of these as the longest pause before its steps, most of which then overlap."""
 
-USERS = (1, 2, 2, 3, 3, 4)
+RIVALS = (0, 1, 1, 2, 2, 3)
 STEPS_MAX = (1, 1, 2, 3)
 PREPARED_SHARE = 0.75
 """This fraction of a round's keys has been written before."""
@@ -116,13 +118,16 @@ class _Trial:
         keys += [self._new_key() for _ in range(self._plan.keys - len(keys))]
         async with asyncio.TaskGroup() as tasks:
             for key in keys:
-                start_s = self._rng.uniform(*self._rng.choice(STARTS_S))
+                is_at_onset = self._rng.random() < self._plan.onset_share
+                start_s = self._rng.uniform(*ONSET_S if is_at_onset else self._rng.choice(STARTS_S))
                 pause_s = self._rng.choice(PAUSES_S)
                 steps_max = self._rng.choice(STEPS_MAX)
                 if "expiring" in key.mix:
                     tasks.create_task(self._store_expiring_value(key, start_s))
-                for _ in range(self._rng.choice(USERS)):
-                    tasks.create_task(self._use(key, start_s, pause_s, steps_max))
+                tasks.create_task(self._use(key, start_s, pause_s, steps_max))
+                for _ in range(self._rng.choice(RIVALS)):
+                    delay_s = self._rng.uniform(0, pause_s)
+                    tasks.create_task(self._use(key, start_s + delay_s, pause_s, steps_max))
             await asyncio.sleep(LEAD_S / 2)
             event = tasks.create_task(self._begin_event(planned.event))
             await asyncio.sleep(LEAD_S / 2)
@@ -152,7 +157,7 @@ class _Trial:
 
     async def _use(self, key, start_s, pause_s, steps_max):
         user = self._new_user(key)
-        await asyncio.sleep(start_s + self._rng.uniform(0, pause_s))
+        await asyncio.sleep(start_s)
         for number in range(self._rng.randint(1, steps_max)):
             if number:
                 longest_s = self._rng.choice((pause_s, max(PAUSES_S)))
