@@ -15,8 +15,12 @@ class FixedShop(Shop):
         self.merge_carts()
         await self.make_users_consistent()
 
-    # Fix 1: a resolver merges the siblings whenever the cart is read. That is enough for a
-    # cart to which items are only added. To remove items too, use a set.
+    # Fix 1: `update` replaces only what it has read, and a resolver keeps the cart writable on both
+    # sides of a split. A union suits a cart to which items are only added. To remove items too,
+    # use a set.
+
+    async def add_item(self, user: str, item: str) -> None:
+        await self.carts.update(user, lambda items: [*(items or []), item])
 
     def merge_carts(self) -> None:
         self.carts = self.client.bucket(

@@ -23,11 +23,11 @@ class Shop:
     async def set_up(self) -> None:
         """Runs when the server starts."""
 
-    # Mistake 1: a cart that was written on both sides of a split has siblings, and nothing merges
-    # them, so it can be neither read nor updated.
+    # Mistake 1: a read during a split can miss items. The put then overwrites them, or leaves
+    # siblings that nothing merges.
 
     async def add_item(self, user: str, item: str) -> None:
-        await self.carts.update(user, lambda items: [*(items or []), item])
+        await self.carts.put(user, [*await self.cart(user), item])
 
     async def cart(self, user: str) -> list[str]:
         return (await self.carts.get(user)).value or []

@@ -19,7 +19,7 @@ from dynamo.core.datatypes.members.queries import EVERY_MEMBER
 from dynamo.core.expiry.ttl import JITTERED_TTL_S_MAX, TTL_S_MAX, lifetime_errors
 from dynamo.core.ids import Bucket, Key, encode_bucket
 from dynamo.core.objects.views import ObjectView
-from dynamo.core.values import Value
+from dynamo.core.values import Keep, Value
 from dynamo.core.versioning.siblings import Context
 from dynamo.errors import BadRequest, DynamoError, ObjectTooLarge
 from dynamo.node.requests.batcher import BATCH_KEYS_MAX
@@ -35,6 +35,7 @@ class ObjectPut(NamedTuple):
     Attributes:
         ttl_s: if given, it overrides the request's.
         is_sent_back: the entry is from an earlier read, so `ttl_s` is the time that it had left.
+        keep: if given, it overrides the request's.
     """
 
     key: bytes
@@ -42,17 +43,20 @@ class ObjectPut(NamedTuple):
     context: Context | None = None
     ttl_s: float | None = None
     is_sent_back: bool = False
+    keep: Keep | None = None
 
-    def options_with_ttl(
+    def own_options(
         self, options: RequestOptions, properties: Properties, level: int
     ) -> RequestOptions:
-        """The request's options with this write's TTL.
+        """The request's options with this write's TTL and kept attributes.
 
         An entry that is sent back keeps its expiry, so the bucket's jitter does not apply to it.
 
         Raises:
             BadRequest: the TTL is invalid or ambiguous.
         """
+        if self.keep is not None:
+            options = structs.replace(options, keep=self.keep)
         if self.ttl_s is None:
             if self.is_sent_back and options.ttl_s is None and level < EXPLICIT_PERMANENCE_LEVEL:
                 _require_no_default_ttl(properties)
@@ -158,7 +162,7 @@ class BulkRequests:
 
         def put(at: int, left_s: float) -> Work[PutResult]:
             name, value, context, *_ = puts[at]
-            own = puts[at].options_with_ttl(options, properties, self._objects.level)
+            own = puts[at].own_options(options, properties, self._objects.level)
             return self._objects.put(Key(*bucket, name), value, context, own, RequestScope(left_s))
 
         names = [object_put.key for object_put in puts]

@@ -20,6 +20,7 @@ from dynamo.client.requests import ClientRequest
 from dynamo.client.usage_warnings import (
     why_no_siblings,
 )
+from dynamo.core.buckets.property_rules import CONFLICT_POLICY
 from dynamo.errors import DynamoError
 
 CHECK_S = 1.0
@@ -200,6 +201,19 @@ class BucketAdmin:
             return await self.properties(timeout_s=timeout_s)
         except Denied:
             return {}
+
+    async def _conflict_properties(self, timeout_s: float) -> JsonObject:
+        """The properties that decide on siblings, even if the user may not read any others."""
+        try:
+            return await self.properties(timeout_s=timeout_s)
+        except Denied:
+            request = ClientRequest(method="GET", path=f"{self._path}/retries")
+            support = parse_json_object(await self._client_parts.exchange(request, timeout_s))
+        policy = support.get(CONFLICT_POLICY)
+        return support | {
+            "allow_mult": policy == "siblings",
+            "last_write_wins": policy == "last_write_wins",
+        }
 
     async def _is_consistent(self) -> bool:
         """Whether the bucket is `consistent`; False if its properties cannot be read in time."""

@@ -1,5 +1,6 @@
 """The client for one bucket. It inherits from `cache_aside.py`, and through it `single_keys.py`."""
 
+import math
 import time
 from collections.abc import (
     AsyncGenerator,
@@ -22,12 +23,12 @@ from dynamo.client.bulk.reads import found_of_result, make_bulk_read_call
 from dynamo.client.bulk.writes import Put, delete_many, put_many
 from dynamo.client.cache_aside import CacheAside
 from dynamo.client.codecs import NO_CODEC, T, decode_with
-from dynamo.client.conditions import condition_headers
+from dynamo.client.conditions import condition_headers, unchanged_since
 from dynamo.client.conflicts import select_conflicts, why_no_conflicts
 from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.errors import ConditionFailed, Conflict, Denied
 from dynamo.client.headers import VCLOCK
-from dynamo.client.indexes import Indexes, with_index_entries
+from dynamo.client.indexes import Indexes
 from dynamo.client.inheritance import Inheritance
 from dynamo.client.options import (
     DeleteOptions,
@@ -39,6 +40,7 @@ from dynamo.client.options import (
 )
 from dynamo.client.paths import Name, Option, Quorum, name_bytes
 from dynamo.client.retries import RETRY_S, UpdateRetries
+from dynamo.client.revisions import Revision
 from dynamo.client.single_keys import SingleKeyRequests
 from dynamo.client.update_groups import SharedRead, WriteResult, as_if_read, contains_only
 from dynamo.client.update_queue import UpdateTurn
@@ -46,11 +48,16 @@ from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.client.values import Context, Found, has_conflict
 from dynamo.client.watches.status import WatchStatus
 from dynamo.client.watches.watch import ReconnectingWatch
-from dynamo.core.buckets.properties import WITH_SIBLINGS
 from dynamo.core.values import Value
-from dynamo.errors import DynamoError, only_stand_ins
+from dynamo.errors import DynamoError, OutOfSpace, QuorumError, only_stand_ins
 
 KeyName = TypeVar("KeyName", bound=Name)
+
+_REMOVED_OPTIONS = frozenset({"conditional", "sloppy_condition"})
+_NEEDS_MAJORITY = (
+    "Without a resolver, update needs a majority of the key's primaries. To stay writable in a"
+    " network partition, pass resolve= to client.bucket."
+)
 
 
 class BucketClient(CacheAside[T]):
@@ -233,7 +240,6 @@ class BucketClient(CacheAside[T]):
         *,
         keep_ttl: bool | None = None,
         indexes: Indexes | None = None,
-        conditional: bool | None = None,
         drop_undeclared: bool = False,
         rewrite: bool = False,
         retry_s: float = RETRY_S,
@@ -241,16 +247,17 @@ class BucketClient(CacheAside[T]):
     ) -> T | None:
         """Read a value, apply `change`, and write the result with the context of the read.
 
+        Supply a resolver to stay writable in a network partition: concurrent updates then create
+        siblings for it to merge. Without one, or in a bucket that keeps no siblings, an update
+        needs a majority of the key's primaries, and starts over if it loses to another write.
+        `change` may be called several times, but at most one result is written.
+
         The value keeps its content type, encoding, metadata, links and index entries. With a model
         class, unchanged and undeclared fields keep their JSON. To replace these, return a `Value`.
 
-        Unless you pass `ttl_s`, the value also keeps its expiry time, or its lack of one, to within
-        the request's latency. Merged siblings keep the latest. If that time passes during the
+        Unless you pass `ttl_s`, the value also keeps its expiry time, or its lack of one, including
+        any concurrent touch. Merged siblings keep the latest. If that time passes during the
         update, nothing is written.
-
-        With a resolver, in a bucket that keeps siblings, concurrent updates create siblings for it
-        to merge. Otherwise, the write is conditional: an update that loses to another write starts
-        over. `change` may then be called several times, but at most one result is written.
 
         One client's updates of a key wait in a queue. The queue is not a lock: updates run
         concurrently if it stalls for about a second, or once they have waited for `retry_s`.
@@ -263,10 +270,6 @@ class BucketClient(CacheAside[T]):
                 applies only to a new key. If False, the expiry is reset as by `put`, so a value
                 without `ttl_s` gets the bucket's default TTL.
             indexes: New secondary index terms by field. Other fields keep their terms.
-            conditional: Whether to write only if the key is unchanged since the read. The default
-                is False only with a resolver, in a bucket that keeps siblings. The condition
-                needs a majority of the primaries if you pass True or the bucket keeps no siblings,
-                and is otherwise sloppy.
             drop_undeclared: Remove the stored fields that the model class does not declare.
             rewrite: Encode the result as `put` does, for example to migrate a document. Unchanged
                 fields are encoded again, and undeclared fields are removed.
@@ -278,39 +281,45 @@ class BucketClient(CacheAside[T]):
 
         Raises:
             ConditionFailed: Other writes kept winning for `retry_s`. Nothing was written.
-            Conflict: The key has siblings, for example after a network partition, and the bucket
-                has no resolver. Equal siblings count, since two increments have the same result,
-                unless the bucket has `allow_mult`.
+            Conflict: The key has siblings, for example from puts in a network partition, and the
+                bucket has no resolver. Equal siblings count, since two increments have the same
+                result, unless the bucket has `allow_mult`.
             BadRequest: The result cannot be encoded, or stored data cannot be preserved.
-            QuorumError: Too few replicas responded. Also raised if only stand-ins report the key as
-                missing, unless `change` returns a value and the bucket has `allow_mult`, or the
-                default policy and a resolver.
+            QuorumError: Too few replicas responded. With a resolver, also raised if only stand-ins
+                report the key as missing, unless `change` returns a value and the bucket keeps
+                siblings.
             DynamoError: If the error is not `definite`, the change is applied once or not at all.
         """
+        if not _REMOVED_OPTIONS.isdisjoint(options):
+            raise TypeError(
+                "update no longer accepts conditional or sloppy_condition: it needs a majority,"
+                " unless the bucket has a resolver"
+            )
         check_options(options, UpdateOptions)
         if keep_ttl is None:
             keep_ttl = options.get("ttl_s") is None
         retries = UpdateRetries(
             self._client_parts, self._requests.key(key), retry_s, options.get("timeout_s")
         )
-        if conditional is None:  # where a second winner would be lost, the condition is strict
-            options = {"sloppy_condition": cast("bool", WITH_SIBLINGS), **options}
         if self._requests.on_receipt is None:
-            retries.turn.settings = (options, keep_ttl, conditional, self._resolve is None)
-        return await retries.retry_until_condition_holds(
-            partial(
-                self._try_update,
-                key,
-                change,
-                retries,
-                options,
-                keep_ttl=keep_ttl,
-                indexes=indexes,
-                conditional=conditional,
-                drop_undeclared=drop_undeclared,
-                rewrite=rewrite,
-            )
+            retries.turn.settings = (options, keep_ttl, self._resolve is None)
+        attempt = partial(
+            self._try_update,
+            key,
+            change,
+            retries,
+            options,
+            keep_ttl=keep_ttl,
+            indexes=indexes,
+            drop_undeclared=drop_undeclared,
+            rewrite=rewrite,
         )
+        try:
+            return await retries.retry_until_condition_holds(attempt)
+        except QuorumError as error:
+            if self._resolve is None and not isinstance(error, OutOfSpace):
+                error.add_note(_NEEDS_MAJORITY)
+            raise
 
     async def _try_update(
         self,
@@ -321,7 +330,6 @@ class BucketClient(CacheAside[T]):
         *,
         keep_ttl: bool,
         indexes: Indexes | None,
-        conditional: bool | None,
         drop_undeclared: bool,
         rewrite: bool,
     ) -> T | ConditionFailed | None:
@@ -332,30 +340,34 @@ class BucketClient(CacheAside[T]):
             cast("Found[T]", read.seen), codec=self._codec, resolve=self._resolve, key=key
         )
         if turn.group:
-            seen = replace(seen, siblings=(as_if_read(turn.group.value),))
+            seen = replace(seen, siblings=(as_if_read(turn.group.revision.value),))
         write = partial(self._write_update, key, retries, options, keep_ttl=keep_ttl)
-        value = None
+        has_expired = not seen and retries.expires_at_s <= time.monotonic()
+        if keep_ttl:
+            retries.expires_at_s = read.asked_at_s + (read.seen.ttl_s or math.inf)
+        revision = None
         after: T | None = None
         try:
             inheritance = Inheritance(seen, drop_undeclared=drop_undeclared, rewrite=rewrite)
-            if (changed := change(inheritance.current)) is not None:
+            if not has_expired and (changed := change(inheritance.current)) is not None:
                 await self._check_resolver(options.get("timeout_s"))
-                value = with_index_entries(inheritance.encode(changed), indexes)
-                after = decode_with(value, self._codec, key)
+                revision = inheritance.revise(changed, indexes)
+                after = decode_with(revision.value, self._codec, key)
         except Exception:
             # An error such as "sold out" is true only once the value that caused it is stored.
             result = await turn.commit(read, None, write, may_group=False)
             if isinstance(result, ConditionFailed):
                 return result
             raise
-        if value is None and not (seen or seen.reached_primary):  # a value may exist
+        if revision is None and not (seen or seen.reached_primary):  # a value may exist
             raise only_stand_ins()
-        if conditional is None:
-            conditional = self._needs_condition(seen)
-        write = partial(write, conditional=conditional)
-        keeps_siblings = self._requests.bucket in self._client_parts.with_siblings
-        may_group = keeps_siblings and self._resolve is not None and not conditional
-        result = await turn.commit(read, value, write, may_group=may_group)
+        shared = self._client_parts
+        has_resolver = self._resolve is not None
+        # In a consistent bucket, the context is the condition.
+        needs_condition = not (has_resolver and self._requests.bucket in shared.checked)
+        may_group = has_resolver and self._requests.bucket in shared.with_siblings
+        write = partial(write, needs_condition=needs_condition)
+        result = await turn.commit(read, revision, write, may_group=may_group)
         if isinstance(result, ConditionFailed):
             return result
         return after if result.is_stored else None
@@ -365,8 +377,12 @@ class BucketClient(CacheAside[T]):
     ) -> SharedRead:
         """Read a key for an update, and for those that are waiting behind it."""
         turn.begin_read()
-        asked_at_s = time.monotonic()  # before the read, so a slow answer cannot extend the TTL
-        seen = await self.get(key, **options_declared_by(options, ReadOptions))
+        asked_at_s = time.monotonic()
+        reading = options_declared_by(options, ReadOptions)
+        if self._resolve is None and reading.get("sloppy_quorum") is None:
+            # The function may decide to write nothing, so no condition would reveal a stale read.
+            reading["sloppy_quorum"] = False
+        seen = await self.get(key, **reading)
         if await self._could_hide_value(seen, options):
             raise only_stand_ins()
         if self._resolve is None and has_conflict(seen):
@@ -379,30 +395,24 @@ class BucketClient(CacheAside[T]):
         retries: UpdateRetries,
         options: UpdateOptions,
         read: SharedRead,
-        value: Value,
+        revision: Revision,
         *,
         returns: bool,
         keep_ttl: bool,
-        conditional: bool = True,
+        needs_condition: bool = True,
     ) -> WriteResult | ConditionFailed:
-        """Write the value of one update or of a group, unless it has expired."""
+        """Write the value of one update or of a group."""
         seen = read.seen
         put = options_declared_by(options, PutOptions)
-        now_s = time.monotonic()
-        expires_at_s = None
-        if keep_ttl and seen:
-            put["ttl_s"] = put["ttl_jitter"] = None
-            if seen.ttl_s is None:
-                put["ttl_s"] = 0
-            elif (expires_at_s := read.asked_at_s + seen.ttl_s) <= now_s:
-                return WriteResult(is_stored=False)
-        if not conditional:
-            put.pop("sloppy_condition", None)
-        conditions = condition_headers(seen.context, seen if conditional else None)
-        send = partial(
-            self._write, key, value, conditions, put, returns=returns, expires_at_s=expires_at_s
-        )
+        value = revision.value
+        if seen:
+            value, put["keep"] = revision.as_put(keep_ttl=keep_ttl)
+        if needs_condition:
+            put["sloppy_condition"] = False  # even with sloppy_quorum
+        conditions = unchanged_since(seen) if needs_condition else condition_headers(seen.context)
+        send = partial(self._write, key, value, conditions, put, returns=returns)
         may_resend = self._is_consistent if seen else None
+        sent_at_s = time.monotonic()
         answer = await retries.write_at_most_once(send, may_resend, returns=returns)
         if isinstance(answer, ConditionFailed):
             return answer
@@ -411,8 +421,8 @@ class BucketClient(CacheAside[T]):
             stored: Found[Value] = parse_get_result(
                 answer, read=False, resolve=None, codec=NO_CODEC, key=key
             )
-            if contains_only(stored, value):
-                read_back = SharedRead(stored, now_s, time.monotonic())
+            if contains_only(stored, revision.value):
+                read_back = SharedRead(stored, sent_at_s, time.monotonic())
         return WriteResult(is_stored=True, read_back=read_back)
 
     def counter(self, key: Name) -> CounterKey:

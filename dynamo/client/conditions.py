@@ -45,6 +45,13 @@ def condition_headers(
     return headers
 
 
+def unchanged_since(found: Found[Any]) -> dict[str, str]:
+    """The headers of a write that requires the version of `found`, even if it has no ETag."""
+    if can_be_condition(found):
+        return condition_headers(None, found)
+    return {VCLOCK: str(found.context), "x-riak-if-not-modified": str(found.context)}
+
+
 def can_be_condition(found: Found[Any]) -> bool:
     """Whether `if_match` accepts a read's result. A proxy may have removed or weakened its ETag."""
     return not found.exists or _ETAG.fullmatch(found.etag or "") is not None

@@ -12,7 +12,12 @@ from urllib.parse import quote, unquote_to_bytes
 
 from dynamo.client.errors import BadAnswer
 from dynamo.client.values import Context
-from dynamo.core.encoding.header_values import indexes_of, media_type_and_charset
+from dynamo.core.encoding.header_values import (
+    check_terms,
+    indexes_of,
+    media_type_and_charset,
+    term_lines_of,
+)
 from dynamo.core.values import Link, Value, term_as_text
 from dynamo.errors import BadRequest
 
@@ -51,10 +56,10 @@ def headers_for_put(value: Value, context: Context | None) -> dict[str, str]:
     if context is not None:
         headers[VCLOCK] = str(context)
     headers.update((_META + name.lower(), text) for name, text in value.meta)
-    for field, given in value.indexes:
-        name = _INDEX + field.lower()
-        term = _sendable_term(given)
-        headers[name] = f"{headers[name]}, {term}" if name in headers else term
+    if value.indexes:
+        check_terms(value.indexes)
+        entries = ((field.lower(), _sendable_term(term)) for field, term in value.indexes)
+        headers.update((_INDEX + field, line) for field, line in term_lines_of(entries).items())
     if value.links:
         headers["link"] = ", ".join(_link_text(link) for link in value.links)
     for name, text in headers.items():

@@ -13,6 +13,7 @@ from dynamo.client.errors import BadAnswer
 from dynamo.client.listing import report_partial
 from dynamo.client.paths import Option, Quorum, index_query_path, name_bytes
 from dynamo.client.requests import ClientRequest
+from dynamo.core.encoding.header_values import check_terms
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DynamoError
 
@@ -32,7 +33,6 @@ _COMPLETE_PAGE_S = 1.0
 _AnyPage = TypeVar("_AnyPage")
 
 _INTEGER = re.compile(r"[+-]?[0-9]{1,1000}")
-_NOT_IN_A_HEADER = re.compile(r"\A\Z|\A\s|\s\Z|,\s", re.ASCII)
 
 
 class Page(NamedTuple):
@@ -65,7 +65,7 @@ def with_index_entries(value: Value, indexes: Indexes | None) -> Value:
     """The value with these index entries, which replace its entries for the same fields.
 
     Raises:
-        BadRequest: a field lacks `_bin` or `_int`, or a term would not survive in an HTTP header.
+        BadRequest: a field lacks `_bin` or `_int`, or a term is invalid.
     """
     if indexes is None:
         return value
@@ -77,13 +77,10 @@ def with_index_entries(value: Value, indexes: Indexes | None) -> Value:
     entries = [entry for entry in value.indexes if entry[0] not in given]
     for field, terms in given.items():
         is_one = isinstance(terms, str | bytes) or not isinstance(terms, Iterable)
-        for term in [terms] if is_one else terms:  # type: ignore[union-attr]
-            if _NOT_IN_A_HEADER.search(text := _term_text(field, term)):
-                raise BadRequest(
-                    f"invalid term {text!r:.80} for {field}: a term cannot be empty, begin or end"
-                    " with a space, or contain a space after a comma; pass multiple terms as a list"
-                )
-            entries.append((field, text))
+        listed = [terms] if is_one else terms
+        added = [(field, _term_text(field, term)) for term in listed]  # type: ignore[union-attr]
+        check_terms(added)
+        entries += added
     return replace(value, indexes=tuple(dict.fromkeys(entries)))
 
 

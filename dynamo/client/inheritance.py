@@ -1,4 +1,8 @@
-"""Builds the value that `update` writes, preserving whatever the caller did not change."""
+"""Encodes the result of an update's function, and predicts the value that the node will store.
+
+The node keeps the metadata, index entries and links (`revisions.py`). The prediction is what
+`update` returns, and shows whether a custom codec could still decode the value with them.
+"""
 
 from collections.abc import Callable
 from contextlib import suppress
@@ -8,13 +12,14 @@ from typing import Any, Generic
 
 from dynamo.client.codecs import NO_CODEC, ModelCodec, T, decode_with, encode_with, is_built_in
 from dynamo.client.errors import Undecodable
+from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.models.parts import assign_defaults
 from dynamo.client.models.round_trips import differences, overridden
 from dynamo.client.models.updates import UnknownFields
+from dynamo.client.revisions import Revision, attributes_of, index_name, revise
 from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.client.values import Found
 from dynamo.core.values import Value
-from dynamo.errors import BadRequest
 
 _Entries = tuple[tuple[str, str], ...]
 
@@ -64,9 +69,25 @@ class Inheritance(Generic[T]):
         Raises:
             BadRequest: the codec cannot encode it, or stored data cannot be preserved.
         """
+        return self._with_inherited(self._encode_alone(changed), changed)
+
+    def revise(self, changed: T | Value | bytes, indexes: Indexes | None = None) -> Revision:
+        """Like `encode`, but also apply `indexes`, and report which attributes have changed."""
+        encoded = self._encode_alone(changed)
+        value = with_index_entries(self._with_inherited(encoded, changed), indexes)
+        explicit = [index_name(field) for field in indexes or ()]
+        if self._siblings and not isinstance(changed, Value) and (own := attributes_of([encoded])):
+            # A codec sets what it derives from the body. It only passes on any other attribute.
+            bare = replace(self._siblings[-1], meta=(), indexes=(), links=())
+            explicit += own.keys() & attributes_of([self._derived_from(bare)])
+        return revise(self._siblings, value, explicit)
+
+    def _encode_alone(self, changed: T | Value | bytes) -> Value:
         if self._stores_defaults:
             assign_defaults(changed)
-        value = encode_with(changed, self._codec)
+        return encode_with(changed, self._codec)
+
+    def _with_inherited(self, value: Value, changed: T | Value | bytes) -> Value:
         if isinstance(changed, Value) or not self._siblings:
             return value
         if all(_attributes(sibling) == _attributes(value) for sibling in self._siblings) and (
@@ -123,12 +144,8 @@ class Inheritance(Generic[T]):
         links = [link for source in sources for link in source.links if link not in owned_links]
         return replace(
             self._with_format_of(sources[-1], value, derived[-1]),
-            meta=_sendable(
-                _merge(
-                    value.meta,
-                    tuple(meta.items()),
-                    sum((metadata.meta for metadata in derived), ()),
-                )
+            meta=_merge(
+                value.meta, tuple(meta.items()), sum((metadata.meta for metadata in derived), ())
             ),
             indexes=_merge(
                 value.indexes, indexes, sum((metadata.indexes for metadata in derived), ())
@@ -177,19 +194,6 @@ def _without_stale_labels(
             if is_read_correctly(candidate := replace(value, **{name: entries})):
                 value = candidate
     return value
-
-
-def _sendable(meta: _Entries) -> _Entries:
-    """Check that this client can send the entries. Other clients can store any bytes."""
-    for name, text in meta:
-        try:
-            text.encode()
-        except UnicodeEncodeError:
-            raise BadRequest(
-                f"the metadata {name!r} cannot be preserved, because it is not UTF-8. Nothing was"
-                " written. Write a Value with the metadata that it should have"
-            ) from None
-    return meta
 
 
 def _merge(written: _Entries, stored: _Entries, derived: _Entries) -> _Entries:

@@ -1,5 +1,6 @@
 """The keyword arguments of requests for a key, and the query parameters that they become."""
 
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import TypedDict, TypeVar, cast
 
 from dynamo.client.paths import Option, Quorum
@@ -98,10 +99,19 @@ class StoreOptions(WriteOptions, total=False):
 
 
 class PutOptions(StoreOptions, ConditionOptions, total=False):
-    """Keyword options of a put."""
+    """Keyword options of a put.
+
+    Attributes:
+        keep: The attributes to keep from the values that the put replaces: `"all"`, or a list of
+            `"ttl"`, `"indexes"`, `"metadata"` and `"links"`. Items such as `"-indexes.user_bin"`
+            exclude an index field or a metadata name. With the TTL, `ttl_s` applies only to a new
+            key.
+    """
+
+    keep: str | Sequence[str] | None
 
 
-class UpdateOptions(ReadOptions, StoreOptions, ConditionOptions, total=False):
+class UpdateOptions(ReadOptions, StoreOptions, total=False):
     """Keyword options of an operation that reads a key and then writes it."""
 
 
@@ -142,10 +152,24 @@ def query_parameters_of(options: KeyOptions, kind: type[KeyOptions]) -> list[Opt
     """The query parameters for `options`, after `check_options`."""
     check_options(options, kind)
     return [
-        (name, _sloppy_quorum(value) if name == "sloppy_quorum" else value)
+        (name, _CONVERSIONS[name](value) if name in _CONVERSIONS else value)
         for name, value in options.items()
         if name not in _NO_PARAMETERS and value is not None
     ]
+
+
+def keeps_ttl(options: Mapping[str, object]) -> bool:
+    """Whether a put with these options keeps the expiry of the values that it replaces."""
+    keep = options.get("keep")
+    return keep is not None and not {"ttl", "all"}.isdisjoint(_keep_text(keep).split(","))
+
+
+def _keep_text(keep: object) -> str:
+    if isinstance(keep, str):
+        return keep
+    if not isinstance(keep, Collection) or not all(isinstance(item, str) for item in keep):
+        raise BadRequest(f'keep must be "all" or a list such as ["ttl"], got {keep!r:.80}')
+    return ",".join(keep)
 
 
 def _sloppy_quorum(value: object) -> object:
@@ -155,3 +179,9 @@ def _sloppy_quorum(value: object) -> object:
     if str(value).lower() not in ("true", "false", "default"):
         raise BadRequest(f"sloppy_quorum must be True or False, got {value!r:.80}")
     return value
+
+
+_CONVERSIONS: Mapping[str, Callable[[object], object]] = {
+    "sloppy_quorum": _sloppy_quorum,
+    "keep": lambda keep: _keep_text(keep) or None,
+}

@@ -1,6 +1,7 @@
 """The retries of one `update`, which never apply its change twice.
 
-A write whose condition has failed had no effect, so the update may read and change the key again.
+A write that failed its condition, or was refused for too many siblings, had no effect, so the
+update may read and change the key again.
 A write whose outcome is unknown may take effect at any later time, so the update must not start
 over. An idempotency key normally settles the outcome (`retryable/writes.py`), but not in an
 outage that outlasts `timeout_s`.
@@ -12,12 +13,13 @@ will. If the second fails, the first may have been the cause, and the outcome st
 A write that creates its key is not sent again: with a delete in between, both copies could succeed.
 """
 
+import math
 import random
 import time
 from collections.abc import Awaitable, Callable
 from typing import Final, TypeVar
 
-from dynamo.client.answers import HttpAnswer, expect_status, was_carried_out
+from dynamo.client.answers import HttpAnswer, error_code, expect_status, was_carried_out
 from dynamo.client.bucket_requests import SharedClientState
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.network.endpoint_log import describe_failure, log
@@ -25,6 +27,7 @@ from dynamo.client.requests import checked_timeout_s
 from dynamo.client.update_queue import UpdateTurn
 from dynamo.core.ids import Key
 from dynamo.core.support.backoff import next_backoff_s
+from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import DynamoError
 
 RETRY_S: Final = 30.0
@@ -42,7 +45,11 @@ _R = TypeVar("_R")
 
 
 class UpdateRetries:
-    """The turn, the backoff and the deadline of one update."""
+    """The turn, the backoff and the deadline of one update.
+
+    Attributes:
+        expires_at_s: the earliest time at which the value that the last attempt read expires.
+    """
 
     def __init__(
         self, shared: SharedClientState, key: Key, retry_s: float, timeout_s: float | None
@@ -58,6 +65,7 @@ class UpdateRetries:
         self._retry_s = retry_s
         self._deadline_s = time.monotonic() + checked_timeout_s(retry_s, "retry_s")
         self._pause_s = 0.0
+        self.expires_at_s = math.inf
 
     async def retry_until_condition_holds(
         self, attempt: Callable[[], Awaitable[_R | ConditionFailed]]
@@ -104,6 +112,7 @@ class UpdateRetries:
             DynamoError: the write failed otherwise. Unless the error is `definite`, the write may
                 still take effect.
         """
+        answer = None
         try:
             answer = await send()
             if not (returns and was_carried_out(answer)):
@@ -111,6 +120,10 @@ class UpdateRetries:
         except ConditionFailed as lost:
             return lost
         except DynamoError as error:
+            if error.definite and answer and error_code(answer) == ErrorCode.TOO_MANY_SIBLINGS:
+                outdated = ConditionFailed()  # a new read merges the siblings
+                outdated.__cause__ = error
+                return outdated
             if error.definite:
                 raise
             if may_resend and await may_resend():

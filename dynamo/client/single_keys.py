@@ -202,7 +202,6 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         options: PutOptions,
         *,
         returns: bool = False,
-        expires_at_s: float | None = None,
     ) -> HttpAnswer:
         full_key = self._requests.key(key)
         request = ClientRequest(
@@ -211,7 +210,6 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
             options=[("returnbody", returns or None)],
             headers={**_ACCEPT, **conditions, **headers_for_put(value, None)},
             body=value.body,
-            expires_at_s=expires_at_s,
             retry_bucket=self._requests.bucket,
         )
         has_only_context = conditions.keys() == {VCLOCK}
@@ -230,7 +228,7 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         if self._resolve is None or bucket in shared.checked:
             return None
         try:
-            properties = await self.properties(timeout_s=min(timeout_s or CHECK_S, CHECK_S))
+            properties = await self._conflict_properties(min(timeout_s or CHECK_S, CHECK_S))
         except DynamoError:
             return None
         is_consistent = properties.get("consistent")

@@ -28,6 +28,7 @@ from dynamo.client.errors import ConditionFailed, Lost
 from dynamo.client.headers import normalize_value
 from dynamo.client.network.blocking import BlockingConnections, run_blocking
 from dynamo.client.network.connections import Connections
+from dynamo.client.revisions import Revision
 from dynamo.client.values import Found
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
@@ -71,7 +72,7 @@ class WriteResult:
     """The result of an update's write.
 
     Attributes:
-        is_stored: False if nothing was sent, because the value had expired.
+        is_stored: False if the update's function changed nothing.
         read_back: the key's new state, if it was requested and contains only the written value.
     """
 
@@ -80,10 +81,10 @@ class WriteResult:
 
 
 class Write(Protocol):
-    """Replaces what `read` saw with `value`. `returns` requests `WriteResult.read_back`."""
+    """Replaces what `read` saw with `revision`. `returns` requests `WriteResult.read_back`."""
 
     async def __call__(
-        self, read: SharedRead, value: Value, *, returns: bool
+        self, read: SharedRead, revision: Revision, *, returns: bool
     ) -> WriteResult | ConditionFailed: ...
 
 
@@ -91,7 +92,7 @@ class UpdateGroup:
     """The updates that share one write.
 
     Attributes:
-        value: the result of all changes so far.
+        revision: the result of all changes so far.
         changes: the number of members that have changed the value.
         outcome: the write's result or error.
     """
@@ -99,14 +100,14 @@ class UpdateGroup:
     def __init__(
         self,
         read: SharedRead,
-        value: Value,
+        revision: Revision,
         write: Write,
         connections: Connections,
         lock: AbstractContextManager[object],
         on_sealed: Callable[[float], None],
     ) -> None:
-        """Start a group with its first member's `value`. `lock` is the queue's reentrant lock."""
-        self.value = value
+        """Start a group with its first `revision`. `lock` is the queue's reentrant lock."""
+        self.revision = revision
         self.changes = 1
         self.outcome: Future[WriteResult | Exception] = new_wakeup()
         self._read = read
@@ -132,14 +133,14 @@ class UpdateGroup:
             self._invited += 1
             return True
 
-    def join(self, value: Value | None) -> bool:
+    def join(self, revision: Revision | None) -> bool:
         """Add the result of the invited update's function. Returns False if it is late."""
         with self._lock:
             if self.is_sealed:
                 return False
             self._joined += 1
-            if value is not None:
-                self.value = value
+            if revision is not None:
+                self.revision = revision.after(self.revision)
                 self.changes += 1
             return True
 
@@ -204,7 +205,7 @@ class UpdateGroup:
             return
         has_late_update = self._joined < self._invited
         try:
-            self._finish(await self._write(self._read, self.value, returns=has_late_update))
+            self._finish(await self._write(self._read, self.revision, returns=has_late_update))
         except Exception as error:
             self._finish(error)
 

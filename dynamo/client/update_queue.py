@@ -29,9 +29,9 @@ from typing import Final, Self
 from dynamo.client.errors import ConditionFailed, Denied, RateLimited
 from dynamo.client.network.connections import Connections
 from dynamo.client.network.threads import unpatched_attribute
+from dynamo.client.revisions import Revision
 from dynamo.client.update_groups import SharedRead, UpdateGroup, Write, WriteResult, new_wakeup
 from dynamo.core.ids import Key
-from dynamo.core.values import Value
 from dynamo.errors import BadRequest, ConfigError, DynamoError
 
 QUEUE_VARIABLE: Final = "DYNAMO_QUEUE_UPDATES"
@@ -272,24 +272,25 @@ class UpdateTurn:
         return None
 
     async def commit(
-        self, read: SharedRead, value: Value | None, write: Write, *, may_group: bool
+        self, read: SharedRead, revision: Revision | None, write: Write, *, may_group: bool
     ) -> WriteResult | ConditionFailed:
         """Store the result of this update's function, which is None if it changed nothing."""
-        if self.group:
-            has_joined = self.group.join(value)
+        if group := self.group:
+            has_joined = group.join(revision)
             if has_joined:
                 self._pass_on(read)
             result = await self._wait_for_group(is_first=False)
-            if has_joined or value is None or isinstance(result, ConditionFailed):
+            if has_joined or revision is None or isinstance(result, ConditionFailed):
                 return result
-            return await write(result.read_back or read, value, returns=False)
-        if value is None:
+            late = revision.after(group.revision)
+            return await write(result.read_back or read, late, returns=False)
+        if revision is None:
             self._pass_on(read)
             return WriteResult(is_stored=False)
-        if may_group and self._start_group(read, value, write):
+        if may_group and self._start_group(read, revision, write):
             self._pass_on(read)
             return await self._wait_for_group(is_first=True)
-        return await write(read, value, returns=False)
+        return await write(read, revision, returns=False)
 
     def _pass_on(self, read: SharedRead) -> None:
         """Offer the read, and a place in the group, to the next update, or seal the group."""
@@ -303,7 +304,7 @@ class UpdateTurn:
         if self.group:
             self.group.seal()
 
-    def _start_group(self, read: SharedRead, value: Value, write: Write) -> bool:
+    def _start_group(self, read: SharedRead, revision: Revision, write: Write) -> bool:
         """Start a group with this update's value, if the next update can join it."""
         with self._held_queue() as queue:
             if (
@@ -313,7 +314,7 @@ class UpdateTurn:
             ):
                 lock = self._queues.of_this_process().lock
                 self.group = UpdateGroup(
-                    read, value, write, self._connections, lock, queue.record_sealed_group
+                    read, revision, write, self._connections, lock, queue.record_sealed_group
                 )
         return self.group is not None
 

@@ -76,7 +76,7 @@ def get(
     "--keep-attributes",
     "keeps_attributes",
     is_flag=True,
-    help="Keep the content type, metadata, index entries and expiry of the key's current values,"
+    help="Keep the content type, metadata, index entries and expiry of the replaced values,"
     " except those that other options set. Siblings pass on the latest expiry.",
 )
 @options.context

@@ -22,13 +22,12 @@ from dynamo.client.client import Client
 from dynamo.client.errors import ConditionFailed
 from dynamo.client.indexes import Indexes
 from dynamo.client.inheritance import Inheritance, as_utf8
-from dynamo.client.options import PutOptions
+from dynamo.client.options import PutOptions, StoreOptions
 from dynamo.client.paths import Quorum
 from dynamo.client.reports import Located, PreferenceListNode, parse_report
 from dynamo.client.values import Context, Found
 from dynamo.commands.bucket_names import is_database_name
 from dynamo.commands.printing import ExitStatus, as_one_line, new_table, print_json, print_receipt
-from dynamo.core.expiry.ttl import TTL_S_MIN
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError, only_stand_ins
@@ -268,9 +267,14 @@ async def put(
     """
     seen = None if context is None else Context.parse(context)
     async with target.open_bucket(trace) as bucket:
-        options = put_options_of_flags(w, ttl_s, ttl_jitter)
-        options |= PutOptions(
-            pw=target.pw, sloppy_quorum=target.sloppy, sloppy_condition=target.sloppy_condition
+        options = PutOptions(
+            w=w,
+            dw=w,  # as in `put_options_of_flags`
+            pw=target.pw,
+            ttl_s=ttl_s,
+            ttl_jitter=ttl_jitter,
+            sloppy_quorum=target.sloppy,
+            sloppy_condition=target.sloppy_condition,
         )
         value = Value(body=body, content_type=content_type)
         if keeps_attributes:
@@ -278,10 +282,8 @@ async def put(
             if not (found or found.reached_primary):
                 raise only_stand_ins()
             if found:
-                value = _with_attributes_of(found, value)
-            if found and ttl_s is None:
-                left_s = 0 if found.ttl_s is None else max(found.ttl_s, TTL_S_MIN)
-                options |= PutOptions(ttl_s=left_s, ttl_jitter=0)
+                value = _with_format_of(found, value)
+            options["keep"] = "all" if ttl_s is None else "indexes,metadata,links"
         try:
             await bucket.put(
                 target.key,
@@ -298,22 +300,22 @@ async def put(
     return ExitStatus.DONE
 
 
-def _with_attributes_of(found: Found, value: Value) -> Value:
-    """Give `value` the content type, encoding, metadata, links and indexes of a read's values."""
+def _with_format_of(found: Found, value: Value) -> Value:
+    """Give `value` the content type and encoding of a read's newest value."""
     newest = partial(max, key=attrgetter("modified_at_ms"))
-    inherited = Inheritance(replace(found, resolve=newest)).encode(value.body)
-    if value.content_type.endswith("charset=utf-8"):
-        return replace(inherited, content_type=as_utf8(inherited.content_type))
-    return inherited
+    stored = Inheritance(replace(found, resolve=newest)).encode(value.body)
+    is_text = value.content_type.endswith("charset=utf-8")
+    content_type = as_utf8(stored.content_type) if is_text else stored.content_type
+    return replace(value, content_type=content_type, content_encoding=stored.content_encoding)
 
 
 def put_options_of_flags(
     w: Quorum | None, ttl_s: float | None, ttl_jitter: float | None = None
-) -> PutOptions:
+) -> StoreOptions:
     """The client's write options for a command's flags."""
     # `dw` is set too, since a higher `dw` of the bucket would override `-w`. No durability is lost:
     # replicas acknowledge only what is on disk.
-    return PutOptions(w=w, dw=w, ttl_s=ttl_s, ttl_jitter=ttl_jitter)
+    return StoreOptions(w=w, dw=w, ttl_s=ttl_s, ttl_jitter=ttl_jitter)
 
 
 async def touch(

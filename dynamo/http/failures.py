@@ -87,6 +87,9 @@ _CODES: Final[Mapping[type, ErrorCode]] = {
 }
 """An error has the code, and therefore the status, of its nearest base class in this table."""
 
+_MERGE_REMEDY: Final = "read the key and write it back with its context"
+"""Ends the refusals of `VersionGenerator`, which a coordinator passes on only as text."""
+
 _NEEDS_TLS: Final = (
     "Security is enabled and Riak does not accept credentials over HTTP. Try HTTPS instead."
 )
@@ -105,8 +108,11 @@ def _code_of(error: DynamoError) -> ErrorCode:
     # Clients raise `Unavailable` for a timeout with a specific cause, and show that cause.
     if code is ErrorCode.TIMEOUT and error.args != DeadlineExceeded().args:
         return ErrorCode.UNAVAILABLE
-    # A 400 would tell the client that the request had no effect.
-    return ErrorCode.UNAVAILABLE if code is ErrorCode.BAD_REQUEST and not error.definite else code
+    if code is not ErrorCode.BAD_REQUEST:
+        return code
+    if not error.definite:  # a 400 would tell the client that the request had no effect
+        return ErrorCode.UNAVAILABLE
+    return ErrorCode.TOO_MANY_SIBLINGS if str(error).endswith(_MERGE_REMEDY) else code
 
 
 def _message_of(error: DynamoError) -> str:

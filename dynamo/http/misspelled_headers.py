@@ -35,6 +35,7 @@ _PARAMETERS: Final = (
     *("basic_quorum", "notfound_ok", "ttl_s", "ttl_jitter", "vtag", "member"),
     *("prefix", "term_regex", "max_results", "continuation", "return_terms", "allow_partial"),
     *("returnbody", "returnvalue", "include_context", "reverse", "start", "end", "index", "json"),
+    "keep",
 )
 _COMMON_WORDS: Final = frozenset(
     {
@@ -44,6 +45,7 @@ _COMMON_WORDS: Final = frozenset(
         "end",
         "index",
         "json",
+        "keep",
         "member",
         "prefix",
         "reverse",

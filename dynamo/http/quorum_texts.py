@@ -39,10 +39,12 @@ def quorum_explanation(
         f" {', or '.join(remedies)}"
     )
     if is_strict_condition and not is_consistent:
-        return (
-            f"a conditional write needs at least a majority; {text}, or set sloppy_condition=true"
-            " to accept a winner on each side of a network partition"
-        )
+        if "sloppy_condition" in parameters:
+            text += (
+                ", or set sloppy_condition=true to accept a winner on each side of a network"
+                " partition"
+            )
+        return f"a conditional write needs at least a majority; {text}"
     if not is_consistent:
         return text
     if is_read and name in ("w", "pw", "dw"):

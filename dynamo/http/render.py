@@ -6,6 +6,7 @@ from functools import lru_cache
 from typing import Final
 from urllib.parse import quote, quote_plus
 
+from dynamo.core.encoding.header_values import term_lines_of
 from dynamo.core.ids import Dot
 from dynamo.core.values import Link, Value
 from dynamo.core.versioning.conditions import etag_of_dot
@@ -119,9 +120,7 @@ def index_header_lines(value: Value) -> str:
     """The index header lines of a single value: one for each field."""
     if not value.indexes:
         return ""
-    fields: dict[str, str] = {}
-    for field, term in value.indexes:
-        fields[field] = f"{fields[field]}, {term}" if field in fields else term
+    fields = term_lines_of(value.indexes)
     return "".join([f"x-riak-index-{field}: {terms}\r\n" for field, terms in fields.items()])
 
 

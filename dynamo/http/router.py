@@ -25,6 +25,7 @@ from dynamo.http.resources.quorum_errors import (
     access_of,
     explain_quorum_error,
     name_slow_links,
+    suggestible_parameters,
     weaker_quorums_for,
 )
 from dynamo.http.resources.resources import Handler, ResourceHandlers
@@ -153,7 +154,7 @@ class Router:
                 self._api,
                 error,
                 target,
-                route.parameters,
+                suggestible_parameters(request, route.parameters),
                 is_read=is_read,
                 weaker=weaker,
                 is_strict_condition=Access.STRICT_CONDITION in access,

@@ -137,6 +137,7 @@ const scenarios = {
     await bucket.update("k", (list) => [...list, 2], { indexes: { y_int: 3 } });
     const [{ ttl_s, modified_at_ms, ...stored }] = (await raw("k")).values;
     assert.ok(ttl_s > 800 && ttl_s < 900, ttl_s);
+    stored.indexes.sort();
     assert.deepEqual(stored, {
       value: "[1,2]",
       content_type: entry.content_type,
@@ -147,6 +148,53 @@ const scenarios = {
       ],
       links,
     });
+  },
+
+  async update_changes_only_what_it_names() {
+    const indexes = [
+      ["name_bin", "Smith, John"],
+      ["team_bin", "red"],
+    ];
+    for (const merge of [undefined, (values) => Math.max(...values)]) {
+      const bucket = new Client(urls).bucket("b", { merge });
+      const touch = (ttlS) =>
+        fetch(`${n1}/buckets/b/keys/k/touch?ttl_s=${ttlS}`, { method: "POST" });
+      await raw("k", { json: 1, indexes, ttl_s: 60, modified_at_ms: 1 });
+      await bucket.update("k", (count) => touch(9000).then(() => count + 1), {
+        indexes: { team_bin: [] },
+      });
+      await bucket.put("k", 3, { keep: ["ttl", "indexes"] });
+      const { entries, ttlS } = await bucket.get("k");
+      assert.deepEqual(entries[0].indexes, indexes.slice(0, 1));
+      assert.ok(ttlS > 8000, ttlS);
+      const renamed = bucket.update("k", increment, { indexes: { name_bin: "Smith, Jane" } });
+      await assert.rejects(renamed, /invalid term/);
+
+      await touch(1);
+      assert.equal(await bucket.update("k", () => sleep(1500, 4)), undefined);
+      assert.equal((await bucket.get("k")).exists, false);
+    }
+  },
+
+  async merging_update_starts_over_after_too_many_siblings() {
+    const bucket = new Client(n1).bucket("b", { merge: (values) => Math.max(...values) });
+    const { context } = await bucket.get("k");
+    const keys = Array.from({ length: 100 }, (_, json) => ({ key: "k", json, context }));
+    const request = { method: "POST", body: JSON.stringify({ keys }) };
+    const fill = () => fetch(`${n1}/buckets/b/bulk/put?w=all`, request).then(() => 0);
+    assert.equal(await bucket.update("k", (count) => (count ? count + 1 : fill())), 100);
+  },
+
+  async last_item_is_sold_once_in_a_partition() {
+    const sides = [n1, n3].map((url) => new Client(url).bucket("b"));
+    await raw("tea", { json: 1 });
+    await simulation("split", ...SIDES);
+    const sell = (bucket) => bucket.update("tea", (left) => (left ? left - 1 : undefined));
+    const outcomes = await Promise.allSettled(sides.map(sell));
+    const sold = outcomes.filter(({ value }) => value === 0);
+    const [{ reason }] = outcomes.filter(({ status }) => status === "rejected");
+    assert.deepEqual([sold.length, reason.code], [1, "quorum-not-met"]);
+    assert.match(reason.message, /without merge/);
   },
 
   async values_are_not_mangled() {

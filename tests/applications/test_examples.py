@@ -4,7 +4,6 @@ import re
 import shlex
 import subprocess
 import sys
-import textwrap
 
 import pytest
 
@@ -75,7 +74,7 @@ def test_complete_shop_passes_the_fault_search_with_simultaneous_checkouts():
 def test_manual_example_fails_and_its_fix_passes(tmp_path):
     test, fix, *_ = re.findall(r"```python\n(.*?)```", MANUAL, re.S)
     (tmp_path / "test_cart.py").write_text(test)
-    fixed = re.sub(r" *carts = .*\n", textwrap.indent(fix, " " * 8), test)
+    fixed = re.sub(r"async def add\(.*\n(    .*\n)+", fix, test)
     (tmp_path / "test_fixed.py").write_text(fixed)
     output = search_example(tmp_path, f"--dynamo-seeds={SEEDS}", faults="split")
     assert "1 failed, 1 passed" in output, output

@@ -146,13 +146,10 @@ def test_exhausted_budget_warns_unless_a_complete_search_is_required(tmp_path):
 def test_callers_that_share_a_client_race_only_under_faults():
     async def test(simulation):
         async with simulation.client("n1") as client:
-            bucket = client.bucket("b", codec=JSON)
+            bucket = client.bucket("b", codec=JSON, resolve=max)
 
             def increments(key):
-                return [
-                    bucket.update(key, lambda count: (count or 0) + 1, conditional=False)
-                    for _ in range(2)
-                ]
+                return [bucket.update(key, lambda count: (count or 0) + 1) for _ in range(2)]
 
             assert await simulation.under_faults(*increments("a")) == [1, 1]
             assert await asyncio.gather(*increments("b")) == [1, 2]

@@ -1,6 +1,7 @@
 """Browsing and editing keys in the console."""
 
 import asyncio
+import base64
 import json
 from urllib.parse import quote
 
@@ -79,12 +80,16 @@ async def test_keeping_binary_sibling_preserves_bytes_and_metadata(tab, carts):
         "x-riak-index-size_int": "1, 2",
         "link": '</buckets/a%2Fb/keys/c%20d>; riaktag="t"',
     }
-    terms = {
-        "x-riak-index-inside_bin": "m,  a, z\t, m",
-        "x-riak-index-ends_bin": "z ,  a",
-        "x-riak-index-empty_bin": ",  a,",
+    entry = {
+        "value_base64": base64.b64encode(bytes(range(256))).decode(),
+        "content_type": "image/png",
+        "meta": {"by": "ann"},
+        "indexes": [["size_int", "1"], ["size_int", "2"], ["empty_bin", ""]],
+        "links": [["a/b", "c d", "t"]],
+        "modified_at_ms": 1,  # so that it can have terms that only an earlier release accepted
     }
-    await tab.page.request.put(url, data=bytes(range(256)), headers=headers | terms)
+    entry["indexes"] += [["inside_bin", " a"], ["inside_bin", "Smith, John"]]
+    await tab.page.request.put(f"{url}/versions", data=entry)
     copies = f"{tab.url}/admin/copies/shop/carts/logo"
     [before] = (await (await tab.page.request.get(copies)).json())["siblings"]
     assert ["inside_bin", " a"] in before["indexes"]
@@ -101,12 +106,13 @@ async def test_keeping_binary_sibling_preserves_bytes_and_metadata(tab, carts):
     [after] = report["siblings"]
     assert sorted(after["indexes"]) == sorted(before["indexes"])
 
+    other = after | {"meta": [["by", "bob"]], "named_dot": after["named_dot"] | {"counter": 0}}
     after["meta"] = [["by", "ann, "]]  # from two header lines, the second one empty
-    await tab.can("/admin/copies/shop/carts/logo", report | {"siblings": [after, after]})
+    await tab.can("/admin/copies/shop/carts/logo", report | {"siblings": [after, other]})
     await tab.click("Refresh")
     await tab.shows("ann,")
     await tab.page.get_by_role("button", name="Keep this version…").first.click()
-    await tab.shows("X-Riak-Meta-by", "dialog .warn")
+    await tab.shows("metadata.by", "dialog .warn")
 
 
 async def test_names_and_values_are_escaped(tab):

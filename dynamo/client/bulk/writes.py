@@ -20,6 +20,7 @@ from dynamo.core.bulk.bulk import (
     json_fields_of,
     to_json,
 )
+from dynamo.core.encoding.header_values import is_valid_term
 from dynamo.core.expiry.ttl import lifetime_errors
 from dynamo.errors import BadRequest, only_stand_ins
 
@@ -72,6 +73,8 @@ async def put_many(
         encoded = with_index_entries(encode_with(value, codec), indexes)
         item = PutItem(text, binary, *json_fields_of(encoded))
         item.ttl_s = ttl_s
+        if encoded.modified_at_ms and not all(is_valid_term(term) for _, term in encoded.indexes):
+            item.modified_at_ms = encoded.modified_at_ms  # a stored term is accepted as it is
         item.context = _context_token(context)
         return name, to_json(item)
 

@@ -13,6 +13,7 @@ from typing import Final, NoReturn
 
 import click
 
+from dynamo.client.options import PutOptions
 from dynamo.client.paths import Quorum, name_bytes
 from dynamo.client.sync_client import SyncClient
 from dynamo.commands import key_options as options
@@ -24,7 +25,6 @@ from dynamo.commands.bucket_names import (
 )
 from dynamo.commands.dump_requests import KeysInConflict, ProgressLine, retry_option
 from dynamo.commands.key_options import help_examples
-from dynamo.commands.key_requests import put_options_of_flags
 from dynamo.commands.printing import as_one_line
 from dynamo.commands.transfer.destination import ImportDestination
 from dynamo.commands.transfer.exporting import may_have_default_ttl, read_spooled_values, spool_keys
@@ -246,7 +246,7 @@ def import_(
     """
     importer = partial(
         Importer,
-        options=put_options_of_flags(w, ttl_s),
+        options=PutOptions(w=w, dw=w, ttl_s=ttl_s),  # as in `put_options_of_flags`
         replaces=replace,
         retry_s=retry_s,
         pacer=ImportPacer(rate),

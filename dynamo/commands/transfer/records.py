@@ -39,6 +39,9 @@ OTHER_LAYOUT: Final = (
     "To store each record as JSON, with one of its fields as the key, pass --key FIELD"
 )
 
+_EXPORTED_AT_MS: Final = 1
+"""Marks an imported value as one that was read, so that nodes accept its index terms."""
+
 _TOMBSTONE: Final = Value(body=b"", deleted=True)
 
 # A single PUT can store more metadata than a bulk request: 256 KiB in 1,000 header lines, one of
@@ -174,7 +177,7 @@ def _sibling_of(record: Record) -> ImportedValue:
                 " record"
             )
         return ImportedValue(_TOMBSTONE)
-    value = value_from_bulk_item(record)
+    value = value_from_bulk_item(record, _EXPORTED_AT_MS)
     check_metadata(value, _HEADERS_CHARS_MAX, _HEADERS_ENTRIES_MAX)
     if has_charset_mismatch(record):  # not an error, because an older export can have such a record
         warn_of_server_warnings({"x-dynamo-warning": CHARSET_MISMATCH})

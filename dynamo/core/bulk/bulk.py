@@ -109,6 +109,7 @@ class PutItem(ValueItem):
     modified_at_ms: float | None = None
     deleted: bool | None = None
     json: Raw | UnsetType = UNSET
+    keep: list[str] | None = None
 
 
 class BulkRequestBody(Struct, Generic[_T], forbid_unknown_fields=True):

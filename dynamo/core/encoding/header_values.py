@@ -5,7 +5,7 @@ recognize its own value in a response.
 """
 
 import re
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from dynamo.errors import BadRequest
 
@@ -17,7 +17,8 @@ FIELDS_CHARS_MAX = 2**20
 # The most invalid index terms that an error lists, since each line repeats the field name.
 _WRONG_TERMS_MAX = 16
 
-_TERMS = re.compile(r",\s")
+_TERMS = re.compile(r",\s", re.ASCII)
+_ALTERED_BY_HEADERS = re.compile(r"\A\s|\s\Z|,\s", re.ASCII)
 
 
 def media_type_and_charset(content_type: str) -> str:
@@ -30,13 +31,44 @@ def media_type_and_charset(content_type: str) -> str:
     return media_type.strip()
 
 
+def is_valid_term(term: str) -> bool:
+    """Whether a term survives in a header, which HTTP trims and in which ", " separates terms."""
+    return _ALTERED_BY_HEADERS.search(term) is None
+
+
+def check_terms(entries: Iterable[tuple[str, str]]) -> None:
+    """Check the terms of new index entries. Every interface applies this rule.
+
+    Raises:
+        BadRequest: a term is invalid.
+    """
+    for field, term in entries:
+        if not is_valid_term(term):
+            raise BadRequest(
+                f"invalid term {term!r:.80} for {field!r:.80}: a term cannot begin or end with a"
+                " space, or contain a space after a comma. Remove or encode the space, or specify"
+                " several terms"
+            )
+
+
+def term_lines_of(entries: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """The header value of each index field: the inverse of `indexes_of`."""
+    terms: dict[str, list[str]] = {}
+    for field, term in entries:
+        # An empty term goes first, because HTTP would trim the separator before it.
+        listed = terms.setdefault(field, [])
+        listed.insert(len(listed) if term else 0, term)
+    return {field: ", ".join(listed) for field, listed in terms.items()}
+
+
 def indexes_of(lines: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
     """Parse index headers into (field, term) pairs; a field's terms are sorted and distinct.
 
     Raises:
         BadRequest: a field ends in neither `_bin` nor `_int`, or a term of an `_int` field is no
             integer; the text has a line for each such field, and for the first such terms. Or the
-            field names, counted once for each term, exceed `FIELDS_CHARS_MAX`.
+            field names, counted once for each term, exceed `FIELDS_CHARS_MAX`. Or a term is
+            invalid.
     """
     entries: list[tuple[str, str]] = []
     wrong: list[str] = []
@@ -59,4 +91,5 @@ def indexes_of(lines: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
             f"index names must not exceed {FIELDS_CHARS_MAX} characters in total (each name is"
             " counted once per term); use shorter names"
         )
+    check_terms(entries)
     return tuple(entries)

@@ -35,6 +35,11 @@ class ErrorCode(StrEnum):
 
     BAD_REQUEST = "bad-request", 400, "The request is malformed or invalid."
     QUORUM_TOO_LARGE = "quorum-too-large", 400, "A quorum exceeds the bucket's `n_val`."
+    TOO_MANY_SIBLINGS = (
+        "too-many-siblings",
+        400,
+        "The key's siblings would be too many or too large. Read the key, and merge them.",
+    )
     UNAUTHENTICATED = "unauthenticated", 401, "The username or password is missing or incorrect."
     PERMISSION_DENIED = "permission-denied", 403, "The user lacks a required grant."
     CROSS_SITE_REQUEST = "cross-site-request", 403, "The request's origin or `Host` is not allowed."

@@ -73,12 +73,13 @@ export interface PutOptions extends WriteOptions {
   context?: string;
   /** Write only if the key has no value. */
   ifNoneMatch?: boolean;
+  /** What to keep of the replaced values: "all", or "ttl", "indexes", "metadata" and "links". */
+  keep?: string | readonly string[];
 }
 
 export interface UpdateOptions<T> extends WriteOptions {
+  /** Keeps the key writable in a network partition. Without it, an update needs a majority. */
   merge?: Merge<T>;
-  /** Require a majority of the key's primaries, and so create no siblings in a partition. */
-  conditional?: boolean;
   /** The time after which no further attempt starts. The default is 30. */
   retryS?: number;
 }

@@ -6,6 +6,8 @@ const UNREAD_CHARS_MAX = 2 ** 24; // beyond this, a watch keeps only the names o
 const ARGUMENTS_MAX = 8192; // per call, which is far below the limit of any engine
 const LOOPBACK = /^(127(\.\d+){3}|\[::1]|(.*\.)?localhost)$/;
 const STAND_INS = "no primary of the key is reachable, so it may exist; try again later";
+const UPGRADE_NODES = "the node runs release 0.14.0; upgrade all nodes first, and then the clients";
+const NEEDS_MAJORITY = "without merge, update needs a majority of the key's primaries";
 
 export class DynamoError extends Error {
   name = "DynamoError";
@@ -142,12 +144,11 @@ function decode(entry) {
   }
 }
 
-/** The entry that stores `value`, with the attributes of the `entries` that it replaces. */
-function encode(value, indexes = {}, entries = []) {
-  const newest = entries.at(-1);
+/** The entry that stores `value`, in the format of the `newest` entry that it replaces. */
+function encode(value, indexes = {}, newest = undefined) {
   let format = value instanceof Uint8Array ? "bytes" : "json";
   if (typeof value === "string" && newest && formatOf(newest) === "text") format = "text";
-  const entry = { modified_at_ms: newest?.modified_at_ms }; // marks an entry that was read
+  const entry = { indexes: [] };
   if (format === "bytes") entry.value_base64 = toBase64(value);
   else entry.value = format === "text" ? value : stringify(value);
   if (newest && formatOf(newest) === format) {
@@ -155,10 +156,6 @@ function encode(value, indexes = {}, entries = []) {
     entry.content_encoding = newest.content_encoding;
   } else if (format === "json") entry.content_type = "application/json";
 
-  const distinct = (items) => [...new Set(items.map((item) => JSON.stringify(item)))].map(parse);
-  const inherited = (field) => distinct(entries.flatMap((old) => old[field] ?? []));
-  const replaced = Object.keys(indexes).map((name) => name.toLowerCase());
-  entry.indexes = inherited("indexes").filter(([name]) => !replaced.includes(name));
   for (const [name, terms] of Object.entries(indexes)) {
     for (const term of [terms].flat()) {
       check(
@@ -168,9 +165,14 @@ function encode(value, indexes = {}, entries = []) {
       entry.indexes.push([name, String(term)]);
     }
   }
-  entry.links = inherited("links");
-  entry.meta = Object.fromEntries(entries.flatMap((old) => Object.entries(old.meta ?? {})));
   return entry;
+}
+
+/** The `keep` parameter of an update. The node keeps each field that the write does not mention. */
+function keptBy({ ttlS, indexes = {} }) {
+  const cleared = Object.keys(indexes).filter((name) => ![indexes[name]].flat().length);
+  const kept = ttlS === undefined ? "all" : "indexes,metadata,links";
+  return [kept, ...cleared.map((name) => `-indexes.${name.toLowerCase()}`)].join(",");
 }
 
 /** Whether only stand-ins responded, and they hold neither a value nor a tombstone. */
@@ -221,7 +223,8 @@ async function errorOf(response, isWrite) {
   const document = isJson ? JSON.parse(text) : {};
   const stated = headers.get("X-Dynamo-Definite");
   const definite = !isWrite || (stated ? stated === "true" : status < 500);
-  const message = document.error ?? (text.trim().slice(0, 500) || `HTTP status ${status}`);
+  let message = document.error ?? (text.trim().slice(0, 500) || `HTTP status ${status}`);
+  if (message.includes("does not support the query parameter keep:")) message = UPGRADE_NODES;
   return new DynamoError(code, message, { status, definite });
 }
 
@@ -408,14 +411,15 @@ class Bucket {
   }
 
   async put(key, value, options = {}) {
-    checkOptions(options, { context: "string", ifNoneMatch: "boolean", ...WRITING });
-    const { context, ifNoneMatch, ttlS, indexes } = options;
+    const types = { context: "string", ifNoneMatch: "boolean", keep: "string|object", ...WRITING };
+    const { context, ifNoneMatch, keep, ttlS, indexes } = checkOptions(options, types);
+    const query = { keep: keep?.length === 0 ? undefined : keep?.toString() };
     const path = `${this.#keyPath(key)}/versions`;
     const body = stringify({ ...encode(value, indexes), context, ttl_s: ttlS });
     const headers = ifNoneMatch ? { "If-None-Match": "*" } : {};
     const support = await this.#transport.prepareWrite(this.#path);
     if (context && this.#merge && !ifNoneMatch) checkMerge(support);
-    await this.#transport.write(path, { headers, body }, support);
+    await this.#transport.write(path, { query, headers, body }, support);
   }
 
   async delete(key, options = {}) {
@@ -426,20 +430,17 @@ class Bucket {
   }
 
   async update(key, change, options = {}) {
-    checkOptions(options, {
-      merge: "function",
-      conditional: "boolean",
-      retryS: "number",
-      ...WRITING,
-    });
+    checkOptions(options, { merge: "function", retryS: "number", ...WRITING });
     check(typeof change === "function", "update needs a function that returns the new value");
     const retryMs = (options.retryS ?? 30) * 1000;
     const path = this.#keyPath(key);
     const queue = this.#updates.get(path) ?? { progressMs: 0 };
     const result = waitForTurn(queue, retryMs).then(async () => {
       const deadlineMs = now() + retryMs;
+      let attempt = {};
       for (let pauseMs = 10; ; pauseMs = Math.min(2 * pauseMs, 500)) {
-        const { value, lostRace } = await this.#tryUpdate(key, change, options);
+        attempt = await this.#tryUpdate(key, change, options, attempt.expiresMs);
+        const { value, lostRace } = attempt;
         if (!lostRace) {
           queue.progressMs = now();
           return value;
@@ -456,41 +457,42 @@ class Bucket {
     return result;
   }
 
-  async #tryUpdate(key, change, { merge = this.#merge, conditional, ttlS, indexes }) {
+  /** `expiresMs` is the earliest time at which the value that the last attempt read expires. */
+  async #tryUpdate(key, change, options, expiresMs) {
+    const { merge = this.#merge, ttlS, indexes } = options;
     const support = await this.#transport.prepareWrite(this.#path);
-    if (merge && !conditional) checkMerge(support);
-    const isMerged = Boolean(merge) && !conditional && keepsSiblings(support);
+    if (merge) checkMerge(support);
+    const isMerged = Boolean(merge) && keepsSiblings(support);
+    const explain = (error) => {
+      if (!merge && error.code === "quorum-not-met") error.message += ` (${NEEDS_MAJORITY})`;
+      throw error;
+    };
     const askedMs = now();
-    let state = await this.#read(key);
-    // A value that the stand-ins lack becomes a sibling, which the application must expect.
-    const expectsSibling = isMerged || support.conflict_policy === "siblings";
-    if (state.primaries === 0 && !state.values.length && !expectsSibling) {
-      state = await this.#read(key, "?pr=1");
-    }
+    // If `change` decides to write nothing, no condition would reveal a stale read.
+    const state = await this.#read(key, isMerged ? "" : "?sloppy_quorum=false").catch(explain);
     const found = new Found(state, merge);
+    if (!found.exists && expiresMs <= now()) return {};
     const value = await change(found.value);
     if (value === undefined && isUnknown(state)) throw new DynamoError("quorum-not-met", STAND_INS);
     if (value === undefined) return {};
 
-    const entry = { ...encode(value, indexes, found.entries), context: found.context, ttl_s: ttlS };
-    if (ttlS === undefined && found.exists) {
-      entry.ttl_s = found.ttlS ? found.ttlS - (now() - askedMs) / 1000 : 0;
-      if (found.ttlS && entry.ttl_s < 0.001) return {}; // it has expired meanwhile
-    }
-    const request = { body: stringify(entry) };
+    const entry = encode(value, indexes, found.entries.at(-1));
+    const request = { body: stringify({ ...entry, context: found.context, ttl_s: ttlS }) };
+    if (found.exists) request.query = { keep: keptBy(options) };
     if (!isMerged) {
       const etag = state.etag?.replace(/^W\//, ""); // a proxy that compresses weakens the ETag
       check(etag || !found.exists, "the read has no ETag; check that no proxy removes the header");
       request.headers = found.exists ? { "If-Match": etag } : { "If-None-Match": "*" };
-      if (!conditional) request.query = { sloppy_condition: "with_siblings" };
+      request.query = { ...request.query, sloppy_condition: false };
     }
     try {
       const path = `${this.#keyPath(key)}/versions`;
       await this.#transport.write(path, request, { ...support, url: state.url });
       return { value };
     } catch (error) {
-      if (error.status !== 412) throw error;
-      return { lostRace: error };
+      if (error.status !== 412 && error.code !== "too-many-siblings") explain(error);
+      const leftS = ttlS === undefined ? found.ttlS : undefined;
+      return { lostRace: error, expiresMs: askedMs + 1000 * (leftS ?? Infinity) };
     }
   }
 

@@ -14,6 +14,7 @@ from dynamo.core.retries.limits import ATTEMPTS_MAX
 from dynamo.core.watches.limits import KEYS_MAX as WATCHED_KEYS_MAX
 from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.parts import BASE64, TEXT, WHOLE, Json, component_ref
+from dynamo.http.openapi.schemas.bulk import KEPT_ITEM
 from dynamo.http.openapi.schemas.properties import TTL_JITTER, TTL_S
 from dynamo.http.parameters import BOOLEAN_PARAMETERS, QUORUM_PARAMETERS, SYNC_WORDS
 from dynamo.http.resources.admin import (
@@ -128,9 +129,8 @@ _QUERY: Final = (
     _query_parameter(
         "sloppy_condition",
         "Whether a conditional write uses the usual quorums instead of a majority of the primaries."
-        " It then stays available in a network partition, but each side can have a winner."
-        " `with_siblings` means `true` only in a bucket that keeps siblings.",
-        {"type": "string", "enum": ["true", "false", "with_siblings", "default"]},
+        " It then stays available in a network partition, but each side can have a winner.",
+        _TRUE_OR_FALSE,
     ),
     _query_parameter(
         "trace",
@@ -173,6 +173,14 @@ _QUERY: Final = (
         "ttl_jitter",
         "The maximum fraction by which `ttl_s` is randomly shortened or lengthened.",
         TTL_JITTER,
+    ),
+    _query_parameter(
+        "keep",
+        "The attributes that the new value keeps from the values that it replaces, separated by"
+        " commas: `ttl`, `indexes`, `metadata`, `links` or `all`. `-indexes.FIELD` and"
+        " `-metadata.NAME` exclude one field or name. With `ttl`, `ttl_s` applies only to a new"
+        " key.",
+        {"type": "string", "pattern": f"^{KEPT_ITEM}(,{KEPT_ITEM})*$"},
     ),
     _query_parameter("prefix", "Select only the keys that start with this prefix.", TEXT),
     _query_parameter("start", "The lowest key or term of a range, in either direction.", TEXT),

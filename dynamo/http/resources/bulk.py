@@ -33,7 +33,9 @@ from dynamo.core.bulk.bulk import (
     value_from_bulk_item,
 )
 from dynamo.core.encoding.codec import decode_context
+from dynamo.core.encoding.header_values import check_terms
 from dynamo.core.ids import Bucket, Key, check_key
+from dynamo.core.objects.kept_attributes import parse_keep
 from dynamo.core.objects.views import ObjectView
 from dynamo.core.quorums.replication import Replication
 from dynamo.core.support.work_units import BODY_BYTES_PER_STEP, DECODED_BYTES_PER_STEP
@@ -268,7 +270,10 @@ def object_put_of(item: PutItem, now_ms: int) -> ObjectPut:
     check_metadata(value)
     context = decode_json_context(item.context or None)  # if it is empty, nothing was read
     is_sent_back = bool(item.modified_at_ms)  # a typed client may send 0 for a new entry
-    return ObjectPut(check_key(item.name()), value, context, item.ttl_s, is_sent_back)
+    if not is_sent_back:  # releases up to 0.14.0 stored any term, and those must survive
+        check_terms(value.indexes)
+    keep = None if item.keep is None else parse_keep(item.keep)
+    return ObjectPut(check_key(item.name()), value, context, item.ttl_s, is_sent_back, keep)
 
 
 def _delete_of(item: DeleteItem, _now_ms: int) -> ObjectDelete:

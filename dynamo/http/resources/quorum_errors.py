@@ -1,6 +1,6 @@
 """Adds what the node knows about the cluster and the bucket to the error for a missed quorum."""
 
-from collections.abc import Container, Mapping
+from collections.abc import Container, Iterable, Mapping
 from contextlib import suppress
 
 from dynamo.api.api import Api
@@ -43,6 +43,14 @@ def explain_quorum_error(
     )
     if error.explanation:
         name_slow_links(api, error, target)
+
+
+def suggestible_parameters(request: HttpRequest, declared: Iterable[str]) -> set[str]:
+    """A route's parameters, without `sloppy_condition` if the request has ruled that out."""
+    given = parse_query(split_query(request.raw_path)[1])
+    if given.get("sloppy_condition", "").lower() == "false":
+        return set(declared) - {"sloppy_condition"}
+    return set(declared)
 
 
 def name_slow_links(api: Api, error: QuorumError | DeadlineExceeded, target: PathNames) -> None:

@@ -69,7 +69,7 @@ def routes() -> Iterator[HttpRoute]:
             f"storeObjects{style}",
             f"Store up to {KEYS_MAX} values. Each write succeeds or fails independently.",
             _ANSWERS,
-            (*WRITING, *EXPIRING, "as_object", *_ANY),
+            (*WRITING, *EXPIRING, "as_object", "keep", *_ANY),
             needs=(Permission.PUT,),
             tag=OBJECTS,
             body=_body("BulkPut"),

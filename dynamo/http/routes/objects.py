@@ -203,7 +203,7 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         "Store an object with POST. This is equivalent to PUT, but proxies do not retry"
         " it by default.",
         stored,
-        _STORING,
+        (*_STORING, "keep"),
         needs=(Permission.PUT,),
         tag=OBJECTS,
         body=_VALUE,
@@ -218,7 +218,7 @@ def _key_routes(style: str, path: str) -> Iterator[HttpRoute]:
         " `last_write_wins`, it also replaces newer values. Without a context, it replaces the"
         " current values, or adds a sibling if the bucket has `allow_mult=true`.",
         stored,
-        _STORING,
+        (*_STORING, "keep"),
         needs=(Permission.PUT,),
         tag=OBJECTS,
         body=_VALUE,

@@ -105,6 +105,7 @@ def routes() -> Iterator[HttpRoute]:
                 "json",
                 *EXPIRING,
                 "as_object",
+                "keep",
                 *CONDITIONAL_WRITING,
                 *RETRYING,
             ),

@@ -122,7 +122,7 @@ def test_conditional_writes_in_a_default_bucket_do_not_warn():
         async with Client(url("n1")) as client:
             bucket = client.bucket("b")
             await bucket.put("k", b"1", if_none_match=True)
-            await bucket.update("k", lambda _: b"2", conditional=True)
+            await bucket.update("k", lambda _: b"2")
             await bucket.delete("k", if_match="*")
 
     run(program)

@@ -42,7 +42,7 @@ NORMALIZED_HEADERS = (
     {"meta": (("Owner", " ann\t"), ("note", ""))},
     {"meta": (("OWNER", "ann,bob"), ("Team", "a,  b "))},
     {"indexes": (("size_int", "+007"), ("size_int", "7"), ("size_int", "-0"))},
-    {"indexes": (("Tag_bin", "b, a"), ("tag_bin", " c,\td"), ("tag_bin", ""))},
+    {"indexes": (("Tag_bin", "b,a"), ("tag_bin", "c\td,"), ("tag_bin", ""))},
     {"links": ((b"a b", b"k+/", b"t,"), (b"a b", b"k+/", b"t,"))},
 )
 """Attributes of a value that a read returns in a different form, or that HTTP has to escape."""
@@ -85,6 +85,7 @@ class Workload:
         self.updates = []
         self.called = []
         self.writes = []
+        self.refused = []
         self.lost = set()
         self.deletes = []
         self.final = EMPTY
@@ -97,13 +98,16 @@ class Workload:
         if request.is_read or not request.path.endswith("/keys/k"):
             return await send()
         log = json.loads(request.body)["log"]
-        self.writes.append((time.monotonic(), request.headers.get(VCLOCK), log))
+        write = (time.monotonic(), request.headers.get(VCLOCK), log)
+        self.writes.append(write)
         await asyncio.sleep(self.random.choice([0, 0.02, 0.15]))
         sending = asyncio.create_task(send())
         try:
             answer = await asyncio.shield(sending)
         finally:
-            await sending  # an abandoned request would race with the next update
+            if (await sending).status == 412:  # an abandoned request would race with the next one
+                self.writes.remove(write)  # the key was deleted, so its updates start over
+                self.refused.append(write)
         await asyncio.sleep(self.random.choice([0, 0.02, 0.15]))
         if self.happens("lost responses", 0.15):
             self.lost.add(log[-1])
@@ -203,13 +207,14 @@ def check_changes_are_sent_once(history):
 
 
 def check_outcomes(history):
+    assert "deletes" in history.enabled or not history.refused
     stored = set(history.final["log"]).union(*(log for _, _, log in history.deletes))
     for update in history.updates:
-        assert update.calls <= 1
+        assert update.calls <= 1 + len(history.refused)
         if update.outcome == "unknown":
             assert any(
                 log[-1] in history.lost and sent_at_s <= update.ended_at_s
-                for sent_at_s, _, log in history.writes
+                for sent_at_s, _, log in history.writes + history.refused
             ), "an update failed without a fault"
         if update.outcome == "acknowledged":
             assert stored.issuperset(update.seen["log"]), "a result is based on an unwritten value"

@@ -19,9 +19,6 @@ def bucket_with(properties):
         ({}, {"sloppy_quorum": True}, True),
         ({}, {"sloppy_quorum": True, "sloppy_condition": False}, False),
         ({"last_write_wins": True}, {"sloppy_condition": True}, True),
-        ({"allow_mult": True}, {"sloppy_condition": "with_siblings"}, False),
-        ({"allow_mult": False}, {"sloppy_condition": "with_siblings"}, False),
-        ({"last_write_wins": True}, {"sloppy_condition": "with_siblings"}, False),
     ],
 )
 def test_condition_is_sloppy_only_if_the_request_allows_it(bucket, asked, is_sloppy):

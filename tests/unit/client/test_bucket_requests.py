@@ -1,15 +1,13 @@
 """TTL and session parameters, and detection of nodes that ignore them."""
 
 import asyncio
+import time
 from http.cookies import SimpleCookie
-from types import SimpleNamespace
 
 import pytest
 
 from dynamo import Client, Session, SyncClient, UsageWarning
-from dynamo.client import buckets
 from dynamo.client.errors import Refused, Unsupported
-from dynamo.client.network import transport
 from dynamo.errors import BadRequest
 from tests.unit.client.scripted import MISSING, STORED, VCLOCK, node, says, shows
 
@@ -96,45 +94,27 @@ def lives(ttl):
     return says(200, b"v", Content_Type="a/b", X_Riak_Vclock="AQI=", X_Dynamo_TTL=ttl)
 
 
-@pytest.fixture
-def pass_time(monkeypatch):
-    """Moves the clock that the client reads, and not that of the event loop."""
-    clock = SimpleNamespace(now_s=1000.0, monotonic=lambda: clock.now_s)
-    for module in (buckets, transport):
-        monkeypatch.setattr(module, "time", clock)
-
-    def pass_time(seconds):
-        clock.now_s += seconds
-        return b"new"
-
-    return pass_time
-
-
-async def test_keep_ttl_subtracts_elapsed_time(pass_time):
-    def slow(seconds, answer):
-        return lambda request: pass_time(seconds) and answer(request)
-
-    script = slow(1, lives("60.000")), slow(70, says(503, X_Dynamo_Definite="true")), EXPIRES
-    async with node(*script) as one:
-        urls = [one.url, one.url.replace("127.0.0.1", "localhost")]
-        async with Client(urls, direct=False) as client:
-            await client.bucket("b").update("k", lambda _: pass_time(9), keep_ttl=True, ttl_s=99)
-    sent = [(put.query.getall("ttl_s"), put.query["ttl_jitter"]) for put in one.requests[1:]]
-    assert sent == [(["50.000"], "0"), (["0.001"], "0")]
-
-
-@pytest.mark.parametrize(("ttl", "change_s"), [("5.000", 6), ("0.000", 0)])
-async def test_keep_ttl_skips_write_if_value_expires_during_update(pass_time, ttl, change_s):
-    async with node(lives(ttl)) as one, Client([one.url]) as client:
-        written = await client.bucket("b").update("k", lambda _: pass_time(change_s), keep_ttl=True)
-    assert (written, len(one.requests)) == (None, 1)
-
-
-@pytest.mark.parametrize(("read", "sent"), [(shows(), "0"), (MISSING, "60")])
-async def test_keep_ttl_applies_given_ttl_only_to_new_key(read, sent):
+@pytest.mark.parametrize(
+    ("read", "keep"), [(lives("5.000"), "ttl,indexes,metadata,links"), (MISSING, None)]
+)
+async def test_update_leaves_the_expiry_of_an_existing_value_to_the_node(read, keep):
     async with node(read, EXPIRES) as one, Client([one.url]) as client:
         await client.bucket("b").update("k", lambda _: b"", keep_ttl=True, ttl_s=60)
-    assert one.requests[1].query.getall("ttl_s") == [sent]
+    query = one.requests[1].query
+    assert (query.getall("ttl_s"), query.get("keep")) == (["60"], keep)
+
+
+async def test_update_returns_none_if_value_expires_meanwhile():
+    async with node(lives("0.001"), says(412), MISSING) as one, Client([one.url]) as client:
+        assert await client.bucket("b").update("k", lambda _: time.sleep(0.002) or b"new") is None
+    assert len(one.requests) == 3
+
+
+async def test_update_names_the_upgrade_order_to_a_node_without_keep():
+    old = says(400, b"this endpoint does not support the query parameter keep: it accepts only w")
+    async with node(lives("5.000"), old) as one, Client([one.url]) as client:
+        with pytest.raises(Refused, match="upgrade all nodes first"):
+            await client.bucket("b").update("k", lambda _: b"new")
 
 
 WARNED_LISTING = says(

@@ -121,28 +121,43 @@ async def test_conditional_write_does_not_fail_over_after_disconnect():
         assert not two.requests
 
 
-@pytest.mark.parametrize(("conditional", "etag"), [(None, '"tag1"'), (False, None)])
-async def test_update_retries_with_current_value_after_conflict(conditional, etag):
-    async with node(holds(1), STALE, holds(5), STORED) as one, Client([one.url]) as client:
+@pytest.mark.parametrize("refusal", [STALE, says(400, X_Dynamo_Error="too-many-siblings")])
+async def test_update_retries_with_current_value_after_conflict(refusal):
+    async with node(holds(1), refusal, holds(5), STORED) as one, Client([one.url]) as client:
         bucket = client.bucket("b", codec=JSON)
-        assert await bucket.update("k", increment, conditional=conditional) == 6
+        assert await bucket.update("k", increment) == 6
     assert written(one) == [2, 6]
-    assert conditions_of(one.requests[1]) == [etag, None, "AQI="]
+    assert conditions_of(one.requests[1]) == ['"tag1"', None, "AQI="]
     assert len(one.requests) == 4
 
 
 @pytest.mark.parametrize("etag", [{}, {"ETag": 'W/"tag"'}], ids=["removed", "weakened"])
-async def test_update_sends_only_its_context_if_proxy_has_changed_etag(etag):
+async def test_update_makes_its_context_the_condition_if_proxy_has_changed_etag(etag):
     read = says(200, b"1", Content_Type="application/json", X_Riak_Vclock="AQI=", **etag)
     async with node(read, STORED) as one, Client([one.url]) as client:
         assert await client.bucket("b", codec=JSON).update("k", increment) == 2
     assert conditions_of(one.requests[1]) == [None, None, "AQI="]
+    assert one.requests[1].headers["X-Riak-If-Not-Modified"] == "AQI="
+
+
+@pytest.mark.parametrize("option", ["conditional", "sloppy_condition"])
+async def test_update_explains_a_removed_option(option):
+    async with node(holds(1)) as one, Client([one.url]) as client:
+        with pytest.raises(TypeError, match="resolver"):
+            await client.bucket("b", codec=JSON).update("k", increment, **{option: True})
+
+
+async def test_update_with_resolver_has_no_condition_if_user_may_not_read_properties():
+    support = says(200, b'{"consistent": false, "conflict_policy": "siblings"}')
+    async with node(holds(1), says(403), support, STORED) as one, Client([one.url]) as client:
+        assert await client.bucket("b", codec=JSON, resolve=max).update("k", increment) == 2
+    assert conditions_of(one.requests[-1]) == [None, None, "AQI="]
 
 
 async def test_sync_client_update_retries():
     def update(url):
         with SyncClient([url]) as client:
-            return client.bucket("b", codec=JSON).update("k", increment, conditional=True)
+            return client.bucket("b", codec=JSON).update("k", increment)
 
     async with node(MISSING, STALE, holds(5), STORED) as one:
         assert await asyncio.to_thread(update, one.url) == 6
@@ -223,7 +238,7 @@ async def test_unresolved_outcome_raises_indefinite_error(script):
 async def test_write_that_could_apply_twice_is_not_repeated(script):
     async with node(*script) as one, Client([one.url]) as client:
         with pytest.raises(Lost) as caught:
-            await client.bucket("b", codec=JSON).update("k", increment, conditional=True)
+            await client.bucket("b", codec=JSON).update("k", increment)
     assert not caught.value.definite
     assert len(written(one)) == 1
 

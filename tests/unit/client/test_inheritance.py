@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from dynamo import JSON, TEXT, BadRequest, Client, Codec, Found, Value
+from dynamo import JSON, TEXT, Client, Codec, Found, Value
 from dynamo.client.codecs import NO_CODEC
 from dynamo.client.inheritance import Inheritance
 from tests.unit.client.scripted import STORED, node, says
@@ -38,12 +38,6 @@ def test_update_preserves_all_attributes_except_body(codec, changed):
 
 def test_explicit_value_object_inherits_no_attributes():
     assert updated(JSON, Value(body=b"2"), DESCRIBED) == Value(body=b"2")
-
-
-def test_metadata_that_cannot_be_sent_is_not_dropped():
-    stored = Value(body=b"1", meta=(("latin", "\udce9"), ("id", "7")))
-    with pytest.raises(BadRequest, match="'latin'"):
-        updated(JSON, 2, stored)
 
 
 def test_charset_describes_the_new_body():
@@ -79,13 +73,13 @@ def test_attributes_set_by_custom_codec_are_not_inherited():
     assert value.meta == (("author", "ann"),)
 
 
-async def test_update_sends_the_inherited_attributes():
+async def test_update_sends_the_format_and_leaves_other_attributes_to_the_node():
     link = '</buckets/books/keys/b1>; riaktag="about"'
     headers = {"Content-Type": "a/b", "Content-Encoding": "x", "X-Riak-Meta-A": "b", "Link": link}
     stored = says(200, b"1", X_Riak_Vclock="AQI=", **headers)
     async with node(stored, STORED) as one, Client(one.url) as client:
         await client.bucket("b").update("k", lambda _: b"2")
-    assert {name: one.requests[1].headers.get(name) for name in headers} == headers
+    assert [one.requests[1].headers.get(name) for name in headers] == ["a/b", "x", None, None]
 
 
 def test_deflate_encoding_is_kept_only_for_a_compressed_body():

@@ -143,11 +143,11 @@ async def test_key_is_never_dropped_after_an_unknown_outcome():
     assert all(sent(server))
 
 
-async def test_retry_of_update_repeats_the_kept_ttl():
+async def test_retry_of_update_keeps_the_same_attributes():
     found = says(200, b"v", X_Riak_Vclock="AQI=", X_Dynamo_TTL="600")
     async with scripted(found, reports(), UNKNOWN, STORED) as (server, bucket):
         await bucket.update("k", lambda _: b"w", keep_ttl=True)
-    first, second = (one.query["ttl_s"] for one in server.requests[2:])
+    first, second = (one.query["keep"] for one in server.requests[2:])
     assert first == second
 
 

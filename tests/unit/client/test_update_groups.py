@@ -118,7 +118,7 @@ async def test_read_is_not_passed_on_after_a_write_by_the_same_client(store):
     assert await finish(start([skip, skip, increment], bucket)) == [None, None, 11]
 
 
-@pytest.mark.parametrize("options", [{"w": 3}, {"r": 3}, {"ttl_s": 0}, {"conditional": True}])
+@pytest.mark.parametrize("options", [{"w": 3}, {"r": 3}, {"ttl_s": 0}, {"keep_ttl": False}])
 async def test_updates_with_different_options_share_nothing(store, options):
     bucket = counters()
     await finish(start([increment] * 2, bucket) + start([increment], bucket, **options))

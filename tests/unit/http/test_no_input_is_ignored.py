@@ -39,6 +39,7 @@ PROBES = {
     **dict.fromkeys(("timeout", "timeout_s", "keys_max", "quorum", "pagination_sort"), "invalid"),
     **dict.fromkeys(("ttl_jitter", "max_results", "allow_partial", "allow_unknown"), "invalid"),
     **dict.fromkeys(("as_object", "sloppy_condition", "json", "reverse", "index"), "invalid"),
+    "keep": "invalid",
     "start": "z",
     "end": "a",
     "sync_on_write": "all",

@@ -33,24 +33,39 @@ export function metadataOf({ content_encoding, meta, indexes, links }) {
   ];
 }
 
-/** The request headers that preserve a sibling's metadata. */
-function headersOf(sibling) {
-  const indexes = [...Map.groupBy(sibling.indexes, ([field]) => field)].map(([field, entries]) => [
-    field,
-    termLine(entries.map(([, term]) => term)),
-  ]);
-  return metadataOf({ ...sibling, indexes });
+/** The headers of `values`, by the name that their attribute has in the `keep` parameter. */
+function attributesOf(values) {
+  const headers = values.flatMap((value) => metadataOf({ ...value, content_encoding: "" }));
+  const nameOf = ([header]) =>
+    header
+      .replace(/^X-Riak-Meta-/, "metadata.")
+      .replace(/^X-Riak-Index-/, "indexes.")
+      .replace(/^Link$/, "links");
+  return Map.groupBy(new Map(headers.map((pair) => [pair.join(": "), pair])).values(), nameOf);
 }
 
+const isAlteredByHeaders = ([name, text]) =>
+  /^[ \t]|[ \t]$/.test(text) || (name.startsWith("X-Riak-Index-") && /,[ \t]/.test(text));
+
 /**
- * Join the terms of one index into a header value. HTTP trims header values, so terms without outer
- * whitespace go first and last. This may repeat a term, which the node deduplicates.
+ * The node keeps the attributes of the `replaced` values. This returns the headers and the items of
+ * `keep` for what the user has `chosen` differently, for example by picking one sibling.
  */
-function termLine(terms) {
-  if (terms.length === 1) return terms[0];
-  const first = terms.find((term) => !/^[ \t]/.test(term)) ?? terms[0];
-  const last = terms.findLast((term) => /[^ \t]$/.test(term)) ?? terms.at(-1);
-  return [first, ...terms.filter((term) => term !== first && term !== last), last].join(", ");
+function overrides(replaced, chosen) {
+  const [before, after] = [attributesOf(replaced), attributesOf([chosen])];
+  const textsOf = (headers = []) => JSON.stringify(headers.map(([, text]) => text).sort());
+  const changed = [...new Set([...before.keys(), ...after.keys()])].filter(
+    (name) => textsOf(before.get(name)) !== textsOf(after.get(name)),
+  );
+  // A header would alter such an entry, so the node keeps the entries of all siblings instead.
+  const unsendable = changed.filter((name) => after.get(name)?.some(isAlteredByHeaders));
+  const headers = changed
+    .filter((name) => !unsendable.includes(name))
+    .flatMap((name) => after.get(name) ?? [])
+    .sort(([, a], [, b]) => Boolean(a) - Boolean(b)); // HTTP would trim an empty term at the end
+  const removed = changed.filter((name) => !after.has(name) && name !== "links");
+  const kept = ["indexes", "metadata", ...(changed.includes("links") ? [] : ["links"])];
+  return { headers, unsendable, keep: [...kept, ...removed.map((name) => `-${name}`)] };
 }
 
 /** The metadata of all `sources`. If they disagree about a name in `meta`, the first one wins. */
@@ -92,6 +107,8 @@ export const secondsLeft = (values) =>
 
 export const ttlQuery = (ttlS) => `ttl_s=${ttlS === Infinity ? 0 : ttlS}&ttl_jitter=0`;
 
+const keepQuery = (items) => `keep=${items.map(encodeURIComponent).join(",")}`;
+
 /**
  * Confirm, then store `body`, which is text or the bytes of the first of `sources`. The new value
  * has the metadata of all `sources`, and their latest expiry unless `ttlS` is given.
@@ -113,13 +130,20 @@ export function confirmStore(target, { body, type, sources, ttlS, isOutdated }) 
     const isText = typeof body === "string";
     const content_encoding = isText ? "" : sources[0].content_encoding;
     const metadata = { ...mergedMetadata(current), content_encoding };
-    const copied = headersOf(metadata);
-    const trimmed = copied.filter(([, text]) => /^[ \t]|[ \t]$/.test(text)).map(([name]) => name);
-    const headers = [["Content-Type", type], ...copied].map(([name, one]) => [name, asHeader(one)]);
+    const { headers: given, unsendable, keep } = overrides(now.replaced, metadata);
+    const format = metadataOf({ content_encoding, meta: [], indexes: [], links: [] });
+    const headers = [["Content-Type", type], ...format, ...given].map(([name, one]) => [
+      name,
+      asHeader(one),
+    ]);
+    // An expiry is sent only if the user has entered one, or has picked one sibling's.
+    const isSource = (value) => sources.some((source) => dotOf(source) === dotOf(value));
+    const keepsTtl = ttlS == null && now.replaced.length > 0 && now.replaced.every(isSource);
     const lines = isText ? linesOf(body, type) : [];
     const others = now.replaced.filter((value) => isText || dotOf(value) !== dotOf(sources[0]));
     const query = [
-      ...(leftS === null ? [] : [ttlQuery(leftS)]),
+      ...(leftS === null || keepsTtl ? [] : [ttlQuery(leftS)]),
+      ...(now.replaced.length ? [keepQuery(keepsTtl ? ["ttl", ...keep] : keep)] : []),
       ...(target.name.bucket_type === "redis" ? ["as_object=true"] : []),
     ];
     const isGone = !isCreation && !now.replaced.length && !now.unseen.length;
@@ -130,9 +154,9 @@ export function confirmStore(target, { body, type, sources, ttlS, isOutdated }) 
             "The key has changed since you started editing. Storing this value may undo that change.",
           ),
         isGone && warning("The key no longer exists, so this creates it again."),
-        trimmed.length > 0 &&
+        unsendable.length > 0 &&
           warning(
-            `${listed(trimmed)} will change, because browsers trim leading and trailing whitespace from headers.`,
+            `${listed(unsendable)} cannot be sent in a header, and will have the entries of the replaced values instead.`,
           ),
         expiryNote(leftS, ttlS == null, now),
         now.replaced.length > 0 && losses(discarded(others, lines, metadata, type)),

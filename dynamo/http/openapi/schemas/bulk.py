@@ -20,6 +20,9 @@ from dynamo.http.openapi.parts import (
 )
 from dynamo.http.openapi.schemas.properties import TTL_S
 
+KEPT_ITEM: Final = r"(all|ttl|indexes|metadata|links|-(indexes|metadata)\.[^,]+)"
+"""The pattern of one item of `keep`."""
+
 _MEANINGS: Final = {
     "key_base64": "The key in base64. Use it instead of `key` for binary keys.",
     "value": "The value, if it is valid UTF-8.",
@@ -45,6 +48,10 @@ _MEANINGS: Final = {
     "ttl_s": (
         "The number of seconds until the value expires, or 0 if it never does. If a write omits it,"
         " the bucket's default TTL applies. The result of a write omits it instead of reporting 0."
+    ),
+    "keep": (
+        "The attributes to keep from the values that the write replaces, with the items of the"
+        " query parameter `keep`, which it overrides."
     ),
     "modified_at_ms": "When the value was written, in milliseconds since the Unix epoch.",
     "status": ("The HTTP status that a request for this key alone would have returned."),
@@ -116,6 +123,7 @@ _PUT: Final = _struct_schema(
     "A key and its value. An entry with a `modified_at_ms` other than 0 was read, so the bucket's"
     " jitter does not apply to its `ttl_s`. `deleted` must not be true.",
     ttl_s=TTL_S,
+    keep=array_schema({**TEXT, "pattern": f"^{KEPT_ITEM}$"}),
     deleted={"type": "boolean", "enum": [False]},
 )
 _ERROR: Final = _struct_schema(JsonError, "An error.", "code", "error", "definite")

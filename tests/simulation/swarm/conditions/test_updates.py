@@ -40,7 +40,7 @@ def with_buckets(seed, count, bucket_type, program):
 def test_concurrent_updates_of_one_key_are_not_lost(bucket_type, updates):
     async def count(bucket):
         for _ in range(updates):
-            await bucket.update("k", lambda n: (n or 0) + 1, conditional=bucket_type == "ordinary")
+            await bucket.update("k", lambda n: (n or 0) + 1)
 
     async def program(_world, buckets):
         await asyncio.gather(*map(count, buckets))

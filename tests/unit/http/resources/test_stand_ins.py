@@ -167,7 +167,7 @@ async def test_precautionary_delete_does_not_report_a_value(python_client):
 async def test_writes_that_could_hide_a_value_are_not_applied(python_client):
     bucket = python_client.bucket("b", codec=TEXT)
     create = bucket.put("k", "x", if_none_match=True, sloppy_condition=True)
-    for write in (bucket.update("k", pytest.fail), create):
+    for write in (bucket.update("k", pytest.fail, sloppy_quorum=True), create):
         with pytest.raises(QuorumError) as refused:
             await write
         assert (refused.value.what, refused.value.definite) == ("PR", True)
@@ -178,30 +178,35 @@ async def test_writes_that_could_hide_a_value_are_not_applied(python_client):
 
 async def test_condition_names_its_majority_and_the_way_to_give_it_up(python_client):
     bucket = python_client.bucket("b", bucket_type="multi", codec=TEXT)
-    for write in (
-        bucket.put("k", "x", if_none_match=True),
-        bucket.update("k", str, conditional=True),
-    ):
-        with pytest.raises(QuorumError, match=r"majority.*sloppy_condition=true") as refused:
-            await write
-        assert refused.value.definite
-
-
-async def test_update_needs_a_majority_if_the_bucket_would_discard_a_second_winner(python_client):
-    bucket = python_client.bucket("b", bucket_type="lww", codec=TEXT)
-    await bucket.put_returning("k", "x")
-    with pytest.raises(QuorumError, match="majority") as refused:
-        await bucket.update("k", str.upper)
+    with pytest.raises(QuorumError, match=r"majority.*sloppy_condition=true") as refused:
+        await bucket.put("k", "x", if_none_match=True)
     assert refused.value.definite
-    assert await bucket.update("k", str.upper, sloppy_condition=True) == "X"
 
 
-async def test_update_succeeds_if_bucket_allows_siblings_or_value_exists(python_client):
-    assert (
-        await python_client.bucket("b", bucket_type="multi", codec=TEXT).update("k", str) == "None"
-    )
-    await (bucket := python_client.bucket("b", codec=TEXT)).put_returning("k", "x")
-    assert await bucket.update("k", str.upper) == "X"
+@pytest.mark.parametrize("options", [{}, {"sloppy_quorum": True}])
+@pytest.mark.parametrize("bucket_type", ["default", "multi", "lww"])
+async def test_update_without_resolver_needs_a_majority(python_client, bucket_type, options):
+    bucket = python_client.bucket("b", bucket_type=bucket_type, codec=TEXT)
+    await bucket.put_returning("k", "x")
+    with pytest.raises(QuorumError, match="pass resolve=") as refused:
+        await bucket.update("k", str.upper, **options)
+    assert refused.value.definite
+    assert "sloppy_condition" not in refused.value.explanation
+    assert (await bucket.get("k")).value == "x"
+
+
+async def test_update_without_resolver_does_not_decide_on_a_value_from_stand_ins(python_client):
+    bucket = python_client.bucket("b", codec=TEXT)
+    await bucket.put_returning("k", "x")
+    with pytest.raises(QuorumError):
+        await bucket.update("k", pytest.fail)
+
+
+@pytest.mark.parametrize("bucket_type", ["default", "multi"])
+async def test_update_with_resolver_needs_no_primary(python_client, bucket_type):
+    bucket = python_client.bucket("b", bucket_type=bucket_type, codec=TEXT, resolve=max)
+    assert await bucket.update("k", str) == "None"
+    assert await bucket.update("k", str.upper) == "NONE"
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,87 @@
+"""Tells a node which attributes an update changes, so that the node keeps all others. Pure.
+
+Attributes are never sent back as they were read: headers can alter a stored index term, and only
+the node knows of a concurrent touch.
+"""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+from dynamo.core.values import Value
+
+_LINKS = "links"
+
+
+class Revision(NamedTuple):
+    """The result of an update's function.
+
+    Attributes:
+        value: what a read is expected to return after the write.
+        changed: the attributes that the update sets or removes, named as in `attributes_of`.
+    """
+
+    value: Value
+    changed: frozenset[str] = frozenset()
+
+    def after(self, earlier: "Revision") -> "Revision":
+        """Combine this revision with the unwritten one on which it is based."""
+        return Revision(self.value, self.changed | earlier.changed)
+
+    def as_put(self, *, keep_ttl: bool) -> tuple[Value, str]:
+        """The value to send in place of an existing one, and the `keep` parameter."""
+        value = self.value
+        changed = self.changed
+        kept = ["ttl"] if keep_ttl else []
+        kept += ["indexes", "metadata"] if _LINKS in changed else ["indexes", "metadata", _LINKS]
+        if changed:
+            removed = changed - attributes_of([value]).keys() - {_LINKS}
+            kept += [f"-{name}" for name in sorted(removed)]
+        if _has_attributes(value):
+            value = replace(
+                value,
+                meta=tuple(entry for entry in value.meta if _meta_name(entry[0]) in changed),
+                indexes=tuple(entry for entry in value.indexes if index_name(entry[0]) in changed),
+                links=value.links if _LINKS in changed else (),
+            )
+        return value, ",".join(kept)
+
+
+def revise(siblings: Sequence[Value], value: Value, explicit: Iterable[str] = ()) -> Revision:
+    """Compare `value` with the `siblings` that it replaces.
+
+    The `explicit` attributes count as changed even if they are equal, since a concurrent update may
+    have given them another value.
+    """
+    changed = set(explicit)
+    if any(map(_has_attributes, (value, *siblings))):
+        old = attributes_of(siblings)
+        new = attributes_of([value])
+        changed.update(name for name in old.keys() | new.keys() if old.get(name) != new.get(name))
+    return Revision(value, frozenset(changed))
+
+
+def attributes_of(values: Iterable[Value]) -> dict[str, set[object]]:
+    """The entries of `values` by attribute: `indexes.FIELD`, `metadata.NAME` or `links`."""
+    attributes: dict[str, set[object]] = {}
+    for value in values:
+        for field, term in value.indexes:
+            attributes.setdefault(index_name(field), set()).add(term)
+        for name, text in value.meta:
+            attributes.setdefault(_meta_name(name), set()).add(text)
+        if value.links:
+            attributes.setdefault(_LINKS, set()).update(value.links)
+    return attributes
+
+
+def index_name(field: str) -> str:
+    """The name of an index field as an attribute."""
+    return f"indexes.{field.lower()}"
+
+
+def _meta_name(name: str) -> str:
+    return f"metadata.{name.lower()}"
+
+
+def _has_attributes(value: Value) -> bool:
+    return bool(value.meta or value.indexes or value.links)
