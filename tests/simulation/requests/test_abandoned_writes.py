@@ -120,6 +120,12 @@ def test_pipelined_put_does_not_start_after_a_late_close():
     assert values_after_abandoning(request, 0.15, "PUT") == ["new"]
 
 
+@pytest.mark.parametrize("write", ["put", "delete"])
+def test_write_that_is_abandoned_while_it_is_forwarded_spares_a_later_put(write):
+    request = encode(*WRITES[write])
+    assert values_after_abandoning(request, FORWARDED_S, "PUT", is_primary=False) == ["new"]
+
+
 @pytest.mark.parametrize(("write", "values"), [("put", ["late"]), ("delete", [])])
 def test_half_closed_client_is_served_over_slow_links(write, values):
     async def scenario(node):
@@ -155,6 +161,13 @@ REMOVED_RULES = {
         lambda *_: None,
         lambda: values_after_abandoning(encode(*WRITES["delete"]), 0, "PUT"),
         [],
+    ),
+    "dynamo.core.objects.late_writes.OVERTAKEN_MS_MIN": (
+        60_000,
+        lambda: values_after_abandoning(
+            encode(*WRITES["put"]), FORWARDED_S, "PUT", is_primary=False
+        ),
+        ["late"],
     ),
 }
 
