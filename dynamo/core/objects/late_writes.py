@@ -14,9 +14,10 @@ Both functions compare cluster times, so they miss a write that follows within t
 
 from typing import Final
 
-from dynamo.core.encoding.codec import write_and_expiry_times
+from dynamo.core.conditional_order import cut_off_entry
+from dynamo.core.encoding.codec import provenance_of, write_and_expiry_times
 from dynamo.core.expiry.expiry_times import context_covering_dots
-from dynamo.core.ids import Dot
+from dynamo.core.ids import Actor, Dot
 from dynamo.core.versioning.siblings import Context, Siblings, join_contexts
 from dynamo.errors import Overloaded
 
@@ -62,3 +63,11 @@ def context_sparing_later_writes(held: Siblings, value: bytes, context: Context)
         return None
     earlier = {dot for dot, _ in held.dots()} - later
     return join_contexts(context, context_covering_dots(held, earlier))
+
+
+def with_spared_conditional_writes(state: Siblings, actor: Actor) -> Siblings:
+    """Keep the overtaken overwrite that `actor` has just made from superseding what it spared."""
+    if not any(provenance_of(value).yields_to_overwrites for _, value in state.dots()):
+        return state
+    counter, _ = state.entries[actor]
+    return state.supersede(dict([cut_off_entry(Dot(actor, counter))]))

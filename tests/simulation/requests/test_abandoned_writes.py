@@ -24,6 +24,8 @@ OPTIONS = WorldOptions(nodes=5, partitions=8, weather=LatencyProfile(spike_share
 BUCKET = "/buckets/b"
 PATH = f"{BUCKET}/keys/k"
 SLOW_S = 0.3
+SENT_S = 0.35
+"""By this time a slow primary has sent the write to its peers, where it has not arrived yet."""
 FORWARDED_S = 0.8
 """By this time a slow node has read the key and forwarded the write, which has not arrived yet."""
 TEXT = "Content-Type: text/plain"
@@ -64,7 +66,8 @@ class SlowNode:
         return HttpClient(*await asyncio.open_connection(self._slow, HTTP_PORT))
 
     async def write_elsewhere(self, method, body=b""):
-        response = await send(self._other, method, PATH, body=body)
+        headers = {"If-Match": "*"} if method == "POST" else {}  # POST stands for an update
+        response = await send(self._other, method, PATH, headers, body)
         assert response.status in (204, 404), response
 
     async def final_values(self):
@@ -98,7 +101,7 @@ def values_after_abandoning(request, patience_s, later, *, exists=True, is_prima
             client.writer.write(request)
             await asyncio.sleep(patience_s)
         await asyncio.sleep(0.01)
-        await node.write_elsewhere(later, b"<new>" if later == "PUT" else b"")
+        await node.write_elsewhere(later, b"" if later == "DELETE" else b"<new>")
         return await node.final_values()
 
     return run(scenario, is_primary=is_primary)
@@ -113,6 +116,12 @@ def test_write_that_is_abandoned_during_its_read_spares_a_later_put(write, patie
 def test_abandoned_put_does_not_undo_a_later_delete(patience_s, exists):
     request = encode(*WRITES["put"])
     assert values_after_abandoning(request, patience_s, "DELETE", exists=exists) == []
+
+
+@pytest.mark.parametrize(("patience_s", "is_primary"), [(SENT_S, True), (FORWARDED_S, False)])
+def test_put_that_is_abandoned_in_flight_does_not_supersede_a_later_update(patience_s, is_primary):
+    request = encode(*WRITES["put"])
+    assert "new" in values_after_abandoning(request, patience_s, "POST", is_primary=is_primary)
 
 
 def test_pipelined_put_does_not_start_after_a_late_close():
@@ -147,6 +156,18 @@ def test_abandoned_touch_does_not_expire_a_later_put():
 
 
 REMOVED_RULES = {
+    "dynamo.node.requests.writes.put.PutSteps.mark_if_abandoned": (
+        lambda *_: None,
+        lambda: values_after_abandoning(encode(*WRITES["put"]), SENT_S, "POST"),
+        ["late"],
+    ),
+    "dynamo.node.requests.writes.version_generator.with_spared_conditional_writes": (
+        lambda state, _: state,
+        lambda: values_after_abandoning(
+            encode(*WRITES["put"]), FORWARDED_S, "POST", is_primary=False
+        ),
+        ["late"],
+    ),
     "dynamo.http.server.input_ages.PERIOD_S": (
         1000,
         lambda: values_after_abandoning(encode(*WRITES["put"]), 0.15, "DELETE", exists=False),

@@ -1,4 +1,4 @@
-"""Records that an overwrite has missed its majority (rule 5 in `core/objects/overwrites.py`).
+"""Records that an overwrite was cancelled or has missed its majority (`overwrites.py`, rule 5).
 
 The overwrite's value is already on its way, and a stored value never changes. So the coordinator
 sends the same state again, with one more clock entry. The client does not wait for that.
@@ -28,13 +28,20 @@ def mark_if_cut_off(ctx: NodeContext, writer: Writer, request: AnyWriteRequest, 
     for primaries in write.route.preference.replica_sets:
         if len(write.stored_by.intersection(primaries)) >= majority(len(primaries)):
             return
+    send_mark(ctx, writer, request, dot, acks=max(write.acks, 1))
+
+
+def send_mark(
+    ctx: NodeContext, writer: Writer, request: AnyWriteRequest, dot: Dot, *, acks: int
+) -> None:
+    """Mark the overwrite with this dot on all nodes of its route, and on at least `acks` nodes."""
     until_s = request.attempt.sends_until_s
     marked = decode_siblings(request.attempt.written).supersede(dict([cut_off_entry(dot)]))
     again = replace(
         request,
         deadline_s=until_s,
         trace=None,
-        write=replace_fields(request.write, w=max(write.acks, 1), pw=0, dw=0, preferred_acks=0),
+        write=replace_fields(request.write, w=acks, pw=0, dw=0, preferred_acks=0),
         attempt=WriteAttempt(sends_until_s=until_s, written=encode_siblings(marked)),
     )
     with suppress(Overloaded):
