@@ -10,6 +10,7 @@ A write takes an `attempt` if it is retryable. The caller checks that its bucket
 """
 
 from dynamo.api.objects.deletes import ObjectDeletes
+from dynamo.api.objects.leases import ObjectLeases
 from dynamo.api.objects.puts import ObjectPuts
 from dynamo.api.objects.results import NO_VALUE_FOUND, REDUCED_DURABILITY, PutResult
 from dynamo.node.requests.scope import RequestScope
@@ -27,7 +28,7 @@ __all__ = [
 ]
 
 
-class ObjectService(ObjectPuts, ObjectDeletes):
+class ObjectService(ObjectPuts, ObjectDeletes, ObjectLeases):
     """Requests for objects. Nothing happens until their results are awaited.
 
     All raise `UnknownBucketType`, `QuorumTooLarge`, and what `Coordinator` raises.

@@ -239,7 +239,7 @@ class ObjectReads:
                 request.state, request.conflicts, lambda: last_ms, key_hash=key_hash
             )
         may_mislead = view.expired or request.conflicts in _WITHOUT_SIBLINGS
-        if not view.exists and view.values and may_mislead:
+        if not view.exists and (may_mislead if view.values else view.has_lease):
             properties = self._properties(*request.key[:2])
             if self.level >= CAUSAL_DEFAULT_LEVEL and not properties.consistent:
                 view = structs.replace(view, context=mark_as_miss(view.context))

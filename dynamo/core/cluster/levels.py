@@ -46,6 +46,9 @@ ORDERED_CONDITIONS_LEVEL: Final = 14
 KEPT_ATTRIBUTES_LEVEL: Final = 14
 """From this level, a write's coordinator keeps attributes, and a kept expiry follows touches."""
 
+LEASES_LEVEL: Final = 14
+"""From this level, every node knows that a delete must replace a lease."""
+
 TRANSACTIONS_LEVEL: Final = 14
 """From this level, commands on several keys of an ordered database are atomic."""
 

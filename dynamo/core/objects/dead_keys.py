@@ -21,6 +21,7 @@ from dynamo.core.encoding.codec import (
     with_stamp_and_version,
 )
 from dynamo.core.expiry.expiry_times import NEVER_MS
+from dynamo.core.objects.leases import LEASE_MS, leased_at_ms
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import EXPIRED_TYPE, Value, is_reclaimed
 from dynamo.core.versioning.siblings import Siblings
@@ -69,11 +70,22 @@ def is_dead(encoded: bytes, now_ms: int) -> bool:
 def is_collectable(encoded: bytes, now_ms: int) -> bool:
     """Whether a key may be purged: it is deleted or expired, and its deletes are old enough.
 
-    A recent delete must stay, since it may still cancel a concurrent creation of the key.
+    A recent delete must stay, since it may still cancel a concurrent creation of the key. So must a
+    recent lease, whose load may still be running.
     """
     if (at_ms := single_value_death_ms(encoded)) is not None:
         return at_ms <= now_ms or not at_ms
-    return is_dead(encoded, now_ms) and cancels_writes_until_ms(encoded) < max(now_ms, 0)
+    if not is_dead(encoded, now_ms):
+        return False
+    return max(cancels_writes_until_ms(encoded), _leased_until_ms(encoded)) < max(now_ms, 0)
+
+
+def _leased_until_ms(encoded: bytes) -> int:
+    try:
+        at_ms = leased_at_ms(decode_siblings(encoded))
+    except CodecError:
+        return -1
+    return -1 if at_ms is None else at_ms + LEASE_MS
 
 
 def cancels_writes_until_ms(encoded: bytes) -> int:

@@ -4,6 +4,10 @@ from enum import Enum, auto
 
 from msgspec import Struct
 
+from dynamo.core.objects.conflicts import has_non_tombstone_value
+from dynamo.core.objects.leases import leased_at_ms
+from dynamo.core.versioning.siblings import Siblings
+
 
 class DeleteAction(Enum):
     """What a delete does. `UPDATE_OR_TOMBSTONE` stores a tombstone if its update has no effect."""
@@ -21,6 +25,7 @@ class DeleteFindings(Struct, kw_only=True):
     Attributes:
         has_target: the client sent a context, or the read found a value. An expired value counts,
             because it may be alive by another node's clock, or through a TTL extension in flight.
+            So does a lease (`leases.py`).
         may_exist: the read cannot rule out a value on other nodes, and a tombstone would supersede
             that value by its timestamp.
         holds_datatype: the read found a data type.
@@ -49,6 +54,15 @@ class DeletePolicy(Struct, frozen=True, kw_only=True):
     is_redis: bool = False
     is_ordered: bool = False
     records_exact_resets: bool = False
+
+
+def has_delete_target(state: Siblings) -> bool:
+    """Whether a state has anything that a delete must replace: a value, even expired, or a lease.
+
+    Raises:
+        CodecError: a stored value is malformed.
+    """
+    return has_non_tombstone_value(state) or leased_at_ms(state) is not None
 
 
 def choose_delete(found: DeleteFindings, policy: DeletePolicy, *, is_retry: bool) -> DeleteAction:

@@ -12,6 +12,7 @@ from dynamo.core.datatypes.operations import ReadResult
 from dynamo.core.encoding.codec import encoded_context_of
 from dynamo.core.ids import Dot
 from dynamo.core.objects.conflicts import visible_values
+from dynamo.core.objects.leases import is_lease
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value, is_reclaimed
 from dynamo.core.versioning.conditions import ResourceState, etag_of_dot, etag_of_siblings
@@ -35,6 +36,7 @@ class ObjectView(msgspec.Struct, frozen=True):
         now_ms: the cluster time of the view; 0 if no value has an expiry.
         content: the joined content, if the key holds a data type.
         selected: for a large collection, the members that were read into `content`.
+        has_lease: the key has a lease, which `values` leaves out (`leases.py`).
     """
 
     values: list[tuple[Dot, Value]]
@@ -47,11 +49,13 @@ class ObjectView(msgspec.Struct, frozen=True):
     now_ms: int = 0
     content: Content | None = None
     selected: MemberQueryResult | None = None
+    has_lease: bool = False
 
     def as_resource_state(self) -> ResourceState:
         """What conditions are checked against: the single value, or all siblings together."""
         # A tombstone is a version too. A client may hold the short or the full form of a context.
-        contexts = (self.state.context(), self.state.version_vector()) if self.values else ()
+        has_version = self.values or self.has_lease
+        contexts = (self.state.context(), self.state.version_vector()) if has_version else ()
         if not self.exists:
             return ResourceState(False, "", 0, contexts)
         newest_ms = max(value.modified_at_ms for _, value in self.values)
@@ -91,12 +95,13 @@ def object_view_of(
     values = visible_values(state, conflicts)
     context = encoded_context_of(state, key_hash)
     is_causal = conflicts is Conflicts.CAUSAL
-    exists = may_expire = is_typed = False
+    exists = may_expire = is_typed = has_lease = False
     for _, value in values:
         exists = exists or not value.deleted
         may_expire = may_expire or value.expires_at_ms is not None
         if value.deleted:
             may_expire = may_expire or is_reclaimed(value)
+            has_lease = has_lease or is_lease(value)
         elif value.datatype_state:
             is_typed = True
     if not (may_expire or is_typed):
@@ -105,6 +110,8 @@ def object_view_of(
     content = None
     if is_typed:
         values, content = join_datatype_siblings(state, now_ms, seen)
+    if has_lease:
+        values = [entry for entry in values if not is_lease(entry[1])]
     selected = next(iter(seen.answers.values())) if seen and seen.answers else None
     if content is not None and selected is not None:
         content = selected.content_with_selected(content)
@@ -118,7 +125,17 @@ def object_view_of(
     if not exists:
         shown = [(dot, _as_tombstone(value)) for dot, value in values]
     return ObjectView(
-        shown, context, exists, state, by_stand_ins, is_causal, expired, now_ms, content, selected
+        shown,
+        context,
+        exists,
+        state,
+        by_stand_ins,
+        is_causal,
+        expired,
+        now_ms,
+        content,
+        selected,
+        has_lease,
     )
 
 

@@ -82,6 +82,16 @@ _TOUCHED: Final[Answers] = {
     "422": response_ref("KeyReused"),
 }
 
+_LEASED: Final[Answers] = {
+    **WHEN_WRITING,
+    "204": response_object(
+        "The context of the lease. Send it in `X-Riak-If-Not-Modified` to store the loaded value.",
+        None,
+        (VCLOCK, PRIMARIES, *OF_OBJECT),
+    ),
+    "412": response_ref("ConditionFailed"),
+}
+
 _READING: Final = (
     *(*READING, *ANY_OBJECT, "vtag", *CONDITIONS, "If-Modified-Since"),
     *("Range", "If-Range", "Accept-Charset"),
@@ -166,6 +176,17 @@ def routes() -> Iterator[HttpRoute]:
                 "Change an object's expiry. This never undoes a concurrent write or delete.",
                 _TOUCHED,
                 (*EXPIRING, *READING, *WRITING, *ANY_OBJECT, *RETRYING),
+                needs=(Permission.PUT,),
+                tag=OBJECTS,
+            )
+            yield HttpRoute(
+                "POST",
+                f"{keys}/{{key}}/lease",
+                lambda on: on.objects.lease,
+                f"lease{style}Object",
+                "Take a lease on a missing key, before loading its value from another source.",
+                _LEASED,
+                (*READING, *WRITING, *ANY_OBJECT, "sloppy_condition"),
                 needs=(Permission.PUT,),
                 tag=OBJECTS,
             )

@@ -84,6 +84,7 @@ async def is_silent(request: web.Request) -> web.StreamResponse:
 
 MISSING = says(404, b"not found\n", X_Dynamo_Error="not-found", Content_Type="text/plain")
 STORED = says(204)
+LEASED = says(204, X_Riak_Vclock="AQI=")
 
 
 def refusing_url() -> str:

@@ -8,7 +8,7 @@ import pytest
 from dynamo import JSON, BulkError, Client, ConditionFailed, DynamoError, Found, SyncClient
 from dynamo.client.errors import Lost, Refused
 from dynamo.errors import BadRequest, QuorumError
-from tests.unit.client.scripted import CONTEXT, HELLO, MISSING, STORED, hangs_up, node, says
+from tests.unit.client.scripted import CONTEXT, HELLO, LEASED, MISSING, STORED, hangs_up, node, says
 
 STALE = says(412, b"Precondition Failed")
 CONSISTENT = says(200, b'{"props": {"consistent": true}}')
@@ -244,5 +244,5 @@ async def test_write_that_could_apply_twice_is_not_repeated(script):
 
 
 async def test_get_or_load_returns_stored_value_after_lost_race():
-    async with node(MISSING, MISSING, STALE, holds(5)) as one, Client([one.url]) as client:
+    async with node(MISSING, LEASED, STALE, holds(5)) as one, Client([one.url]) as client:
         assert await client.bucket("b", codec=JSON).get_or_load("k", lambda: 1) == 5

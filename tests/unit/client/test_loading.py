@@ -6,7 +6,7 @@ import pytest
 
 from dynamo import JSON, TEXT, Client, Undecodable, Value
 from dynamo.errors import DeadlineExceeded
-from tests.unit.client.scripted import MISSING, STORED, node, says, shows
+from tests.unit.client.scripted import LEASED, MISSING, STORED, node, says, shows
 
 
 class Source:
@@ -22,7 +22,13 @@ class Source:
 
 
 async def is_empty(request):
+    if request.path.endswith("/lease"):
+        return await LEASED(request)
     return await (MISSING if request.method == "GET" else STORED)(request)
+
+
+def count_stores(server):
+    return sum(sent.method == "POST" and "/lease" not in sent.path for sent in server.requests)
 
 
 @pytest.fixture
@@ -49,7 +55,7 @@ async def test_concurrent_callers_share_load_but_get_separate_objects(cold):
     first, second, third = await asyncio.gather(*callers)
     assert first == second == third == [1]
     assert first is not second
-    assert source.calls == [request.method for request in one.requests].count("POST") == 1
+    assert source.calls == count_stores(one) == 1
 
 
 async def test_concurrent_callers_share_loader_error(cold):
@@ -58,7 +64,7 @@ async def test_concurrent_callers_share_loader_error(cold):
     failures = await asyncio.gather(*callers, return_exceptions=True)
     assert [type(failure) for failure in failures] == [TimeoutError] * 3
     assert source.calls == 1
-    assert {request.method for request in one.requests} == {"GET"}
+    assert count_stores(one) == 0
 
 
 async def test_waiter_takes_over_from_cancelled_loader(cold):
@@ -68,7 +74,7 @@ async def test_waiter_takes_over_from_cancelled_loader(cold):
     assert await asyncio.gather(*others) == [7, 7]
 
 
-@pytest.mark.parametrize("script", [[shows(b"null")], [MISSING, shows(b"null")]])
+@pytest.mark.parametrize("script", [[shows(b"null")], [MISSING, says(412), shows(b"null")]])
 async def test_loader_is_not_called_if_value_exists(script):
     async with node(*script) as one, Client([one.url]) as client:
         assert await client.bucket("b", codec=JSON).get_or_load("k", pytest.fail) is None
@@ -77,10 +83,21 @@ async def test_loader_is_not_called_if_value_exists(script):
 @pytest.mark.parametrize("outcome", [STORED, says(412)], ids=["stored", "lost a race"])
 async def test_undecodable_value_is_reloaded_and_logged(outcome, caplog):
     old = shows(b"not JSON")
-    async with node(old, old, outcome, old) as one, Client([one.url]) as client:
+    async with node(old, says(412), old, outcome, old) as one, Client([one.url]) as client:
         assert await client.bucket("b", codec=JSON).get_or_load("k", lambda: 7) == 7
-    assert "X-Riak-Vclock" in one.requests[2].headers
+    assert "X-Riak-Vclock" in one.requests[3].headers
     assert caplog.text.count("cannot decode") == 1
+
+
+@pytest.mark.parametrize(("status", "stores"), [(400, 1), (404, 1), (412, 0), (503, 0)])
+async def test_value_is_stored_without_a_lease_only_if_the_cluster_has_no_leases(status, stores):
+    async def refuses_leases(request):
+        return await (says(status) if request.path.endswith("/lease") else is_empty)(request)
+
+    async with node(refuses_leases) as one, Client([one.url]) as client:
+        bucket = client.bucket("b", codec=JSON)
+        assert await bucket.get_or_load("k", lambda: 7, timeout_s=0.5) == 7
+    assert count_stores(one) == stores
 
 
 async def test_undecodable_result_of_the_loader_is_not_loaded_again():
@@ -111,7 +128,7 @@ async def test_delete_waits_for_a_loaded_value_that_is_being_stored():
         await release.wait()
         return await STORED(request)
 
-    async with node(MISSING, MISSING, stores_slowly, STORED) as one, Client([one.url]) as client:
+    async with node(MISSING, LEASED, stores_slowly, STORED) as one, Client([one.url]) as client:
         bucket = client.bucket("b", codec=JSON)
         loading = asyncio.create_task(bucket.get_or_load("k", lambda: 7))
         await is_storing.wait()

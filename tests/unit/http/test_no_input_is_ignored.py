@@ -200,6 +200,8 @@ class Scenario:
                 body = b'{"props":{"r":1}}'
                 if route.name == "createType":
                     names["bucket_type"] = "new"
+            elif template.endswith("/lease"):
+                names["key"] = "missing"
             elif template.endswith("/touch"):
                 usual["ttl_s"] = "0"
             elif route.body is not None:

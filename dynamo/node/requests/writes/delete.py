@@ -16,9 +16,8 @@ from msgspec import Struct, field
 
 from dynamo.core.encoding.codec import encode_siblings
 from dynamo.core.ids import Key, encode_key
-from dynamo.core.objects.conflicts import has_non_tombstone_value
 from dynamo.core.objects.dead_keys import is_dead
-from dynamo.core.objects.deletes import DeleteFindings
+from dynamo.core.objects.deletes import DeleteFindings, has_delete_target
 from dynamo.core.objects.late_writes import require_no_later_write
 from dynamo.core.objects.overwrites import OverwriteRead
 from dynamo.core.quorums.grace import primaries_needed
@@ -191,7 +190,7 @@ class DeleteSteps:
             self._missed_majority(reading)
             or self._may_exist_elsewhere(deletion.key, deletion.write)
         )
-        found.has_target = has_non_tombstone_value(reading.state)
+        found.has_target = has_delete_target(reading.state)
         deletion.state = reading.state
         deletion.primaries = reading.majority_votes
         deletion.is_read_from_stand_ins = not reading.primaries
