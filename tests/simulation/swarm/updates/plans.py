@@ -54,6 +54,20 @@ MIXES = (
 )
 """The steps that the users of one key draw from. They are methods of `User`."""
 
+SEQUENCES = (
+    "update, update, update",
+    "update, put, merging_update",
+    "update, delete, merging_update",
+    "update, touch, update",
+    "delete_if_match, update",
+    "put, update, update",
+    "delete, update",
+    "touch, update, update",
+    "abandoned_put, update",
+    "abandoned_delete, put, update",
+)
+"""The fault interrupts the first step, and another user takes the others in order soon after."""
+
 CONSISTENT_MIXES = ("update touch", "update merging_update abandoned_update touch delete")
 """The mixes for the keys of a consistent bucket, where a plain put can only create a key."""
 
@@ -74,6 +88,7 @@ class UpdatePlan:
     rounds: tuple[Round, ...] = (Round(),)
     keys: int = 60
     mixes: tuple[str, ...] = MIXES
+    sequences: tuple[str, ...] = ()
     consistent_mixes: tuple[str, ...] = ()
     onset_share: float = 0.3
     skew_ms: int = 0
@@ -96,6 +111,7 @@ def draw(seed):
         nodes=nodes,
         rounds=tuple(Round(rng.choice(faults), event) for event in events),
         mixes=tuple(rng.sample(MIXES, 6)),
+        sequences=tuple(rng.sample(SEQUENCES, rng.choice((0, 2, 5)))),
         consistent_mixes=tuple(rng.sample(CONSISTENT_MIXES, rng.randint(0, 1))),
         onset_share=rng.choice((0.2, 0.5, 0.8)),
         skew_ms=rng.choice((0, 0, 50, 1500, 60_000)),

@@ -27,7 +27,7 @@ from tests.simulation.swarm.updates.users import User
 LEAD_S = 0.3
 """The fault begins this long after the round."""
 
-ONSET_S = (LEAD_S - 0.012, LEAD_S)
+ONSET_S = (LEAD_S - 0.015, LEAD_S)
 """The fault meets the requests that start in this range, for example between a read and a write."""
 
 STARTS_S = ((0, 2 * LEAD_S), (0, 4.5), (0, 4.5))
@@ -98,7 +98,7 @@ class _Trial:
         )
 
     def _new_key(self):
-        kinds = [(mix, "default") for mix in self._plan.mixes]
+        kinds = [(mix, "default") for mix in (*self._plan.mixes, *self._plan.sequences)]
         kinds += [(mix, CONSISTENT) for mix in self._plan.consistent_mixes]
         key = KeyHistory(f"k{len(self._keys)}", *self._rng.choice(kinds))
         self._keys.append(key)
@@ -118,16 +118,10 @@ class _Trial:
         keys += [self._new_key() for _ in range(self._plan.keys - len(keys))]
         async with asyncio.TaskGroup() as tasks:
             for key in keys:
-                is_at_onset = self._rng.random() < self._plan.onset_share
-                start_s = self._rng.uniform(*ONSET_S if is_at_onset else self._rng.choice(STARTS_S))
-                pause_s = self._rng.choice(PAUSES_S)
-                steps_max = self._rng.choice(STEPS_MAX)
-                if "expiring" in key.mix:
-                    tasks.create_task(self._store_expiring_value(key, start_s))
-                tasks.create_task(self._use(key, start_s, pause_s, steps_max))
-                for _ in range(self._rng.choice(RIVALS)):
-                    delay_s = self._rng.uniform(0, pause_s)
-                    tasks.create_task(self._use(key, start_s + delay_s, pause_s, steps_max))
+                if key.mix in self._plan.sequences:
+                    self._start_sequence(tasks, key)
+                else:
+                    self._start_mix(tasks, key)
             await asyncio.sleep(LEAD_S / 2)
             event = tasks.create_task(self._begin_event(planned.event))
             await asyncio.sleep(LEAD_S / 2)
@@ -149,20 +143,34 @@ class _Trial:
             await asyncio.sleep(LEAD_S / 2 - 0.01)  # among the requests that the fault meets
             await upgrade(world, self._rng.choice(world.names))
 
-    async def _store_expiring_value(self, key, start_s):
-        """The value expires at about the time when the key's users start."""
-        lead_s = min(start_s, SHORT_TTL_S * self._rng.uniform(0.5, 1.02))
-        await asyncio.sleep(start_s - lead_s)
-        await self._new_user(key).expiring_put()
+    def _start_sequence(self, tasks, key):
+        first, *others = key.mix.split(", ")
+        start_s = LEAD_S - self._rng.uniform(0, 0.025)
+        tasks.create_task(self._use(key, [first], start_s, 0))
+        tasks.create_task(self._use(key, others, LEAD_S + self._rng.uniform(0.05, 0.3), 0))
 
-    async def _use(self, key, start_s, pause_s, steps_max):
+    def _start_mix(self, tasks, key):
+        rng = self._rng
+        is_at_onset = rng.random() < self._plan.onset_share
+        start_s = rng.uniform(*ONSET_S if is_at_onset else rng.choice(STARTS_S))
+        pause_s = rng.choice(PAUSES_S)
+        steps_max = rng.choice(STEPS_MAX)
+        if (
+            "expiring_put" in key.mix
+        ):  # the first value expires at about the time of the other steps
+            lead_s = SHORT_TTL_S * rng.uniform(0.5, 1.02)
+            tasks.create_task(self._use(key, ["expiring_put"], start_s - lead_s, 0))
+        for delay_s in (0, *(rng.uniform(0, pause_s) for _ in range(rng.choice(RIVALS)))):
+            steps = rng.choices(key.mix.split(), k=rng.randint(1, steps_max))
+            longest_s = rng.choice((pause_s, max(PAUSES_S)))
+            tasks.create_task(self._use(key, steps, start_s + delay_s, longest_s))
+
+    async def _use(self, key, steps, start_s, pause_s):
         user = self._new_user(key)
         await asyncio.sleep(start_s)
-        for number in range(self._rng.randint(1, steps_max)):
-            if number:
-                longest_s = self._rng.choice((pause_s, max(PAUSES_S)))
-                await asyncio.sleep(self._rng.uniform(0, longest_s))
-            await getattr(user, self._rng.choice(key.mix.split()))()
+        for step in steps:
+            await getattr(user, step)()
+            await asyncio.sleep(self._rng.uniform(0, pause_s))
 
     async def _finish_round(self, planned):
         await self._site.settle()  # takes longer than the short TTL
