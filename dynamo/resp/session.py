@@ -1,10 +1,11 @@
 """Turns one client's input into replies: logins, pipelines and MULTI.
 
 Commands that arrive together run as one batch, and are answered in order. By default a batch holds
-only commands whose order cannot be observed or is kept anyway (`write_order.py`). In a database
-with `independent_keys` it holds any commands: in the pipeline `SET a 1`, `SET b 2`, `GET a`, both
-SETs start at once, and the GET follows the first. Only list pushes and messages then wait for
-earlier commands on other keys (`api/pipeline_order.py`).
+only commands whose order cannot be observed or is kept anyway (`write_order.py`), or a run of plain
+SETs that takes effect at once (`set_runs.py`). In a database with `independent_keys` it holds any
+commands: in the pipeline `SET a 1`, `SET b 2`, `GET a`, both SETs start at once, and the GET
+follows the first. Only list pushes and messages then wait for earlier commands on other keys
+(`api/pipeline_order.py`).
 
 Clients send SELECT or MULTI, and go on without looking at the reply. If such a command were
 refused, the following ones would run in the wrong database or outside the MULTI. So the rate limit
@@ -12,8 +13,9 @@ counts only keys, and if overload forces such a refusal, the connection is close
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
+from typing import Final, NamedTuple
 
 from dynamo.api.databases import DATABASES
 from dynamo.api.keys import KeyRequest
@@ -30,7 +32,7 @@ from dynamo.core.datatypes.operations import Outcome
 from dynamo.core.sizes import SEPARATE_WORKLOAD_BYTES_MIN
 from dynamo.core.users.permissions import ANY, OF_CLUSTER, Permission, Scope
 from dynamo.errors import DynamoError, Overloaded, TooManyRequests
-from dynamo.resp import output, plans
+from dynamo.resp import output, plans, set_runs
 from dynamo.resp.activity import Call
 from dynamo.resp.commands import slowlog, subscriptions, watching
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
@@ -70,6 +72,13 @@ _QUEUED: Final = StatusReply(b"QUEUED")
 _ALL_DATABASES: Final = (DATABASES[0].bucket_type, b"")
 
 
+class _PlannedCommand(NamedTuple):
+    command: Command
+    words: Words
+    plan: CommandPlan
+    size_bytes: int
+
+
 class RedisSession:
     """Parses one Redis client's input, runs its commands in batches, and encodes the replies.
 
@@ -92,11 +101,11 @@ class RedisSession:
         self.feed = self._parser.feed
         self._limits = CommandLimits(WORDS_MAX, client.api.config.object_bytes_max, _LINE_BYTES_MAX)
         self._transaction: Transaction | None = None
-        self._put_back_words: Words | None = (
-            None  # a parsed command that must wait for the next batch
-        )
-        # A planned command that may not join the current batch, with its size.
-        self._deferred: tuple[Command, Words, CommandPlan, int] | None = None
+        # Commands that wait for a later batch: first the planned ones, then the last one parsed.
+        self._deferred: deque[_PlannedCommand] = deque()
+        self._deferred_bytes = 0
+        self._put_back: Words | MalformedCommand | None = None
+        self._set_run: list[_PlannedCommand] = []  # the batch, if it runs as one transaction
         self._footprint: BatchFootprint | None = None  # None if the batch's keys are independent
         self._operations = client.api.operations
         self._batch: list[CommandPlan] = []
@@ -120,8 +129,7 @@ class RedisSession:
     @property
     def has_input(self) -> bool:
         """Whether `answer_next_batch` may have something to do."""
-        is_held = self._put_back_words is not None or self._deferred is not None
-        return is_held or self._parser.has_input
+        return bool(self._deferred or self._put_back) or self._parser.has_input
 
     @property
     def has_pending_commands(self) -> bool:
@@ -133,7 +141,9 @@ class RedisSession:
     def buffered_bytes(self) -> int:
         """The memory of all input that is not answered or waits for an EXEC."""
         queued_bytes = self._transaction.size_bytes if self._transaction else 0
-        deferred_bytes = self._deferred[-1] if self._deferred else 0
+        deferred_bytes = self._deferred_bytes
+        if self._put_back:
+            deferred_bytes += self._parser.command_bytes
         return self._parser.buffered_bytes + self._batch_bytes + queued_bytes + deferred_bytes
 
     @property
@@ -163,8 +173,7 @@ class RedisSession:
 
     def has_more_input(self) -> bool:
         """Whether any part of a command has arrived after those of the current batch."""
-        is_held = self._put_back_words is not None or self._deferred is not None
-        return is_held or self._parser.has_unparsed_input
+        return bool(self._deferred or self._put_back) or self._parser.has_unparsed_input
 
     def _require_fresh_input(self) -> None:
         if self._is_stale():
@@ -246,6 +255,9 @@ class RedisSession:
             self._reject_stale_writes()
         if not replies and self._batch_bytes > SEPARATE_WORKLOAD_BYTES_MIN:
             await self._resume_reading()
+        if self._set_run and (replies := await self._write_set_run()) is None:
+            self._dissolve_set_run()
+            return bytearray()
         keeps_order = self._footprint is not None
         encoded = await output.encode_replies(
             client,
@@ -259,6 +271,20 @@ class RedisSession:
         client.has_failed_write = False
         self._end_batch()
         return encoded
+
+    async def _write_set_run(self) -> list[Reply] | None:
+        """The replies to a run of SETs; None if they must run one at a time instead."""
+        if self._refused:
+            return None
+        return await set_runs.write(self._client, self._batch, self._batch_bytes)
+
+    def _dissolve_set_run(self) -> None:
+        """Take back the batch's SETs, which have had no effect, so that each runs by itself."""
+        self._deferred.extendleft(reversed(self._set_run))
+        self._deferred_bytes += sum(planned.size_bytes for planned in self._set_run)
+        self._client.has_failed_write = False
+        self._calls.clear()
+        self._clear_batch()
 
     async def _resume_reading(self) -> None:
         """End the pause that a large command has caused, so that a disconnect is noticed."""
@@ -294,11 +320,15 @@ class RedisSession:
             if self._batch:  # it is empty if only a part of a command has arrived
                 self.source.wait.on_response()
             self.source.wait.forget_if_drained()
+        self._clear_batch()
+        if not (self._deferred or self._parser.has_input):
+            client.work_counter.restart()
+
+    def _clear_batch(self) -> None:
         self._batch.clear()
+        self._set_run.clear()
         self._batch_bytes = 0
         self._refused = {}
-        if self._deferred is None and not self._parser.has_input:
-            client.work_counter.restart()
 
     def _count_error(self, at: int, reply: bytes) -> None:
         client = self._client
@@ -317,14 +347,14 @@ class RedisSession:
         steps_max = work_counter.steps + _BATCH_STEPS_MAX
         is_independent = client.api.databases.has_independent_keys(client.database)
         self._footprint = None if is_independent else BatchFootprint()
-        if (deferred := self._deferred) is not None:
-            self._deferred = None
-            self._batch_bytes += deferred[-1]
-            self._join_batch(*deferred)
+        if self._deferred and self._join_deferred_commands():
+            return
         first_bytes = 0
         for _ in range(BATCH_MAX - len(self._batch)):
             first_bytes = first_bytes or self._batch_bytes
-            if self._deferred is not None or self._batch_bytes > first_bytes + _BATCH_BYTES_MAX:
+            if self._deferred or self._batch_bytes > first_bytes + _BATCH_BYTES_MAX:
+                return
+            if len(self._batch) == 1 == len(self._calls) and self._collect_set_run():
                 return
             command = words = None
             try:
@@ -334,7 +364,7 @@ class RedisSession:
                     continue
                 command = find_command(words)
                 if command.run is not None and self._batch:
-                    self._put_back_words = words
+                    self._put_back_command(words)
                     return
                 if (check := self._check(command, words)) or command.run is not None:
                     self._waiting_command = command, words, check
@@ -344,6 +374,74 @@ class RedisSession:
                 self._refuse(command, words, error)
             if not self._parser.has_input or client.is_closing or work_counter.steps >= steps_max:
                 return
+
+    def _join_deferred_commands(self) -> bool:
+        """Move deferred commands into the batch. Returns whether any are left."""
+        while left := len(self._deferred):
+            planned = self._deferred.popleft()
+            self._deferred_bytes -= planned.size_bytes
+            self._batch_bytes += planned.size_bytes
+            self._join_batch(*planned)
+            if len(self._deferred) == left:
+                return True
+        return False
+
+    def _collect_set_run(self) -> bool:
+        """If the batch is one plain SET, add those that follow it. Returns whether it is complete.
+
+        If they are too few for a transaction (`set_runs.py`), they join batches as usual.
+        """
+        command, words, _ = self._calls[0]
+        if not (
+            set_runs.may_include(command.name, self._batch[0], self._batch_bytes)
+            and set_runs.is_possible(self._client)
+        ):
+            return False
+        first = _PlannedCommand(find_command(words), words, self._batch[0], self._batch_bytes)
+        following = self._deferred
+        while (
+            len(following) < BATCH_MAX - 1
+            and self._deferred_bytes <= _BATCH_BYTES_MAX
+            and (planned := self._plan_next_set()) is not None
+        ):
+            following.append(planned)
+            self._deferred_bytes += planned.size_bytes
+        if not following:
+            return False
+        if not set_runs.is_worthwhile([planned.plan for planned in (first, *following)]):
+            self._join_deferred_commands()
+            return True
+        self._set_run = [first, *following]
+        self._batch += [planned.plan for planned in following]
+        self._calls += [(planned.command, planned.words, planned.plan) for planned in following]
+        self._batch_bytes += self._deferred_bytes
+        self._deferred_bytes = 0
+        following.clear()
+        return True
+
+    def _plan_next_set(self) -> _PlannedCommand | None:
+        """Take the next command if it may join a run of SETs. Any other is left for later."""
+        words = self._put_back = self._put_back or self._parse_command() or None
+        if words is None or isinstance(words, MalformedCommand):
+            return None
+        if words[0].lower().decode(errors="replace") not in set_runs.COMMANDS:
+            return None
+        size_bytes = self._parser.command_bytes
+        try:
+            command = find_command(words)
+            if (check := self._check(command, words)) is not None:
+                assert isinstance(check, Coroutine), "a SET waits only for a password check"
+                check.close()
+                return None
+            plan = self._plan(command, words)
+            if not set_runs.may_include(command.name, plan, size_bytes):
+                return None
+            self._count(1)
+        except (Failure, DynamoError):
+            return None  # it is refused when its turn comes
+        self._put_back = None
+        self._client.work_counter.steps += len(words)
+        return _PlannedCommand(command, words, plan, size_bytes)
 
     def _add(self, command: Command, words: Words) -> None:
         transaction = self._transaction
@@ -366,7 +464,8 @@ class RedisSession:
         if (footprint := self._footprint) is not None:
             is_message = command.name in _MAY_PUBLISH and not (plan.steps or self._transaction)
             if not footprint.admit(plan, may_publish=is_message):
-                self._deferred = command, words, plan, size_bytes
+                self._deferred.appendleft(_PlannedCommand(command, words, plan, size_bytes))
+                self._deferred_bytes += size_bytes
                 self._batch_bytes -= size_bytes
                 return
         self._batch.append(plan)
@@ -384,21 +483,32 @@ class RedisSession:
             self._client.is_closing = True
 
     def _next_command(self) -> Words | None:
-        if (words := self._put_back_words) is not None:
-            self._put_back_words = None
-            return words
-        try:
-            words = self._parser.next_command(BEFORE_LOGIN if self.awaits_login else self._limits)
-            if words and words[0].lower() in _HTTP_WORDS:
-                raise MalformedCommand("this port speaks the Redis protocol, not HTTP")
-        except MalformedCommand as error:
+        words = self._put_back
+        if words is None:
+            words = self._parse_command()
+        else:
+            self._put_back = None
+        if isinstance(words, MalformedCommand):
             self._client.is_closing = True
             when = " before authentication" if self.awaits_login else ""
-            raise Failure(f"ERR Protocol error: {error}{when}") from None
+            raise Failure(f"ERR Protocol error: {words}{when}")
         if words is not None:
             self._batch_bytes += self._parser.command_bytes
             self._client.work_counter.steps += len(words)
         return words
+
+    def _parse_command(self) -> Words | MalformedCommand | None:
+        try:
+            words = self._parser.next_command(BEFORE_LOGIN if self.awaits_login else self._limits)
+        except MalformedCommand as error:
+            return error.with_traceback(None)
+        if words and words[0].lower() in _HTTP_WORDS:
+            return MalformedCommand("this port speaks the Redis protocol, not HTTP")
+        return words
+
+    def _put_back_command(self, words: Words) -> None:
+        self._put_back = words
+        self._batch_bytes -= self._parser.command_bytes
 
     def _check(self, command: Command, words: Words) -> Awaitable[None] | None:
         """Raise if the client may not run a command.

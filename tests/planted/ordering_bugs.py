@@ -23,7 +23,7 @@ from dynamo.node.extensions.updates import linearizable_reads, paxos_steps
 from dynamo.node.extensions.updates.groups import UpdateGrouper
 from dynamo.node.extensions.updates.updater import Updater
 from dynamo.node.stores.stores import Stores
-from dynamo.resp import transaction
+from dynamo.resp import plans, set_runs
 from dynamo.resp.write_order import BatchFootprint
 from dynamo.storage.promises import PaxosPromiseStore
 from tests.planted.replacing import replaced
@@ -325,6 +325,15 @@ def writes_run_side_by_side():
     return _instead(BatchFootprint, "admit", lambda *_arguments, **_options: True)
 
 
+def set_run_is_not_atomic():
+    """A run of plain SETs is written in parallel, without a transaction."""
+
+    async def write(_right, client, run, input_bytes):
+        return list(await plans.run(client, run, input_bytes))
+
+    return _instead(set_runs, "write", write)
+
+
 def reads_are_never_repeated():
     """The reads of a pipeline keep their first results, however recently those were written."""
     return _instead(ReadRounds, "_end_of_kept_results", lambda _right, _rounds, _start, end: end)
@@ -340,8 +349,8 @@ def repeated_reads_are_trusted():
 
 
 def multi_writes_several_keys():
-    """A MULTI is accepted, although each of its keys can fail independently."""
-    return _instead(transaction, "_require_single_written_key", lambda *_arguments: None)
+    """A MULTI runs without a transaction, so each of its keys can fail independently."""
+    return _instead(plans, "_needs_transaction", lambda *_arguments: False)
 
 
 # -- reads ---------------------------------------------------------------------------------------

@@ -9,6 +9,7 @@ atomic    the writes of a MULTI take effect together or not at all
 import asyncio
 from collections import Counter
 
+from dynamo.resp import set_runs
 from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.support.redis_clients import Error, send
 from tests.simulation.swarm.ordering.keys import LINEARIZABLE_READS
@@ -30,11 +31,14 @@ class WriteSequences:
     async def write_one(self):
         """Send a sequence, and read its keys through other connections meanwhile."""
         rng = self._rng
-        names = [f"sequence{len(self._sequences)}:{at}" for at in range(KEYS)]
-        is_multi = rng.random() < 0.25
+        is_set_run = len(self._sequences) % 4 == 3
+        count = set_runs.KEYS_MIN if is_set_run else KEYS
+        names = [f"sequence{len(self._sequences)}:{at}" for at in range(count)]
+        is_multi = not is_set_run and rng.random() < 0.3
         replies = []
         self._sequences.append((names, is_multi, replies))
-        lines = [rng.choice(WRITES).format(name) for name in names]
+        writes = WRITES[:1] if is_set_run else WRITES
+        lines = [rng.choice(writes).format(name) for name in names]
         if is_multi:
             lines = ["MULTI", *lines, "EXEC"]
         node = rng.choice(self._world.names)

@@ -73,6 +73,7 @@ def test_planted_group_bug_is_detected(bug):
     ("bug", "rule"),
     [
         (ordering_bugs.writes_run_side_by_side, "in order"),
+        (ordering_bugs.set_run_is_not_atomic, "in order"),
         (ordering_bugs.multi_writes_several_keys, "atomic"),
         (ordering_bugs.linearizable_reads_are_plain, "linearizable"),
     ],

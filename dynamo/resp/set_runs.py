@@ -1,0 +1,72 @@
+"""Writes a *run* of consecutive plain SETs on one connection as one transaction.
+
+A connection's writes take effect in order, so each would wait for the quorum and the disk commit of
+the one before. A transaction keeps that order with a few round trips for all of them, because its
+writes take effect together. It writes each key twice, so a short run is cheaper one at a time.
+
+The client did not ask for atomicity, and each SET must succeed or fail by itself. So if the
+transaction fails without effect, for example because one key lacks a majority, its SETs run one at
+a time.
+"""
+
+from collections.abc import Sequence
+from typing import Final
+
+from dynamo.core.commands.command import CommandPlan
+from dynamo.core.commands.replies import Reply
+from dynamo.core.datatypes.operations import Operation, is_plain_set
+from dynamo.core.ids import Key
+from dynamo.errors import DynamoError
+from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
+from dynamo.resp.plans import failure_reply
+
+COMMANDS: Final = frozenset({"set", "setex", "psetex"})
+
+KEYS_MIN: Final = 8
+"""The fewest different keys for which a transaction is cheaper than separate writes."""
+
+_SET_BYTES_MAX: Final = 32 * 1024
+"""A transaction stores its values twice, which costs more for larger ones than it saves."""
+
+
+def may_include(name: str, plan: CommandPlan, size_bytes: int) -> bool:
+    """Whether a command may be part of a run."""
+    is_small_set = name in COMMANDS and len(plan.steps) == 1 and size_bytes <= _SET_BYTES_MAX
+    return is_small_set and is_plain_set(plan.steps[0][1])
+
+
+def is_possible(client: RedisClient) -> bool:
+    """Whether the client's database orders writes, and can do so with a transaction.
+
+    Only linearizable reads wait for a lock. Others could see a later SET before an earlier one.
+    """
+    api = client.api
+    return (
+        api.operations.has_transactions(client.database)
+        and api.databases.has_linearizable_reads(client.database)
+        and not api.databases.has_independent_keys(client.database)
+    )
+
+
+def is_worthwhile(run: Sequence[CommandPlan]) -> bool:
+    """Whether these SETs are cheaper as a transaction."""
+    return len({plan.steps[0][0] for plan in run}) >= KEYS_MIN
+
+
+async def write(
+    client: RedisClient, run: Sequence[CommandPlan], input_bytes: int
+) -> list[Reply] | None:
+    """Write the SETs, and return their replies; None if the transaction failed without effect."""
+    operations: dict[Key, list[Operation]] = {}
+    for plan in run:
+        ((key, operation),) = plan.steps
+        operations.setdefault(key, []).append(operation)
+    try:
+        outcomes = await client.api.operations.run_atomic(
+            operations, TIMEOUT_S, client.memory, input_bytes
+        )
+    except DynamoError as error:
+        return None if error.definite else [failure_reply(client, error) for _ in run]
+    assert outcomes is not None, "a plain SET has no condition"
+    rest = {key: iter(some) for key, some in outcomes.items()}
+    return [plan.render([next(rest[plan.steps[0][0]])]) for plan in run]
