@@ -519,9 +519,14 @@ async def test_command_that_has_started_finishes_after_a_disconnect(is_multi):
     assert sorted(key.key.decode() for key in node.writes.keys) == sorted(names)
 
 
-@pytest.mark.parametrize(("first", "reply"), [("small", b"+OK"), ("large1", b"-TRYAGAIN")])
-async def test_abandoned_mset_that_waits_for_memory_is_not_left_half_done(first, reply):
-    async with crowded("redis") as node:
+@pytest.mark.parametrize(
+    ("first", "independent_keys", "reply"),
+    [("small", True, b"+OK"), ("large1", True, b"-TRYAGAIN"), ("small", False, b"-TRYAGAIN")],
+)
+async def test_abandoned_mset_that_waits_for_memory_is_not_left_half_done(
+    first, independent_keys, reply
+):
+    async with crowded("redis", independent_keys=independent_keys) as node:
         node.free_seats()
         for name in ("large1", "large2"):
             node.client.writer.write(encode_command("SET", name, VALUE))
