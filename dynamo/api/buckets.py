@@ -8,13 +8,14 @@ from typing import Final
 from dynamo.core.buckets.ignored_properties import ignored_property_errors
 from dynamo.core.buckets.properties import NO_OPTIONS, Properties, RequestOptions
 from dynamo.core.buckets.property_registry import type_creation_refusal
+from dynamo.core.buckets.property_settings import SLOTS_BUCKET
 from dynamo.core.buckets.quorum_checks import quorum_warnings
 from dynamo.core.ids import Bucket, NodeId, encode_bucket
 from dynamo.core.queries.query import Completeness, prefix_query
 from dynamo.core.reports.wording import list_nodes
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import Conflicts
-from dynamo.errors import DynamoError, UnknownBucketType
+from dynamo.errors import BadRequest, DynamoError, UnknownBucketType
 from dynamo.node.node import Node
 
 _SHOW_SIBLINGS: Final = (Conflicts.SIBLINGS, Conflicts.CAUSAL)
@@ -54,8 +55,11 @@ class BucketService:
 
         Raises:
             UnknownBucketType: its type is not active.
+            BadRequest: the bucket is reserved.
         """
-        properties = self._registry.properties_of((bucket_type, bucket))
+        if (name := (bucket_type, bucket)) == SLOTS_BUCKET:
+            raise BadRequest("this bucket is reserved for the commit records of transactions")
+        properties = self._registry.properties_of(name)
         if properties is None:
             raise UnknownBucketType(bucket_type)
         return properties

@@ -9,7 +9,7 @@ from dynamo.core.buckets.property_rules import (
     find_contradictions,
     with_type_defaults,
 )
-from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId
+from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Bucket, NodeId, encode_bucket
 from dynamo.errors import ConfigError
 
 REDIS_TYPE: Final = b"redis"
@@ -19,6 +19,8 @@ SCRIPTS_BUCKET: Final = Bucket(REDIS_TYPE, b"scripts")
 
 SLOTS_BUCKET: Final = Bucket(REDIS_TYPE, b"transactions")
 """Holds the commit records of transactions (`node/extensions/transactions/`)."""
+
+SLOTS_PREFIX: Final = encode_bucket(SLOTS_BUCKET)
 
 DATABASES: Final = tuple(Bucket(REDIS_TYPE, b"%d" % number) for number in range(16))
 

@@ -27,6 +27,7 @@ CAUSES: Final[Mapping[str, Sequence[Condition]]] = {
     Condition.HINTS_REJECTED: (*_NETWORK_FAULTS, Condition.DISK_FULL),
     Condition.HINTS_BLOCKED: (*_DISK_FAULTS, Condition.LINKS_DOWN),
     Condition.COLLECTION_BLOCKED: _NETWORK_FAULTS,
+    Condition.TRANSACTIONS_BLOCKED: (*_NETWORK_FAULTS, *_DISK_FAULTS),
     Condition.REBUILD_BLOCKED: _NETWORK_FAULTS,
     Condition.REBALANCE_BLOCKED: (*_NETWORK_FAULTS, *_DISK_FAULTS),
     Condition.QUORUMS_UNAVAILABLE: (

@@ -44,6 +44,7 @@ class Condition(enum.StrEnum):
     HINTS_BLOCKED = enum.auto()
     HINTS_STALLED = enum.auto()
     COLLECTION_BLOCKED = enum.auto()
+    TRANSACTIONS_BLOCKED = enum.auto()
     REBUILD_BLOCKED = enum.auto()
     REBALANCE_BLOCKED = enum.auto()
     QUORUMS_UNAVAILABLE = enum.auto()

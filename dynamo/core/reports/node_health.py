@@ -173,6 +173,8 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
         certificate_is_refused: Whether the node's new certificate files were rejected as unusable.
         regions: The other regions, as seen by this node alone.
         near_limits: The metadata limits that are at least 80% used, each with the percentage.
+        blocked_transactions: The main reasons for which the node can neither finish nor abort
+            transactions, each with the number of transactions.
     """
 
     uptime_s: int = 0
@@ -223,6 +225,7 @@ class LocalHealthReport(Struct, frozen=True, kw_only=True):
     regions: Regions = Regions()
     near_limits: Mapping[str, Whole] = {}
     siblings_max: Whole = 0
+    blocked_transactions: Mapping[str, Whole] = {}
 
     @property
     def current_counts(self) -> EventCounts:

@@ -125,6 +125,21 @@ def expired_key_findings(seen: HealthSummary) -> Iterator[Finding]:
         ).about(Condition.COLLECTION_BLOCKED)
 
 
+def blocked_transaction_findings(seen: HealthSummary) -> Iterator[Finding]:
+    """Report transactions that can be neither finished nor aborted."""
+    if nodes := seen.nodes_where(lambda vitals: vitals.blocked_transactions):
+        reasons = seen.vitals[min(nodes)].blocked_transactions
+        yield Finding(
+            Severity.WARN,
+            "Transactions are blocked",
+            f"{min(nodes)} cannot finish {pluralize(sum(reasons.values()), 'transaction')}:"
+            f" {max(reasons, key=reasons.__getitem__)}.",
+            "No. Commands on the keys that are still locked fail until then.",
+            "Bring the unreachable nodes back online, or free disk space. The transactions then"
+            " finish automatically.",
+        ).about(Condition.TRANSACTIONS_BLOCKED)
+
+
 def duplicate_node_findings(seen: HealthSummary) -> Iterator[Finding]:
     """Report node ids that two processes use at once."""
     if twice := [health.node for health in seen.situation.nodes if health.duplicate]:

@@ -99,6 +99,7 @@ def _status_findings(seen: HealthSummary, outlook: QuorumOutlook) -> list[Findin
         *node_rules.link_findings(seen),
         *quorum_rules.unmet_quorum_findings(outlook),
         *quorum_rules.invalid_quorum_findings(seen, affects_readiness=True),
+        *node_rules.blocked_transaction_findings(seen),
         *node_rules.slow_node_findings(seen),
         *node_rules.silent_node_findings(seen),
         *node_rules.not_serving_findings(seen),

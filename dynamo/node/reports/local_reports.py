@@ -1,5 +1,6 @@
 """Makes the reports about this node alone, which its operator and its peers ask for."""
 
+from collections import Counter
 from collections.abc import Callable, Mapping
 
 from msgspec.structs import replace
@@ -51,6 +52,7 @@ class LocalReports:
         *,
         early_delivery: Callable[[NodeId], EarlyDelivery],
         regions: Callable[[], Regions] = Regions,
+        blocked_transactions: Callable[[], list[str]] = list,
     ) -> None:
         self._view = view
         self.links = links
@@ -68,6 +70,7 @@ class LocalReports:
         self._siblings_max = ctx.config.siblings_max
         self._is_serving = is_serving
         self._regions = regions
+        self._blocked_transactions = blocked_transactions
         self._transfers = transfers
         self._early_delivery = early_delivery
         links.heartbeats.on_opinion.append(self._on_peer_status)
@@ -138,6 +141,7 @@ class LocalReports:
             regions=self._regions(),
             near_limits=near_limits(self._view),
             siblings_max=self._siblings_max,
+            blocked_transactions=dict(Counter(self._blocked_transactions()).most_common(3)),
         )
 
     def _slow_round_trips_ms(self) -> dict[NodeId, float]:

@@ -27,6 +27,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
+from dynamo.core.buckets.property_settings import SLOTS_PREFIX
 from dynamo.core.cluster.placement import Placement, QuorumUnit
 from dynamo.core.cluster.preference_list import Slot
 from dynamo.core.dumps.absences import AbsenceLimits, absence_limits
@@ -211,7 +212,7 @@ class DumpReader:
                     if key < (start := self._generation_start(key)):
                         # The bucket's first key was flushed, but newer keys may follow it.
                         pending.append((node, replace(first, bucket=start)))
-                    else:
+                    elif not key.startswith(SLOTS_PREFIX):
                         bucket = decode_bucket(bucket_and_type_prefixes(key)[0])
                         candidates -= {bucket, Bucket(bucket_type, b"")}
         return unheard
@@ -306,7 +307,9 @@ class DumpReader:
         selected = (
             key
             for key in listed
-            if key.startswith(prefix) and bucket_and_type_prefixes(key)[1][1:] in bucket_types
+            if key.startswith(prefix)
+            and bucket_and_type_prefixes(key)[1][1:] in bucket_types
+            and not key.startswith(SLOTS_PREFIX)
         )
         return sorted(selected, key=merge_sort_key), holders, until
 

@@ -1,6 +1,7 @@
 """One attempt at a transaction: read, lock, validate, commit and apply."""
 
 import asyncio
+import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeAlias
@@ -15,10 +16,12 @@ from dynamo.core.datatypes.operations import (
     ReadKey,
     ReadResult,
     Refusal,
+    Script,
     SlotState,
     SwapSlot,
     TakeLock,
     adds_no_data,
+    can_be_grouped,
     changes_key,
 )
 from dynamo.core.datatypes.versions import pack
@@ -50,6 +53,7 @@ class Transaction(Struct, frozen=True):
         read: reads keys without their coordinator. By default they are read by ordered updates.
         reserve: is told the total size of the outcomes, and raises if there is no memory for them.
         require_wanted: raises if the client has given up. It is called until the commit.
+        prepare_s_max: it fails without effect if it is not ready to commit within this time.
     """
 
     operations: Operations
@@ -57,6 +61,23 @@ class Transaction(Struct, frozen=True):
     read: Read | None = None
     reserve: Callable[[int], None] = lambda _size_bytes: None
     require_wanted: Callable[[], None] = lambda: None
+    prepare_s_max: float = math.inf
+
+    @property
+    def can_be_combined(self) -> bool:
+        """Whether it has no condition and no script, and so cannot affect others in its batch."""
+        return self.decide is None and all(
+            can_be_grouped(some) and Script not in map(type, some)
+            for some in self.operations.values()
+        )
+
+    def written_keys(self) -> list[Key]:
+        """The keys that it may change."""
+        return [
+            key
+            for key, some in self.operations.items()
+            if self.decide is not None or any(map(changes_key, some))
+        ]
 
 
 class Conflict(Exception):
@@ -95,7 +116,7 @@ class Attempt:
         self._size_bytes = 0
         self._refusals: dict[Key, Refusal] = {}
         self._flushes = view.generations.changes
-        self._began_s = ctx.clock_s()
+        self.began_s = ctx.clock_s()
 
     async def prepare(
         self, written: Sequence[Key], contended: Collection[Key], patience_s: float
@@ -103,7 +124,7 @@ class Attempt:
         """Rules 2 and 3. Returns False if a condition fails. Any error leaves no effect."""
         name, version = b"", 0
         if written:
-            self._slot = await self._slots.take(written[0], self._until_s)
+            self._slot = await self._slots.take(written, self._until_s)
             name, version, _ = self._slot
         self._lock = Lock(self._lock.attempt_id, name, version, round(1000 * patience_s))
         locked = {*written, *contended}
@@ -219,7 +240,7 @@ class Attempt:
         )
         if self._generations.changes != self._flushes:
             raise Conflict
-        if self._ctx.clock_s() - self._began_s > 3 * self._ctx.cluster.stragglers_s_max:
+        if self._ctx.clock_s() - self.began_s > 3 * self._ctx.cluster.stragglers_s_max:
             return [key for key in self._operations if key in stale or key not in self._writes]
         return stale
 
@@ -241,7 +262,7 @@ class Attempt:
             for error in (await self._steps.run_all(keys, make, record)).values():
                 raise error
 
-    async def commit(self, until_s: float) -> None:
+    async def commit(self, until_s: float, on_applied: Callable[[Key, object], None]) -> None:
         """Rules 4 and 5. Raises `Conflict` if a waiter has aborted the attempt."""
         if (slot := self._slot) is None or not any(self._writes.values()):
             return
@@ -263,7 +284,7 @@ class Attempt:
             (self._slots.abandon if has_record else self._slots.put_back)(slot)
             raise Conflict
         try:
-            await self._steps.release(self._lock.attempt_id, writes, until_s)
+            await self._steps.release(self._lock.attempt_id, writes, until_s, on_applied=on_applied)
         except DynamoError as error:
             self._slots.abandon(slot)
             raise OutcomeUnknown(

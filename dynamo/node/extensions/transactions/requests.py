@@ -128,13 +128,17 @@ class StepRunner:
         until_s: float,
         *,
         retries: bool = True,
+        on_applied: Callable[[Key, Any], None] = lambda _key, _request: None,
     ) -> None:
         """Unlock keys and apply their writes. Retries until `until_s`, then raises an error."""
         step = ReleaseLock(attempt_id)
         left: Iterable[Key] = writes
         pause_s = 0.0
         while errors := await self.run_all(
-            left, lambda key: self.update(key, (step, *writes[key]), until_s), stops_at_error=False
+            left,
+            lambda key: self.update(key, (step, *writes[key]), until_s),
+            on_applied,
+            stops_at_error=False,
         ):
             pause_s = next_backoff_s(pause_s, PAUSE_S_MIN, PAUSE_S_MAX)
             left = [key for key in errors if writes[key]]  # a waiter unlocks any other key

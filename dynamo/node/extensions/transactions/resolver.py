@@ -11,12 +11,12 @@ from functools import partial
 from itertools import compress
 from typing import Final
 
-from dynamo.core.buckets.property_settings import SLOTS_BUCKET
+from dynamo.core.buckets.property_settings import SLOTS_PREFIX
 from dynamo.core.cluster.levels import TRANSACTIONS_LEVEL
 from dynamo.core.datatypes.locks import slot_in, unpack_operations, visible_lock
 from dynamo.core.datatypes.operations import Lock, Operation, ReleaseLock, SlotState, SwapSlot
 from dynamo.core.encoding.codec import LOCK_START, decode_siblings
-from dynamo.core.ids import Key, decode_key, encode_bucket
+from dynamo.core.ids import Key, decode_key
 from dynamo.core.support.metrics import CounterMetric, Gauge, Metric
 from dynamo.errors import DynamoError, Overloaded
 from dynamo.node.context import NodeContext
@@ -64,10 +64,9 @@ class LockResolver(Part):
         self._swept_versions: dict[bytes, int] = {}
         self._blocked: dict[int, tuple[float, str]] = {}  # by attempt: when and why it last failed
         self._resolved_count = 0
-        bucket = encode_bucket(SLOTS_BUCKET)
-        stop = prefix_range_end(bucket) or b""
+        stop = prefix_range_end(SLOTS_PREFIX) or b""
         prefixes = map(partition_prefix, range(view.ring.partitions))
-        self._slot_ranges = [(prefix + bucket, prefix + stop) for prefix in prefixes]
+        self._slot_ranges = [(prefix + SLOTS_PREFIX, prefix + stop) for prefix in prefixes]
 
     def jobs(self) -> Mapping[str, Job]:
         return {"transaction slots": self.sweep}
@@ -107,7 +106,7 @@ class LockResolver(Part):
 
     async def _resolve(self, key: Key, lock: Lock) -> None:
         until_s = self._ctx.clock_s() + RESOLVE_S_MAX
-        obstacle = "its commit record cannot be read"
+        obstacle = "the commit record cannot be read"
         try:
             writes = await self.decide(key, lock, until_s)
             obstacle = "a key cannot be unlocked"
@@ -165,15 +164,15 @@ class LockResolver(Part):
     async def _finish(self, name: bytes, attempt_id: int) -> None:
         """Apply a slot's record to all its keys, and only then empty the slot (rule 6)."""
         until_s = self._ctx.clock_s() + FINISH_S_MAX
-        obstacle = "its commit record cannot be read"
+        obstacle = "the commit record cannot be read"
         try:
             # The local copy may be a commit that has failed, so ask for the slot's final state.
             state, has_record = await self._slots.swap(name, SwapSlot(), until_s)
             if has_record:
-                obstacle = "it has committed, but a key cannot be written"
+                obstacle = "a committed write cannot be applied"
                 writes = {key: unpack_operations(packed) for key, packed in state.writes}
                 await self._steps.release(state.attempt_id, writes, until_s, retries=False)
-                obstacle = "its commit record cannot be removed"
+                obstacle = "the commit record cannot be removed"
                 emptied = SlotState(state.version, state.attempt_id)
                 step = SwapSlot(state.version, emptied, (), may_use_reserve=True)
                 await self._slots.swap(name, step, until_s)

@@ -6,7 +6,7 @@ whenever the keys do, without any help from failure detection.
 
 import math
 import zlib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import count, islice
 from typing import Final, NamedTuple
 
@@ -22,7 +22,7 @@ from dynamo.node.membership.cluster_view import ClusterView
 UNFINISHED_S: Final = 30.0
 """How long a slot is left to the sweeper if its record may not be applied yet."""
 
-_CANDIDATES: Final = 8  # how many names are searched for one that this node coordinates
+_CANDIDATES: Final = 8  # how many keys and names are searched for a slot that this node coordinates
 
 
 class Slot(NamedTuple):
@@ -51,9 +51,9 @@ class SlotPool:
         _, [result], _ = await self._steps.update(Key(*SLOTS_BUCKET, name), [step], until_s)
         return unpack_slot(result.packed), result.number > 0
 
-    async def take(self, near: Key, until_s: float) -> Slot:
+    async def take(self, keys: Sequence[Key], until_s: float) -> Slot:
         """A slot whose last record has been applied. The caller must `put_back` or `abandon` it."""
-        replicas = self._replicas_near(near)
+        replicas = self._replicas_near(keys)
         if free := self._free.get(replicas):
             return free.pop()
         while True:
@@ -87,10 +87,11 @@ class SlotPool:
         n = self._steps.quorums(SLOTS_BUCKET)[1].n
         return self._view.ring.preference_list(partition, n).primaries
 
-    def _replicas_near(self, key: Key) -> frozenset[NodeId]:
-        """The replicas of the key's partition, unless its bucket has more and needs the others."""
+    def _replicas_near(self, keys: Sequence[Key]) -> frozenset[NodeId]:
+        """The replicas of one key, unless its bucket has more and needs the others."""
         ring = self._view.ring
-        first = ring.partition_of(encode_key(key))
+        partitions = [ring.partition_of(encode_key(key)) for key in keys[:_CANDIDATES]]
+        first = min(partitions, key=lambda at: self._ctx.me not in self._primaries(at))
         for offset in range(ring.partitions):
             replicas = frozenset(self._primaries((first + offset) % ring.partitions))
             if len(replicas & self._view.reachable) >= majority(len(replicas)):
