@@ -38,7 +38,7 @@ from dynamo.resp.commands import slowlog, subscriptions, watching
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
 from dynamo.resp.commands.table import Command, find_command
 from dynamo.resp.parser import CommandLimits, MalformedCommand, Parser
-from dynamo.resp.transaction import Transaction
+from dynamo.resp.transaction import Transaction, error_for_each_command
 from dynamo.resp.write_order import BatchFootprint
 
 BATCH_MAX: Final = 64
@@ -110,6 +110,7 @@ class RedisSession:
         self._operations = client.api.operations
         self._batch: list[CommandPlan] = []
         self._batch_bytes = 0
+        self._exec_reply_count = 0  # set if the batch is an EXEC whose client reads each reply
         self._stopwatch_s = client.api.stopwatch_s
         self._activity = client.totals.activity
         self._calls: list[Call] = []  # the commands of the batch that were not refused
@@ -226,6 +227,7 @@ class RedisSession:
             return None
         if data[:1] == b"-":
             self._count_error(0, data)
+            data = error_for_each_command(data, self._exec_reply_count)
         client.memory.release()
         self._end_batch()
         return data
@@ -268,6 +270,8 @@ class RedisSession:
         while client.deliveries:
             await client.deliveries.pop().wait()
         self.commands += len(batch)
+        if self._exec_reply_count and encoded[:1] == b"-":
+            encoded = bytearray(error_for_each_command(bytes(encoded), self._exec_reply_count))
         client.has_failed_write = False
         self._end_batch()
         return encoded
@@ -329,6 +333,7 @@ class RedisSession:
         self._set_run.clear()
         self._batch_bytes = 0
         self._refused = {}
+        self._exec_reply_count = 0
 
     def _count_error(self, at: int, reply: bytes) -> None:
         client = self._client
@@ -527,6 +532,8 @@ class RedisSession:
         needs = command.required_permissions(words)
         if command.name == "exec" and self._transaction:  # a grant may be revoked meanwhile
             needs = sorted(self._transaction.needs)
+            if self._transaction.reads_each_reply and not (self._batch or self.has_more_input()):
+                self._exec_reply_count = len(self._transaction.queued)
         if needs and not self.awaits_login:
             client.api.databases.require_usable()
         check = None
@@ -570,7 +577,8 @@ class RedisSession:
             case "quit":
                 self._client.is_closing = True
             case "multi" if transaction is None:
-                self._transaction = Transaction()
+                reads_each_reply = not (self.has_more_input() or self._client.library)
+                self._transaction = Transaction(reads_each_reply=reads_each_reply)
             case "multi":
                 return constant_reply_plan(Failure("ERR MULTI calls can not be nested"))
             case "exec" if len(words) > 1:
