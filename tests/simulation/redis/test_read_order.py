@@ -11,8 +11,10 @@ from dataclasses import replace
 import pytest
 
 from chaos.simulation.links import LatencyProfile
+from dynamo.api import operations
 from dynamo.api.databases import DATABASES
 from dynamo.api.read_order import ReadRounds
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.node.extensions.updates.linearizable_reads import LinearizableReads
 from dynamo.node.requests.reads.finality import Finality
 from tests.planted import ordering_bugs
@@ -157,6 +159,13 @@ def test_keys_that_always_change_cannot_starve_a_pipeline(monkeypatch):
     assert len(reads) <= 4 * 40
 
 
+@pytest.fixture
+def without_transactions(monkeypatch):
+    """Commands on several keys read in rounds, as they do below feature level 14."""
+    monkeypatch.setattr(operations, "TRANSACTIONS_LEVEL", LEVEL_MAX + 1)
+
+
+@pytest.mark.usefixtures("without_transactions")
 def test_timeout_of_repeated_reads_names_the_remedy(monkeypatch):
     monkeypatch.setattr(ReadRounds, "record_result", lambda *_arguments: None)
 
@@ -172,6 +181,7 @@ def test_timeout_of_repeated_reads_names_the_remedy(monkeypatch):
     [["MGET a b a"], ["EXISTS a b a"], ["MULTI", "GET a", "GET b", "GET a", "EXEC"]],
     ids=lambda commands: commands[0],
 )
+@pytest.mark.usefixtures("without_transactions")
 def test_key_that_a_command_names_twice_is_read_again_after_a_recent_write(commands, read_keys):
     @story()
     async def _(world, first, *_others):

@@ -91,6 +91,7 @@ from dynamo.core.encoding.codec.stamps import (
     stamp_of,
     stamps_in,
     with_stamp_and_version,
+    without_lock,
     without_stamp,
 )
 from dynamo.core.encoding.codec.values import (
@@ -174,6 +175,7 @@ __all__ = [
     "with_write_and_expiry_times",
     "without_alias",
     "without_body",
+    "without_lock",
     "without_stamp",
     "write_and_expiry_times",
 ]

@@ -94,6 +94,18 @@ def lock_of(value: Encoded) -> bytes:
     return bytes(value[at + 3 : at + 3 + value[at + 2]])
 
 
+def without_lock(value: Encoded) -> Encoded:
+    """A valid encoded value without its lock."""
+    if not (lock := lock_of(value)):
+        return value
+    state = U32_BYTES + length_at(value)[0]
+    *fields, state_bytes, deleted = decode_head(bytes(value[U32_BYTES:state]))
+    start = state + 2 + value[state + 1]
+    size = len(LOCK_START) + 1 + len(lock)
+    head: bytes = pack_head((*fields, state_bytes - size, deleted))
+    return b"".join((pack_length(len(head)), head, value[state:start], value[start + size :]))
+
+
 def without_stamp(value: bytes) -> bytes:
     """A valid encoded value without its stamp and lock, which merges like an unordered write."""
     state = U32_BYTES + length_at(value)[0]
@@ -101,8 +113,8 @@ def without_stamp(value: bytes) -> bytes:
     if not state_bytes or value[state] != STAMPED:
         return value
     stamp_bytes = state_bytes if consistent_version_of(value) else 2 + value[state + 1]
-    if lock := lock_of(value):
-        stamp_bytes += len(LOCK_START) + 1 + len(lock)
+    if lock_of(value):
+        return without_stamp(bytes(without_lock(value)))
     head: bytes = pack_head((*fields, state_bytes - stamp_bytes, deleted))
     return b"".join((pack_length(len(head)), head, value[state + stamp_bytes :]))
 

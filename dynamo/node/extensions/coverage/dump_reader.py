@@ -30,6 +30,7 @@ from msgspec.structs import replace
 from dynamo.core.buckets.property_settings import SLOTS_PREFIX
 from dynamo.core.cluster.placement import Placement, QuorumUnit
 from dynamo.core.cluster.preference_list import Slot
+from dynamo.core.datatypes.locks import without_locks
 from dynamo.core.dumps.absences import AbsenceLimits, absence_limits
 from dynamo.core.dumps.bucket_entries import selected_bucket_properties
 from dynamo.core.dumps.contents import DumpCursor, DumpGaps, DumpPage, DumpPageRequest, KeySelection
@@ -283,7 +284,7 @@ class DumpReader:
             if until is None
             else DumpCursor(cursor.partition, until)
         )
-        states = [copies.state for copies in live]
+        states = [without_locks(copies.state) for copies in live]
         return DumpPage([copies.key for copies in live], states, after, bool(at_risk), gaps=gaps)
 
     def _merge_listings(

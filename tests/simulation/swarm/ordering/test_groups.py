@@ -188,10 +188,16 @@ def test_failed_watch_aborts_only_its_own_commands(rank):
         assert (done, sorted([after, *others])) == (None, [*range(2, 9)])
 
 
-def test_push_is_not_grouped_ahead_of_failing_write():
+def test_push_is_not_grouped_ahead_of_failing_write(monkeypatch):
+    monkeypatch.setattr("dynamo.core.datatypes.updates.MEMBERS_MAX", 10)
+
     @story
     async def _(world, nodes):
-        too_many = "SADD", "other", *map(str, range(10_001))
+        independent = {"independent_keys": True}
+        await world.call(
+            nodes[1], lambda node: node.bucket_properties.change(DATABASES[0], independent)
+        )
+        too_many = "SADD", "other", *map(str, range(11))
         replies = await redis(world, nodes[1], "RPUSH k a", too_many, "RPUSH k b")
         assert [*map(type, replies)] == [int, Error, Error]
 
