@@ -191,6 +191,16 @@ def test_touch_that_one_update_has_replaced_still_applies_to_its_sibling():
         assert [value.expires_at_ms for value in values] == [touched.expires_at_ms] * 2
 
 
+def test_touch_succeeds_at_a_primary_that_a_broken_link_has_left_behind():
+    @story()
+    async def _(cluster):
+        first, second = cluster.nodes[:2]
+        cluster.world.network.cut(first, second, Cut.DROP)
+        cluster.world.network.cut(second, first, Cut.DROP)
+        await cluster.put(FIRST, node=1, ttl_s=100)
+        await cluster.touch(1000, node=0)
+
+
 @pytest.mark.parametrize("items", [["expiry"], [""], ["-links.x"], ["ttl", "-indexes.a_bin"]])
 def test_unusable_keep_item_is_refused(items):
     with pytest.raises(BadRequest, match="keep"):
