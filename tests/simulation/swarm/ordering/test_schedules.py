@@ -61,7 +61,7 @@ CAUGHT_BY = [
     (bugs.read_ignores_promises, f"{TWO_STRANDED}, repair a c, a get c c"),
     (bugs.read_ignores_promises, "a set b -, floor c, c nx b -, repair a b, a get b b"),
     (bugs.read_ignores_expiry, "a lease b b, wait 1, a get b b, clocks -60, wait 5"),
-    (bugs.write_back_passes_the_promise, "a nx b -, a get b b?, c nx b b"),
+    (bugs.write_back_passes_the_promise, "a nx b -, wait 0.1, a get b b?, c nx b b"),
 ]
 
 
