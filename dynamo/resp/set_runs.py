@@ -25,6 +25,9 @@ COMMANDS: Final = frozenset({"set", "setex", "psetex"})
 KEYS_MIN: Final = 8
 """The fewest different keys for which a transaction is cheaper than separate writes."""
 
+_PREPARE_S_MAX: Final = 1.0
+"""How long a transaction that cannot lock its keys may delay the separate SETs that replace it."""
+
 _SET_BYTES_MAX: Final = 32 * 1024
 """A transaction stores its values twice, which costs more for larger ones than it saves."""
 
@@ -63,7 +66,7 @@ async def write(
         operations.setdefault(key, []).append(operation)
     try:
         outcomes = await client.api.operations.run_atomic(
-            operations, TIMEOUT_S, client.memory, input_bytes
+            operations, TIMEOUT_S, client.memory, input_bytes, prepare_s_max=_PREPARE_S_MAX
         )
     except DynamoError as error:
         return None if error.definite else [failure_reply(client, error) for _ in run]
