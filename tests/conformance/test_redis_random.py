@@ -207,7 +207,7 @@ async def test_replies_match_redis(tmp_path, monkeypatch, protocol, leaf_bytes):
     monkeypatch.setattr(workspace, "LEAF_BYTES", leaf_bytes)
     monkeypatch.setattr(bulk, "AT_ONCE_MAX", 1 if protocol == 3 else bulk.AT_ONCE_MAX)
     with redis_server(tmp_path) as port:
-        async with front_end(independent_keys=True) as at, connected(port) as redis:
+        async with front_end() as at, connected(port) as redis:
             for subject, forms in FORMS.items():
                 rng = Random(f"{SEARCH.seed}/{subject}/{protocol}")
                 for client in (at.client, redis):

@@ -23,11 +23,6 @@ async def test_cluster_matches_recorded_replies_and_survives_node_kill(tmp_path)
         base_port=free_base_port(3),
         adjust=lambda config: replace(config, redis_port=ports[config.node_id]),
     ) as cluster:
-        async with Client(cluster.urls[1:2]) as client:  # one recorded MULTI writes several keys
-            for database in ("0", "14", "15"):
-                await client.bucket(database, bucket_type="redis").set_properties(
-                    {"independent_keys": True}
-                )
         assert await asyncio.to_thread(list, differences(("127.0.0.1", ports["n2"]), CLIENTS)) == []
 
         async with connected(ports["n1"]) as redis:

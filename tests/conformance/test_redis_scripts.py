@@ -125,7 +125,7 @@ async def test_script_replies_match_redis(port):
     each_once += [["EVAL", source, "1", KEYS[0]] for source in PROGRAMS]
     groups = [each_once] * 2 + [list(commands(rng, values)) for _ in range(sized(10, thorough=400))]
     differences = []
-    async with front_end(independent_keys=True) as at:
+    async with front_end() as at:
         for number, sent in enumerate(groups):
             group = [{"protocol": 2 + number % 2, "send": words} for words in sent]
             theirs = await asyncio.to_thread(list, play(("127.0.0.1", port), group))

@@ -26,7 +26,7 @@ DEFINITE = QuorumError("W", needed=2, got=1, definite=True)
 
 
 async def test_edge_case_replies_match_redis():
-    async with front_end(independent_keys=True) as at:
+    async with front_end() as at:
         address = ("127.0.0.1", at.server.port)
         assert await asyncio.to_thread(list, differences(address, EDGES)) == []
 

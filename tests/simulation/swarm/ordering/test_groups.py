@@ -125,8 +125,6 @@ class TestMembers:
     def test_full_disks_do_not_lose_elements_or_change_coordinator(self, send, full, rank):
         @story
         async def _(world, nodes):
-            changes = {"independent_keys": True}  # so that a failed push does not stop the pop
-            await world.call("n1", lambda it: it.bucket_properties.change(DATABASES[0], changes))
             await redis(world, "n1", ("RPUSH", "k", *"abcdef"))
             await asyncio.sleep(1)
             for at in full:
