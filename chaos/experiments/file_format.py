@@ -63,7 +63,7 @@ expect = { stale_max = 0, lost_max = 0 }
 """
 
 _TABLES_MAX: Final = 20
-_BATCH_KEYS: Final = 5
+_KEYS_MIN: Final = {"batches": 5, "transfers": 2}
 
 UNLIMITED: Final = sys.maxsize
 """The default maximum of the effects that are not percentages."""
@@ -75,7 +75,7 @@ WORKLOADS: Final[Mapping[str, tuple[str, ...]]] = {
     "batches": _VALUES,
     **dict.fromkeys(("write-once", "lists", "long-lists"), ("siblings",)),
     "updates": ("counter", "set"),
-    **dict.fromkeys(("sessions", "counters", "locks", "leases"), ("redis",)),
+    **dict.fromkeys(("sessions", "counters", "locks", "leases", "transfers"), ("redis",)),
 }
 """The `conflicts` that each workload works with."""
 
@@ -398,8 +398,8 @@ def _mistake_in_load(load: Load, quorum: Quorum) -> str:
         return f"{name} requires r = 2, w = 2 and sloppy = false, without n, pr, pw or token"
     if load.placement == "minority" and load.keys > SELECTED_KEYS_MAX:
         return f'placement = "minority" requires keys = {SELECTED_KEYS_MAX} or fewer'
-    if load.workload == "batches" and load.keys < _BATCH_KEYS:
-        return f"{name} requires at least {_BATCH_KEYS} keys"
+    if load.keys < (keys_min := _KEYS_MIN.get(load.workload, 1)):
+        return f"{name} requires at least {keys_min} keys"
     unused = replace(load, **Load(load.workload).options) != Load(load.workload, load.rate_hz)
     return f"{name} accepts only rate_hz, {', '.join(load.options)}" if unused else ""
 

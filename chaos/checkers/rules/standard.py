@@ -6,6 +6,7 @@ from chaos.checkers.outcomes import RuleOutcome
 from chaos.checkers.recordings.expiry import RIVAL_TTLS, WRITTEN
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Trial
+from chaos.checkers.recordings.transfers import TRANSFERS
 from chaos.checkers.rules import (
     commands,
     consistent_buckets,
@@ -28,6 +29,7 @@ from chaos.checkers.rules import (
     resurrection,
     sessions,
     sibling_sets,
+    transfers,
 )
 from chaos.checkers.support.objects import drop_buckets, select_by_conflict_mode
 
@@ -51,6 +53,7 @@ def check_standard_rules(
     timed = {op.bucket for op in trial.operations if op.workload == RIVAL_TTLS}
     computed = drop_buckets(select_by_conflict_mode(trial, Conflicts.COUNTER, Conflicts.SET), timed)
     intersecting = quorum_intersection.intersecting_modes(plain)
+    has_transfers = any(op.workload == TRANSFERS for op in trial.operations)
     rules = (
         # Integrity comes first, because later rules would report a damaged value as a lost write.
         (integrity.check, plain, plain.operations or not asked),
@@ -61,6 +64,8 @@ def check_standard_rules(
         (last_write_wins.check, plain, Conflicts.LWW in conflicts),
         (redis_clients.check, redis, redis.operations),
         (commands.check, trial, any(mode.linearizable for mode in modes)),
+        (transfers.check_total, trial, has_transfers),
+        (transfers.check_balances, trial, has_transfers),
         (consistent_buckets.check, consistent, consistent.operations),
         (expiry.check_leases, redis, any(op.workload == "leases" for op in redis.operations)),
         (datatypes.check, computed, computed.operations),

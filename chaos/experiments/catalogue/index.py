@@ -113,6 +113,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     Sla(),
     CapTradeOff(),
     AfterHealing(),
+    _from_file("E51", "transactions"),
     Matrix(),
 )
 

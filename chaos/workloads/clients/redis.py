@@ -116,6 +116,15 @@ class RedisClient:
             raise CommandError(f"write reached only {replicas[0]} replicas", definite=False)
         return reply
 
+    async def transact(self, node: str, database: int, commands: Sequence[Sequence[Word]]) -> None:
+        """Send the commands in a MULTI. Raises `CommandError` unless all of them succeed."""
+        lines = [("MULTI",), *commands, ("EXEC",)]
+        *_, replies = await self._exchange(node, database, lines, self._timeout_s)
+        results = cast("list[object]", replies)
+        if errors := [_error_text(result) for result in results if isinstance(result, RedisError)]:
+            is_refused = len(errors) == len(results) and not any(map(_UNKNOWN.match, errors))
+            raise CommandError(errors[0], definite=is_refused)
+
     def _doubt(self, node: str) -> None:
         """Make the next command query the Sentinels again."""
         if self._search is not None and self._search.done() and self._master in (node, ""):
@@ -135,13 +144,9 @@ class RedisClient:
                     replies.append(await connection.read_response())
                 return replies
         except (RedisError, OSError) as error:
-            text, code = (
-                str(error) or "timed out waiting for a reply",
-                getattr(error, "status_code", None),
-            )
-            text = f"{code} {text}" if code and not text.startswith(code) else text
+            text = _error_text(error)
             is_refused = isinstance(error, ResponseError) and not _UNKNOWN.match(text)
-            is_refused &= not replies  # a failed WAIT does not undo its write
+            is_refused &= commands[len(replies)][0] != "WAIT"  # that does not undo its write
             if connection is not None and len(commands) > 1:  # a reply may still be in flight
                 await connection.disconnect(nowait=True)
             raise CommandError(text, definite=connection is None or is_refused) from error
@@ -156,3 +161,10 @@ class RedisClient:
                 address, database, self._tls, self._login
             )
         return self._pools[node, database]
+
+
+def _error_text(error: Exception) -> str:
+    """The message, with the error code that redis-py removes from some messages."""
+    text = str(error) or "timed out waiting for a reply"
+    code = getattr(error, "status_code", None)
+    return f"{code} {text}" if code and not text.startswith(code) else text
