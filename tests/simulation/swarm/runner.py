@@ -35,7 +35,8 @@ One in 64 checks that the default conflict policy keeps every write (`causal/`, 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
 `--only conditions` the same for the keys of consistent buckets (`conditions/`). `--only late`
-delivers client requests after their timeout, and twice (`late/`).
+delivers client requests after their timeout, and twice (`late/`). `--only transactions` checks
+that commands on several keys are strictly serializable (`transactions/`).
 """
 
 import argparse
@@ -90,6 +91,8 @@ from tests.simulation.swarm.outages.plans import draw as draw_outages
 from tests.simulation.swarm.regions import trial as of_regions
 from tests.simulation.swarm.retries import trial as of_retries
 from tests.simulation.swarm.retries.plans import draw as draw_retries
+from tests.simulation.swarm.transactions import trial as of_transactions
+from tests.simulation.swarm.transactions.plans import draw as draw_transactions
 from tests.simulation.swarm.updates import trial as of_updates
 from tests.simulation.swarm.updates.plans import draw as draw_updates
 from tests.simulation.swarm.watches import trial as of_watches
@@ -105,6 +108,7 @@ BOTTLENECKS = "bottlenecks"
 WATCHES = "watches"
 CAUSAL = "causal"
 UPDATES = "updates"
+TRANSACTIONS = "transactions"
 
 SEEDS_BY_KIND = {
     # kind: (first seed, modulus, remainders)
@@ -178,6 +182,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_ordering.run_plan(seed, draw_ordering(seed), **how)
     if kind == CONDITIONS:
         return of_conditions.run_plan(seed, of_conditions.draw(seed), **how)
+    if kind == TRANSACTIONS:
+        return of_transactions.run_plan(seed, draw_transactions(seed), **how)
     if kind == WINNERS:
         return slow_races.run_plan(seed, slow_races.draw(seed), keep_all=keep_all)
     if kind == MACHINES:
@@ -313,6 +319,7 @@ def main() -> None:
             WATCHES,
             CAUSAL,
             UPDATES,
+            TRANSACTIONS,
             *FEATURES,
         ],
         help="the clients of this feature alone",
