@@ -10,6 +10,9 @@ running. A saturated node has late ticks too, but it keeps starting requests and
 Sockets do not report how long their input has waited. Instead, a connection is *stale* if it has
 unprocessed input when the freeze is detected, and it remains stale until that input is drained.
 Idle and new connections are unaffected, and a client can retry as soon as it has been rejected.
+
+A shorter *stall* rejects nothing by itself. But a close that is read just after it may have come
+long after its request, so it does not count as a half-close.
 """
 
 import asyncio
@@ -30,6 +33,12 @@ TICK_S: Final = 0.5
 
 SAMPLE_S: Final = 0.02
 """The shortest interval between readings of the CPU clock, each of which is a system call."""
+
+PROBE_S: Final = 0.04
+"""A timer follows client activity after this time, so that a stall differs from idleness."""
+
+STALL_S: Final = 0.1
+"""The process has stalled if it has not run for this much longer than its next timer allowed."""
 
 STALE_S_MAX: Final = 2.0
 """A client that pipelines continuously may never drain. After this time, it must reconnect."""
@@ -96,6 +105,8 @@ class FreezeGuard:
         self._used_cpu_s = 0.0
         self._resumed_at_s = -math.inf
         self._frozen_s = 0.0
+        self._next_check_s = math.inf  # a timer makes a check by this time
+        self._stalled_until_s = -math.inf
         self._rejected_count = 0
 
     def metrics(self) -> list[Metric]:
@@ -147,10 +158,28 @@ class FreezeGuard:
     def check(self) -> None:
         """Detect a freeze that has just ended. Input may be processed before the next tick."""
         now_s = self._clock_s()
-        if (gap_s := now_s - self._active_at_s) < SAMPLE_S:
-            return
+        if now_s - self._active_at_s >= SAMPLE_S:
+            self._sample(now_s)
+            self._next_check_s = now_s + PROBE_S
+            asyncio.get_running_loop().call_later(PROBE_S, self._probe)
+
+    def has_just_stalled(self) -> bool:
+        """Whether input that is read now may have waited during a stall."""
+        self.check()
+        return self._clock_s() - self._stalled_until_s < STALL_S
+
+    def _probe(self) -> None:
+        now_s = self._clock_s()
+        if self._timer is not None and now_s + SAMPLE_S / 2 >= self._next_check_s:
+            self._sample(now_s)
+            self._next_check_s = now_s + time_to_next_tick_s(TICK_S)
+
+    def _sample(self, now_s: float) -> None:
+        gap_s = now_s - self._active_at_s
         used_cpu_s = self._cpu_s()
         stopped_s = gap_s - (used_cpu_s - self._used_cpu_s)
+        if stopped_s > self._next_check_s - self._active_at_s + STALL_S:
+            self._stalled_until_s = now_s
         self._active_at_s = now_s
         self._used_cpu_s = used_cpu_s
         if stopped_s <= FREEZE_S_MIN and gap_s <= self._limit_s:
@@ -203,5 +232,8 @@ class FreezeGuard:
             loop.call_soon(loop.call_later, DELIVERY_S, self.clear_if_drained, connection)
 
     def _tick(self) -> None:
-        self.check()
-        self._timer = asyncio.get_running_loop().call_later(time_to_next_tick_s(TICK_S), self._tick)
+        now_s = self._clock_s()
+        self._sample(now_s)
+        delay_s = time_to_next_tick_s(TICK_S)
+        self._next_check_s = now_s + delay_s
+        self._timer = asyncio.get_running_loop().call_later(delay_s, self._tick)

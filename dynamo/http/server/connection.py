@@ -153,7 +153,7 @@ class HttpConnection(asyncio.Protocol):
         if has_work and not (self._origin.is_encrypted or self._is_dropped_for_overload()):
             self._is_half_closed = True
             self._close_in(HALF_CLOSED_S_MAX)
-            if self._last_input.is_old:
+            if self._last_input.is_old or self._freezes.has_just_stalled():
                 self._on_late_close()
             self._dispatcher.gate.on_end_of_input(self._source)
         return self._is_half_closed

@@ -62,6 +62,10 @@ class SlowNode:
             if peer != self._slow:
                 self._world.network.link(self._slow, peer).base_s = delay_s
 
+    def stall(self, duration_s):
+        self._world.pause(self._slow)
+        self._world.loop.call_later(duration_s, self._world.resume, self._slow)
+
     async def connect(self):
         return HttpClient(*await asyncio.open_connection(self._slow, HTTP_PORT))
 
@@ -124,6 +128,31 @@ def test_put_that_is_abandoned_in_flight_does_not_supersede_a_later_update(patie
     assert "new" in values_after_abandoning(request, patience_s, "POST", is_primary=is_primary)
 
 
+def values_after_closing_during_a_stall(write, *, has_begun):
+    async def scenario(node):
+        await node.write_elsewhere("PUT", b"<first>")
+        client = await node.connect()
+        await asyncio.sleep(0.01)
+        with closing(client.writer):
+            if has_begun:
+                node.delay(0.01)
+                client.writer.write(encode(*WRITES[write]))
+                await asyncio.sleep(0.005)
+            node.stall(0.8)
+            if not has_begun:
+                client.writer.write(encode(*WRITES[write]))
+        await asyncio.sleep(0.05)
+        await node.write_elsewhere("PUT", b"<new>")
+        return await node.final_values()
+
+    return run(scenario)
+
+
+@pytest.mark.parametrize(("write", "has_begun"), [*product(("put", "delete"), (False, True))])
+def test_write_that_is_abandoned_during_a_stall_spares_a_later_put(write, has_begun):
+    assert values_after_closing_during_a_stall(write, has_begun=has_begun) == ["new"]
+
+
 def test_pipelined_put_does_not_start_after_a_late_close():
     request = encode("GET", PATH, TEXT, "") + encode(*WRITES["put"])
     assert values_after_abandoning(request, 0.15, "PUT") == ["new"]
@@ -156,6 +185,11 @@ def test_abandoned_touch_does_not_expire_a_later_put():
 
 
 REMOVED_RULES = {
+    "dynamo.api.freezes.FreezeGuard.has_just_stalled": (
+        lambda _: False,
+        lambda: values_after_closing_during_a_stall("put", has_begun=False),
+        ["late"],
+    ),
     "dynamo.node.requests.writes.put.PutSteps.mark_if_abandoned": (
         lambda *_: None,
         lambda: values_after_abandoning(encode(*WRITES["put"]), SENT_S, "POST"),
