@@ -57,6 +57,7 @@ from tests.planted.ordering_bugs import own_copy_ignored
 from tests.planted.query_bugs import queries_find_expired_values
 from tests.planted.replacing import Bug, Wrong, replaced
 from tests.planted.request_bugs import REQUEST_BUGS
+from tests.planted.transaction_bugs import every_fifth_apply_is_empty
 
 COMMIT_S = 0.2
 """How long a real disk then takes. A flush here takes a few milliseconds, and whoever kills a node
@@ -406,6 +407,7 @@ BUGS: Final[Mapping[str, Bug]] = {
         creation_checks_then_writes,
         queries_find_expired_values,
         waits_only_for_the_coordinators_copy,
+        every_fifth_apply_is_empty,
         *CLUSTER_BUGS,
         *DATA_BUGS,
         *REQUEST_BUGS,

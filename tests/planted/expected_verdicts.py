@@ -12,6 +12,7 @@ from chaos.checkers.rules import (
     redis_clients,
     resurrection,
     sessions,
+    transfers,
 )
 from chaos.experiments.catalogue import after_healing
 from chaos.experiments.measurements import tombstones
@@ -52,6 +53,7 @@ FOUND_BY = {
         "stalled-move",
         copies.REBALANCING_KEEPS_REPLICAS.name,
     ),
+    "every_fifth_apply_is_empty": ("transactions", transfers.TOTAL_IS_CONSTANT.name),
     "failed_updates_claim_no_effect": ("contention", REFUSED),
     "forgets_the_context_of_a_delete": (
         "deletes",

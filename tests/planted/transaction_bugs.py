@@ -1,5 +1,7 @@
 """Planted bugs in transactions, for each rule in `dynamo/node/extensions/transactions/`."""
 
+from itertools import count
+
 from msgspec.structs import replace
 
 from dynamo.core.datatypes import locks
@@ -81,6 +83,21 @@ def apply_uses_the_current_time():
     def wrong(right):
         def release_lock(held, update, context, apply):
             return right(held and replace(held, at_ms=context.now_ms), update, context, apply)
+
+        return release_lock
+
+    return replaced(locks, "release_lock", wrong)
+
+
+def every_fifth_apply_is_empty():
+    """Rule 5. One key of a transaction is only unlocked. The lab finds this one on real nodes."""
+    applies = count(1)
+
+    def wrong(right):
+        def release_lock(held, update, *others):
+            if next(applies) % 5 == 0:
+                update = replace(update, operations=update.operations[:1])
+            return right(held, update, *others)
 
         return release_lock
 

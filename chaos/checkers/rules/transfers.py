@@ -13,7 +13,10 @@ from chaos.checkers.recordings.transfers import TRANSFERS, Transfer, parse_balan
 from chaos.checkers.support.spans import requests_before_disk_loss
 
 TOTAL_IS_CONSTANT: Final = Rule(
-    "transfers are atomic, so every audit finds the same total", "audit", is_safety=True
+    "transfers are atomic, so every audit finds the same total",
+    "audit",
+    is_safety=True,
+    needs_cases=True,
 )
 BALANCES_MATCH_TRANSFERS: Final = Rule(
     "each balance includes every acknowledged transfer once, and no rejected one",
