@@ -4,7 +4,7 @@ import asyncio
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import Any, TypeAlias
+from typing import Any, Final, TypeAlias
 
 from msgspec import Struct
 
@@ -41,6 +41,9 @@ Outcomes: TypeAlias = dict[Key, Sequence[Outcome]]
 
 Read: TypeAlias = Callable[[Key, Sequence[Operation], float], KeyRequest[tuple[ReadResult, int]]]
 """Makes a linearizable read of a key, given a timeout. Its result includes its size in bytes."""
+
+_HANDOVER_PAUSES_S: Final = (0.005, 0.02)
+"""An attempt that has waited for one key gives that key's last holder time to unlock the others."""
 
 
 class Transaction(Struct, frozen=True):
@@ -114,6 +117,7 @@ class Attempt:
         self._versions: dict[Key, Context] = {}  # of each key that was read
         self._sizes: dict[Key, int] = {}
         self._size_bytes = 0
+        self._has_waited = False
         self._refusals: dict[Key, Refusal] = {}
         self._flushes = view.generations.changes
         self.began_s = ctx.clock_s()
@@ -127,6 +131,7 @@ class Attempt:
             self._slot = await self._slots.take(written, self._until_s)
             name, version, _ = self._slot
         self._lock = Lock(self._lock.attempt_id, name, version, round(1000 * patience_s))
+        self._has_waited = bool(contended)
         locked = {*written, *contended}
         await self._read([key for key in self._operations if key not in locked])
         await self.lock_contended(contended)
@@ -148,6 +153,12 @@ class Attempt:
 
     async def _lock_and_decide(self, keys: Sequence[Key]) -> bool:
         await self.take_locks(keys, waits=False)
+        for pause_s in _HANDOVER_PAUSES_S if self._has_waited else ():
+            if set(self._refusals.values()) == {Refusal.LOCKED}:
+                await asyncio.sleep(pause_s)
+                refused = list(self._refusals)
+                self._refusals.clear()
+                await self.take_locks(refused, waits=False)
         if Refusal.CHANGED in self._refusals.values():
             return False
         if Refusal.WRONG_KIND in self._refusals.values():

@@ -213,7 +213,8 @@ class TransactionDriver(Part):
                 if conflict.key is None:
                     patience_s *= 2
                 else:
-                    contended.add(conflict.key)
+                    # Transactions on the same keys then all queue for the first of them.
+                    contended.update((conflict.key, min(transaction.operations)))
                     self.remember_conflict(conflict.key)
             except DynamoError as error:
                 if is_prepared or error.definite:

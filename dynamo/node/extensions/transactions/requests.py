@@ -21,12 +21,13 @@ from dynamo.node.requests.key_request import AnyKeyRequest, KeyRequest
 from dynamo.node.requests.scope import RequestScope
 from dynamo.node.requests.sources import TASK_SOURCE
 
-AT_ONCE_MAX: Final = 64
+AT_ONCE_MAX: Final = 128
 """The most requests of one transaction in flight."""
 
 PAUSE_S_MIN: Final = 0.01
 PAUSE_S_MAX: Final = 0.25
 
+_SLOW_READS_MAX: Final = 16  # reads on the slow path may be large
 _REQUEST_STEPS: Final = 16  # the `WorkBudget` cost of starting one request
 
 
@@ -87,6 +88,7 @@ class StepRunner:
         errors: dict[Key, DynamoError] = {}
         has_ended = asyncio.Event()
         work = self._ctx.work_budget.new_share()
+        slow_reads = asyncio.Semaphore(_SLOW_READS_MAX)
         owner = asyncio.current_task()
 
         def on_done(request: AnyKeyRequest) -> None:
@@ -101,6 +103,7 @@ class StepRunner:
                     errors[key] = error.with_traceback(None)
                     continue
                 request.owner = owner
+                request.read_semaphore = slow_reads
                 request.source = TASK_SOURCE.get()
                 request.begin(on_done)
                 running += 1
