@@ -34,12 +34,18 @@ def _sets(count):
     return [("SET", f"key:{number}", "x" * 100) for number in range(count)]
 
 
+def _increments(count):
+    return [("INCR", f"count:{number}") for number in range(count)]
+
+
 REQUESTS = {
     "MULTI of 2 SETs": ([("MULTI",), *_sets(2), ("EXEC",)], 100),
     "MULTI of 100 SETs": ([("MULTI",), *_sets(100), ("EXEC",)], 10),
+    "MULTI of 2 INCRs": ([("MULTI",), *_increments(2), ("EXEC",)], 100),
+    "MULTI of 100 INCRs": ([("MULTI",), *_increments(100), ("EXEC",)], 10),
     "MGET of 100 keys": ([("MGET", *(key for _, key, _ in _sets(100)))], 30),
     "Pipeline of 64 SETs": (_sets(64), 10),
-    "Pipeline of 64 INCRs": ([("INCR", f"count:{number}") for number in range(64)], 5),
+    "Pipeline of 64 INCRs": (_increments(64), 5),
 }
 """The commands of each request, and how often a round sends it."""
 

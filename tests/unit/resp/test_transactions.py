@@ -1,6 +1,7 @@
 """Commands on several keys, at one node. `tests/simulation/redis/` has them under faults."""
 
 import asyncio
+from random import Random
 
 import pytest
 
@@ -12,6 +13,7 @@ from dynamo.core.values import Value
 from dynamo.errors import BadRequest, QuorumError
 from dynamo.node.extensions.transactions.driver import KEYS_MAX
 from dynamo.node.requests.scope import RequestScope
+from dynamo.resp import plans
 from tests.support.redis_client import fail_updates, front_end
 
 NO_QUORUM = QuorumError("W", needed=2, got=1, definite=True)
@@ -85,6 +87,15 @@ async def test_only_a_multi_is_refused_beyond_the_key_limit():
         assert await at.client.ask(*mset) == "OK"
         assert await at.client.ask("MGET", *names) == [b"x"] * len(names)
         assert await at.client.ask("DEL", *names) == len(names)
+
+
+async def test_del_does_not_lock_values_above_its_size_limit(monkeypatch):
+    monkeypatch.setattr(plans, "REPLACED_BYTES_MAX", 2000)
+    async with front_end() as at:
+        for size, completed_count in [(500, 2), (1500, 3)]:
+            await at.client.ask("MSET", "a", Random(size).randbytes(size), "b", 1)
+            assert await at.client.ask("DEL", "a", "b") == 2
+            assert at.node.statistics.read()["transactions_completed_total"] == completed_count
 
 
 async def test_plain_object_is_never_locked_but_can_be_deleted():

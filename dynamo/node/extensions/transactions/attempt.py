@@ -57,6 +57,7 @@ class Transaction(Struct, frozen=True):
         reserve: is told the total size of the outcomes, and raises if there is no memory for them.
         require_wanted: raises if the client has given up. It is called until the commit.
         prepare_s_max: it fails without effect if it is not ready to commit within this time.
+        value_bytes_max: it raises `NotAtomic` rather than lock, and so rewrite, a larger value.
     """
 
     operations: Operations
@@ -65,6 +66,7 @@ class Transaction(Struct, frozen=True):
     reserve: Callable[[int], None] = lambda _size_bytes: None
     require_wanted: Callable[[], None] = lambda: None
     prepare_s_max: float = math.inf
+    value_bytes_max: int | None = None
 
     @property
     def can_be_combined(self) -> bool:
@@ -163,6 +165,8 @@ class Attempt:
             return False
         if Refusal.WRONG_KIND in self._refusals.values():
             raise NotAtomic("a key holds a plain object, which cannot be part of a transaction")
+        if Refusal.OVERFLOW in self._refusals.values():
+            raise NotAtomic("the stored values are too large to be locked")
         if self._refusals:
             raise Conflict(min(self._refusals))
         if self._transaction.decide is None:
@@ -198,7 +202,7 @@ class Attempt:
 
     async def take_locks(self, keys: Sequence[Key], *, waits: bool) -> None:
         """Rule 2: lock these keys in parallel, and record their outcomes and writes."""
-        step = TakeLock(self._lock, waits)
+        step = TakeLock(self._lock, waits, self._transaction.value_bytes_max)
 
         def make(key: Key) -> AnyKeyRequest:
             request = self._steps.update(key, (step, *self._operations[key]), self._until_s)
@@ -210,7 +214,7 @@ class Attempt:
             taken = request.results[0]
             if taken.refusal is not None:
                 self._refusals[key] = taken.refusal
-                if taken.refusal is Refusal.LOCKED:
+                if taken.refusal is not Refusal.CHANGED:
                     del self._writes[key]
                 return
             self._writes[key] = (

@@ -32,6 +32,10 @@ KEYS_MAX: Final = 1000
 BYTES_MAX: Final = 16 * 2**20
 """The size limit for a transaction's operations, which one commit record must hold."""
 
+EXTRA_S_PER_KEY: Final = 0.005
+EXTRA_S_PER_BYTE: Final = 5e-7
+"""A transaction writes everything several times, so a large one gets more than its timeout."""
+
 PATIENCE_S_MIN: Final = 0.5
 PATIENCE_S_PER_KEY: Final = 0.002
 PATIENCE_S_PER_BYTE: Final = 1e-7
@@ -102,6 +106,7 @@ class TransactionDriver(Part):
             raise NotAtomic(
                 f"a transaction can write at most {self._bytes_max} bytes, got {size_bytes}"
             )
+        timeout_s += EXTRA_S_PER_KEY * len(written) + EXTRA_S_PER_BYTE * size_bytes
         now_s = self._ctx.clock_s()
         done: asyncio.Future[Outcomes | None] = self._ctx.loop.create_future()
         request = Pending(transaction, written, size_bytes, now_s, now_s + timeout_s, done)
