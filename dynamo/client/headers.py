@@ -8,6 +8,7 @@ from collections.abc import Mapping
 from dataclasses import replace
 from datetime import UTC
 from email.utils import parsedate_to_datetime
+from functools import lru_cache
 from urllib.parse import quote, unquote_to_bytes
 
 from dynamo.client.errors import BadAnswer
@@ -184,8 +185,11 @@ def _check(name: str, text: str) -> None:
 
 def _modified_at_ms(headers: Mapping[str, str]) -> int:
     text = headers.get("last-modified")
-    if text is None:
-        return 0
+    return 0 if text is None else _parse_date_ms(text)
+
+
+@lru_cache(maxsize=64)  # keys that are updated often have the same few dates
+def _parse_date_ms(text: str) -> int:
     try:
         moment = parsedate_to_datetime(text)
     except ValueError as error:

@@ -35,6 +35,12 @@ RETRY_S: Final = 30.0
 
 _PAUSE_S_MIN: Final = 0.01
 _PAUSE_S_MAX: Final = 0.5
+_PAUSE_IN_ATTEMPTS_MAX: Final = 32
+"""Slow attempts overlap more, so the backoff may also grow to this multiple of their duration."""
+_URGENT_PAUSE_S: Final = 0.12
+"""The backoff of an update that has used half of its time."""
+
+_BACKOFFS_MAX: Final = 1000
 
 _OUTCOME_UNKNOWN: Final = (
     "The outcome of the update is unknown: the change was applied either once or not at all. Read"
@@ -62,6 +68,8 @@ class UpdateRetries:
         timeout_s = shared.timeout_s if timeout_s is None else checked_timeout_s(timeout_s)
         self.turn = UpdateTurn(shared.updates, shared.connections, key, timeout_s)
         self._sleep = shared.connections.sleep
+        self._key = key
+        self._backoffs = shared.backoffs
         self._retry_s = retry_s
         self._deadline_s = time.monotonic() + checked_timeout_s(retry_s, "retry_s")
         self._pause_s = 0.0
@@ -80,19 +88,45 @@ class UpdateRetries:
         """
         with self.turn:
             await self.turn.wait(self._deadline_s)
-            while isinstance(result := await attempt(), ConditionFailed):
-                if not await self._wait_for_retry():
+            if self._backoffs:
+                await self._resume_backoff()
+            decay = 0.5
+            while True:
+                began_at_s = time.monotonic()
+                if not isinstance(result := await attempt(), ConditionFailed):
+                    self._remember_backoff(decay * self._pause_s)
+                    return result
+                decay = 0.75
+                if not await self._wait_for_retry(time.monotonic() - began_at_s):
                     result.add_note(
                         f"The update conflicted with concurrent writes for {self._retry_s:g} s, and"
                         " changed nothing. Try again, or increase retry_s."
                     )
                     raise result
                 log.debug("update conflicted with a concurrent write; reading the key again")
-            return result
 
-    async def _wait_for_retry(self) -> bool:
+    def _remember_backoff(self, pause_s: float) -> None:
+        if pause_s >= _PAUSE_S_MIN:
+            if len(self._backoffs) >= _BACKOFFS_MAX:
+                self._backoffs.clear()
+            self._backoffs[self._key] = (pause_s, time.monotonic())
+
+    async def _resume_backoff(self) -> None:
+        """Let others go first after a contested win, or the nearest clients would always win."""
+        pause_s, ended_at_s = self._backoffs.pop(self._key, (0.0, 0.0))
+        if (left_s := ended_at_s + pause_s - time.monotonic()) > 0:
+            self._pause_s = left_s
+            await self._sleep_up_to(min(left_s, self._retry_s / 8))
+
+    async def _wait_for_retry(self, attempt_s: float) -> bool:
         """Back off, and wait for this update's turn. Returns False if no time is left."""
-        if not await self._pause():
+        longest_s = max(_PAUSE_S_MAX, _PAUSE_IN_ATTEMPTS_MAX * attempt_s)
+        self._pause_s = next_backoff_s(self._pause_s, max(_PAUSE_S_MIN, attempt_s), longest_s)
+        # Backoff alone favours newcomers. It shrinks again with age, so that no update starves.
+        until_urgent_s = self._deadline_s - self._retry_s / 2 - time.monotonic()
+        if not await self._sleep_up_to(
+            min(self._pause_s, max(until_urgent_s / 8, _URGENT_PAUSE_S))
+        ):
             return False
         await self.turn.wait(self._deadline_s)
         return time.monotonic() < self._deadline_s
@@ -146,12 +180,15 @@ class UpdateRetries:
         return None
 
     async def _pause(self) -> bool:
-        """Sleep for a random backoff, to spread out competing updates.
+        self._pause_s = next_backoff_s(self._pause_s, _PAUSE_S_MIN, _PAUSE_S_MAX)
+        return await self._sleep_up_to(self._pause_s)
+
+    async def _sleep_up_to(self, limit_s: float) -> bool:
+        """Sleep for a random time, to spread out competing updates.
 
         Returns False, without sleeping, if the pause would reach the deadline.
         """
-        self._pause_s = next_backoff_s(self._pause_s, _PAUSE_S_MIN, _PAUSE_S_MAX)
-        pause_s = random.uniform(0, self._pause_s)
+        pause_s = random.uniform(0, limit_s)
         if time.monotonic() + pause_s >= self._deadline_s:
             return False
         await self._sleep(pause_s)

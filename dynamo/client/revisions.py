@@ -32,8 +32,13 @@ class Revision(NamedTuple):
         """The value to send in place of an existing one, and the `keep` parameter."""
         value = self.value
         changed = self.changed
-        kept = ["ttl"] if keep_ttl else []
-        kept += ["indexes", "metadata"] if _LINKS in changed else ["indexes", "metadata", _LINKS]
+        is_kept = {
+            "ttl": keep_ttl,
+            "indexes": True,
+            "metadata": True,
+            _LINKS: _LINKS not in changed,
+        }
+        kept = ["all"] if all(is_kept.values()) else [name for name in is_kept if is_kept[name]]
         if changed:
             removed = changed - attributes_of([value]).keys() - {_LINKS}
             kept += [f"-{name}" for name in sorted(removed)]

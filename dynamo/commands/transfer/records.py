@@ -25,6 +25,7 @@ from dynamo.core.bulk.bulk import (
 )
 from dynamo.core.bulk.transfers import RedisValue
 from dynamo.core.datatypes.as_objects import SUMMARY_TYPE
+from dynamo.core.encoding.header_values import is_valid_term
 from dynamo.core.expiry.ttl import lifetime_errors
 from dynamo.core.ids import check_key
 from dynamo.core.values import VALUE_ENTRIES_MAX, Value, value_bytes
@@ -40,7 +41,7 @@ OTHER_LAYOUT: Final = (
 )
 
 _EXPORTED_AT_MS: Final = 1
-"""Marks an imported value as one that was read, so that nodes accept its index terms."""
+"""Marks an imported value as one that was read, so that nodes accept its old terms."""
 
 _TOMBSTONE: Final = Value(body=b"", deleted=True)
 
@@ -177,7 +178,9 @@ def _sibling_of(record: Record) -> ImportedValue:
                 " record"
             )
         return ImportedValue(_TOMBSTONE)
-    value = value_from_bulk_item(record, _EXPORTED_AT_MS)
+    value = value_from_bulk_item(record)
+    if not all(is_valid_term(term) for _, term in value.indexes):
+        value = value_from_bulk_item(record, _EXPORTED_AT_MS)
     check_metadata(value, _HEADERS_CHARS_MAX, _HEADERS_ENTRIES_MAX)
     if has_charset_mismatch(record):  # not an error, because an older export can have such a record
         warn_of_server_warnings({"x-dynamo-warning": CHARSET_MISMATCH})

@@ -4,6 +4,7 @@ const FIRST_ATTEMPT_MS = 2000; // a request then tries the next URL, and waits t
 const SILENCE_MS = 20_000; // a watch gets a heartbeat every 15 s
 const UNREAD_CHARS_MAX = 2 ** 24; // beyond this, a watch keeps only the names of changed keys
 const ARGUMENTS_MAX = 8192; // per call, which is far below the limit of any engine
+const BACKOFFS_MAX = 1000;
 const LOOPBACK = /^(127(\.\d+){3}|\[::1]|(.*\.)?localhost)$/;
 const STAND_INS = "no primary of the key is reachable, so it may exist; try again later";
 const UPGRADE_NODES = "the node runs release 0.14.0; upgrade all nodes first, and then the clients";
@@ -234,6 +235,7 @@ const isNodeFailure = (error) => error.status === 0 || error.status >= 500;
 /** Sends requests to one URL until it fails, so that a client stays on one side of a partition. */
 class Transport {
   #login = {};
+  backoffs = new Map(); // by path, the time until which the updates of a contested key back off
 
   constructor(urls, { user, password, timeoutS = 10, retryWrites = false, maxStreams = 3 }) {
     this.urls = (typeof urls === "string" ? urls.split(",") : Array.from(urls ?? [], String)).map(
@@ -437,16 +439,29 @@ class Bucket {
     const queue = this.#updates.get(path) ?? { progressMs: 0 };
     const result = waitForTurn(queue, retryMs).then(async () => {
       const deadlineMs = now() + retryMs;
-      let attempt = {};
-      for (let pauseMs = 10; ; pauseMs = Math.min(2 * pauseMs, 500)) {
-        attempt = await this.#tryUpdate(key, change, options, attempt.expiresMs);
-        const { value, lostRace } = attempt;
+      const { backoffs } = this.#transport;
+      // Let others go first after a contested win, or the nearest clients would always win.
+      let backoffMs = Math.max((backoffs.get(path) ?? 0) - now(), 0);
+      backoffs.delete(path);
+      if (backoffMs) await sleep(Math.random() * Math.min(backoffMs, retryMs / 8));
+      const attempt = { support: await this.#transport.prepareWrite(this.#path) };
+      for (let decay = 0.5; ; decay = 0.75) {
+        const beganMs = now();
+        const { value, lostRace, expiresMs } = await this.#tryUpdate(key, change, options, attempt);
         if (!lostRace) {
           queue.progressMs = now();
+          if (backoffs.size >= BACKOFFS_MAX) backoffs.clear();
+          if (decay * backoffMs >= 10) backoffs.set(path, now() + decay * backoffMs);
           return value;
         }
+        attempt.expiresMs = expiresMs;
+        const tookMs = now() - beganMs; // slow attempts overlap more
+        backoffMs = Math.min(Math.max(2 * backoffMs, tookMs, 10), Math.max(32 * tookMs, 500));
+        // Backoff alone favours newcomers. It shrinks again with age, so that no update starves.
+        const untilUrgentMs = deadlineMs - retryMs / 2 - now();
+        const pauseMs = Math.random() * Math.min(backoffMs, Math.max(untilUrgentMs / 8, 120));
         if (now() + pauseMs >= deadlineMs) throw lostRace;
-        await sleep(Math.random() * pauseMs);
+        await sleep(pauseMs);
       }
     });
     const end = Promise.allSettled([queue.end, result]).then(() => {
@@ -458,9 +473,8 @@ class Bucket {
   }
 
   /** `expiresMs` is the earliest time at which the value that the last attempt read expires. */
-  async #tryUpdate(key, change, options, expiresMs) {
+  async #tryUpdate(key, change, options, { support, expiresMs }) {
     const { merge = this.#merge, ttlS, indexes } = options;
-    const support = await this.#transport.prepareWrite(this.#path);
     if (merge) checkMerge(support);
     const isMerged = Boolean(merge) && keepsSiblings(support);
     const explain = (error) => {

@@ -94,9 +94,7 @@ def lives(ttl):
     return says(200, b"v", Content_Type="a/b", X_Riak_Vclock="AQI=", X_Dynamo_TTL=ttl)
 
 
-@pytest.mark.parametrize(
-    ("read", "keep"), [(lives("5.000"), "ttl,indexes,metadata,links"), (MISSING, None)]
-)
+@pytest.mark.parametrize(("read", "keep"), [(lives("5.000"), "all"), (MISSING, None)])
 async def test_update_leaves_the_expiry_of_an_existing_value_to_the_node(read, keep):
     async with node(read, EXPIRES) as one, Client([one.url]) as client:
         await client.bucket("b").update("k", lambda _: b"", keep_ttl=True, ttl_s=60)

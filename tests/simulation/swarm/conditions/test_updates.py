@@ -1,12 +1,15 @@
 """`update` of the real client, against simulated nodes."""
 
 import asyncio
+import time
 from contextlib import AsyncExitStack, suppress
+from dataclasses import replace
 
 import pytest
 
 from chaos.simulation.application import application
 from chaos.simulation.front_ends import serve_clients, url
+from chaos.simulation.links import LatencyProfile
 from chaos.simulation.world import WorldOptions
 from dynamo import JSON, Client, DynamoError
 from tests.planted.condition_bugs import client_tries_again, without_idempotency_keys
@@ -19,7 +22,7 @@ BUCKET_TYPES = {"consistent": {"consistent": True}, "ordinary": {"allow_mult": T
 OPTIONS = with_bucket_types(WorldOptions(nodes=5, partitions=8), BUCKET_TYPES)
 
 
-def with_buckets(seed, count, bucket_type, program):
+def with_buckets(seed, count, bucket_type, program, options=OPTIONS):
     """Run `program(world, buckets)`. Each bucket has a client of its own, which knows two nodes."""
 
     async def scenario(world):
@@ -33,7 +36,7 @@ def with_buckets(seed, count, bucket_type, program):
                 buckets = [one.bucket("b", bucket_type=bucket_type, codec=JSON) for one in opened]
                 return await program(world, buckets)
 
-    return in_world(seed, OPTIONS, scenario)
+    return in_world(seed, options, scenario)
 
 
 @pytest.mark.parametrize(("bucket_type", "updates"), [("consistent", 50), ("ordinary", 10)])
@@ -47,6 +50,25 @@ def test_concurrent_updates_of_one_key_are_not_lost(bucket_type, updates):
         return (await buckets[0].get("k")).value
 
     assert with_buckets(0, 16, bucket_type, program) == 16 * updates
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(3))
+def test_no_update_starves_while_32_clients_keep_contending(seed):
+    async def count(bucket):
+        end_s = time.monotonic() + 45
+        updates = 0
+        while time.monotonic() < end_s:
+            await bucket.update("k", lambda n: (n or 0) + 1)
+            updates += 1
+        return updates
+
+    async def program(_world, buckets):
+        updates = await asyncio.gather(*map(count, buckets))
+        assert (await buckets[0].get("k")).value == sum(updates)
+
+    distant = replace(OPTIONS, weather=LatencyProfile(base_s=(0.005, 0.02)))
+    with_buckets(seed, 32, "ordinary", program, distant)
 
 
 def test_update_recreates_deleted_or_expired_key():
