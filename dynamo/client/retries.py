@@ -90,13 +90,13 @@ class UpdateRetries:
             await self.turn.wait(self._deadline_s)
             if self._backoffs:
                 await self._resume_backoff()
-            decay = 0.5
+            decay = 0.75
             while True:
                 began_at_s = time.monotonic()
                 if not isinstance(result := await attempt(), ConditionFailed):
                     self._remember_backoff(decay * self._pause_s)
                     return result
-                decay = 0.75
+                decay = 1.0
                 if not await self._wait_for_retry(time.monotonic() - began_at_s):
                     result.add_note(
                         f"The update conflicted with concurrent writes for {self._retry_s:g} s, and"

@@ -154,7 +154,8 @@ class RetryingWriters:
             number = next(self.numbers)
             try:
                 if number % 2:
-                    await self.lists.update(name, lambda old, new=number: [*(old or []), new])
+                    found = await self.lists.get(name)  # `update` needs upgraded nodes
+                    await self.lists.put(name, [*(found.value or []), number], if_match=found)
                 else:
                     await self.singles.put(str(number), number)
                 self.acknowledged.add(number)

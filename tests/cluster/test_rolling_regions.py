@@ -78,7 +78,8 @@ class Region:
     async def _shop(self, carts, is_over):
         while not is_over.is_set():
             item = f"{self.name}{len(self.items)}"
-            await carts.update("cart", lambda cart, item=item: [*(cart or []), item])
+            found = await carts.get("cart")  # `update` needs upgraded nodes
+            await carts.put("cart", [*(found.value or []), item], context=found.context)
             async with self._in_round:
                 commands = ("INCR", "visits"), ("SET", item, item)
                 counted, stored = await self.redis(*commands, turn=len(self.items))

@@ -7,23 +7,23 @@ from tests.planted.replacing import replaced
 
 
 def applies_the_default_ttl():
-    def wrong(options_with_ttl):
+    def wrong(own_options):
         def without_zero(put, options, *rest):
             if put.is_sent_back and not put.ttl_s:
                 return options
-            return options_with_ttl(put, options, *rest)
+            return own_options(put, options, *rest)
 
         return without_zero
 
-    return replaced(ObjectPut, "options_with_ttl", wrong)
+    return replaced(ObjectPut, "own_options", wrong)
 
 
 def applies_jitter_again():
-    def wrong(options_with_ttl):
+    def wrong(own_options):
         def with_jitter(put, options, *rest):
-            kept = options_with_ttl(put, options, *rest)
+            kept = own_options(put, options, *rest)
             return replace(kept, ttl_jitter=options.ttl_jitter)
 
         return with_jitter
 
-    return replaced(ObjectPut, "options_with_ttl", wrong)
+    return replaced(ObjectPut, "own_options", wrong)

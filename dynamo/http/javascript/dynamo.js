@@ -445,7 +445,7 @@ class Bucket {
       backoffs.delete(path);
       if (backoffMs) await sleep(Math.random() * Math.min(backoffMs, retryMs / 8));
       const attempt = { support: await this.#transport.prepareWrite(this.#path) };
-      for (let decay = 0.5; ; decay = 0.75) {
+      for (let decay = 0.75; ; decay = 1) {
         const beganMs = now();
         const { value, lostRace, expiresMs } = await this.#tryUpdate(key, change, options, attempt);
         if (!lostRace) {

@@ -102,8 +102,8 @@ _USES: Final = {
         "The base-2 logarithm of a HyperLogLog's size in bytes. It can only be lowered."
     ),
     "independent_keys": (
-        "Whether a Redis pipeline writes different keys concurrently, and a MULTI may write several"
-        " keys without atomicity."
+        "Whether Redis commands use different keys concurrently, which is faster, but gives up"
+        " their order and the atomicity of MULTI, MSET, DEL and MGET."
     ),
     "last_write_wins": (
         "Whether timestamps decide between concurrent values. The other values are lost."

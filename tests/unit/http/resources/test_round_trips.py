@@ -204,8 +204,8 @@ def test_entry_without_a_ttl_is_rejected_while_the_previous_release_may_have_sen
     properties = Properties.from_checked({**DEFAULTS, "ttl_s": 1000}, rw_is_set=False)
     put = ObjectPut(b"k", Value(body=b"x"), is_sent_back=True)
     with pytest.raises(BadRequest, match="ambiguous"):
-        put.options_with_ttl(NO_OPTIONS, properties, LEVEL_MIN)
-    assert put._replace(ttl_s=0).options_with_ttl(NO_OPTIONS, properties, LEVEL_MIN).ttl_s == 0
+        put.own_options(NO_OPTIONS, properties, LEVEL_MIN)
+    assert put._replace(ttl_s=0).own_options(NO_OPTIONS, properties, LEVEL_MIN).ttl_s == 0
 
 
 @pytest.mark.parametrize("write", WRITERS)
