@@ -11,6 +11,7 @@ from contextlib import suppress
 
 from chaos.simulation.process import ProcessDied
 from chaos.simulation.world import World, WorldOptions, with_slow_heartbeats
+from dynamo.core.buckets.property_settings import SLOTS_BUCKET
 from dynamo.core.datatypes.locks import has_any_lock
 from dynamo.errors import DynamoError
 from tests.simulation.support.checks import Outcome
@@ -60,7 +61,7 @@ class Listings:
         first = self._groups[0]
         first.counts["transactions: dumps"] += 1
         for key, state in states.items():
-            if key.bucket_type != first.key(GHOST).bucket_type:
+            if key[:2] == SLOTS_BUCKET:
                 first.report("uncommitted", f"the dump at {at_s:.4f} contains {key}")
             elif has_any_lock(state):
                 first.report("uncommitted", f"the dump at {at_s:.4f} contains a lock of {key}")
