@@ -280,7 +280,7 @@ class RedisSession:
         """The replies to a run of SETs; None if they must run one at a time instead."""
         if self._refused:
             return None
-        return await set_runs.write(self._client, self._batch, self._batch_bytes)
+        return await set_runs.write(self._client, self.source, self._batch, self._batch_bytes)
 
     def _dissolve_set_run(self) -> None:
         """Take back the batch's SETs, which have had no effect, so that each runs by itself."""
@@ -394,11 +394,12 @@ class RedisSession:
     def _collect_set_run(self) -> bool:
         """If the batch is one plain SET, add those that follow it. Returns whether it is complete.
 
-        If they are too few for a transaction (`set_runs.py`), they join batches as usual.
+        If a transaction is not worthwhile (`set_runs.py`), they join batches as usual.
         """
         command, words, _ = self._calls[0]
         if not (
             set_runs.may_include(command.name, self._batch[0], self._batch_bytes)
+            and set_runs.keys_needed(self._client) <= BATCH_MAX
             and set_runs.is_possible(self._client)
         ):
             return False
@@ -413,7 +414,7 @@ class RedisSession:
             self._deferred_bytes += planned.size_bytes
         if not following:
             return False
-        if not set_runs.is_worthwhile([planned.plan for planned in (first, *following)]):
+        if not set_runs.is_worthwhile(self._client, [each.plan for each in (first, *following)]):
             self._join_deferred_commands()
             return True
         self._set_run = [first, *following]

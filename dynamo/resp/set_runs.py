@@ -9,21 +9,25 @@ transaction fails without effect, for example because one key lacks a majority, 
 a time.
 """
 
+import asyncio
 from collections.abc import Sequence
 from typing import Final
 
+from dynamo.api.client_source import ClientSource
+from dynamo.api.fairness.waits import has_input_ended, wait_of
+from dynamo.api.operations import Operations, Outcomes
 from dynamo.core.commands.command import CommandPlan
 from dynamo.core.commands.replies import Reply
 from dynamo.core.datatypes.operations import Operation, is_plain_set
 from dynamo.core.ids import Key
 from dynamo.errors import DynamoError
 from dynamo.resp.commands.command import TIMEOUT_S, RedisClient
-from dynamo.resp.plans import failure_reply
+from dynamo.resp.plans import REPLACED_BYTES_MAX, failure_reply
 
 COMMANDS: Final = frozenset({"set", "setex", "psetex"})
 
 KEYS_MIN: Final = 8
-"""The fewest different keys for which a transaction is cheaper than separate writes."""
+"""The fewest different keys for which a transaction is cheaper on an otherwise idle node."""
 
 _PREPARE_S_MAX: Final = 1.0
 """How long a transaction that cannot lock its keys may delay the separate SETs that replace it."""
@@ -51,25 +55,52 @@ def is_possible(client: RedisClient) -> bool:
     )
 
 
-def is_worthwhile(run: Sequence[CommandPlan]) -> bool:
+def keys_needed(client: RedisClient) -> int:
+    """The fewest different keys for which a transaction is cheaper at the node's current load.
+
+    Separate SETs become cheaper with each other request that shares their messages and commits.
+    """
+    return KEYS_MIN * (1 + client.api.admission.in_flight)
+
+
+def is_worthwhile(client: RedisClient, run: Sequence[CommandPlan]) -> bool:
     """Whether these SETs are cheaper as a transaction."""
-    return len({plan.steps[0][0] for plan in run}) >= KEYS_MIN
+    keys = {plan.steps[0][0] for plan in run}
+    return len(keys) >= keys_needed(client)
 
 
 async def write(
-    client: RedisClient, run: Sequence[CommandPlan], input_bytes: int
+    client: RedisClient, source: ClientSource, run: Sequence[CommandPlan], input_bytes: int
 ) -> list[Reply] | None:
     """Write the SETs, and return their replies; None if the transaction failed without effect."""
     operations: dict[Key, list[Operation]] = {}
     for plan in run:
         ((key, operation),) = plan.steps
         operations.setdefault(key, []).append(operation)
+    clock_s = asyncio.get_running_loop().time
+    stalled_since_s = clock_s() - (source.wait.stalled_s if source.wait else 0.0)
+
+    def check_client(_outcomes: Outcomes) -> Operations | None:
+        # A client that has left may have written newer values before the keys were locked.
+        # Separate SETs can tell it from a half-closed connection, since their replies are sent.
+        wait_of(source).record_stall(clock_s() - stalled_since_s)
+        return None if has_input_ended(source) else {}
+
+    if has_input_ended(source):
+        return None
     try:
         outcomes = await client.api.operations.run_atomic(
-            operations, TIMEOUT_S, client.memory, input_bytes, prepare_s_max=_PREPARE_S_MAX
+            operations,
+            TIMEOUT_S,
+            client.memory,
+            input_bytes,
+            check_client,
+            prepare_s_max=_PREPARE_S_MAX,
+            value_bytes_max=REPLACED_BYTES_MAX // len(operations),
         )
     except DynamoError as error:
         return None if error.definite else [failure_reply(client, error) for _ in run]
-    assert outcomes is not None, "a plain SET has no condition"
+    if outcomes is None:
+        return None
     rest = {key: iter(some) for key, some in outcomes.items()}
     return [plan.render([next(rest[plan.steps[0][0]])]) for plan in run]

@@ -328,7 +328,7 @@ def writes_run_side_by_side():
 def set_run_is_not_atomic():
     """A run of plain SETs is written in parallel, without a transaction."""
 
-    async def write(_right, client, run, input_bytes):
+    async def write(_right, client, _source, run, input_bytes):
         return list(await plans.run(client, run, input_bytes))
 
     return _instead(set_runs, "write", write)

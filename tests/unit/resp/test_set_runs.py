@@ -9,6 +9,7 @@ from dynamo.errors import OutcomeUnknown, QuorumError
 from dynamo.resp.session import BATCH_MAX
 from dynamo.resp.set_runs import KEYS_MIN
 from tests.support.redis_client import CLOSED, encode_command, fail_updates, front_end
+from tests.unit.http.nodes import HeldKeyRequests, until
 
 
 def sets(count, value="v"):
@@ -62,6 +63,18 @@ async def test_sets_are_separate_writes_in_other_databases(properties):
         assert not key_counts
 
 
+@pytest.mark.parametrize(("count", "expected"), [(KEYS_MIN, []), (2 * KEYS_MIN, [2 * KEYS_MIN])])
+async def test_busy_node_requires_a_longer_run(count, expected):
+    async with front_end() as at, at.another() as other:
+        held = HeldKeyRequests(at.node, lambda request: request.key.key == b"other")
+        other.send(("INCR", "other"))
+        await until(lambda: held.keys)
+        key_counts = record_transactions(at)
+        assert await at.client.pipeline(*sets(count)) == ["OK"] * count
+        assert key_counts == expected
+        held.let_go.set()
+
+
 async def test_only_the_set_of_an_unavailable_key_fails():
     async with front_end() as at:
         fail_updates(at, {b"3": QuorumError("W", needed=2, got=1, definite=True)})
@@ -70,6 +83,25 @@ async def test_only_the_set_of_an_unavailable_key_fails():
         assert replies.pop(3).code == "TRYAGAIN"
         assert replies == [*["OK"] * 19, 19]
         assert key_counts == [20]
+
+
+async def test_abandoned_run_does_not_overwrite_a_newer_value():
+    async with front_end() as at, at.another() as leaving:
+        held = HeldKeyRequests(at.node, lambda request: request.key.key == b"0")
+        leaving.send(*sets(2 * KEYS_MIN, "old"), ("SET", "k", "old"))
+        await until(lambda: held.keys)
+        leaving.writer.close()
+        assert await at.client.ask("SET", "k", "new") == "OK"
+        held.let_go.set()
+        await until(lambda: at.server.totals.open_count == 1)
+        assert await at.client.ask("GET", "k") == b"new"
+
+
+async def test_run_of_a_half_closed_connection_is_written():
+    async with front_end() as at:
+        at.client.send(*sets(KEYS_MIN))
+        at.client.writer.write_eof()
+        assert [await at.client.read() for _ in range(KEYS_MIN + 1)] == [*["OK"] * KEYS_MIN, CLOSED]
 
 
 async def test_run_with_an_unknown_outcome_is_not_repeated():
