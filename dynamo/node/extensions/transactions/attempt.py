@@ -42,6 +42,8 @@ Outcomes: TypeAlias = dict[Key, Sequence[Outcome]]
 Read: TypeAlias = Callable[[Key, Sequence[Operation], float], KeyRequest[tuple[ReadResult, int]]]
 """Makes a linearizable read of a key, given a timeout. Its result includes its size in bytes."""
 
+_REREADS_MAX: Final = 3
+
 _HANDOVER_PAUSES_S: Final = (0.005, 0.02)
 """An attempt that has waited for one key gives that key's last holder time to unlock the others."""
 
@@ -138,12 +140,12 @@ class Attempt:
         await self._read([key for key in self._operations if key not in locked])
         await self.lock_contended(contended)
         stale = [key for key in written if key not in contended]
-        may_read_again = not locked
+        rereads_left = 0 if locked else _REREADS_MAX
         while await self._lock_and_decide(stale):
             if not (stale := await self.validate()):
                 return True
-            if may_read_again:  # that is cheaper than locks, and delays no writer
-                may_read_again = False
+            if rereads_left:  # that is cheaper than locks, and delays no writer
+                rereads_left -= 1
                 await self._read(stale)
                 stale = []
         return False

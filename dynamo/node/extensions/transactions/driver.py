@@ -220,7 +220,8 @@ class TransactionDriver(Part):
                 else:
                     # Transactions on the same keys then all queue for the first of them.
                     contended.update((conflict.key, min(transaction.operations)))
-                    self.remember_conflict(conflict.key)
+                    if written:
+                        self.remember_conflict(conflict.key)
             except DynamoError as error:
                 if is_prepared or error.definite:
                     self._fail_or_split(batch, error.with_traceback(None))

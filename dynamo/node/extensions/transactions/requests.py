@@ -27,8 +27,9 @@ AT_ONCE_MAX: Final = 128
 PAUSE_S_MIN: Final = 0.01
 PAUSE_S_MAX: Final = 0.25
 
+_YIELD_S_MAX: Final = 0.2  # it holds locks, so it waits only briefly for other computations
 _SLOW_READS_MAX: Final = 16  # reads on the slow path may be large
-_REQUEST_STEPS: Final = 16  # the `WorkBudget` cost of starting one request
+_REQUEST_STEPS: Final = 32  # the `WorkBudget` cost of starting one request
 
 
 class StepRunner:
@@ -87,7 +88,7 @@ class StepRunner:
         running = 0
         errors: dict[Key, DynamoError] = {}
         has_ended = asyncio.Event()
-        work = self._ctx.work_budget.new_share()
+        work = self._ctx.work_budget.new_share(_YIELD_S_MAX)
         slow_reads = asyncio.Semaphore(_SLOW_READS_MAX)
         owner = asyncio.current_task()
 
@@ -108,6 +109,8 @@ class StepRunner:
                 request.begin(on_done)
                 running += 1
                 work.steps += _REQUEST_STEPS
+                if work.is_pause_due:
+                    await work.pause()
             if running:
                 await has_ended.wait()
                 has_ended.clear()
