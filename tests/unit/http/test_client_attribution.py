@@ -56,7 +56,8 @@ async def test_siblings_are_reported_without_reads():
             await at.client.ask("PUT", OBJECT, PLAIN, b"%d" % number)
         report = await traffic(at)
     assert [(key["key"], key["siblings"]) for key in report["siblings"]] == [("k", 100)]
-    assert [(row["code"], row["count"]) for row in report["failures"]] == [("bad-request", 2)]
+    failures = [(row["code"], row["count"]) for row in report["failures"]]
+    assert failures == [("too-many-siblings", 2)]
 
 
 async def test_grant_on_one_bucket_does_not_reveal_traffic():
