@@ -84,7 +84,7 @@ class ObjectPuts(ObjectWrites):
             ConditionFailed: `condition` does not hold. In a consistent bucket also if `context` is
                 not the current one, or the key exists and neither `context` nor `condition` names
                 its version. With `options.keep` also if the versions that `context` names were
-                deleted or have expired.
+                deleted, have expired, or cannot be reached.
             BadRequest: as for `require_plain_writes_allowed`, `expires_at_ms` and `plan_write`.
             ObjectTooLarge: the value with its metadata exceeds `object_bytes_max`.
         """
@@ -205,7 +205,8 @@ class ObjectPuts(ObjectWrites):
         """Give a value the attributes that the read before its write has found.
 
         Raises:
-            ConditionFailed: the versions that its context names were deleted or have expired.
+            ConditionFailed: the versions that its context names were deleted, have expired, or are
+                not on the replicas that responded.
             AttemptRejected: the same for a retry, whose earlier attempt may have taken effect.
             QuorumError: it has no context, and only stand-ins say that the key is absent.
         """

@@ -84,8 +84,11 @@ def versions_read_with(
     """The versions from which a write with this context keeps its attributes.
 
     If other writes have replaced them, their successors take their place. The result is None if
-    they have expired or were deleted, because the write would then revive the key without them.
+    they have expired or were deleted, because the write would then revive the key without them. It
+    is also None if `state` lacks them, because the write would undo their changes of attributes.
     """
+    if not state.clock().has_seen(context):
+        return None
     shown = visible_values(state, conflicts)
     read = [entry for entry in shown if entry[0].counter <= context.get(entry[0].actor, 0)]
     if live := [entry for entry in read or shown if entry[1].is_alive(now_ms)]:

@@ -205,3 +205,23 @@ def test_touch_succeeds_at_a_primary_that_a_broken_link_has_left_behind():
 def test_unusable_keep_item_is_refused(items):
     with pytest.raises(BadRequest, match="keep"):
         parse_keep(items)
+
+
+@pytest.mark.parametrize("level", [KEPT_ATTRIBUTES_LEVEL - 1, LEVEL_MAX])
+@pytest.mark.parametrize("change", ["put", "touch", "recreation"])
+def test_put_never_takes_attributes_from_an_older_version_than_it_has_read(change, level):
+    @story(level=level)
+    async def _(cluster):
+        await cluster.put(Value(body=b"old"), ttl_s=100, w=3)
+        if change == "recreation":
+            await cluster.ask(0, "delete", None, RequestOptions(w=3))
+        split(cluster.world, cluster.nodes[2:4], Cut.REFUSE)
+        await asyncio.sleep(5)
+        if change == "touch":
+            await cluster.touch(1000)
+        else:
+            await cluster.put(FIRST, await cluster.get(), ttl_s=1000)
+        view = await cluster.get()
+        with pytest.raises(ConditionFailed):
+            await cluster.put(Value(body=b"new"), view, node=2, keep="all")
+        await cluster.put(Value(body=b"new"), await cluster.get(2), node=2, keep="all")
