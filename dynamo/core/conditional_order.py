@@ -13,7 +13,7 @@ from typing import Final
 
 from dynamo.core.encoding.codec import CONTEXT_COUNTER_MAX, decode_value, provenance_of
 from dynamo.core.ids import Actor, Dot
-from dynamo.core.values import Conflicts, Value
+from dynamo.core.values import Conflicts, Value, is_reclaimed
 from dynamo.core.versioning.siblings import Context, Encoded, Siblings
 from dynamo.core.versioning.stamps import cluster_of, term_rank
 
@@ -47,7 +47,8 @@ def is_of_earlier_term(value: Encoded, clock: Context) -> bool:
 def supersedes_until_ms(dot: Dot, value: Value, clock: Context) -> int:
     """The time up to which a sibling supersedes conditional writes; -1 if it supersedes none."""
     actor, counter = cut_off_entry(dot)
-    if value.policy is not Conflicts.LATEST or value.is_touch or clock.get(actor) == counter:
+    is_overwrite = value.policy is Conflicts.LATEST and not (value.is_touch or is_reclaimed(value))
+    if not is_overwrite or clock.get(actor) == counter:
         return -1
     return value.modified_at_ms + OVERWRITE_WINDOW_MS
 

@@ -40,7 +40,7 @@ from msgspec import Struct
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.chunks.workspace import ChunkWorkspace
-from dynamo.core.conditional_order import is_of_earlier_term
+from dynamo.core.conditional_order import without_superseded
 from dynamo.core.datatypes.content import Content, Kind, Sketch, Text
 from dynamo.core.datatypes.join import (
     content_of,
@@ -68,7 +68,7 @@ from dynamo.core.encoding.codec import (
     write_and_expiry_times,
 )
 from dynamo.core.expiry import expiry_times
-from dynamo.core.ids import ACTOR_BYTES, Actor
+from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
 from dynamo.core.values import Value
@@ -312,8 +312,9 @@ def _can_merge(
         )
     if any(value.datatype_state for value in old.shown + live.shown):
         return False
-    # After a recovery from a backup, the dump can have a later Paxos term than the live writes.
-    if any(is_of_earlier_term(value, old.seen) for _, value in live.stored.dots()):
+    # An overwrite or a later Paxos term on one side would hide a conditional write on the other.
+    merged = _merged(old.stored, live.stored, is_own=is_own)
+    if _superseded_dots(merged) - _superseded_dots(old.stored) - _superseded_dots(live.stored):
         return False
     # Do not merge if a value written without `allow_mult` is a tombstone or expires: an older value
     # that loses to it would be deleted or expire with it.
@@ -336,6 +337,11 @@ def _can_merge(
     # a new actor.
     unseen = [at for actor, at in live.seen.items() if at > old.seen.get(actor, 0)]
     return conflicts is Conflicts.SIBLINGS or (is_own and bool(common) and set(unseen) == {1})
+
+
+def _superseded_dots(state: Siblings) -> set[Dot]:
+    siblings = state.dots()
+    return dict(siblings).keys() - dict(without_superseded(state, siblings))
 
 
 def _merged(dumped: Siblings, held: Siblings, *, is_own: bool) -> Siblings:

@@ -5,7 +5,7 @@ import random
 import pytest
 
 from dynamo.core.conditional_order import OVERWRITE_WINDOW_MS, cut_off_entry, term_entry
-from dynamo.core.dumps.restoring import reissued
+from dynamo.core.dumps.restoring import reissued, restore_key
 from dynamo.core.encoding.codec import (
     NO_PROVENANCE,
     Provenance,
@@ -20,7 +20,7 @@ from dynamo.core.encoding.codec import (
 )
 from dynamo.core.ids import Dot
 from dynamo.core.objects.conflicts import visible_values
-from dynamo.core.objects.dead_keys import is_dead
+from dynamo.core.objects.dead_keys import is_dead, tombstone_for
 from dynamo.core.objects.overwrites import context_of_beaten_overwrites
 from dynamo.core.values import Conflicts, Value
 from dynamo.core.versioning.siblings import EMPTY, Siblings
@@ -65,6 +65,13 @@ def test_overwrite_that_was_cut_off_stays_a_sibling():
     assert shown(conditional(A, 1, term(1)).merge(overwrite)) == [A, B]
 
 
+def test_tombstone_of_an_expired_overwrite_spares_the_write_that_has_replaced_it():
+    expired = written(B, 1, Conflicts.LATEST, expires_at_ms=500)
+    reclaimed = expired.write(C, tombstone_for(expired, has_expired=True), {B: 1}, 0)
+    created = conditional(A, 1600, term(1)).supersede({B: 1})
+    assert A in shown(created.merge(reclaimed))
+
+
 def test_write_with_a_stale_context_stays_a_sibling():
     assert shown(conditional(A, 1, term(1)).merge(written(B, 2, Conflicts.SIBLINGS))) == [A, B]
 
@@ -90,6 +97,23 @@ def test_term_of_another_cluster_supersedes_nothing():
 def test_restored_value_is_not_hidden_by_later_terms():
     [(_, value)] = conditional(A, 1, term(1)).dots()
     assert provenance_of(reissued(value)) == NO_PROVENANCE
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+@pytest.mark.parametrize("is_update_dumped", [False, True])
+@pytest.mark.parametrize("kind", ["overwrite", "later term"])
+def test_restore_into_a_bucket_with_siblings_hides_no_update(kind, is_update_dumped, is_own):
+    update = conditional(A, 2 if is_update_dumped else 1, term(1))
+    at_ms = 1 if is_update_dumped else 2
+    other = conditional(B, at_ms, term(2))
+    if kind == "overwrite":
+        other = written(B, at_ms, Conflicts.LATEST)
+    dumped, held = (update, other) if is_update_dumped else (other, update)
+    outcome, state = restore_key(
+        dumped, held, Conflicts.SIBLINGS, 10, is_own=is_own, undelete=False
+    )
+    if outcome != "conflict":
+        assert len(visible_values(state, Conflicts.SIBLINGS)) == 2
 
 
 @pytest.mark.parametrize("seed", range(4))
