@@ -10,6 +10,7 @@ from dynamo.api.objects import ObjectService, puts
 from dynamo.client.requests import ClientRequest
 from dynamo.client.retryable.writes import WriteRetrier
 from dynamo.core import consistent_buckets
+from dynamo.core.cluster.levels import LEVEL_MAX
 from dynamo.core.datatypes.updates import UpdateOutcome
 from dynamo.core.encoding.codec import consistent_version_of
 from dynamo.core.ids import Dot
@@ -256,4 +257,4 @@ def conditions_are_sloppy():
 
 
 def conditions_are_not_fenced():
-    return replaced(modes, "FENCED_CONDITIONS_LEVEL", lambda level: level + 1)
+    return replaced(modes, "FENCED_CONDITIONS_LEVEL", lambda _: LEVEL_MAX + 1)
