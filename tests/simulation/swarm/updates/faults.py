@@ -69,6 +69,21 @@ class UpdateFaults(Faults):
         for name in self._rng.sample(self._world.names, 3):
             await self._cut([name], duration_s=min(DURATIONS_S))
 
+    async def isolate_and_kill(self):
+        """A node stores writes that it cannot send, and is killed before they time out."""
+        name = self._rng.choice(self._world.names)
+        period = self._begin([name])
+        period.is_crash = True
+        for other in sorted(set(self._world.names) - {name}):
+            self._world.network.cut(name, other, Cut.DROP)
+        await asyncio.sleep(0.03)
+        self._site.stopped = {name}
+        self._world.crash(name)
+        self._world.network.heal_all()
+        await asyncio.sleep(max(DURATIONS_S))
+        await self._world.start(name)
+        self._end(period)
+
     async def lost_responses(self):
         """Responses are discarded for a moment, and then the clients' connections are reset."""
         network = self._world.network

@@ -27,6 +27,7 @@ FAULTS = (
     "one_way",
     "pause_two",
     "kill_two",
+    "isolate_and_kill",
     "lost_responses",
 )
 EVENTS = ("join", "move", "raise_n_val", "upgrade")
@@ -66,7 +67,7 @@ SEQUENCES = (
     "abandoned_put, update",
     "abandoned_delete, put, update",
 )
-"""The fault interrupts the first step, and another user takes the others in order soon after."""
+"""The fault interrupts the first step, and another user takes the others in order."""
 
 CONSISTENT_MIXES = ("update touch", "update merging_update abandoned_update touch delete")
 """The mixes for the keys of a consistent bucket, where a plain put can only create a key."""

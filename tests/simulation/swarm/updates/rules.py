@@ -6,7 +6,8 @@ lost          An acknowledged put or update is reflected in the final state, unl
 twice         No update is applied twice, or is retried after it has taken effect.
 invented      No value reflects a write that failed definitely.
 resurrected   What an acknowledged put or delete had to replace is gone. Only a merging update can
-              keep it, or any update if the put or delete had no majority.
+              keep it, or any update if the put or delete had no majority, or an interrupted
+              update that arrives after a merging update has replaced the put or delete.
 sibling       A key has siblings only after a merging update that raced with another write, or a
               put or delete without a majority.
 attributes    A value has exactly the metadata, indexes and links of the puts that it reflects.
@@ -202,7 +203,13 @@ class KeyCheck:
         if self._key.is_consistent or (write.precedes(update) and update.has_majority):
             return False
         is_ordered = update.step == "update" and write.has_majority
-        return not is_ordered or update.is_old or write.is_old
+        if not is_ordered or update.is_old or write.is_old:
+            return True
+        # An interrupted update is superseded only if it arrives before the put or delete is gone.
+        return not update.is_acknowledged and any(
+            write.began_s <= merging.last_effect_s and merging.began_s < update.settled_s
+            for merging in self._key.writes("merging_update")
+        )
 
     def _siblings(self):
         if not self._key.is_consistent and any(map(self._may_leave_sibling, self._writes)):

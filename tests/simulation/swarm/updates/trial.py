@@ -32,6 +32,9 @@ ONSET_S = (LEAD_S - 0.015, LEAD_S)
 
 STARTS_S = ((0, 2 * LEAD_S), (0, 4.5), (0, 4.5))
 
+SEQUEL_DELAYS_S = ((0.05, 0.3), (1.1, 1.8), (2.1, 2.4))
+"""When a sequence continues: at once, after the grace period, or after the replica timeout."""
+
 PAUSES_S = (0.002, 0.01, 0.02, 0.05, 0.1, 0.1, 0.5, 2.0)
 """Each key has one of these as the longest pause before its steps, most of which then overlap."""
 
@@ -147,7 +150,8 @@ class _Trial:
         first, *others = key.mix.split(", ")
         start_s = LEAD_S - self._rng.uniform(0, 0.025)
         tasks.create_task(self._use(key, [first], start_s, 0))
-        tasks.create_task(self._use(key, others, LEAD_S + self._rng.uniform(0.05, 0.3), 0))
+        delay_s = self._rng.uniform(*self._rng.choice(SEQUEL_DELAYS_S))
+        tasks.create_task(self._use(key, others, LEAD_S + delay_s, 0))
 
     def _start_mix(self, tasks, key):
         rng = self._rng
