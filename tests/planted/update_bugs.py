@@ -10,6 +10,7 @@ from dynamo.client.buckets import BucketClient
 from dynamo.core import conditional_order
 from dynamo.core.expiry import expiry_times
 from dynamo.core.objects import kept_attributes
+from dynamo.http.server.connection import HttpConnection
 from dynamo.node.extensions.updates import objects
 from dynamo.node.requests.writes import put, version_generator
 from tests.planted.replacing import replaced
@@ -114,17 +115,13 @@ def kept_touch_misses_siblings():
 
 
 @contextmanager
-def overwrite_ignores_that_its_client_has_left():
+def abandoned_overwrite_carries_on():
+    """The checks back each other up, so `test_abandoned_writes.py` removes them one at a time."""
     with (
+        replaced(HttpConnection, "_on_late_close", _returning(None)),
         replaced(puts, "is_overwrite_wanted_after_read", _returning(True)),
         replaced(client_source, "is_overwrite_wanted_after_read", _returning(True)),
+        replaced(version_generator, "context_sparing_later_writes", _returning(None)),
+        replaced(put.PutSteps, "mark_if_abandoned", _returning(None)),
     ):
         yield
-
-
-def abandoned_overwrite_is_not_marked():
-    return replaced(put.PutSteps, "mark_if_abandoned", _returning(None))
-
-
-def coordinator_replaces_later_writes():
-    return replaced(version_generator, "context_sparing_later_writes", _returning(None))

@@ -30,7 +30,7 @@ One in 64 reads soon after a fault, while hints are pending (`healing/`, or `--o
 One in 64 repairs a node behind a slow link (`bottlenecks/`, or `--only bottlenecks`).
 One in 64 watches keys and prefixes through faults (`watches/`, or `--only watches`).
 One in 64 checks that the default conflict policy keeps every write (`causal/`, or `--only causal`).
-`--only updates` runs the client's `update` beside other writes (`updates/`).
+One in 64 runs the client's `update` beside other writes (`updates/`, or `--only updates`).
 
 With --only NAME, only the clients of that feature work (`features/table.py`), in a smaller world.
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
@@ -125,6 +125,7 @@ SEEDS_BY_KIND = {
     BOTTLENECKS: (NAMED_SEEDS, 64, {5}),
     WATCHES: (NAMED_SEEDS, 64, {37}),
     CAUSAL: (NAMED_SEEDS, 64, {21}),
+    UPDATES: (NAMED_SEEDS, 64, {13}),
 }
 """The seeds that draw a special kind of world. Changing a row changes what recorded seeds test."""
 

@@ -52,7 +52,11 @@ DETECTIONS = {
         0,
         plan_for("split", "put, update", nodes=5, keys=100),
     ),
-    bugs.update_of_earlier_term_survives: ("sibling", 0, plan_for("isolate", "update, update")),
+    bugs.update_of_earlier_term_survives: (
+        "sibling",
+        1,
+        plan_for("isolate", "update, update", keys=100),
+    ),
     bugs.links_are_not_kept: ("attributes", 0, plan_for("none", "update", keys=4)),
     bugs.kept_expiry_moves: ("expiry", 0, plan_for("none", "update", keys=4)),
     bugs.touch_misses_concurrent_update: (
@@ -65,21 +69,7 @@ DETECTIONS = {
         0,
         plan_for("split", "merging_update merging_update touch", nodes=5),
     ),
-    bugs.overwrite_ignores_that_its_client_has_left: (
-        "lost",
-        0,
-        plan_for("slow_links", "put abandoned_put abandoned_delete", nodes=5),
-    ),
-    bugs.abandoned_overwrite_is_not_marked: (
-        "lost",
-        0,
-        plan_for("isolate", "abandoned_put, update"),
-    ),
-    bugs.coordinator_replaces_later_writes: (
-        "lost",
-        0,
-        plan_for("stalls", "abandoned_put, put", nodes=5),
-    ),
+    bugs.abandoned_overwrite_carries_on: ("lost", 0, plan_for("pause", "abandoned_put, put")),
 }
 """For each bug, the rule that it violates, and a seed and plan that are known to detect it."""
 
