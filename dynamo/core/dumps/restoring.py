@@ -59,6 +59,7 @@ from dynamo.core.encoding.codec import (
     NO_PROVENANCE,
     consistent_version_of,
     encode_siblings,
+    provenance_of,
     split_single_value,
     with_provenance,
     with_value_of_new_actor,
@@ -380,7 +381,9 @@ def give_plain_value_new_dot(encoded: bytes) -> bytes:
 
 def reissued(value: bytes) -> bytes:
     """A dumped value without the fields by which the key's later history could hide it."""
-    return without_stamp(without_alias(with_provenance(value, NO_PROVENANCE)))
+    if provenance_of(value) != NO_PROVENANCE:
+        value = with_provenance(value, NO_PROVENANCE)
+    return without_stamp(without_alias(value))
 
 
 def new_actor(dumped: bytes, replaced: bytes) -> Actor:

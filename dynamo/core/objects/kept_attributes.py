@@ -107,10 +107,10 @@ def with_kept_attributes(
     """
     if not versions:
         return KeptValue(value)
-    sources = [source for _, source in sorted(versions, key=newest_value_sort_key)]
-    if any(source.indexes or source.meta or source.links for source in sources):
+    if described := [entry for entry in versions if _has_entries(entry[1])]:
         own_bytes = value_bytes(value)
-        value = _with_entries(value, keep, sources)
+        described.sort(key=newest_value_sort_key)
+        value = _with_entries(value, keep, [source for _, source in described])
         if (size_bytes := value_bytes(value)) > max(bytes_max, own_bytes):
             raise ObjectTooLarge(
                 f"with the attributes that it keeps, the object would be {size_bytes - bytes_max}"
@@ -122,9 +122,14 @@ def with_kept_attributes(
     if longest.expires_at_ms != value.expires_at_ms:
         value = replace(value, expires_at_ms=longest.expires_at_ms)
     counter, stored = state.entries[dot.actor]
-    origin = provenance_of(stored[counter - dot.counter]).expiry_origin or dot
-    touched_ms = last_touch_ms(state, (dot, origin))
+    earlier = provenance_of(stored[counter - dot.counter])
+    origin = earlier.expiry_origin or dot
+    touched_ms = last_touch_ms(state, (dot, origin)) if len(state) > 1 else earlier.touched_ms
     return KeptValue(value, Provenance(expiry_origin=origin, touched_ms=touched_ms))
+
+
+def _has_entries(value: Value) -> bool:
+    return bool(value.indexes or value.meta or value.links)
 
 
 def _with_entries(value: Value, keep: Keep, oldest_first: Sequence[Value]) -> Value:

@@ -65,7 +65,9 @@ def decode_head(data: bytes) -> Head:
         if data[0] == LONG_HEAD:
             return _decode_plain_long(data)
         if data[0] in _EXTENDED_HEADS:
-            return decode_head(_plain_head(data))
+            data = _plain_head(data)
+            if data[0] == LONG_HEAD:
+                return _decode_plain_long(data)
         content_type, encoding, _, _, _, time_ms, deleted = _decode_plain_short(data)
     except (msgspec.DecodeError, UnicodeDecodeError, IndexError):
         return decode_any_head(data)

@@ -69,8 +69,6 @@ def provenance_of(value: Encoded) -> Provenance:
 
 def with_provenance(value: bytes, provenance: Provenance) -> bytes:
     """A valid encoded value with another provenance. The body's bytes are kept."""
-    if provenance == provenance_of(value):
-        return value
     head_end = U32_BYTES + length_at(value)[0]
     head = value[U32_BYTES:head_end]
     if (alias := alias_of(value)) is not None:
