@@ -142,7 +142,7 @@ def sweeper_applies_nothing():
 
 def plain_set_does_not_wait():
     """Rule 8. Frequent SETs starve transactions."""
-    return replaced(LockGuard, "delay_plain_set", lambda _: lambda _guard, _request: None)
+    return replaced(LockGuard, "delay_plain_set", lambda _: lambda *_arguments: None)
 
 
 def attempt_waits_for_locks_in_any_order():

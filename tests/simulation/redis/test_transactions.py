@@ -2,7 +2,7 @@
 
 import asyncio
 from dataclasses import replace
-from itertools import pairwise
+from itertools import cycle, pairwise
 
 import pytest
 
@@ -189,6 +189,32 @@ def test_status_shows_a_blocked_transaction_until_the_fault_ends(monkeypatch):
         await asyncio.sleep(10)
         assert not await is_reported()
         assert await redis(world, second, f"GET {other}") == ["1"]
+
+
+@pytest.mark.parametrize(
+    ("command", "write"), [("MGET", "INCR {}"), ("MGET", "SET {} 1"), ("DEL", "SET {} 1")]
+)
+def test_slow_transaction_is_not_starved_by_writes_to_its_keys(monkeypatch, command, write):
+    names = [f"k{number}" for number in range(120)]
+    validate = Attempt.validate
+
+    async def validate_slowly(attempt):
+        await asyncio.sleep(0.2)
+        return await validate(attempt)
+
+    monkeypatch.setattr(Attempt, "validate", validate_slowly)
+
+    @story()
+    async def _(world, first, second, _third):
+        large = asyncio.create_task(send(world, first, (command, *names)))
+        writes = []
+        for name in cycle(names):
+            if large.done():
+                break
+            writes.append(asyncio.create_task(send(world, second, write.format(name))))
+            await asyncio.sleep(0.05)
+        for [reply] in await asyncio.gather(large, *writes):
+            assert not isinstance(reply, Error)
 
 
 def test_transactions_begin_with_their_feature_level():

@@ -89,6 +89,13 @@ async def test_only_a_multi_is_refused_beyond_the_key_limit():
         assert await at.client.ask("DEL", *names) == len(names)
 
 
+async def test_multi_that_writes_at_most_one_key_can_read_beyond_the_key_limit():
+    reads = [("GET", name) for name in range(KEYS_MAX + 1)]
+    async with front_end() as at:
+        assert await executed(at.client, ("INCR", "a"), *reads) == [1] + [None] * len(reads)
+        assert await executed(at.client, *reads) == [None] * len(reads)
+
+
 async def test_del_does_not_lock_values_above_its_size_limit(monkeypatch):
     monkeypatch.setattr(plans, "REPLACED_BYTES_MAX", 2000)
     async with front_end() as at:

@@ -43,6 +43,7 @@ Read: TypeAlias = Callable[[Key, Sequence[Operation], float], KeyRequest[tuple[R
 """Makes a linearizable read of a key, given a timeout. Its result includes its size in bytes."""
 
 _REREADS_MAX: Final = 3
+_REREADS_S_MAX: Final = 0.25
 
 _HANDOVER_PAUSES_S: Final = (0.005, 0.02)
 """An attempt that has waited for one key gives that key's last holder time to unlock the others."""
@@ -141,14 +142,22 @@ class Attempt:
         await self.lock_contended(contended)
         stale = [key for key in written if key not in contended]
         rereads_left = 0 if locked else _REREADS_MAX
+        has_locked_stale = False
         while await self._lock_and_decide(stale):
             if not (stale := await self.validate()):
                 return True
-            if rereads_left:  # that is cheaper than locks, and delays no writer
+            if rereads_left and self._ctx.clock_s() < self.began_s + _REREADS_S_MAX:
                 rereads_left -= 1
-                await self._read(stale)
+                await self._read(stale)  # that is cheaper than locks, and delays no writer
                 stale = []
+            elif has_locked_stale:  # otherwise each validation could find yet another key changed
+                stale = self._with_unlocked_keys(stale)
+            else:
+                has_locked_stale = True
         return False
+
+    def _with_unlocked_keys(self, stale: Collection[Key]) -> list[Key]:
+        return [key for key in self._operations if key not in self._writes or key in stale]
 
     async def lock_contended(self, keys: Iterable[Key]) -> None:
         """Rule 9: wait for these locks one at a time, in key order."""
@@ -258,7 +267,7 @@ class Attempt:
         if self._generations.changes != self._flushes:
             raise Conflict
         if self._ctx.clock_s() - self.began_s > 3 * self._ctx.cluster.stragglers_s_max:
-            return [key for key in self._operations if key in stale or key not in self._writes]
+            return self._with_unlocked_keys(stale)
         return stale
 
     def _is_unchanged(self, key: Key, state: Siblings) -> bool:

@@ -106,7 +106,7 @@ class TransactionDriver(Part):
             raise NotAtomic(
                 f"a transaction can write at most {self._bytes_max} bytes, got {size_bytes}"
             )
-        timeout_s += EXTRA_S_PER_KEY * len(written) + EXTRA_S_PER_BYTE * size_bytes
+        timeout_s += EXTRA_S_PER_KEY * len(operations) + EXTRA_S_PER_BYTE * size_bytes
         now_s = self._ctx.clock_s()
         done: asyncio.Future[Outcomes | None] = self._ctx.loop.create_future()
         request = Pending(transaction, written, size_bytes, now_s, now_s + timeout_s, done)

@@ -21,7 +21,9 @@ from dynamo.node.extensions.updates.request import AnyUpdateRequest
 RETRY_S: Final = 0.1
 """A waiting update looks again after this time, in case another node has removed the lock."""
 
-SET_WAIT_S_MAX: Final = 0.1
+SET_WAIT_S_MIN: Final = 0.1
+SET_IMPATIENCE_S: Final = 0.4
+"""A plain SET waits for this much less than the lock's patience, which grows with its size."""
 
 _LOCKED: Final = "the key is locked by a transaction; `dynamo status` shows if it is blocked"
 
@@ -76,15 +78,18 @@ class LockGuard:
 
     def require_unlocked(self, request: AnyUpdateRequest, state: Siblings) -> None:
         """Rule 7: raise `KeyLocked` if an update must wait. Call it if any sibling has a lock."""
+        held = locks.visible_lock(state)
         if request.mode is UpdateMode.OVERWRITE:
-            self.delay_plain_set(request)
-        elif (held := locks.visible_lock(state)) is not None:
+            self.delay_plain_set(request, held)
+        elif held is not None:
             raise self._blocked_by(request, held)
 
-    def delay_plain_set(self, request: AnyUpdateRequest) -> None:
+    def delay_plain_set(self, request: AnyUpdateRequest, held: Lock | None) -> None:
         """Rule 8: make a plain SET retry for a short time before it overwrites a lock."""
         now_s = self._loop.time()
-        wait_s = min(SET_WAIT_S_MAX, (request.deadline_s - now_s) / 4)
+        patience_s = 0.0 if held is None else held.patience_ms / 1000
+        wait_s = max(SET_WAIT_S_MIN, patience_s - SET_IMPATIENCE_S)
+        wait_s = min(wait_s, (request.deadline_s - now_s) / 2)
         request.defers_until_s = min(request.defers_until_s, now_s + wait_s)
         if now_s < request.defers_until_s:
             raise BallotTooLow(_LOCKED)
