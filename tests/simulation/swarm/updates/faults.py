@@ -4,11 +4,13 @@ import asyncio
 
 from chaos.simulation.application import CLIENT
 from chaos.simulation.links import Cut
+from chaos.simulation.world import until
 from tests.simulation.swarm.causal.faults import DURATIONS_S, Faults
 from tests.simulation.swarm.updates.plans import MILD_FAULTS
 
 LATENCY_S = 0.02
 SLOW_COMMIT_S = 0.15
+REJOIN_S_MAX = 10.0
 
 
 class UpdateFaults(Faults):
@@ -31,10 +33,14 @@ class UpdateFaults(Faults):
                 request.side = {name for name in names if (name in period.nodes) == is_inside}
 
     async def kill(self, count=1, *, silent=False):
-        """Afterwards, the clients notice which of their idle connections have died."""
+        """The fault lasts until the nodes have rejoined. Clients notice their dead connections."""
         await super().kill(count, silent=silent)
-        for name in self._periods[-1].nodes:
+        period = self._periods[-1]
+        for name in sorted(period.nodes):
             self._world.network.reset(name, CLIENT)
+        machines = [self._world.machines[name] for name in period.nodes]
+        await until(lambda: all(machine.is_serving for machine in machines), within_s=REJOIN_S_MAX)
+        period.ended_s = self._site.now_s()
 
     async def latency(self):
         """All nodes are far apart, so that most requests for a key overlap."""
