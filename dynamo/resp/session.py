@@ -106,6 +106,7 @@ class RedisSession:
         self._deferred_bytes = 0
         self._put_back: Words | MalformedCommand | None = None
         self._set_run: list[_PlannedCommand] = []  # the batch, if it runs as one transaction
+        self._run_threshold = set_runs.RunThreshold()
         self._footprint: BatchFootprint | None = None  # None if the batch's keys are independent
         self._operations = client.api.operations
         self._batch: list[CommandPlan] = []
@@ -397,9 +398,10 @@ class RedisSession:
         If a transaction is not worthwhile (`set_runs.py`), they join batches as usual.
         """
         command, words, _ = self._calls[0]
+        in_flight = self._client.api.admission.in_flight
         if not (
             set_runs.may_include(command.name, self._batch[0], self._batch_bytes)
-            and set_runs.keys_needed(self._client) <= BATCH_MAX
+            and self._run_threshold.update(in_flight, self._began_s) <= BATCH_MAX
             and set_runs.is_possible(self._client)
         ):
             return False
@@ -414,7 +416,7 @@ class RedisSession:
             self._deferred_bytes += planned.size_bytes
         if not following:
             return False
-        if not set_runs.is_worthwhile(self._client, [each.plan for each in (first, *following)]):
+        if not self._run_threshold.is_reached_by([each.plan for each in (first, *following)]):
             self._join_deferred_commands()
             return True
         self._set_run = [first, *following]

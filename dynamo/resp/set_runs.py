@@ -29,6 +29,8 @@ COMMANDS: Final = frozenset({"set", "setex", "psetex"})
 KEYS_MIN: Final = 8
 """The fewest different keys for which a transaction is cheaper on an otherwise idle node."""
 
+_LOAD_MEMORY_S: Final = 1.0
+
 _PREPARE_S_MAX: Final = 1.0
 """How long a transaction that cannot lock its keys may delay the separate SETs that replace it."""
 
@@ -55,18 +57,28 @@ def is_possible(client: RedisClient) -> bool:
     )
 
 
-def keys_needed(client: RedisClient) -> int:
-    """The fewest different keys for which a transaction is cheaper at the node's current load.
+class RunThreshold:
+    """The fewest different keys for which a transaction is cheaper at the node's recent load.
 
     Separate SETs become cheaper with each other request that shares their messages and commits.
+    Such requests end in bursts, so the peak of the last `_LOAD_MEMORY_S` counts.
     """
-    return KEYS_MIN * (1 + client.api.admission.in_flight)
 
+    def __init__(self) -> None:
+        self.key_count = KEYS_MIN
+        self._expires_s = 0.0
 
-def is_worthwhile(client: RedisClient, run: Sequence[CommandPlan]) -> bool:
-    """Whether these SETs are cheaper as a transaction."""
-    keys = {plan.steps[0][0] for plan in run}
-    return len(keys) >= keys_needed(client)
+    def update(self, in_flight: int, now_s: float) -> int:
+        """Record the number of other requests in flight, and return the threshold."""
+        key_count = KEYS_MIN * (1 + in_flight)
+        if key_count >= self.key_count or now_s >= self._expires_s:
+            self.key_count = key_count
+            self._expires_s = now_s + _LOAD_MEMORY_S
+        return self.key_count
+
+    def is_reached_by(self, run: Sequence[CommandPlan]) -> bool:
+        """Whether these SETs are cheaper as a transaction."""
+        return len({plan.steps[0][0] for plan in run}) >= self.key_count
 
 
 async def write(

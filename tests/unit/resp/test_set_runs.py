@@ -7,7 +7,7 @@ import pytest
 from dynamo.api.databases import DATABASES
 from dynamo.errors import OutcomeUnknown, QuorumError
 from dynamo.resp.session import BATCH_MAX
-from dynamo.resp.set_runs import KEYS_MIN
+from dynamo.resp.set_runs import KEYS_MIN, RunThreshold
 from tests.support.redis_client import CLOSED, encode_command, fail_updates, front_end
 from tests.unit.http.nodes import HeldKeyRequests, until
 
@@ -73,6 +73,12 @@ async def test_busy_node_requires_a_longer_run(count, expected):
         assert await at.client.pipeline(*sets(count)) == ["OK"] * count
         assert key_counts == expected
         held.let_go.set()
+
+
+def test_threshold_remembers_a_peak_of_load_for_a_second():
+    threshold = RunThreshold()
+    key_counts = [threshold.update(*sample) for sample in [(3, 10.0), (0, 10.9), (0, 11.0)]]
+    assert key_counts == [4 * KEYS_MIN, 4 * KEYS_MIN, KEYS_MIN]
 
 
 async def test_only_the_set_of_an_unavailable_key_fails():
