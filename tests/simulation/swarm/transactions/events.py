@@ -124,7 +124,6 @@ class TransactionEvents(ClusterEvents):
         """Some disks stop growing, so their nodes evict keys."""
         world = self._world
         shortage = self._begin_shortage()
-        world.note_lack_of_space()
         for name in self._rng.sample(world.names, self._rng.randint(1, len(world.names))):
             disk = world.machines[name].disk
             disk.bytes_max = int(disk.held_bytes * self._rng.choice([1.1, 1.3]))
@@ -133,6 +132,8 @@ class TransactionEvents(ClusterEvents):
 
     def _begin_shortage(self):
         self._world.trace.note_readable_event("disks are short of space")
+        if "evict" in self._trial.plan.events:  # the databases then evict in every shortage
+            self._world.note_lack_of_space()
         self._trial.shortages.append(shortage := [self._world.true_time_s(), math.inf])
         return shortage
 
