@@ -13,7 +13,7 @@ from dynamo.core.cluster.levels import TRANSACTIONS_LEVEL
 from dynamo.core.datatypes.locks import has_any_lock, slot_in, without_locks
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key
-from dynamo.node.extensions.transactions.attempt import Attempt
+from dynamo.node.extensions.transactions.attempt import Attempt, Conflict
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.records import PARTITION_BYTES
 from dynamo.storage.tables import Table
@@ -215,6 +215,32 @@ def test_slow_transaction_is_not_starved_by_writes_to_its_keys(monkeypatch, comm
             await asyncio.sleep(0.05)
         for [reply] in await asyncio.gather(large, *writes):
             assert not isinstance(reply, Error)
+
+
+def test_reader_locks_all_its_keys_after_a_conflict(monkeypatch):
+    validate = Attempt.validate
+    validated = []
+
+    async def find_a_changed_at_first(attempt):
+        validated.append(attempt)
+        return [Key(*DATABASES[0], b"a")] if attempt is validated[0] else await validate(attempt)
+
+    take_locks = Attempt.take_locks
+    locked = []
+
+    async def refuse_first_attempt(attempt, keys, *, waits):
+        if keys and attempt is validated[0]:
+            raise Conflict(keys)
+        locked.extend(key.key for key in keys)
+        await take_locks(attempt, keys, waits=waits)
+
+    monkeypatch.setattr(Attempt, "validate", find_a_changed_at_first)
+    monkeypatch.setattr(Attempt, "take_locks", refuse_first_attempt)
+
+    @story()
+    async def _(world, first, _second, _third):
+        assert await send(world, first, "MGET a b c") == [[None] * 3]
+        assert locked == [b"a", b"b", b"c"]
 
 
 def test_transactions_begin_with_their_feature_level():

@@ -89,14 +89,18 @@ class Transaction(Struct, frozen=True):
 
 
 class Conflict(Exception):
-    """The attempt had no effect: another transaction holds `key`, or a waiter has aborted it."""
+    """The attempt had no effect: other transactions hold `keys`, or a waiter has aborted it."""
 
-    def __init__(self, key: Key | None = None) -> None:
-        self.key = key
+    def __init__(self, keys: Sequence[Key] = ()) -> None:
+        self.keys = keys
 
 
 class Attempt:
-    """One attempt. The caller runs `prepare`, then perhaps `commit`, and always `release`."""
+    """One attempt. The caller runs `prepare`, then perhaps `commit`, and always `release`.
+
+    Attributes:
+        has_locked_stale: it has tried to lock keys because they changed after it had read them.
+    """
 
     def __init__(
         self,
@@ -109,6 +113,7 @@ class Attempt:
     ) -> None:
         """`until_s` is the deadline for `prepare`."""
         self.outcomes: Outcomes = {}
+        self.has_locked_stale = False
         self._ctx = ctx
         self._generations = view.generations
         self._steps = steps
@@ -128,7 +133,12 @@ class Attempt:
         self.began_s = ctx.clock_s()
 
     async def prepare(
-        self, written: Sequence[Key], contended: Collection[Key], patience_s: float
+        self,
+        written: Sequence[Key],
+        contended: Collection[Key],
+        patience_s: float,
+        *,
+        locks_all: bool,
     ) -> bool:
         """Rules 2 and 3. Returns False if a condition fails. Any error leaves no effect."""
         name, version = b"", 0
@@ -137,12 +147,12 @@ class Attempt:
             name, version, _ = self._slot
         self._lock = Lock(self._lock.attempt_id, name, version, round(1000 * patience_s))
         self._has_waited = bool(contended)
-        locked = {*written, *contended}
+        wanted = list(self._operations) if locks_all else written
+        locked = {*wanted, *contended}
         await self._read([key for key in self._operations if key not in locked])
         await self.lock_contended(contended)
-        stale = [key for key in written if key not in contended]
+        stale = [key for key in wanted if key not in contended]
         rereads_left = 0 if locked else _REREADS_MAX
-        has_locked_stale = False
         while await self._lock_and_decide(stale):
             if not (stale := await self.validate()):
                 return True
@@ -150,10 +160,10 @@ class Attempt:
                 rereads_left -= 1
                 await self._read(stale)  # that is cheaper than locks, and delays no writer
                 stale = []
-            elif has_locked_stale:  # otherwise each validation could find yet another key changed
+            elif self.has_locked_stale:  # or each validation could find yet another key changed
                 stale = self._with_unlocked_keys(stale)
             else:
-                has_locked_stale = True
+                self.has_locked_stale = True
         return False
 
     def _with_unlocked_keys(self, stale: Collection[Key]) -> list[Key]:
@@ -179,7 +189,7 @@ class Attempt:
         if Refusal.OVERFLOW in self._refusals.values():
             raise NotAtomic("the stored values are too large to be locked")
         if self._refusals:
-            raise Conflict(min(self._refusals))
+            raise Conflict(sorted(self._refusals))
         if self._transaction.decide is None:
             return True
         if (changed := self._transaction.decide(self.outcomes)) is None:

@@ -201,12 +201,16 @@ class TransactionDriver(Part):
         patience_s = PATIENCE_S_MIN + PATIENCE_S_PER_KEY * batch.key_count
         patience_s += PATIENCE_S_PER_BYTE * batch.size_bytes
         reason = "other transactions hold its keys"
+        locks_all = False
         while clock_s() < until_s:
             attempt = Attempt(self._ctx, self._view, self._steps, self._slots, transaction, until_s)
             is_prepared = False
             try:
                 patience_s = min(patience_s, PATIENCE_S_MAX)
-                if is_prepared := await attempt.prepare(written, contended, patience_s):
+                is_prepared = await attempt.prepare(
+                    written, contended, patience_s, locks_all=locks_all
+                )
+                if is_prepared:
                     await attempt.commit(deadline_s, self._early_answers(batch, attempt))
                     self._counts["transactions_completed"] += len(batch.requests)
                     if len(batch.requests) > 1:
@@ -215,13 +219,14 @@ class TransactionDriver(Part):
                 return
             except Conflict as conflict:
                 self._counts["transaction_conflicts"] += 1
-                if conflict.key is None:
+                locks_all |= attempt.has_locked_stale
+                if not conflict.keys:
                     patience_s *= 2
                 else:
                     # Transactions on the same keys then all queue for the first of them.
-                    contended.update((conflict.key, min(transaction.operations)))
+                    contended.update(conflict.keys[:_FIRST_KEYS_MAX], [min(transaction.operations)])
                     if written:
-                        self.remember_conflict(conflict.key)
+                        self.remember_conflict(conflict.keys[0])
             except DynamoError as error:
                 if is_prepared or error.definite:
                     self._fail_or_split(batch, error.with_traceback(None))
