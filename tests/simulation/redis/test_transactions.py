@@ -147,6 +147,19 @@ def test_full_disks_apply_a_committed_transaction_and_allow_only_deletes(monkeyp
         assert await send(world, second, "DEL a b", "EXISTS a b") == [2, 0]
 
 
+def test_large_transaction_is_refused_unless_its_record_leaves_room_for_its_writes():
+    text = "".join(map(str, range(20_000)))
+
+    @story()
+    async def _(world, first, *_others):
+        for machine in world.machines.values():
+            machine.disk.bytes_max = machine.disk.held_bytes + 10 * len(text)
+        await asyncio.sleep(3)
+        [refusal] = await send(world, first, ("MSET", "a", text, "b", text))
+        assert refusal.startswith("OOM")
+        assert await send(world, first, "MSET c 1 d 2", "MGET a b c") == ["OK", [None, None, "1"]]
+
+
 def test_transactions_succeed_wherever_their_keys_have_a_majority():
     @story(replace(THREE, nodes=5, partitions=16))
     async def _(world, *_primaries):

@@ -60,6 +60,14 @@ _TOMBSTONE_BYTES: Final = 2**12
 _KEPT_FOR_REMOVALS_BYTES: Final = 2**15
 """An update that neither adds nor frees content must leave room for removals of this size."""
 
+_APPLIED_FROM_RESERVE_BYTES_MAX: Final = 2**15
+_ROOM_PER_COMMITTED_BYTE: Final = 16
+_ROOM_AFTER_COMMIT_BYTES: Final = 2**20
+"""A larger transaction commits only if that leaves ample room for its writes.
+
+The factor is high because free pages may be too scattered for a large value.
+"""
+
 _KNOWN_CHUNK_HOLDERS_MAX: Final = 2**12
 
 
@@ -92,7 +100,7 @@ class UpdateWriter:
             until_s = min(request.deadline_s, attempt.sends_until_s)
             if root_chunk_ids_in_siblings(request.state):
                 await self._copy_chunks_to_new_replicas(request, until_s)
-            if self.space.may_lack_space(request.encoded, request.write):
+            if self.must_check_space(request):
                 if type(request.change) is GroupUpdate:
                     # Not `NotReady`: that error would make a forwarding node try another primary.
                     raise Overloaded(
@@ -116,6 +124,13 @@ class UpdateWriter:
             finally:
                 attempt.check_space = None  # breaks a reference cycle
         await self._wait_for_quorum(request)
+
+    def must_check_space(self, request: AnyUpdateRequest) -> bool:
+        """Whether the replicas must be asked for their free space before this update."""
+        return (
+            self.space.may_lack_space(request.encoded, request.write)
+            or _committed_bytes(request) > _APPLIED_FROM_RESERVE_BYTES_MAX
+        )
 
     def _apply(self, request: AnyUpdateRequest, is_detached: bool) -> None:
         try:
@@ -184,6 +199,8 @@ class UpdateWriter:
             size_bytes = max(size_bytes, content_bytes(before) + made_bytes)
         elif after is not before and 0 < size_bytes == content_bytes(before):
             size_bytes += _KEPT_FOR_REMOVALS_BYTES
+        if (committed_bytes := _committed_bytes(request)) > _APPLIED_FROM_RESERVE_BYTES_MAX:
+            size_bytes += _ROOM_PER_COMMITTED_BYTE * committed_bytes + _ROOM_AFTER_COMMIT_BYTES
         self.space.require_space(
             request.encoded, request.write, spaces, size_bytes, is_removal=is_removal
         )
@@ -272,6 +289,14 @@ def _group_may_contain_removal(request: AnyUpdateRequest) -> bool:
     return type(update) is GroupUpdate and any(
         adds_no_data(operation) or type(operation) is Script for operation in update.operations
     )
+
+
+def _committed_bytes(request: AnyUpdateRequest) -> int:
+    """The size of the writes that an update commits, if it is the commit of a transaction."""
+    operations = request.change.operations
+    if not operations or type(step := operations[0]) is not SwapSlot or step.may_use_reserve:
+        return 0
+    return sum([len(packed) for _, packed in step.new.writes])
 
 
 def _is_removal(request: AnyUpdateRequest, before: Siblings, after: Siblings) -> bool:
