@@ -53,9 +53,9 @@ def deletes_do_not_say_what_they_saw() -> Iterator[None]:
     """Tombstones and strings are stored without the key's clock."""
 
     def wrong(right):
-        def to_value(version, now_ms):
+        def to_value(version, *rest):
             is_plain = not version.incarnations or version.incarnations[-1].kind is Kind.STRING
-            return right(version._replace(seen={}) if is_plain else version, now_ms)
+            return right(version._replace(seen={}) if is_plain else version, *rest)
 
         return to_value
 

@@ -249,7 +249,9 @@ def test_partition_copy_transfers_flush_generations():
 
 def test_flush_frees_all_space_despite_hints_and_down_node():
     async def scenario(world):
-        await redis(world, "n1", *(f"SET k{n} v EX 1000" for n in range(20)), "DEL k0")
+        for number in range(20):  # one at a time, since a run of SETs leaves a transaction slot
+            await redis(world, "n1", f"SET k{number} v EX 1000")
+        await redis(world, "n1", "DEL k0")
         for name in (b"\0", b"\xff", b"x" * KEY_BYTES_MAX):
             await put(world, name)
         world.crash("n3")

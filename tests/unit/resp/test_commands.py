@@ -14,6 +14,7 @@ from dynamo.core.ids import Bucket, Key, generation_tag
 from dynamo.core.support.metrics import values_by_name
 from dynamo.core.values import Value
 from dynamo.errors import NotReady, OutcomeUnknown, QuorumError
+from dynamo.node.extensions.transactions import requests
 from dynamo.node.requests.scope import RequestScope
 from dynamo.resp import plans
 from dynamo.resp.commands.table import COMMANDS
@@ -167,8 +168,18 @@ async def test_pipeline_is_concurrent_across_keys_and_ordered_within_a_key():
         assert [await at.client.read() for _ in range(30)] == [1] * 10 + [2] * 10 + [3] * 10
 
 
-async def test_multi_key_command_has_bounded_concurrency():
+async def test_transaction_has_bounded_concurrency():
     async with front_end() as at:
+        held = HeldReads(at.node)
+        at.client.send(("EXISTS", *range(300)))
+        await until(lambda: held.waiting == requests.AT_ONCE_MAX)
+        held.let_go.set()
+        assert await at.client.read() == 0
+        assert held.waiting_max == requests.AT_ONCE_MAX
+
+
+async def test_command_on_independent_keys_has_bounded_concurrency():
+    async with front_end(independent_keys=True) as at:
         held = HeldReads(at.node)
         at.client.send(("EXISTS", *range(200)))
         await until(lambda: held.waiting == keys.AT_ONCE_MAX)
