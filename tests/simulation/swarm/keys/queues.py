@@ -2,10 +2,13 @@
 
 Their pushes and pops enter the histories, which show any job that is lost, repeated or out of turn.
 
-id before data  the data that was sent before a push, in its pipeline or MULTI, is there
+id before data  the data that was sent before a push, in its pipeline or MULTI, is there, unless
+                its write has failed in an ordered pipeline, whose commands fail by themselves
 asleep          a blocking pop does not time out beside a job, wherever service is promised
 gone            no job is popped for a client that had gone well before the push
 """
+
+import asyncio
 
 from dynamo.api.pops import BlockedPop, PopClient
 from dynamo.core.commands.pops import PopRequest, popped_items
@@ -30,6 +33,7 @@ class QueueClients:
     def __init__(self, clients):
         self._clients, self._world, self._rng = clients, clients.world, clients.rng
         self._data = {}
+        self._is_data_owed = {}
 
     def steps(self):
         """What to repeat, each with its mean pause."""
@@ -50,7 +54,12 @@ class QueueClients:
         ways = [[data, push], [data, evaluate(CALL, queue.name, one.kind, *one.bit)]]
         if queue.database == PLAIN_READS:  # it has `independent_keys`
             ways.insert(1, ["MULTI", *self._rng.sample([data, push], 2), "EXEC"])
-        reply = await clients.last_reply(queue, one.node, *(lines := self._rng.choice(ways)))
+        lines = self._rng.choice(ways)
+        is_owed = self._is_data_owed[name] = asyncio.get_running_loop().create_future()
+        select = f"SELECT {queue.database}"
+        selected, *replies = await clients.send(None, select, *lines, node=one.node)
+        is_owed.set_result(queue.database == PLAIN_READS or not isinstance(replies[0], Error))
+        reply = replies[-1] if selected == "OK" else selected
         queue.end(one, reply[lines.index(push) - 1] if isinstance(reply, list) else reply)
 
     async def _work(self):
@@ -101,5 +110,6 @@ class QueueClients:
         queue.end(one, reply)
         for job in () if clients.plan.keys.may_drop_keys else one.reply or ():
             name = self._data.get((queue, (job,)))
-            if name and await clients.last_reply(queue, None, f"GET {name}") is None:
+            is_missing = name and await clients.last_reply(queue, None, f"GET {name}") is None
+            if is_missing and await self._is_data_owed[name]:
                 clients.broken("id before data", queue.name, f"{one} has no data")
