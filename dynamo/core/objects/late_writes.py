@@ -21,6 +21,12 @@ from dynamo.core.ids import Actor, Dot
 from dynamo.core.versioning.siblings import Context, Siblings, join_contexts
 from dynamo.errors import Overloaded
 
+FORWARDED_S_MAX: Final = 0.5
+"""An overwrite that takes longer to reach its coordinator supersedes no conditional write.
+
+The coordinator may have been frozen, and then lacks the writes that the client has made meanwhile.
+"""
+
 OVERTAKEN_MS_MIN: Final = 20
 """Writes that arrive within this time of each other race, and either may replace the other."""
 
@@ -69,5 +75,10 @@ def with_spared_conditional_writes(state: Siblings, actor: Actor) -> Siblings:
     """Keep the overtaken overwrite that `actor` has just made from superseding what it spared."""
     if not any(provenance_of(value).yields_to_overwrites for _, value in state.dots()):
         return state
+    return with_cut_off_mark(state, actor)
+
+
+def with_cut_off_mark(state: Siblings, actor: Actor) -> Siblings:
+    """Keep the overwrite that `actor` has just made from superseding any conditional write."""
     counter, _ = state.entries[actor]
     return state.supersede(dict([cut_off_entry(Dot(actor, counter))]))

@@ -4,6 +4,7 @@ import pytest
 
 from tests.planted import update_bugs as bugs
 from tests.search import SEARCH, sized
+from tests.simulation.swarm import runner
 from tests.simulation.swarm.causal.plans import Round
 from tests.simulation.swarm.updates.plans import (
     CONSISTENT_MIXES,
@@ -111,3 +112,9 @@ def test_seeds_cover_every_fault_event_mix_and_sequence():
     assert {mix for plan in plans for mix in plan.mixes} == {*MIXES}
     assert {mix for plan in plans for mix in plan.consistent_mixes} == {*CONSISTENT_MIXES}
     assert {steps for plan in plans for steps in plan.sequences} == {*SEQUENCES}
+
+
+@pytest.mark.slow
+def test_overwrite_that_waited_at_a_frozen_coordinator_supersedes_no_update():
+    result = runner.run(3015, only="updates")
+    assert not result.violations, str(result)
