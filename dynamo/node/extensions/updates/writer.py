@@ -127,10 +127,11 @@ class UpdateWriter:
 
     def must_check_space(self, request: AnyUpdateRequest) -> bool:
         """Whether the replicas must be asked for their free space before this update."""
-        return (
-            self.space.may_lack_space(request.encoded, request.write)
-            or _committed_bytes(request) > _APPLIED_FROM_RESERVE_BYTES_MAX
-        )
+        operations = request.change.operations
+        is_commit = operations and type(operations[0]) is SwapSlot
+        if is_commit and _committed_bytes(request) > _APPLIED_FROM_RESERVE_BYTES_MAX:
+            return True
+        return self.space.may_lack_space(request.encoded, request.write)
 
     def _apply(self, request: AnyUpdateRequest, is_detached: bool) -> None:
         try:
