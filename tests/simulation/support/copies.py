@@ -3,8 +3,9 @@
 from collections.abc import Iterable
 
 from chaos.simulation.world import World
+from dynamo.core.buckets.property_settings import SLOTS_PREFIX
 from dynamo.core.encoding.codec import clock_of
-from dynamo.core.ids import Key, NodeId, encode_key
+from dynamo.core.ids import Key, NodeId, decode_key, encode_key
 from dynamo.core.merkle import digest_of
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.node.node import Node
@@ -97,6 +98,16 @@ def unswept(world):
     ]
 
 
+def transaction_slots(world: World) -> list[Key]:
+    """The keys that transactions have created for their commit records."""
+    stored = (
+        place[PARTITION_BYTES:]
+        for node in world.running_nodes()
+        for place in node.stores.engine.keys(Table.OBJECTS, b"", None, 10**6)
+    )
+    return [decode_key(key) for key in stored if key.startswith(SLOTS_PREFIX)]
+
+
 def wrong_trees(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
     """Hash trees whose roots are not those of what the primaries hold.
 
@@ -104,7 +115,7 @@ def wrong_trees(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
     """
     ring = next(world.running_nodes()).ring
     wanted: dict[tuple[NodeId, int], int] = {}
-    for key in keys:
+    for key in dict.fromkeys([*keys, *transaction_slots(world)]):
         encoded = stored_key(world, key)
         partition = ring.partition_of(encoded)
         for name, (copy, _) in copies_by_node(world, key).items():
