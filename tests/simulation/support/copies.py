@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from chaos.simulation.world import World
-from dynamo.core.buckets.property_settings import SLOTS_PREFIX
+from dynamo.core.buckets.property_settings import SLOTS_BUCKET, SLOTS_PREFIX
 from dynamo.core.encoding.codec import clock_of
 from dynamo.core.ids import Key, NodeId, decode_key, encode_key
 from dynamo.core.merkle import digest_of
@@ -98,8 +98,10 @@ def unswept(world):
     ]
 
 
-def transaction_slots(world: World) -> list[Key]:
-    """The keys that transactions have created for their commit records."""
+def transaction_slots(world: World, n: int) -> list[Key]:
+    """The keys that transactions have created for their commit records, if they have N replicas."""
+    if next(world.running_nodes()).view.properties.properties_of(SLOTS_BUCKET).n_val != n:
+        return []
     stored = (
         place[PARTITION_BYTES:]
         for node in world.running_nodes()
@@ -115,7 +117,7 @@ def wrong_trees(world: World, keys: Iterable[Key], n: int = 3) -> list[str]:
     """
     ring = next(world.running_nodes()).ring
     wanted: dict[tuple[NodeId, int], int] = {}
-    for key in dict.fromkeys([*keys, *transaction_slots(world)]):
+    for key in dict.fromkeys([*keys, *transaction_slots(world, n)]):
         encoded = stored_key(world, key)
         partition = ring.partition_of(encoded)
         for name, (copy, _) in copies_by_node(world, key).items():
