@@ -21,6 +21,9 @@ from tests.simulation.swarm.features.clients import FeatureClients
 DATABASE = 9
 KEYS = DROP_KEYS_MAX + 40
 
+PIPELINED = 4
+"""Too few SETs for a transaction, whose sweeper could later restamp the untouched keys."""
+
 
 class CopyClients(FeatureClients):
     share = 0.15
@@ -39,8 +42,8 @@ class CopyClients(FeatureClients):
             *islice((k for k in keys if ring.partition_of(encode_key(k)) == partition), KEYS)
         ]
         self._allowed, self._untouched = {}, []
-        for start in range(0, KEYS, 32):
-            some = self.keys[start : start + 32]
+        for start in range(0, KEYS, PIPELINED):
+            some = self.keys[start : start + PIPELINED]
             replies = await self._ask(*(f"SET {key.key.decode()} first" for key in some))
             stored = [
                 key for key, one in zip(some, replies, strict=True) if not isinstance(one, Error)
