@@ -53,7 +53,6 @@ from dynamo.errors import DynamoError, OutOfSpace, QuorumError, only_stand_ins
 
 KeyName = TypeVar("KeyName", bound=Name)
 
-_REMOVED_OPTIONS = frozenset({"conditional", "sloppy_condition"})
 _NEEDS_MAJORITY = (
     "Without a resolver, update needs a majority of the key's primaries. To stay writable in a"
     " network partition, pass resolve= to client.bucket."
@@ -238,6 +237,7 @@ class BucketClient(CacheAside[T]):
         key: Name,
         change: Callable[[T | None], T | Value | bytes | None],
         *,
+        conditional: bool = False,
         keep_ttl: bool | None = None,
         indexes: Indexes | None = None,
         drop_undeclared: bool = False,
@@ -266,6 +266,8 @@ class BucketClient(CacheAside[T]):
             key: The key to update.
             change: Receives the current value, or None if there is none. Returns the new value, or
                 None to write nothing.
+            conditional: Require a majority even with a resolver, which then merges only the
+                siblings that other writes have left.
             keep_ttl: If True, an existing value keeps its expiry even with `ttl_s`, which then
                 applies only to a new key. If False, the expiry is reset as by `put`, so a value
                 without `ttl_s` gets the bucket's default TTL.
@@ -290,25 +292,22 @@ class BucketClient(CacheAside[T]):
                 siblings.
             DynamoError: If the error is not `definite`, the change is applied once or not at all.
         """
-        if not _REMOVED_OPTIONS.isdisjoint(options):
-            raise TypeError(
-                "update no longer accepts conditional or sloppy_condition: it needs a majority,"
-                " unless the bucket has a resolver"
-            )
         check_options(options, UpdateOptions)
+        needs_majority = conditional or self._resolve is None
         if keep_ttl is None:
             keep_ttl = options.get("ttl_s") is None
         retries = UpdateRetries(
             self._client_parts, self._requests.key(key), retry_s, options.get("timeout_s")
         )
         if self._requests.on_receipt is None:
-            retries.turn.settings = (options, keep_ttl, self._resolve is None)
+            retries.turn.settings = (options, keep_ttl, needs_majority)
         attempt = partial(
             self._try_update,
             key,
             change,
             retries,
             options,
+            needs_majority=needs_majority,
             keep_ttl=keep_ttl,
             indexes=indexes,
             drop_undeclared=drop_undeclared,
@@ -328,6 +327,7 @@ class BucketClient(CacheAside[T]):
         retries: UpdateRetries,
         options: UpdateOptions,
         *,
+        needs_majority: bool,
         keep_ttl: bool,
         indexes: Indexes | None,
         drop_undeclared: bool,
@@ -335,7 +335,9 @@ class BucketClient(CacheAside[T]):
     ) -> T | ConditionFailed | None:
         """One attempt of `update`."""
         turn = retries.turn
-        read = await turn.take_shared_read() or await self._read_for_update(key, turn, options)
+        read = await turn.take_shared_read() or await self._read_for_update(
+            key, turn, options, needs_majority=needs_majority
+        )
         seen = replace(
             cast("Found[T]", read.seen), codec=self._codec, resolve=self._resolve, key=key
         )
@@ -362,10 +364,9 @@ class BucketClient(CacheAside[T]):
         if revision is None and not (seen or seen.reached_primary):  # a value may exist
             raise only_stand_ins()
         shared = self._client_parts
-        has_resolver = self._resolve is not None
         # In a consistent bucket, the context is the condition.
-        needs_condition = not (has_resolver and self._requests.bucket in shared.checked)
-        may_group = has_resolver and self._requests.bucket in shared.with_siblings
+        needs_condition = needs_majority or self._requests.bucket not in shared.checked
+        may_group = not needs_majority and self._requests.bucket in shared.with_siblings
         write = partial(write, needs_condition=needs_condition)
         result = await turn.commit(read, revision, write, may_group=may_group)
         if isinstance(result, ConditionFailed):
@@ -373,13 +374,13 @@ class BucketClient(CacheAside[T]):
         return after if result.is_stored else None
 
     async def _read_for_update(
-        self, key: Name, turn: UpdateTurn, options: UpdateOptions
+        self, key: Name, turn: UpdateTurn, options: UpdateOptions, *, needs_majority: bool
     ) -> SharedRead:
         """Read a key for an update, and for those that are waiting behind it."""
         turn.begin_read()
         asked_at_s = time.monotonic()
         reading = options_declared_by(options, ReadOptions)
-        if self._resolve is None and reading.get("sloppy_quorum") is None:
+        if needs_majority and reading.get("sloppy_quorum") is None:
             # The function may decide to write nothing, so no condition would reveal a stale read.
             reading["sloppy_quorum"] = False
         seen = await self.get(key, **reading)

@@ -80,6 +80,8 @@ export interface PutOptions extends WriteOptions {
 export interface UpdateOptions<T> extends WriteOptions {
   /** Keeps the key writable in a network partition. Without it, an update needs a majority. */
   merge?: Merge<T>;
+  /** Requires a majority even with `merge`, which then merges only what other writes have left. */
+  conditional?: boolean;
   /** The time after which no further attempt starts. The default is 30. */
   retryS?: number;
 }

@@ -432,7 +432,7 @@ class Bucket {
   }
 
   async update(key, change, options = {}) {
-    checkOptions(options, { merge: "function", retryS: "number", ...WRITING });
+    checkOptions(options, { merge: "function", conditional: "boolean", retryS: "number", ...WRITING });
     check(typeof change === "function", "update needs a function that returns the new value");
     const retryMs = (options.retryS ?? 30) * 1000;
     const path = this.#keyPath(key);
@@ -476,7 +476,7 @@ class Bucket {
   async #tryUpdate(key, change, options, { support, expiresMs }) {
     const { merge = this.#merge, ttlS, indexes } = options;
     if (merge) checkMerge(support);
-    const isMerged = Boolean(merge) && keepsSiblings(support);
+    const isMerged = Boolean(merge) && !options.conditional && keepsSiblings(support);
     const explain = (error) => {
       if (!merge && error.code === "quorum-not-met") error.message += ` (${NEEDS_MAJORITY})`;
       throw error;

@@ -140,11 +140,19 @@ async def test_update_makes_its_context_the_condition_if_proxy_has_changed_etag(
     assert one.requests[1].headers["X-Riak-If-Not-Modified"] == "AQI="
 
 
-@pytest.mark.parametrize("option", ["conditional", "sloppy_condition"])
-async def test_update_explains_a_removed_option(option):
+async def test_update_rejects_a_sloppy_condition():
     async with node(holds(1)) as one, Client([one.url]) as client:
-        with pytest.raises(TypeError, match="resolver"):
-            await client.bucket("b", codec=JSON).update("k", increment, **{option: True})
+        with pytest.raises(TypeError, match="sloppy_condition"):
+            await client.bucket("b", codec=JSON).update("k", increment, sloppy_condition=True)
+
+
+async def test_conditional_update_needs_a_majority_despite_a_resolver():
+    support = says(200, b'{"consistent": false, "conflict_policy": "siblings"}')
+    async with node(holds(1), says(403), support, STORED) as one, Client([one.url]) as client:
+        bucket = client.bucket("b", codec=JSON, resolve=max)
+        assert await bucket.update("k", increment, conditional=True) == 2
+    assert one.requests[0].query["sloppy_quorum"] == "false"
+    assert conditions_of(one.requests[-1]) == ['"tag1"', None, "AQI="]
 
 
 async def test_update_with_resolver_has_no_condition_if_user_may_not_read_properties():
