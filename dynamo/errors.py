@@ -363,6 +363,15 @@ class BallotTooLow(RequestError):
         self.node = node
 
 
+class Overtaken(RequestError):
+    """An overwrite was not stored, because a later conditional write had reached its coordinator.
+
+    The node that can see the overwrite's client handles it (`core/objects/late_writes.py`).
+    """
+
+    definite = True
+
+
 class Overloaded(RequestError):
     """A limit was reached, so the request was not attempted."""
 

@@ -23,6 +23,7 @@ from dynamo.errors import (
     NotReady,
     OutOfSpace,
     Overloaded,
+    Overtaken,
     QuorumError,
     RequestError,
     StaleEpoch,
@@ -57,6 +58,7 @@ class FailureCode(enum.IntEnum):
     OUTRANKED = 16
     ATTEMPT_REJECTED = 17
     KEY_REUSED = 18
+    OVERTAKEN = 19
 
 
 # Other classes are sent as their nearest base class in this table, or as OTHER.
@@ -80,6 +82,7 @@ _CODES: dict[type, FailureCode] = {
     BallotTooLow: FailureCode.OUTRANKED,
     AttemptRejected: FailureCode.ATTEMPT_REJECTED,
     IdempotencyKeyReused: FailureCode.KEY_REUSED,
+    Overtaken: FailureCode.OVERTAKEN,
 }
 
 _CLASSES: dict[int, type[DynamoError]] = {
@@ -99,6 +102,7 @@ _CLASSES: dict[int, type[DynamoError]] = {
     FailureCode.OUTRANKED: BallotTooLow,
     FailureCode.ATTEMPT_REJECTED: AttemptRejected,
     FailureCode.KEY_REUSED: IdempotencyKeyReused,
+    FailureCode.OVERTAKEN: Overtaken,
 }
 
 

@@ -1,15 +1,18 @@
 """Keeps a delayed write without a context from replacing what was written after it arrived.
 
 Its client may have given up, and written a newer value or deleted the key through another node.
-Such a write replaces values that its client has not seen at two points:
+Such a write replaces values that its client has not seen at three points:
 
 1. It replaces what its read finds. If the client has left by the end of that read, the write is
    rejected (`api/fairness/delayed_writes.py`). If the node cannot tell, `require_no_later_write`
    decides.
 2. It replaces what its coordinator holds. The coordinator of a forwarded write cannot see the
    client, so it spares the later writes (`context_sparing_later_writes`).
+3. It supersedes concurrent conditional writes (`overwrites.py`, rule 4). A coordinator that holds a
+   later one returns the write (`require_no_conditional_write`). If the client is still waiting, the
+   two writes are concurrent, and the client's node coordinates the overwrite itself.
 
-Both functions compare cluster times, so they miss a write that follows within the clocks' skew.
+These rules compare cluster times, so they miss a write that follows within the clocks' skew.
 """
 
 from typing import Final
@@ -19,7 +22,7 @@ from dynamo.core.encoding.codec import provenance_of, write_and_expiry_times
 from dynamo.core.expiry.expiry_times import context_covering_dots
 from dynamo.core.ids import Actor, Dot
 from dynamo.core.versioning.siblings import Context, Siblings, join_contexts
-from dynamo.errors import Overloaded
+from dynamo.errors import Overloaded, Overtaken
 
 FORWARDED_S_MAX: Final = 0.5
 """An overwrite that takes longer to reach its coordinator supersedes no conditional write.
@@ -39,11 +42,15 @@ def require_no_later_write(found: Siblings, arrived_ms: int) -> None:
         CodecError: a stored value is malformed.
     """
     if any(write_and_expiry_times(value)[0] > arrived_ms for _, value in found.dots()):
-        raise Overloaded(
-            "the key was written again after this request arrived, and its client may have closed"
-            " the connection; send it again, and keep the connection open until the response"
-            " arrives"
-        )
+        raise client_may_have_left()
+
+
+def client_may_have_left() -> Overloaded:
+    """The error for a write that would replace a later one, on behalf of an absent client."""
+    return Overloaded(
+        "the key was written again after this request arrived, and its client may have closed"
+        " the connection; send it again, and keep the connection open until the response arrives"
+    )
 
 
 def context_sparing_later_writes(held: Siblings, value: bytes, context: Context) -> Context | None:
@@ -71,11 +78,14 @@ def context_sparing_later_writes(held: Siblings, value: bytes, context: Context)
     return join_contexts(context, context_covering_dots(held, earlier))
 
 
-def with_spared_conditional_writes(state: Siblings, actor: Actor) -> Siblings:
-    """Keep the overtaken overwrite that `actor` has just made from superseding what it spared."""
-    if not any(provenance_of(value).yields_to_overwrites for _, value in state.dots()):
-        return state
-    return with_cut_off_mark(state, actor)
+def require_no_conditional_write(state: Siblings) -> None:
+    """Check the state that an overtaken overwrite would leave.
+
+    Raises:
+        Overtaken: the overwrite would supersede a conditional write that it has spared.
+    """
+    if any(provenance_of(value).yields_to_overwrites for _, value in state.dots()):
+        raise Overtaken("a conditional write has overtaken this write; send it again")
 
 
 def with_cut_off_mark(state: Siblings, actor: Actor) -> Siblings:

@@ -28,7 +28,7 @@ ordered after a conditional write that is concurrent with it:
 4. A competing overwrite supersedes the conditional writes that it has not seen, if they began at
    most `OVERWRITE_WINDOW_MS` after it. For later ones it has arrived late, so it is their sibling.
 5. It is a sibling of all of them once its coordinator has given up on a majority, has seen its
-   client leave, or has found that one of them has overtaken it (`late_writes.py`).
+   client leave, or has received it too late to know what has overtaken it (`late_writes.py`).
 6. A conditional write supersedes those of earlier terms that it has not seen. None of them was
    acknowledged, or its read would have found them.
 7. What a superseded write has replaced is lost with it. So rule 6 applies to a write only if a

@@ -128,6 +128,36 @@ def test_put_that_is_abandoned_in_flight_does_not_supersede_a_later_update(patie
     assert "new" in values_after_abandoning(request, patience_s, "POST", is_primary=is_primary)
 
 
+def values_after_overtaking(write, after_s, *, is_primary, is_half_closed=False):
+    """Update the key while a client waits for its write at the slow node."""
+
+    async def scenario(node):
+        await node.write_elsewhere("PUT", b"<first>")
+        client = await node.connect()
+        node.delay(SLOW_S)
+        with closing(client.writer):
+            client.writer.write(encode(*WRITES[write]))
+            if is_half_closed:
+                client.writer.write_eof()
+            await asyncio.sleep(after_s)
+            await node.write_elsewhere("POST", b"<new>")
+            status = (await client.hear()).status
+        return status, await node.final_values()
+
+    return run(scenario, is_primary=is_primary)
+
+
+@pytest.mark.parametrize(("write", "values"), [("put", ["late"]), ("delete", [])])
+@pytest.mark.parametrize(("after_s", "is_primary"), [(0.1, True), (0.1, False), (0.45, False)])
+def test_awaited_write_supersedes_an_update_that_overtakes_it(write, values, after_s, is_primary):
+    assert values_after_overtaking(write, after_s, is_primary=is_primary) == (204, values)
+
+
+def test_overtaken_put_of_a_client_that_may_have_left_is_refused():
+    outcome = values_after_overtaking("put", 0.45, is_primary=False, is_half_closed=True)
+    assert outcome == (503, ["new"])
+
+
 def values_after_closing_during_a_stall(write, *, has_begun):
     async def scenario(node):
         await node.write_elsewhere("PUT", b"<first>")
@@ -195,8 +225,8 @@ REMOVED_RULES = {
         lambda: values_after_abandoning(encode(*WRITES["put"]), SENT_S, "POST"),
         ["late"],
     ),
-    "dynamo.node.requests.writes.version_generator.with_spared_conditional_writes": (
-        lambda state, _: state,
+    "dynamo.node.requests.writes.version_generator.require_no_conditional_write": (
+        lambda _: None,
         lambda: values_after_abandoning(
             encode(*WRITES["put"]), FORWARDED_S, "POST", is_primary=False
         ),

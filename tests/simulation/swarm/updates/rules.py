@@ -235,8 +235,13 @@ class KeyCheck:
         for version in self._versions:
             puts = self._reflected_in(version, "put")
             successors = self._successors(version)
+            # A sibling that expires during a merging update no longer has attributes to keep.
+            may_outlive = len(self._creators(version)) > 1
             unreplaced = [
-                put for put in puts if not any(_may_follow(write, put) for write in successors)
+                put
+                for put in puts
+                if not any(_may_follow(write, put) for write in successors)
+                and not (may_outlive and self._may_have_expired(put))
             ]
             for name in ("meta", "indexes", "links"):
                 stored = getattr(version.value, name)
