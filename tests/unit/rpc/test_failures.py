@@ -125,4 +125,5 @@ def test_failure_codes_are_stable() -> None:
         ("OUTRANKED", 16),
         ("ATTEMPT_REJECTED", 17),
         ("KEY_REUSED", 18),
+        ("OVERTAKEN", 19),
     ]
