@@ -8,12 +8,9 @@ from typing import Any, Final
 
 from msgspec import structs
 
-from dynamo.api.client_source import ClientSource
 from dynamo.api.conditions import condition_for_key, options_for_condition
 from dynamo.api.contexts import context_for_key, key_hash_for
 from dynamo.api.expiry import expires_at_ms
-from dynamo.api.fairness.delayed_writes import NOTICEABLE_DELAY_S
-from dynamo.api.fairness.waits import is_overwrite_wanted_after_read
 from dynamo.api.keys import Work
 from dynamo.api.objects.results import PutResult
 from dynamo.api.objects.writes import ObjectWrites
@@ -55,7 +52,7 @@ from dynamo.node.extensions.updates.object_requests import object_result
 from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.requests.key_request import AnyWriteRequest
 from dynamo.node.requests.scope import RequestScope
-from dynamo.node.requests.writes.put import PutRequest
+from dynamo.node.requests.writes.put import PutRequest, is_client_waiting
 
 _STORED: Final = PutResult()
 
@@ -189,7 +186,6 @@ class ObjectPuts(ObjectWrites):
         if provenance is not None and self.level >= KEPT_ATTRIBUTES_LEVEL:
             request.change.value = with_provenance(request.change.value, provenance)
         request.change.keep = keep
-        request.is_wanted_after_read = _is_wanted_after_read
         if plan.attempt is not None:
             self._coordinator.late_attempts.admit(request, plan.attempt)
             request.is_wanted_after_read = partial(self._is_attempt_wanted, plan.attempt)
@@ -228,7 +224,7 @@ class ObjectPuts(ObjectWrites):
 
     def _is_attempt_wanted(self, attempt: Attempt, put: AnyWriteRequest, read_s: float) -> bool:
         self._coordinator.late_attempts.check(Bucket(*put.key[:2]), attempt)
-        return _is_wanted_after_read(put, read_s)
+        return is_client_waiting(put, read_s)
 
     def _send_conditional(
         self,
@@ -290,12 +286,6 @@ class ObjectPuts(ObjectWrites):
                 request.state, request.conflicts, self._cluster_ms, key_hash=key_hash
             )
         return PutResult(view, self._ttl_left_ms(at_ms), request.replication())
-
-
-def _is_wanted_after_read(put: AnyWriteRequest, read_s: float) -> bool:
-    if read_s <= NOTICEABLE_DELAY_S or not isinstance(put.source, ClientSource):
-        return True
-    return is_overwrite_wanted_after_read(put.source, read_s)
 
 
 def _empty_put_result(request: AnyWriteRequest) -> PutResult:

@@ -153,8 +153,9 @@ def test_awaited_write_supersedes_an_update_that_overtakes_it(write, values, aft
     assert values_after_overtaking(write, after_s, is_primary=is_primary) == (204, values)
 
 
-def test_overtaken_put_of_a_client_that_may_have_left_is_refused():
-    outcome = values_after_overtaking("put", 0.45, is_primary=False, is_half_closed=True)
+@pytest.mark.parametrize("write", ["put", "delete"])
+def test_overtaken_write_of_a_client_that_may_have_left_is_refused(write):
+    outcome = values_after_overtaking(write, 0.45, is_primary=False, is_half_closed=True)
     assert outcome == (503, ["new"])
 
 
