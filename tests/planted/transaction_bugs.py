@@ -6,7 +6,7 @@ from msgspec.structs import replace
 
 from dynamo.core.datatypes import locks
 from dynamo.core.datatypes.operations import Lock, SwapSlot
-from dynamo.node.extensions.transactions.attempt import Attempt
+from dynamo.node.extensions.transactions.attempt import TransactionAttempt
 from dynamo.node.extensions.transactions.resolver import LockResolver
 from dynamo.node.extensions.transactions.slots import SlotPool
 from dynamo.node.extensions.updates.lock_guard import LockGuard
@@ -38,7 +38,7 @@ def locked_keys_are_not_validated():
     def wrong(right):
         return lambda attempt, key, state: key in attempt._writes or right(attempt, key, state)
 
-    return replaced(Attempt, "_is_unchanged", wrong)
+    return replaced(TransactionAttempt, "_is_unchanged", wrong)
 
 
 def read_keys_are_not_validated():
@@ -47,7 +47,7 @@ def read_keys_are_not_validated():
     def wrong(right):
         return lambda attempt, key, state: key not in attempt._writes or right(attempt, key, state)
 
-    return replaced(Attempt, "_is_unchanged", wrong)
+    return replaced(TransactionAttempt, "_is_unchanged", wrong)
 
 
 def commit_is_unconditional():
@@ -115,7 +115,7 @@ def slot_is_reused_before_its_record_is_applied():
 
         return write_record
 
-    return replaced(Attempt, "write_record", wrong)
+    return replaced(TransactionAttempt, "write_record", wrong)
 
 
 def waiter_unlocks_without_aborting():
@@ -151,4 +151,4 @@ def attempt_waits_for_locks_in_any_order():
     def wrong(right):
         return lambda attempt, keys, *, waits: right(attempt, keys, waits=True)
 
-    return replaced(Attempt, "take_locks", wrong)
+    return replaced(TransactionAttempt, "take_locks", wrong)

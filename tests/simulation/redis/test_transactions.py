@@ -13,7 +13,7 @@ from dynamo.core.cluster.levels import TRANSACTIONS_LEVEL
 from dynamo.core.datatypes.locks import has_any_lock, slot_in, without_locks
 from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import Key
-from dynamo.node.extensions.transactions.attempt import Attempt, Conflict
+from dynamo.node.extensions.transactions.attempt import LockConflict, TransactionAttempt
 from dynamo.settings.schema import ClusterConfig
 from dynamo.storage.records import PARTITION_BYTES
 from dynamo.storage.tables import Table
@@ -33,18 +33,18 @@ async def stalled(monkeypatch, world, node, commands, *, has_committed):
 
     Returns the task that sends it, and an event that lets the driver continue.
     """
-    write_record = Attempt.write_record
+    write_record = TransactionAttempt.write_record
     has_stopped = asyncio.Event()
     may_continue = asyncio.Event()
 
     async def stall(*arguments):
-        monkeypatch.setattr(Attempt, "write_record", write_record)
+        monkeypatch.setattr(TransactionAttempt, "write_record", write_record)
         result = await write_record(*arguments) if has_committed else None
         has_stopped.set()
         await may_continue.wait()
         return result or await write_record(*arguments)
 
-    monkeypatch.setattr(Attempt, "write_record", stall)
+    monkeypatch.setattr(TransactionAttempt, "write_record", stall)
     task = asyncio.create_task(send(world, node, *commands))
     await has_stopped.wait()
     return task, may_continue
@@ -209,13 +209,13 @@ def test_status_shows_a_blocked_transaction_until_the_fault_ends(monkeypatch):
 )
 def test_slow_transaction_is_not_starved_by_writes_to_its_keys(monkeypatch, command, write):
     names = [f"k{number}" for number in range(120)]
-    validate = Attempt.validate
+    validate = TransactionAttempt.validate
 
     async def validate_slowly(attempt):
         await asyncio.sleep(0.2)
         return await validate(attempt)
 
-    monkeypatch.setattr(Attempt, "validate", validate_slowly)
+    monkeypatch.setattr(TransactionAttempt, "validate", validate_slowly)
 
     @story()
     async def _(world, first, second, _third):
@@ -231,24 +231,24 @@ def test_slow_transaction_is_not_starved_by_writes_to_its_keys(monkeypatch, comm
 
 
 def test_reader_locks_all_its_keys_after_a_conflict(monkeypatch):
-    validate = Attempt.validate
+    validate = TransactionAttempt.validate
     validated = []
 
     async def find_a_changed_at_first(attempt):
         validated.append(attempt)
         return [Key(*DATABASES[0], b"a")] if attempt is validated[0] else await validate(attempt)
 
-    take_locks = Attempt.take_locks
+    take_locks = TransactionAttempt.take_locks
     locked = []
 
     async def refuse_first_attempt(attempt, keys, *, waits):
         if keys and attempt is validated[0]:
-            raise Conflict(keys)
+            raise LockConflict(keys)
         locked.extend(key.key for key in keys)
         await take_locks(attempt, keys, waits=waits)
 
-    monkeypatch.setattr(Attempt, "validate", find_a_changed_at_first)
-    monkeypatch.setattr(Attempt, "take_locks", refuse_first_attempt)
+    monkeypatch.setattr(TransactionAttempt, "validate", find_a_changed_at_first)
+    monkeypatch.setattr(TransactionAttempt, "take_locks", refuse_first_attempt)
 
     @story()
     async def _(world, first, _second, _third):

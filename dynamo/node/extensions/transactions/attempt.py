@@ -88,14 +88,14 @@ class Transaction(Struct, frozen=True):
         ]
 
 
-class Conflict(Exception):
+class LockConflict(Exception):
     """The attempt had no effect: other transactions hold `keys`, or a waiter has aborted it."""
 
     def __init__(self, keys: Sequence[Key] = ()) -> None:
         self.keys = keys
 
 
-class Attempt:
+class TransactionAttempt:
     """One attempt. The caller runs `prepare`, then perhaps `commit`, and always `release`.
 
     Attributes:
@@ -136,7 +136,7 @@ class Attempt:
         self,
         written: Sequence[Key],
         contended: Collection[Key],
-        patience_s: float,
+        lock_timeout_s: float,
         *,
         locks_all: bool,
     ) -> bool:
@@ -145,7 +145,7 @@ class Attempt:
         if written:
             self._slot = await self._slots.take(written, self._until_s)
             name, version, _ = self._slot
-        self._lock = Lock(self._lock.attempt_id, name, version, round(1000 * patience_s))
+        self._lock = Lock(self._lock.attempt_id, name, version, round(1000 * lock_timeout_s))
         self._has_waited = bool(contended)
         wanted = list(self._operations) if locks_all else written
         locked = {*wanted, *contended}
@@ -189,7 +189,7 @@ class Attempt:
         if Refusal.OVERFLOW in self._refusals.values():
             raise NotAtomic("the stored values are too large to be locked")
         if self._refusals:
-            raise Conflict(sorted(self._refusals))
+            raise LockConflict(sorted(self._refusals))
         if self._transaction.decide is None:
             return True
         if (changed := self._transaction.decide(self.outcomes)) is None:
@@ -275,7 +275,7 @@ class Attempt:
             self._operations, lambda key: self._steps.read_majority(key, self._until_s), check
         )
         if self._generations.changes != self._flushes:
-            raise Conflict
+            raise LockConflict
         if self._ctx.clock_s() - self.began_s > 3 * self._ctx.cluster.stragglers_s_max:
             return self._with_unlocked_keys(stale)
         return stale
@@ -299,7 +299,7 @@ class Attempt:
                 raise error
 
     async def commit(self, until_s: float, on_applied: Callable[[Key, object], None]) -> None:
-        """Rules 4 and 5. Raises `Conflict` if a waiter has aborted the attempt."""
+        """Rules 4 and 5. Raises `LockConflict` if a waiter has aborted the attempt."""
         if (slot := self._slot) is None or not any(self._writes.values()):
             return
         self._transaction.require_wanted()
@@ -318,7 +318,7 @@ class Attempt:
         if state.attempt_id != self._lock.attempt_id:
             self._writes = writes
             (self._slots.abandon if has_record else self._slots.put_back)(slot)
-            raise Conflict
+            raise LockConflict
         try:
             await self._steps.release(self._lock.attempt_id, writes, until_s, on_applied=on_applied)
         except DynamoError as error:

@@ -16,10 +16,10 @@ from dynamo.core.support.metrics import CounterMetric, Metric
 from dynamo.errors import DeadlineExceeded, DynamoError, NotAtomic, OutcomeUnknown
 from dynamo.node.context import NodeContext
 from dynamo.node.extensions.transactions.attempt import (
-    Attempt,
-    Conflict,
+    LockConflict,
     Outcomes,
     Transaction,
+    TransactionAttempt,
 )
 from dynamo.node.extensions.transactions.batches import Batch, Pending
 from dynamo.node.extensions.transactions.requests import PAUSE_S_MIN, StepRunner
@@ -36,10 +36,10 @@ EXTRA_S_PER_KEY: Final = 0.005
 EXTRA_S_PER_BYTE: Final = 5e-7
 """A transaction writes everything several times, so a large one gets more than its timeout."""
 
-PATIENCE_S_MIN: Final = 0.5
-PATIENCE_S_PER_KEY: Final = 0.002
-PATIENCE_S_PER_BYTE: Final = 1e-7
-PATIENCE_S_MAX: Final = 3.0
+LOCK_TIMEOUT_S_MIN: Final = 0.5
+LOCK_TIMEOUT_S_PER_KEY: Final = 0.002
+LOCK_TIMEOUT_S_PER_BYTE: Final = 1e-7
+LOCK_TIMEOUT_S_MAX: Final = 3.0
 """Waiters abort an attempt after a time that grows with its size, and doubles with each abort."""
 
 QUEUED_S_MAX: Final = 0.5
@@ -198,17 +198,19 @@ class TransactionDriver(Part):
             until_s, *(each.queued_s + each.transaction.prepare_s_max for each in batch.requests)
         )
         contended = set(self.recently_contended(written))
-        patience_s = PATIENCE_S_MIN + PATIENCE_S_PER_KEY * batch.key_count
-        patience_s += PATIENCE_S_PER_BYTE * batch.size_bytes
+        lock_timeout_s = LOCK_TIMEOUT_S_MIN + LOCK_TIMEOUT_S_PER_KEY * batch.key_count
+        lock_timeout_s += LOCK_TIMEOUT_S_PER_BYTE * batch.size_bytes
         reason = "other transactions hold its keys"
         locks_all = False
         while clock_s() < until_s:
-            attempt = Attempt(self._ctx, self._view, self._steps, self._slots, transaction, until_s)
+            attempt = TransactionAttempt(
+                self._ctx, self._view, self._steps, self._slots, transaction, until_s
+            )
             is_prepared = False
             try:
-                patience_s = min(patience_s, PATIENCE_S_MAX)
+                lock_timeout_s = min(lock_timeout_s, LOCK_TIMEOUT_S_MAX)
                 is_prepared = await attempt.prepare(
-                    written, contended, patience_s, locks_all=locks_all
+                    written, contended, lock_timeout_s, locks_all=locks_all
                 )
                 if is_prepared:
                     await attempt.commit(deadline_s, self._early_answers(batch, attempt))
@@ -217,11 +219,11 @@ class TransactionDriver(Part):
                         self._counts["transactions_combined"] += len(batch.requests)
                 batch.succeed(attempt.outcomes if is_prepared else None)
                 return
-            except Conflict as conflict:
+            except LockConflict as conflict:
                 self._counts["transaction_conflicts"] += 1
                 locks_all |= attempt.has_locked_stale
                 if not conflict.keys:
-                    patience_s *= 2
+                    lock_timeout_s *= 2
                 else:
                     # Transactions on the same keys then all queue for the first of them.
                     contended.update(conflict.keys[:_FIRST_KEYS_MAX], [min(transaction.operations)])
@@ -239,7 +241,9 @@ class TransactionDriver(Part):
         error_text = f"the transaction timed out: {reason}"
         self._fail_or_split(batch, DeadlineExceeded(error_text, definite=True))
 
-    def _early_answers(self, batch: Batch, attempt: Attempt) -> Callable[[Key, object], None]:
+    def _early_answers(
+        self, batch: Batch, attempt: TransactionAttempt
+    ) -> Callable[[Key, object], None]:
         """A callback that answers each combined transaction as soon as its own keys are applied.
 
         The next batch then waits briefly for these clients. Otherwise they would split into two

@@ -95,7 +95,7 @@ class LockResolver(Part):
 
     def resolve_if_overdue(self, key: Key, lock: Lock) -> None:
         """Resolve a lock in the background, unless its driver deserves more time."""
-        is_overdue = abs(self._time.now_ms() - lock.at_ms) > lock.patience_ms
+        is_overdue = abs(self._time.now_ms() - lock.at_ms) > lock.timeout_ms
         entry = key, lock.attempt_id
         if is_overdue and entry not in self._resolving and len(self._resolving) < RESOLVING_MAX:
             try:

@@ -22,8 +22,8 @@ RETRY_S: Final = 0.1
 """A waiting update looks again after this time, in case another node has removed the lock."""
 
 SET_WAIT_S_MIN: Final = 0.1
-SET_IMPATIENCE_S: Final = 0.4
-"""A plain SET waits for this much less than the lock's patience, which grows with its size."""
+SET_IMLOCK_TIMEOUT_S: Final = 0.4
+"""A plain SET waits for this much less than the lock's timeout, which grows with its size."""
 
 _LOCKED: Final = "the key is locked by a transaction; `dynamo status` shows if it is blocked"
 
@@ -87,8 +87,8 @@ class LockGuard:
     def delay_plain_set(self, request: AnyUpdateRequest, held: Lock | None) -> None:
         """Rule 8: make a plain SET retry for a short time before it overwrites a lock."""
         now_s = self._loop.time()
-        patience_s = 0.0 if held is None else held.patience_ms / 1000
-        wait_s = max(SET_WAIT_S_MIN, patience_s - SET_IMPATIENCE_S)
+        lock_timeout_s = 0.0 if held is None else held.timeout_ms / 1000
+        wait_s = max(SET_WAIT_S_MIN, lock_timeout_s - SET_IMLOCK_TIMEOUT_S)
         wait_s = min(wait_s, (request.deadline_s - now_s) / 2)
         request.defers_until_s = min(request.defers_until_s, now_s + wait_s)
         if now_s < request.defers_until_s:

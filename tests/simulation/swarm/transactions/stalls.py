@@ -9,15 +9,15 @@ from collections import Counter
 from contextlib import ExitStack, contextmanager
 from functools import partial
 
-from dynamo.node.extensions.transactions.attempt import Attempt
+from dynamo.node.extensions.transactions.attempt import TransactionAttempt
 from dynamo.node.extensions.transactions.requests import StepRunner
 from dynamo.node.extensions.transactions.slots import SlotPool
 from tests.planted.replacing import replaced
 
 STEPS = {
-    "lock": (Attempt, "take_locks"),
-    "validate": (Attempt, "validate"),
-    "commit": (Attempt, "write_record"),
+    "lock": (TransactionAttempt, "take_locks"),
+    "validate": (TransactionAttempt, "validate"),
+    "commit": (TransactionAttempt, "write_record"),
     "release": (StepRunner, "release"),
     "slot": (SlotPool, "swap"),
 }
@@ -25,7 +25,7 @@ STEPS = {
 
 STALLED_SHARE = 0.25
 STALLS_S = (0.03, 0.15, 0.8)
-"""The longest outlasts the patience of those who wait for a lock."""
+"""The longest outlasts the timeout of a lock."""
 
 
 class StepStalls:
