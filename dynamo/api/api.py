@@ -36,6 +36,7 @@ from dynamo.api.readiness import ReadinessCheck
 from dynamo.api.retries import RetryService
 from dynamo.api.saturation import SaturationMeter
 from dynamo.api.scripts import ScriptStore
+from dynamo.api.transactions import TransactionService
 from dynamo.api.users import UserAdmin
 from dynamo.api.watches.service import WatchService
 from dynamo.api.watches.watch import EventRenderer
@@ -57,6 +58,7 @@ class Api:
     Attributes:
         objects: reads and writes.
         bulk: the same for several keys of a bucket.
+        transactions: atomic writes of several objects in consistent buckets.
         datatypes: reads and updates of counters, sets, maps and the like.
         operations: batches of operations on data types, for Redis commands.
         databases: the numbered databases of Redis clients.
@@ -135,6 +137,7 @@ class Api:
         self.objects = ObjectService(node, self.buckets, self.memory)
         self.retries = RetryService(node, self.buckets)
         self.bulk = BulkRequests(self.objects, self.buckets, keys)
+        self.transactions = TransactionService(node, self.buckets, self.gate)
         self.ranges = RangeReader(self.queries, self.bulk)
         self.datatypes = DatatypeService(node, self.buckets, self.objects)
         self.run_with_request_id = node.request_log.run_with_request_id

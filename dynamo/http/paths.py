@@ -18,7 +18,7 @@ from msgspec.structs import replace
 
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 
-DATA_PATHS: Final = ("/buckets", "/types", "/riak")
+DATA_PATHS: Final = ("/buckets", "/types", "/riak", "/transactions")
 """The path prefixes of data requests, which are refused during an overload.
 
 The other paths (`/ping`, `/stats`, `/metrics`, `/admin`) are still answered: operators need them

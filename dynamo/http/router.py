@@ -158,6 +158,7 @@ class Router:
                 is_read=is_read,
                 weaker=weaker,
                 is_strict_condition=Access.STRICT_CONDITION in access,
+                is_transaction=route.path == "/transactions",
             )
 
     def explain_timeout(self, request: HttpRequest, error: DeadlineExceeded) -> None:

@@ -342,13 +342,14 @@ def _entries_text(value: Value, entries_max: int) -> str:
 
 def _text_or_base64(field: str, text: str | None, binary: bytes | None) -> bytes:
     if binary is None and text is not None:
-        return _to_bytes(text)
+        return text_to_bytes(text)
     if text is None and binary is not None:
         return binary
     raise BadRequest(f"specify either {field} or {field}_base64")
 
 
-def _to_bytes(text: str) -> bytes:
+def text_to_bytes(text: str) -> bytes:
+    """The bytes of a name or value in JSON. Raises `BadRequest` for an unpaired surrogate."""
     try:
         return text.encode("utf-8", "surrogateescape")
     except UnicodeEncodeError:
@@ -370,7 +371,7 @@ def _link_texts(link: Link) -> tuple[str, str, str]:
 
 
 def _link_names(link: tuple[str, str, str]) -> Link:
-    bucket, key, tag = map(_to_bytes, link)
+    bucket, key, tag = map(text_to_bytes, link)
     return bucket, key, tag
 
 

@@ -19,6 +19,9 @@ A write that has taken effect is never applied again, because one of these alway
 A touch keeps the write time of its value, so it records its own time in a lane that no client uses.
 A roll-back needs that time (`core/dumps/roll_back.py`).
 
+A transaction that commits is recorded in each key that it writes. One whose conditions fail is
+recorded in the first of those keys, with the set of failed entries in place of the version.
+
 A ledger is searched and edited in its encoded form, so a hot key needs no work per entry.
 """
 
@@ -26,6 +29,7 @@ import struct
 from bisect import bisect
 from typing import Final, NamedTuple
 
+from dynamo.core.encoding.codec import LOCK_START
 from dynamo.core.ids import ACTOR_BYTES, Actor, Dot
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.retries.limits import LANES_MAX
@@ -48,6 +52,19 @@ class RecordedResult(NamedTuple):
     existed: bool
     mismatch: Mismatch | None = None
     version: Dot = NO_VERSION
+
+    @classmethod
+    def of_failed_transaction(cls, failed: bytes) -> "RecordedResult":
+        """The result of a transaction, given the bitmap of its failed entries."""
+        version = Dot(Actor(failed[:ACTOR_BYTES]), int.from_bytes(failed[ACTOR_BYTES:]))
+        return cls(False, Mismatch.CONTEXT, version)
+
+    @property
+    def failed_entries(self) -> bytes:
+        """The argument of `of_failed_transaction`, or b"" for any other result."""
+        if self.mismatch is None or self.version == NO_VERSION:
+            return b""
+        return self.version.actor + self.version.counter.to_bytes(8)
 
 
 def retry_window_ms(stragglers_s_max: float) -> int:
@@ -125,6 +142,8 @@ def check_ledger(ledger: bytes) -> None:
     lanes, rest = divmod(len(ledger), _ENTRY_BYTES)
     if ledger and (rest != _SEQUENCE_BYTES or lanes > LANES_MAX):
         raise CodecError(f"invalid ledger length: {len(ledger)} bytes")
+    if ledger[:2] == LOCK_START:
+        raise CodecError("invalid ledger: its horizon would be taken for a lock")
 
 
 def _offset_of_lane(ledger: bytes, key: bytes) -> int:

@@ -232,6 +232,12 @@ _ERRORS: Final[Mapping[str, Json]] = {
         {**TEXT_BODY, **PAGE_BODY},
         ("X-Dynamo-Time", "X-Dynamo-Acks", "X-Dynamo-Definite", PRIMARIES, *OF_OBJECT),
     ),
+    "TransactionRejected": response_object(
+        "An attempt of a retryable transaction was rejected, or transactions require"
+        " `dynamo cluster upgrade`.",
+        TEXT_BODY,
+        ("X-Dynamo-Time", "X-Dynamo-Acks", "X-Dynamo-Definite"),
+    ),
     "ConditionFailed": response_object(
         "A precondition failed, or a write to a consistent bucket specified neither the"
         " current context nor the current ETag.",

@@ -25,11 +25,12 @@ def explain_quorum_error(
     is_read: bool,
     weaker: Mapping[str, int] | None = None,
     is_strict_condition: bool = False,
+    is_transaction: bool = False,
 ) -> None:
     """Set the error's `explanation`, and its `reason` if the cluster is too small."""
     api.cluster.explain_quorum_error(error)
     bucket = Bucket(target.bucket_type, target.bucket)
-    is_consistent = (
+    is_consistent = is_transaction or (
         api.buckets.is_type_active(bucket) and api.buckets.properties(*bucket).consistent
     )
     error.explanation = quorum_explanation(

@@ -23,6 +23,7 @@ from dynamo.http.resources.queries import QueryHandlers
 from dynamo.http.resources.ranges import RangeHandlers
 from dynamo.http.resources.regions import RegionHandlers
 from dynamo.http.resources.server_info import ServerInfoHandlers
+from dynamo.http.resources.transactions import TransactionHandlers
 from dynamo.http.resources.transfers import ImportExportHandlers
 from dynamo.http.resources.users import UserHandlers
 from dynamo.http.resources.versions import VersionHandlers
@@ -55,6 +56,7 @@ class ResourceHandlers:
         self.versions = VersionHandlers(api, self.objects, json_bodies)
         self.watches = WatchHandlers(api)
         self.bulk = BulkHandlers(api, json_bodies)
+        self.transactions = TransactionHandlers(api, json_bodies)
         self.buckets = BucketHandlers(api, small_bodies)
         self.queries = QueryHandlers(api, self.buckets.buffered_lists)
         self.ranges = RangeHandlers(api)

@@ -30,20 +30,26 @@ def attempt_of(
     headers = request.headers
     if IDEMPOTENCY_KEY not in headers and ATTEMPT not in headers:
         return None
+    attempt = parse_attempt(request)
+    if not (reason := _why_unsupported(api, target, is_touch=is_touch)):
+        return attempt
+    if attempt.number > 1:
+        raise AttemptRejected(reason)
+    request.warnings += (f"{WarningCode.NOT_RETRYABLE}: {reason}",)
+    return None
+
+
+def parse_attempt(request: HttpRequest) -> Attempt:
+    """The attempt of a request that has either header. Raises `BadRequest` if one is invalid."""
     number = request.derived[_attempt_number]
     if not number:  # a client that relies on the key alone would have its write applied twice
         raise BadRequest(
             f"{IDEMPOTENCY_KEY} requires {ATTEMPT}, which numbers the attempts from 1: send both"
             " headers, or neither"
         )
-    if not (key := _idempotency_key(headers)):
+    if not (key := _idempotency_key(request.headers)):
         raise BadRequest(f"{IDEMPOTENCY_KEY} must be a version 7 UUID")
-    if not (reason := _why_unsupported(api, target, is_touch=is_touch)):
-        return Attempt(key, number)
-    if number > 1:
-        raise AttemptRejected(reason)
-    request.warnings += (f"{WarningCode.NOT_RETRYABLE}: {reason}",)
-    return None
+    return Attempt(key, number)
 
 
 def is_rejection_definite(api: Api, request: HttpRequest) -> bool:

@@ -105,7 +105,7 @@ class HttpRoute:
         """How its requests are scheduled. A request for one key may turn out to be large."""
         if not self.path.startswith(DATA_PATHS):
             return RequestKind.OPERATOR
-        if "/bulk/" in self.path or self.path.endswith("/redis"):
+        if "/bulk/" in self.path or self.path.endswith(("/redis", "/transactions")):
             return RequestKind.MULTI_KEY
         if self.tag in (OBJECTS, DATATYPES) or "{key}" in self.path:
             return RequestKind.SMALL

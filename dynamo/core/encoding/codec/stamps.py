@@ -16,10 +16,10 @@ STAMPED: Final = 0xC4
 """The first byte of a stamped data type state. The stamp's length and the stamp follow."""
 
 LOCK_START: Final = b"\xc5L"
-"""Follows the stamp of a locked value, and precedes the lock's length and the lock."""
+"""Precedes a lock's length and the lock. It follows a data type's stamp, or an object's version."""
 
-may_have_lock = re.compile(b".{0,160}" + LOCK_START, re.DOTALL).match
-"""A quick test of an encoded value, which is false for nearly all that have no lock."""
+may_have_lock = re.compile(rb"(?!\0\0\0[\0-\x5f])|.{0,160}" + LOCK_START, re.DOTALL).match
+"""A quick test of an encoded value. It is false for nearly all with a short header and no lock."""
 
 _ORDER = struct.Struct(f">2s36sc{ACTOR_BYTES}sQ")
 ORDER_BYTES = _ORDER.size
@@ -89,9 +89,24 @@ def lock_of(value: Encoded) -> bytes:
     if not (stamp := stamp_of(value)):
         return b""
     at = U32_BYTES + length_at(value)[0] + 2 + len(stamp)
+    if value[at : at + 1] == _VERSION_START:
+        return _lock_in_object(value)
     if value[at : at + 2] != LOCK_START or len(value) <= at + 2:
         return b""
     return bytes(value[at + 3 : at + 3 + value[at + 2]])
+
+
+def _lock_in_object(value: Encoded) -> bytes:
+    state = U32_BYTES + length_at(value)[0]
+    at = state + ORDER_BYTES
+    if value[at : at + 2] != LOCK_START or len(value) <= at + 2:
+        return b""
+    end = at + 3 + value[at + 2]
+    try:  # without a lock or a ledger, these bytes are the start of a client's body
+        state_bytes = decode_head(bytes(value[U32_BYTES:state]))[-2]
+    except CodecError:
+        return b""
+    return bytes(value[at + 3 : end]) if end <= state + state_bytes else b""
 
 
 def without_lock(value: Encoded) -> Encoded:
@@ -100,7 +115,7 @@ def without_lock(value: Encoded) -> Encoded:
         return value
     state = U32_BYTES + length_at(value)[0]
     *fields, state_bytes, deleted = decode_head(bytes(value[U32_BYTES:state]))
-    start = state + 2 + value[state + 1]
+    start = state + (ORDER_BYTES if consistent_version_of(value) else 2 + value[state + 1])
     size = len(LOCK_START) + 1 + len(lock)
     head: bytes = pack_head((*fields, state_bytes - size, deleted))
     return b"".join((pack_length(len(head)), head, value[state:start], value[start + size :]))
@@ -120,9 +135,11 @@ def without_stamp(value: bytes) -> bytes:
 
 
 def with_stamp_and_version(
-    value: Encoded, stamp: bytes, version: Dot, ledger: bytes = b""
+    value: Encoded, stamp: bytes, version: Dot, ledger: bytes = b"", lock: bytes = b""
 ) -> bytes:
-    """Set the ordering stamp, version and ledger of a valid value, for a consistent bucket."""
+    """Set the stamp, version, ledger and lock of a valid value, for a consistent bucket."""
+    if lock:
+        ledger = b"%b%c%b%b" % (LOCK_START, len(lock), lock, ledger)
     head_end = U32_BYTES + length_at(value)[0]
     *fields, state_bytes, deleted = decode_head(bytes(value[U32_BYTES:head_end]))
     head: bytes = pack_head((*fields, ORDER_BYTES + len(ledger), deleted))
@@ -149,7 +166,8 @@ def ledger_of(value: Encoded) -> bytes:
     state_bytes = decode_head(bytes(value[U32_BYTES:start]))[-2]
     if state_bytes <= ORDER_BYTES or not version_in(bytes(value[start : start + ORDER_BYTES])):
         return b""
-    return bytes(value[start + ORDER_BYTES : start + state_bytes])
+    rest = bytes(value[start + ORDER_BYTES : start + state_bytes])
+    return rest[3 + rest[2] :] if rest[:2] == LOCK_START and len(rest) > 2 else rest
 
 
 def version_in(state: bytes) -> Dot | None:

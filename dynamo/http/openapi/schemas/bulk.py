@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Final, cast
 
-from dynamo.core.bulk import bulk
+from dynamo.core.bulk import bulk, transactions
 from dynamo.core.bulk.embedded_json import DEPTH_MAX, JSON_TYPE
 from dynamo.core.bulk.ranges import RangeResponseBody
 from dynamo.http.json_errors import JsonError
@@ -74,6 +74,12 @@ _MEANINGS: Final = {
     "acks": ("The number of nodes known to have stored a write whose outcome is unknown."),
     "retry_after_s": "With status 429 or 503, the number of seconds to wait before retrying.",
     "failed": "The number of results with an `error`.",
+    "type": "The bucket type, which must be consistent.",
+    "action": (
+        "What to do with the key. `delete` and `check` take no value. `context` is the condition:"
+        " without it, `put` and `check` require an absent key, and `delete` has no condition."
+    ),
+    "index": "The position of the failed entry in the request, starting at 0.",
     "continuation": "Present if more results may follow, even if this page is short or empty.",
     "partial": "Present if keys may be missing. Requires `allow_partial`.",
 }
@@ -98,8 +104,8 @@ def _struct_schema(struct: type, description: str, *required: str, **narrower: J
     return object_schema(description, {name: fields.pop(name) for name in required}, **fields)
 
 
-def _request_schema(description: str, item: Json) -> Json:
-    return object_schema(description, {"keys": {**array_schema(item), "maxItems": bulk.KEYS_MAX}})
+def _request_schema(description: str, item: Json, keys_max: int = bulk.KEYS_MAX) -> Json:
+    return object_schema(description, {"keys": {**array_schema(item), "maxItems": keys_max}})
 
 
 def _fields_of(schema: Json) -> dict[str, Json]:
@@ -118,13 +124,26 @@ _RESULT: Final = _struct_schema(
     values=array_schema(_SIBLING),
     primaries={"type": "integer", "enum": [0]},
 )
+_PUT_FIELDS: Final[Mapping[str, Json]] = {
+    "ttl_s": TTL_S,
+    "keep": array_schema({**TEXT, "pattern": f"^{KEPT_ITEM}$"}),
+    "deleted": {"type": "boolean", "enum": [False]},
+}
 _PUT: Final = _struct_schema(
     bulk.PutItem,
     "A key and its value. An entry with a `modified_at_ms` other than 0 was read, so the bucket's"
     " jitter does not apply to its `ttl_s`. `deleted` must not be true.",
-    ttl_s=TTL_S,
-    keep=array_schema({**TEXT, "pattern": f"^{KEPT_ITEM}$"}),
-    deleted={"type": "boolean", "enum": [False]},
+    **_PUT_FIELDS,
+)
+_ENTRY: Final = _struct_schema(
+    transactions.TransactionItem,
+    "A key, its condition, and what to do with it.",
+    "bucket",
+    action={**TEXT, "enum": ["put", "delete", "check"]},
+    **_PUT_FIELDS,
+)
+_ENTRY_RESULT: Final = _struct_schema(
+    transactions.TransactionResult, "The result of one entry.", "type", "bucket", "status"
 )
 _ERROR: Final = _struct_schema(JsonError, "An error.", "code", "error", "definite")
 _VERSIONS_FIELDS: Final = {
@@ -176,6 +195,15 @@ SCHEMAS: Final[Mapping[str, Json]] = {
         "The results, in the order of the request.",
         *("failed", "results"),
         results=array_schema(_RESULT),
+    ),
+    "Transaction": _request_schema(
+        "The entries of a transaction, each for a different key.", _ENTRY, transactions.ENTRIES_MAX
+    ),
+    "TransactionResults": _struct_schema(
+        transactions.TransactionResponseBody,
+        "The result of each entry, in the order of the request. With 412, only the failed ones.",
+        *("failed", "results"),
+        results=array_schema(_ENTRY_RESULT),
     ),
     "RangeResults": _struct_schema(
         RangeResponseBody,

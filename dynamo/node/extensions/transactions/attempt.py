@@ -61,6 +61,8 @@ class Transaction(Struct, frozen=True):
         require_wanted: raises if the client has given up. It is called until the commit.
         prepare_s_max: it fails without effect if it is not ready to commit within this time.
         value_bytes_max: it raises `NotAtomic` rather than lock, and so rewrite, a larger value.
+        choose_writes: gets the validated outcomes, and returns what to commit to the locked keys in
+            place of their operations. These writes get no trial run, so they must not fail.
     """
 
     operations: Operations
@@ -70,6 +72,7 @@ class Transaction(Struct, frozen=True):
     require_wanted: Callable[[], None] = lambda: None
     prepare_s_max: float = math.inf
     value_bytes_max: int | None = None
+    choose_writes: Callable[[Outcomes], Operations] | None = None
 
     @property
     def can_be_combined(self) -> bool:
@@ -187,7 +190,10 @@ class TransactionAttempt:
         if Refusal.WRONG_KIND in self._refusals.values():
             raise NotAtomic("a key holds a plain object, which cannot be part of a transaction")
         if Refusal.OVERFLOW in self._refusals.values():
-            raise NotAtomic("the stored values are too large to be locked")
+            raise NotAtomic(
+                f"a stored value is above {self._transaction.value_bytes_max} bytes, the limit for"
+                " a transaction with this many keys; use fewer keys, or write that key by itself"
+            )
         if self._refusals:
             raise LockConflict(sorted(self._refusals))
         if self._transaction.decide is None:
@@ -300,10 +306,13 @@ class TransactionAttempt:
 
     async def commit(self, until_s: float, on_applied: Callable[[Key, object], None]) -> None:
         """Rules 4 and 5. Raises `LockConflict` if a waiter has aborted the attempt."""
-        if (slot := self._slot) is None or not any(self._writes.values()):
+        writes = self._writes
+        if self._transaction.choose_writes is not None:
+            chosen = self._transaction.choose_writes(self.outcomes)
+            writes = {key: chosen.get(key, ()) for key in writes}
+        if (slot := self._slot) is None or not any(writes.values()):
             return
         self._transaction.require_wanted()
-        writes = self._writes
         # From here on, only the slot decides whether the locks may be removed.
         self._writes = {}
         self._slot = None

@@ -7,6 +7,7 @@ import asyncio
 from collections.abc import Callable
 from typing import Final
 
+from dynamo.core.buckets.property_settings import REDIS_TYPE
 from dynamo.core.datatypes import locks
 from dynamo.core.datatypes.operations import Lock, Refusal, ReleaseLock, SwapSlot, TakeLock
 from dynamo.core.datatypes.update_context import UpdateContext
@@ -74,6 +75,8 @@ class LockGuard:
             if step.waits:
                 raise self._blocked_by(request, held)
             return locks.refuse(state, update, Refusal.LOCKED)
+        if request.key.bucket_type == REDIS_TYPE and locks.holds_plain_object(state):
+            return locks.refuse(state, update, Refusal.WRONG_KIND)
         return locks.take_lock(state, update, context, apply, self._run_script)
 
     def require_unlocked(self, request: AnyUpdateRequest, state: Siblings) -> None:
