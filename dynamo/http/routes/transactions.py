@@ -3,7 +3,7 @@
 from collections.abc import Iterator
 
 from dynamo.core.bulk.transactions import ENTRIES_MAX
-from dynamo.http.openapi.answers import WHEN_WRITING, json_content, json_response, response_ref
+from dynamo.http.openapi.answers import WITH_BODY, json_content, json_response, response_ref
 from dynamo.http.openapi.parameters import RETRYING
 from dynamo.http.routes.route import OBJECTS, HttpRoute
 
@@ -20,10 +20,9 @@ def routes() -> Iterator[HttpRoute]:
         " its single request, which is that of a read for `check`. Dumps, listings and ranges are"
         " not snapshots, and can show part of a transaction that is in progress.",
         {
-            **WHEN_WRITING,
+            **WITH_BODY,
             "200": json_response("Every write has taken effect.", "TransactionResults"),
             "404": response_ref("UnknownType"),
-            "408": response_ref("BodyTooSlow"),
             "409": response_ref("TransactionRejected"),
             "412": json_response(
                 "Nothing has changed, because the conditions of these entries do not hold.",

@@ -21,6 +21,7 @@ from tests.simulation.support.copies import holders, primaries, stored_key
 from tests.simulation.support.redis_clients import Error, redis, send
 from tests.simulation.support.redis_scenarios import THREE, cut_off, story
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.stalled_commits import stall_next_commit
 
 pytestmark = [pytest.mark.simulation, pytest.mark.slow]
 
@@ -33,18 +34,7 @@ async def stalled(monkeypatch, world, node, commands, *, has_committed):
 
     Returns the task that sends it, and an event that lets the driver continue.
     """
-    write_record = TransactionAttempt.write_record
-    has_stopped = asyncio.Event()
-    may_continue = asyncio.Event()
-
-    async def stall(*arguments):
-        monkeypatch.setattr(TransactionAttempt, "write_record", write_record)
-        result = await write_record(*arguments) if has_committed else None
-        has_stopped.set()
-        await may_continue.wait()
-        return result or await write_record(*arguments)
-
-    monkeypatch.setattr(TransactionAttempt, "write_record", stall)
+    has_stopped, may_continue = stall_next_commit(monkeypatch, has_committed=has_committed)
     task = asyncio.create_task(send(world, node, *commands))
     await has_stopped.wait()
     return task, may_continue

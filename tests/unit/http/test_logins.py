@@ -68,8 +68,33 @@ def test_only_routes_without_data_are_public():
         "/admin/me",
         "/admin/placement",
         "/buckets/{bucket}/retries",
+        "/transactions",  # each entry is checked: see the next test
         "/types/{bucket_type}/buckets/{bucket}/retries",
     }
+
+
+@pytest.mark.parametrize(
+    ("action", "needed"),
+    [("put", Permission.PUT), ("delete", Permission.DELETE), ("check", Permission.GET)],
+)
+async def test_transaction_requires_the_grant_of_each_entry_before_any_write(action, needed):
+    async with front_end() as at:
+        await at.client.ask("PUT", "/admin/bucket-types/one", ADMIN, b'{"consistent":true}')
+        await at.client.ask("POST", "/admin/bucket-types/one/activate", ADMIN, b"")
+        first = {"type": "one", "bucket": "a", "key": "k", "value": "x"}
+        second = {"type": "one", "bucket": "b", "key": "k", "action": action}
+        if action == "put":
+            second["value"] = "x"
+        body = json.dumps({"keys": [first, second]}).encode()
+        others = {Permission.PUT, Permission.DELETE, Permission.GET} - {needed}
+        for grants, status in (
+            ([(other, "one", "b") for other in others], 403),
+            ([(needed, "one", "c")], 403),
+            ([(needed, "one", "b")], 200),  # it would be 412 if the first key had been created
+        ):
+            login = await at.user((Permission.PUT, "one", "a"), *grants)
+            assert (await at.client.ask("POST", "/transactions", login, body)).status == status
+        assert (await at.client.ask("POST", "/transactions", {}, body)).status == 401
 
 
 async def test_each_route_requires_exactly_its_declared_grants():

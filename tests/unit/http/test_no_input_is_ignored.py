@@ -191,6 +191,8 @@ class Scenario:
             if "/bulk/" in template and route.body is not None:
                 item = {"key": "k", "value": "x"} if template.endswith("put") else "k"
                 body = json.dumps({"keys": [item]}).encode()
+            elif template == "/transactions":
+                body = b'{"keys":[]}'
             elif template.endswith("/versions") and route.deletes:
                 stored = await client.get(f"/buckets/b{number}/keys/k/versions")
                 body = json.dumps({"context": json.loads(stored.body)["context"]}).encode()
