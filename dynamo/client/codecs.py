@@ -1,8 +1,6 @@
 """Conversions between an application's objects and stored values. Pure."""
 
 import json
-import marshal
-import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -33,8 +31,6 @@ _UTF8_TEXT = "text/plain; charset=utf-8"
 _DECODE_ERRORS = (ValueError, LookupError, RecursionError, TypeError, AttributeError)
 
 _encode_json = json.JSONEncoder(separators=(",", ":"), allow_nan=False).encode
-_POSSIBLY_RENAMED_KEY = re.compile(rb'"(?:[-0-9][-+.e0-9]*|true|false|null)":')
-"""Matches the JSON of every dict key that was a number, a boolean or None."""
 
 
 @dataclass(frozen=True, slots=True, init=False)
@@ -204,39 +200,28 @@ def _require_same_text(value: Value, content_type: str) -> None:
 
 
 def _from_json(data: object) -> Value:
-    body = _encode_json(data).encode()
-    if not (
-        _is_plain_json(data, body)
-        or _is_read_back_equal(data, body)
-        or _is_read_back_equal(_with_lists(data), body)
-    ):
-        raise ValueError(next(_renamed_keys(data, ()), "it would not be read back equal from JSON"))
-    return Value(body=body, content_type="application/json")
+    return Value(body=_plain_json(data) or _converted_json(data), content_type="application/json")
 
 
-def _is_plain_json(data: object, body: bytes) -> bool:
-    """Whether `data` is certain to be read back equal from `body`, judged without decoding it.
+def _plain_json(data: object) -> bytes | None:
+    """Encode `data`, if it is read back equal without any conversion.
 
-    Only three things can change: a dict key that is not a string, an instance of a subclass, and
-    a pair of surrogates, which is read as one character.
+    msgspec silently converts sets, dates and NaN. Decoding and comparing runs in C, so it detects
+    that much faster than an inspection of `data` in Python could.
     """
-    if _POSSIBLY_RENAMED_KEY.search(body):
-        return False
-    try:
-        marshal.dumps(cast("Any", data), 2)  # rejects subclasses; version 2 is the fastest
-        if b"\\ud" in body:
-            msgspec.json.encode(data)  # rejects surrogates
-    except ValueError:
-        return False
-    return True
-
-
-def _is_read_back_equal(data: object, body: bytes) -> bool:
-    """Decode and compare, which runs in C and is much faster than inspecting `data` in Python."""
-    with suppress(msgspec.DecodeError):  # the faster decoder rejects lone surrogates
+    with suppress(TypeError, ValueError, OverflowError, msgspec.MsgspecError):
+        body = msgspec.json.encode(data)
         if msgspec.json.decode(body) == data:
-            return True
-    return bool(json.loads(body) == data)
+            return body
+    return None
+
+
+def _converted_json(data: object) -> bytes:
+    """Encode tuples, subclasses and lone surrogates, or explain why `data` is not JSON."""
+    body = _encode_json(data).encode()
+    if json.loads(body) != _with_lists(data):
+        raise ValueError(next(_renamed_keys(data, ()), "it would not be read back equal from JSON"))
+    return body
 
 
 def _with_lists(data: object) -> object:
@@ -276,5 +261,6 @@ TEXT: Codec[str] = Codec(_from_text, _to_text)
 JSON: Codec[Any] = Codec(_from_json, _to_json)
 """The codec for dicts, lists, strings, numbers, booleans and None.
 
-A tuple is stored as a list. NaN, and a dict key that is not a string, are rejected.
+A tuple is stored as a list. NaN, and a dict key that is not a string, are rejected. In an
+update, a number that the function does not change keeps its stored digits.
 """

@@ -10,13 +10,22 @@ from dataclasses import replace
 from email.message import Message
 from typing import Any, Generic
 
-from dynamo.client.codecs import NO_CODEC, ModelCodec, T, decode_with, encode_with, is_built_in
+from dynamo.client.codecs import (
+    JSON,
+    NO_CODEC,
+    ModelCodec,
+    T,
+    decode_with,
+    encode_with,
+    is_built_in,
+)
 from dynamo.client.errors import Undecodable
 from dynamo.client.indexes import Indexes, with_index_entries
 from dynamo.client.models.parts import assign_defaults
 from dynamo.client.models.round_trips import differences, overridden
 from dynamo.client.models.updates import UnknownFields
 from dynamo.client.revisions import Revision, attributes_of, index_name, revise
+from dynamo.client.stored_numbers import StoredNumbers
 from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.client.values import Found
 from dynamo.core.values import Value
@@ -44,6 +53,7 @@ class Inheritance(Generic[T]):
         self, found: Found[T], *, drop_undeclared: bool = False, rewrite: bool = False
     ) -> None:
         codec = found.codec
+        self._is_custom = not is_built_in(codec)
         if isinstance(codec, ModelCodec) and not rewrite:
             unknown: UnknownFields[T] = UnknownFields(codec, drop_undeclared=drop_undeclared)
             current = unknown.read(found)
@@ -51,7 +61,10 @@ class Inheritance(Generic[T]):
         else:
             if drop_undeclared and not isinstance(codec, ModelCodec):
                 warn_at_caller("drop_undeclared has no effect unless the codec is a model class")
-            current = found.value
+            if codec is JSON and not rewrite:
+                numbers = StoredNumbers()
+                codec = replace(codec, encode=numbers.encode, decode=numbers.decode)
+            current = replace(found, codec=codec).value
         self.current = current
         live = (sibling for sibling in found.siblings if not sibling.deleted)
         self._siblings = sorted(live, key=lambda sibling: sibling.modified_at_ms)
@@ -60,7 +73,6 @@ class Inheritance(Generic[T]):
         self._resolved: Value | None = None
         if codec is NO_CODEC and isinstance(current, Value):
             self._resolved = current
-        self._is_custom = not is_built_in(codec)
         self._stores_defaults = rewrite and isinstance(codec, ModelCodec)
 
     def encode(self, changed: T | Value | bytes) -> Value:

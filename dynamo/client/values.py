@@ -9,7 +9,7 @@ import binascii
 import math
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
-from typing import Generic, cast
+from typing import Any, Generic, cast
 
 from dynamo.client.codecs import NO_CODEC, Codec, T, decode_with
 from dynamo.client.errors import Conflict
@@ -67,6 +67,9 @@ class Context:
 class Found(Generic[T]):
     """The result of a read. It is truthy if the key exists, regardless of its value.
 
+    `value` and `values` are decoded on first use, and then return the same objects. You can modify
+    `value` in place, and write it back.
+
     Attributes:
         siblings: The stored siblings, including tombstones. There is normally one, and none if the
             key was never written or only a tombstone remains.
@@ -75,7 +78,8 @@ class Found(Generic[T]):
         etag: The version to pass as `if_match`. For a missing key it is empty, and requires that
             the key is still missing.
         reached_primary: False if only stand-ins responded. They store only what was written while
-            the primaries were unreachable, so a key that they report as missing may exist.
+            the primaries were unreachable, so the value may be outdated. A read reports such a key
+            as missing only with `allow_partial`.
         resolve: The function that merges siblings for `value`.
         codec: The codec that decodes siblings for `value` and `values`.
         ttls_s: Each sibling's remaining TTL at the time of the read, or None if it does not expire.
@@ -94,6 +98,7 @@ class Found(Generic[T]):
     ttls_s: tuple[float | None, ...] = field(default=(), compare=False)
     key: Name | None = field(default=None, compare=False, repr=False)
     accepts_equal_siblings: bool = field(default=True, compare=False, repr=False)
+    _decoded: dict[str, Any] = field(default_factory=dict, init=False, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         if self.etag is None:
@@ -119,20 +124,29 @@ class Found(Generic[T]):
         """
         if self.resolve is None and has_conflict(self):
             raise Conflict(self.siblings)
-        values = self.values
-        if len(values) > 1 and self.resolve is not None:
-            resolved = self.resolve(values)
+        if self.resolve is None or len(self._live_siblings()) < 2:
+            return next(iter(self.values), None)
+        if "merged" not in self._decoded:
+            # The resolver gets its own objects, since it may merge the others into one of them.
+            resolved = self.resolve(self._decode_siblings())
             if self.codec is NO_CODEC and not isinstance(resolved, Value):
                 kind = type(resolved).__name__
                 raise BadRequest(f"a resolver must return a Value, got {kind}")
-            return resolved
-        return values[0] if values else None
+            self._decoded.setdefault("merged", resolved)  # another thread may have been faster
+        return cast("T", self._decoded["merged"])
 
     @property
     def values(self) -> tuple[T, ...]:
         """The decoded siblings, excluding tombstones."""
-        live = (sibling for sibling in self.siblings if not sibling.deleted)
-        return tuple(decode_with(sibling, self.codec, self.key) for sibling in live)
+        if "siblings" not in self._decoded:
+            self._decoded.setdefault("siblings", self._decode_siblings())
+        return cast("tuple[T, ...]", self._decoded["siblings"])
+
+    def _live_siblings(self) -> list[Value]:
+        return [sibling for sibling in self.siblings if not sibling.deleted]
+
+    def _decode_siblings(self) -> tuple[T, ...]:
+        return tuple(decode_with(value, self.codec, self.key) for value in self._live_siblings())
 
     @property
     def ttl_s(self) -> float | None:

@@ -1,5 +1,6 @@
 """JSON documents, and the paths and field names in them. Pure."""
 
+import re
 from dataclasses import dataclass, field
 from typing import Any, TypeAlias
 
@@ -15,9 +16,28 @@ Part: TypeAlias = Any
 
 SCALARS = frozenset({str, int, float, bool, bytes, type(None)})
 
-# Floats stay unparsed, so that they keep every digit.
-parse = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
+NEGATIVE_ZERO = re.compile(rb"-0(?![.\deE])")
+"""The only integer whose text `int` does not keep. It may also match inside a string."""
+
+STRING_OR_NUMBER = re.compile(rb'"[^"\\]*(?:\\.[^"\\]*)*"|(-?\d[-+.\deE]*)')
+"""Finds the numbers of a document, in group 1."""
+
+_NEGATIVE_ZERO_AS_FLOAT = "-0.0E-000000"
+
+_parse = msgspec.json.Decoder(float_hook=msgspec.Raw).decode
 serialize = msgspec.json.Encoder().encode
+
+
+def parse(body: bytes) -> Json:
+    """Parse a document. Floats and `-0` stay unparsed, so that they keep their text."""
+    if not NEGATIVE_ZERO.search(body):
+        return _parse(body)
+    marker = _NEGATIVE_ZERO_AS_FLOAT.encode()
+    marked = STRING_OR_NUMBER.sub(lambda token: marker if token[1] == b"-0" else token[0], body)
+    decoder = msgspec.json.Decoder(
+        float_hook=lambda text: msgspec.Raw("-0" if text == _NEGATIVE_ZERO_AS_FLOAT else text)
+    )
+    return decoder.decode(marked)
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,7 +12,13 @@ import msgspec
 from dynamo.client.errors import FieldError
 from dynamo.client.models import pydantic_adapter
 from dynamo.client.models.documents import Json, Part, field_path, parse, serialize
-from dynamo.client.models.parts import children, class_layout, layout_of, parts_by_path
+from dynamo.client.models.parts import (
+    as_builtin,
+    children,
+    class_layout,
+    layout_of,
+    parts_by_path,
+)
 from dynamo.client.models.round_trips import (
     DECLARED_BY_CLASS,
     Cause,
@@ -87,13 +93,15 @@ class ModelFormat:
                 reason += "; to bypass the codec, pass Value(body=...)"
             raise TypeError(reason)
         if not _uses_pydantic(self.model):
-            encoded = msgspec.json.encode(instance)
+            encoded = msgspec.json.encode(instance, enc_hook=as_builtin)
             if _has_custom_equality(self.model) and b"null" in encoded:
                 _require_finite_numbers(instance)
             return encoded
         # Use the instance's own class, because pydantic would omit the fields of a subclass.
         model: type = self.model if is_generic else type(instance)
-        body: bytes = _validator(model).dump_json(instance, **pydantic_adapter.dump_options())
+        body: bytes = _validator(model).dump_json(
+            instance, **pydantic_adapter.dump_options(as_builtin)
+        )
         if _has_one_way_alias(model):
             return serialize(_with_readable_names(parse(body), instance))
         return body
@@ -101,7 +109,7 @@ class ModelFormat:
     def compare(self, written: object, read: object) -> list[Difference]:
         """Return the differences between an instance and what is read in its place."""
         zones = lost_zones(written, read) if _has_time_field(self.model) else ()
-        return [*differences(written, read), *zones]
+        return [*differences(written, read, self.model), *zones]
 
     def explain(self, found: list[Difference], body: bytes, read: object) -> dict[Cause, str]:
         """Describe the first difference of each cause. `body` encodes the written instance.
@@ -167,7 +175,7 @@ class ModelFormat:
         """Return a value with `body` if it decodes to `expected`. Validators may change it."""
         value = json_value(body)
         with suppress(ValueError):
-            if not any(differences(expected, self.decode(value))):
+            if not any(differences(expected, self.decode(value), self.model)):
                 return value
         return None
 
@@ -194,7 +202,7 @@ def json_value(body: bytes) -> Value:
 
 def _require_finite_numbers(instance: object) -> None:
     """Raise `ValueError` for NaN and infinity, which msgspec would silently write as null."""
-    document = msgspec.to_builtins(instance, str_keys=True, enc_hook=lambda _raw: None)
+    document = msgspec.to_builtins(instance, str_keys=True, enc_hook=as_builtin)
     try:
         json.dumps(document, allow_nan=False)
     except ValueError as error:

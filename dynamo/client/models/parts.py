@@ -3,8 +3,10 @@
 The result is incomplete if a class has a custom serializer that changes the document's structure.
 """
 
-from collections import deque
+from collections import UserList, deque
+from collections.abc import Callable, Mapping, Set, ValuesView
 from dataclasses import fields, is_dataclass
+from datetime import date, datetime
 from functools import lru_cache
 from inspect import getattr_static
 
@@ -17,6 +19,15 @@ from dynamo.client.models.pydantic_adapter import (
     VALIDATOR,
     model_layout,
 )
+
+_SCALAR_BASES: dict[type, Callable[[Part], object]] = {
+    str: str.__str__,
+    int: int.__int__,
+    float: float.__float__,
+    datetime: datetime.isoformat,
+    date: date.isoformat,
+}
+"""How to encode a subclass, such as NumPy's `float64`, without calling the methods it overrides."""
 
 
 def layout_of(part: Part) -> Layout | None:
@@ -40,6 +51,11 @@ def class_layout(model: Part) -> Layout | None:
     return None
 
 
+def is_collection(part: Part) -> bool:
+    """Whether an object is stored as a JSON array of its items."""
+    return isinstance(part, list | tuple | deque | range | UserList | Set | ValuesView)
+
+
 def children(part: Part) -> dict[str | int, Part]:
     """Return the objects directly inside `part`, by their JSON name or position."""
     if layout := layout_of(part):
@@ -47,11 +63,25 @@ def children(part: Part) -> dict[str | int, Part]:
             return children(part.root)
         found = {step: getattr(part, name, None) for step, name in layout.attributes.items()}
         return found | (getattr(part, EXTRA_FIELDS, None) or {})
-    if isinstance(part, dict):
+    if isinstance(part, Mapping):
         return {str(getattr(key, "value", key)): child for key, child in part.items()}
-    if isinstance(part, list | tuple | deque | set | frozenset):
+    if is_collection(part):
         return dict(enumerate(part))
     return {}
+
+
+def as_builtin(part: object) -> object:
+    """Convert an object that the library cannot encode, but that may satisfy its declared type."""
+    if isinstance(part, msgspec.Raw):
+        return None  # only `to_builtins` cannot handle it
+    if isinstance(part, Mapping):
+        return dict(part)
+    if is_collection(part):
+        return list(children(part).values())
+    for builtin, convert in _SCALAR_BASES.items():
+        if isinstance(part, builtin):
+            return convert(part)
+    raise TypeError(f"objects of type {type(part).__name__} cannot be encoded as JSON")
 
 
 def parts_by_path(instance: object) -> dict[JsonPath, object]:

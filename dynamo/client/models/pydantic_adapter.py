@@ -1,6 +1,7 @@
 """All access to pydantic (2.8 or later), which is imported only for a class that uses it."""
 
 import inspect
+from collections.abc import Callable
 from functools import lru_cache
 from importlib import import_module
 
@@ -38,11 +39,12 @@ def generic_origin(part: Part) -> type:
 
 
 @lru_cache(maxsize=1)
-def dump_options() -> dict[str, bool]:
+def dump_options(fallback: Callable[[object], object]) -> dict[str, object]:
     """Older pydantic releases omit the fields of a nested subclass, so such a write is rejected."""
     supported = inspect.signature(import_module("pydantic").TypeAdapter.dump_json).parameters
-    wanted = ("by_alias", "round_trip", "polymorphic_serialization")
-    return {name: True for name in wanted if name in supported}
+    flags = dict.fromkeys(("by_alias", "round_trip", "polymorphic_serialization"), True)
+    wanted = {**flags, "fallback": fallback}
+    return {name: value for name, value in wanted.items() if name in supported}
 
 
 def is_v1(model: object) -> bool:

@@ -6,19 +6,27 @@ Instances are compared instead of documents, because a lossy serializer gives bo
 import math
 import pickle
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Set
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import time
+from datetime import datetime, time, timezone
 from enum import Enum
 from itertools import chain
 from operator import attrgetter
+from typing import Any
 
 import msgspec
 
 from dynamo.client.models import pydantic_adapter
+from dynamo.client.models.declared_types import names_class_of, type_of_child
 from dynamo.client.models.documents import SCALARS, Json, JsonPath, Part, content_at
-from dynamo.client.models.parts import children, class_layout, layout_of, parts_by_path
+from dynamo.client.models.parts import (
+    children,
+    class_layout,
+    is_collection,
+    layout_of,
+    parts_by_path,
+)
 from dynamo.client.models.pydantic_adapter import EXTRA_FIELDS, IS_ROOT_MODEL, VALIDATOR
 
 
@@ -137,21 +145,32 @@ def overridden(found: list[Difference], read: Part, plain: Part, again: Part) ->
     ]
 
 
-def differences(written: Part, read: Part, path: JsonPath = ()) -> Iterator[Difference]:
-    """Yield the innermost parts that differ, and every object whose class differs."""
-    if are_equal(written, read):
+def differences(
+    written: Part, read: Part, declared: Part = Any, path: JsonPath = ()
+) -> Iterator[Difference]:
+    """Yield the innermost parts that differ, and every object whose class must not differ.
+
+    `declared` is the type that the application has declared for `written`.
+    """
+    if are_equal(written, read) or _are_same_instants(written, read):
         return
     ours = children(written)
     theirs = children(read)
     layout = layout_of(written)
     is_same_type = type(written) is type(read)
     if layout and is_same_type and getattr(written, IS_ROOT_MODEL, False):
-        yield from differences(written.root, read.root, path)
+        yield from differences(written.root, read.root, type_of_child(Any, written, "root"), path)
         return
     if layout and layout_of(read):
         if not is_same_type or ours.keys() != theirs.keys():
             yield Difference(path, written, read)
-    elif not (is_same_type and _have_same_keys(written, read)):
+    elif (
+        isinstance(written, Mapping)
+        and isinstance(read, Mapping)
+        and _have_same_keys(written, read)
+    ):
+        theirs = dict(zip(ours, _values_in_order_of(written, read), strict=False))
+    elif not _is_same_sequence_kind(written, read, declared):
         if not (is_same_type and _have_same_state(written, read)):
             yield Difference(path, written, read)
         return
@@ -161,13 +180,56 @@ def differences(written: Part, read: Part, path: JsonPath = ()) -> Iterator[Diff
                 cause = Cause.EXCLUDED if step in layout.excluded else Cause.LOST
                 yield Difference((*path, step), child, theirs.get(step), cause)
         elif step in theirs:
-            yield from differences(child, theirs[step], (*path, step))
+            yield from differences(
+                child, theirs[step], type_of_child(declared, written, step), (*path, step)
+            )
 
 
-def _have_same_keys(first: Part, second: Part) -> bool:
-    if isinstance(first, dict):
-        return are_equal(first.keys(), second.keys())
-    return isinstance(first, list | tuple | deque) and len(first) == len(second)
+def _is_same_sequence_kind(written: Part, read: Part, declared: Part) -> bool:
+    """Whether `read` can stand for the collection `written`, provided that their items agree.
+
+    A list can always stand for a tuple, as in the `JSON` codec. It lacks the behaviour of a set or
+    a named tuple, which is a loss unless the declared type does not promise that behaviour.
+    """
+    if not (is_collection(written) and isinstance(read, list | tuple | deque)):
+        return False
+    is_plain = type(written) in (type(read), list, tuple)
+    return len(written) == len(read) and (is_plain or names_class_of(declared, read))
+
+
+def _have_same_keys(first: Mapping[Part, Part], second: Mapping[Part, Part]) -> bool:
+    return len(first) == len(second) and _are_same_instants(set(first), set(second))
+
+
+def _values_in_order_of(written: Mapping[Part, Part], read: Mapping[Part, Part]) -> list[Part]:
+    by_key = {_with_instants(key): value for key, value in read.items()}
+    return [by_key[_with_instants(key)] for key in written]
+
+
+def _are_same_instants(first: Part, second: Part) -> bool:
+    """Compare datetimes, or sets that may contain them, by the instants that they denote.
+
+    In the hour in which its clocks change, a datetime never equals one of another zone (PEP 495).
+    """
+    if not isinstance(first, datetime | Set) or not isinstance(second, datetime | Set):
+        return False
+    try:
+        return are_equal(_with_instants(first), _with_instants(second))
+    except TypeError:  # a member has a field that cannot be hashed
+        return False
+
+
+def _with_instants(part: Part) -> Part:
+    """A hashable form of a set, a member or a key, in which zoned datetimes have fixed offsets."""
+    if isinstance(part, datetime) and (offset := part.utcoffset()) is not None:
+        return part.replace(tzinfo=timezone(offset))
+    if isinstance(part, Set):
+        return frozenset(map(_with_instants, part))
+    if isinstance(part, tuple):
+        return tuple(map(_with_instants, part))
+    if layout_of(part):
+        return type(part), *map(_with_instants, children(part).values())
+    return part
 
 
 def _have_same_state(first: Part, second: Part) -> bool:

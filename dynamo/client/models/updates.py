@@ -189,7 +189,7 @@ class UnknownFields(Generic[T]):
 
     def _caused_by_merge(self, instance: T, read: T, modified: bytes) -> list[Difference]:
         """Return the differences that `modified`, which has no stored JSON, would not have."""
-        found = list(differences(instance, read))
+        found = list(differences(instance, read, self._format.model))
         plain = json_value(modified)
         with suppress(ValueError):
             return overridden(found, read, self._format.decode(plain), self._format.decode(plain))

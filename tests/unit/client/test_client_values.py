@@ -6,6 +6,7 @@ from typing import cast
 
 import pytest
 
+from dynamo.client.codecs import JSON
 from dynamo.client.errors import Conflict
 from dynamo.client.values import Context, Found
 from dynamo.core.values import Value
@@ -113,3 +114,18 @@ def test_siblings_with_equal_bodies_conflict_if_anything_else_differs(difference
     empty = Value(body=b"")
     with pytest.raises(Conflict):
         _ = Found(siblings=(empty, empty, replace(empty, **difference)), context=CONTEXT).value
+
+
+def test_result_is_decoded_and_merged_once():
+    def merge_into_first(carts):
+        carts[0].extend(carts[1])
+        return carts[0]
+
+    milk, tea = Value(body=b'["milk"]'), Value(body=b'["tea"]')
+    single = Found(siblings=(milk,), context=None, codec=JSON)
+    merged = Found(siblings=(milk, tea), context=None, codec=JSON, resolve=merge_into_first)
+    for found in (single, merged):
+        found.value.append("jam")
+    assert (single.value, single.values) == (["milk", "jam"], (["milk", "jam"],))
+    assert (merged.value, merged.values) == (["milk", "tea", "jam"], (["milk"], ["tea"]))
+    assert single.as_stored().value == milk

@@ -114,7 +114,7 @@ def test_write_is_read_back_equal_or_reported(library, seed):
         instance = decode_with(stored(document), codec)
         _, target, _ = random.choice(list(schema.objects(instance, document)))
         if hazard == "untyped":
-            target.free = {"a": random.choice([Decimal(1), (1, 2), {1: 2}])}
+            target.free = {"a": random.choice([Decimal(1), {1, 2}, {1: 2}])}
             with pytest.raises(BadRequest, match="free"):
                 encode_with(instance, codec)
             continue

@@ -445,7 +445,7 @@ def test_union_member_that_is_read_as_another_class_is_rejected():
 @pytest.mark.parametrize(
     ("kind", "content"),
     [
-        (deque[Any], [(1, 2)]),
+        (deque[Any], [{1, 2}]),
         (Annotated[str, pydantic.PlainSerializer(lambda text: text.lower())], "Ann"),
         (Annotated[list[int], pydantic.PlainSerializer(lambda items: items[:1])], [1, 2]),
         (Annotated[dict[str, int], pydantic.PlainSerializer(lambda _: {})], {"a": 0}),
