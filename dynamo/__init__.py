@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from dynamo.client.options import (
         ConditionOptions,
         DeleteOptions,
+        GetOptions,
         KeyOptions,
         LoadOptions,
         PutOptions,
@@ -110,6 +111,7 @@ __all__ = [
     "Fetched",
     "File",
     "Found",
+    "GetOptions",
     "HllKey",
     "Increment",
     "Indexes",
@@ -198,6 +200,7 @@ _EXPORTS = {
     "dynamo.client.options": (
         "ConditionOptions",
         "DeleteOptions",
+        "GetOptions",
         "KeyOptions",
         "LoadOptions",
         "PutOptions",

@@ -32,6 +32,7 @@ from dynamo.client.indexes import Indexes
 from dynamo.client.inheritance import Inheritance
 from dynamo.client.options import (
     DeleteOptions,
+    GetOptions,
     PutOptions,
     ReadOptions,
     UpdateOptions,
@@ -63,19 +64,20 @@ class BucketClient(CacheAside[T]):
     """A client for one bucket, returned by `Client.bucket`. `T` is the type of its values.
 
     Methods accept quorums, timeouts and other settings as keyword `options`, which are described in
-    `ReadOptions`, `PutOptions`, `DeleteOptions` and `UpdateOptions`. Any request can raise a
+    `GetOptions`, `PutOptions`, `DeleteOptions` and `UpdateOptions`. Any request can raise a
     `DynamoError`.
     """
 
     async def get_many(
-        self, keys: Iterable[Name] | AsyncIterable[Name], **options: Unpack[ReadOptions]
+        self, keys: Iterable[Name] | AsyncIterable[Name], **options: Unpack[GetOptions]
     ) -> list[Found[T]]:
         """Read any number of keys, up to 1,000 per request, and return the results in order.
 
         `timeout_s` applies to each request. Sessions, request IDs and receipts are not supported.
 
         Raises:
-            BulkError: Some keys failed. The error contains the results of the others.
+            BulkError: Some keys failed, as they would in `get`. The error contains the results of
+                the others.
         """
         pages = make_bulk_read_call(
             self._requests, keys, options, self._codec, self._resolve, self.get
@@ -83,7 +85,7 @@ class BucketClient(CacheAside[T]):
         return await pages.run()
 
     async def get_each(
-        self, keys: Iterable[KeyName] | AsyncIterable[KeyName], **options: Unpack[ReadOptions]
+        self, keys: Iterable[KeyName] | AsyncIterable[KeyName], **options: Unpack[GetOptions]
     ) -> AsyncIterator[tuple[KeyName, Found[T] | DynamoError]]:
         """Like `get_many`, but yield each key with its result or error, in no particular order.
 
@@ -130,7 +132,7 @@ class BucketClient(CacheAside[T]):
                 is_number = isinstance(bound, int) and index is not None
                 selection.append((name, bound if is_number else name_bytes(cast("Name", bound))))
         decode = partial(found_of_result, self._codec, self._resolve)
-        call = RangeCall(self._requests, selection, options, allow_partial, decode, self.get)
+        call = RangeCall(self._requests, selection, options, allow_partial, decode, self._read)
         return call.entries(limit)
 
     async def list_conflicts(
@@ -172,6 +174,7 @@ class BucketClient(CacheAside[T]):
         *,
         prefix: Name | None = None,
         on_status: Callable[[WatchStatus], None] | None = None,
+        allow_partial: bool = False,
     ) -> AsyncGenerator[tuple[Any, Found[T]], None]:
         """Yield each key with its current state, and then with each new state.
 
@@ -186,13 +189,18 @@ class BucketClient(CacheAside[T]):
                 as `str`. An empty prefix selects the whole bucket.
             on_status: Called when the watch has caught up, loses its connection, or notices a
                 network partition.
+            allow_partial: Whether to yield a key as missing if only stand-ins responded and they
+                have never stored it. By default, it is listed in `WatchStatus.key_errors` until a
+                primary responds.
 
         Raises:
             Refused: A node rejected the watch, for example because the bucket type is not active.
             DynamoError: The first connection failed, or the client was closed.
         """
         get = SingleKeyRequests[Value](self._requests, NO_CODEC, None).get
-        watch = ReconnectingWatch(self._requests, get, keys, prefix, on_status)
+        watch = ReconnectingWatch(
+            self._requests, get, keys, prefix, on_status, allow_partial=allow_partial
+        )
         async with aclosing(watch.changes()) as changes:
             async for key, stored in changes:
                 found = cast("Found[T]", stored)
@@ -253,7 +261,8 @@ class BucketClient(CacheAside[T]):
         `change` may be called several times, but at most one result is written.
 
         The value keeps its content type, encoding, metadata, links and index entries. With a model
-        class, unchanged and undeclared fields keep their JSON. To replace these, return a `Value`.
+        class, unchanged and undeclared fields keep their JSON, and with `JSON`, unchanged numbers
+        keep their digits. To replace these, return a `Value`.
 
         Unless you pass `ttl_s`, the value also keeps its expiry time, or its lack of one, including
         any concurrent touch. Merged siblings keep the latest. If that time passes during the
@@ -379,7 +388,8 @@ class BucketClient(CacheAside[T]):
         """Read a key for an update, and for those that are waiting behind it."""
         turn.begin_read()
         asked_at_s = time.monotonic()
-        reading = options_declared_by(options, ReadOptions)
+        reading = options_declared_by(options, GetOptions)
+        reading["allow_partial"] = True  # whether a miss needs confirming depends on the write
         if needs_majority and reading.get("sloppy_quorum") is None:
             # The function may decide to write nothing, so no condition would reveal a stale read.
             reading["sloppy_quorum"] = False
@@ -410,6 +420,8 @@ class BucketClient(CacheAside[T]):
             value, put["keep"] = revision.as_put(keep_ttl=keep_ttl)
         if needs_condition:
             put["sloppy_condition"] = False  # even with sloppy_quorum
+        else:
+            put |= {"r": None, "pr": None}  # the write reads nothing
         conditions = unchanged_since(seen) if needs_condition else condition_headers(seen.context)
         send = partial(self._write, key, value, conditions, put, returns=returns)
         may_resend = self._is_consistent if seen else None

@@ -89,14 +89,14 @@ class CacheAside(SingleKeyRequests[T]):
             try:
                 await self._store_loaded(key, value, seen, options)
             except ConditionFailed:  # another process has stored or deleted the key
-                seen = await self.get(key, **options_declared_by(options, ReadOptions))
+                seen = await self._read_cached(key, options)
                 if (cached := self._newest_if_decodable(seen)) is not None:
                     return cached
                 own.is_invalidated = True
             return value
 
-        value = _newest((await self.get(key, **options_declared_by(options, ReadOptions))).siblings)
-        if value is not None:
+        seen = await self._read_cached(key, options)
+        if (value := _newest(seen.siblings)) is not None:
             with suppress(Undecodable):
                 return decode_with(value, self._codec, key)
         wait_s = options.get("timeout_s") or self._client_parts.timeout_s
@@ -109,6 +109,10 @@ class CacheAside(SingleKeyRequests[T]):
             except Undecodable:
                 if has_loaded:  # otherwise, it came from a concurrent caller with another codec
                     raise
+
+    async def _read_cached(self, key: Name, options: LoadOptions) -> Found[T]:
+        """Read a key. An unconfirmed miss only causes a load, so the cache stays available."""
+        return await self.get(key, allow_partial=True, **options_declared_by(options, ReadOptions))
 
     async def _lease_or_read(self, key: Name, options: LoadOptions) -> tuple[Found[T], bool]:
         """Take a lease on the key, or else read it, since another caller may just have loaded it.
@@ -131,7 +135,7 @@ class CacheAside(SingleKeyRequests[T]):
                 return Found(siblings=(), context=context, reached_primary=reached_primary), True
         except (ClientError, RequestError):
             pass  # the read may still succeed, and otherwise reports the problem
-        seen = await self.get(key, **options_declared_by(options, ReadOptions))
+        seen = await self._read_cached(key, options)
         # A delete of an absent key would leave no trace, so storing it requires the lease.
         return seen, seen.exists or not (has_leases and seen.reached_primary)
 

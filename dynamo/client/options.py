@@ -43,6 +43,17 @@ class ReadOptions(KeyOptions, total=False):
     notfound_ok: bool | None
 
 
+class GetOptions(ReadOptions, total=False):
+    """Keyword options of a read that reports whether a key exists.
+
+    Attributes:
+        allow_partial: Whether to report a key as missing even if only stand-ins responded, instead
+            of raising `QuorumError`. The result's `reached_primary` is then False.
+    """
+
+    allow_partial: bool | None
+
+
 class WriteOptions(KeyOptions, total=False):
     """Keyword options of a write.
 
@@ -65,21 +76,18 @@ class ConditionOptions(WriteOptions, total=False):
     Attributes:
         sloppy_condition: Whether a conditional write uses its usual quorums instead of a majority
             of the primaries. Each side of a network partition can then have a winner.
-    """
-
-    sloppy_condition: bool | None
-
-
-class DeleteOptions(ConditionOptions, total=False):
-    """Keyword options of a delete. A delete without a context reads the key first.
-
-    Attributes:
-        r: The number of replicas that must respond to that read.
+        r: The number of replicas that must respond if the write reads the key first, as a
+            conditional write and a delete without a context do.
         pr: The number of primaries that must respond to that read.
     """
 
+    sloppy_condition: bool | None
     r: Quorum | None
     pr: Quorum | None
+
+
+class DeleteOptions(ConditionOptions, total=False):
+    """Keyword options of a delete."""
 
 
 class StoreOptions(WriteOptions, total=False):
@@ -121,7 +129,7 @@ class LoadOptions(UpdateOptions, ConditionOptions, total=False):
 
 _O = TypeVar("_O", bound=KeyOptions)
 
-_NO_PARAMETERS = frozenset({"timeout_s", "session", "request_id"})
+_NO_PARAMETERS = frozenset({"timeout_s", "session", "request_id", "allow_partial"})
 
 
 def check_options(options: KeyOptions, kind: type[KeyOptions]) -> None:

@@ -5,6 +5,7 @@ The second copy could create a sibling, or fail its condition although the first
 """
 
 from collections.abc import Mapping
+from functools import partial
 from typing import Generic, Unpack
 
 from dynamo.client.answers import (
@@ -20,10 +21,11 @@ from dynamo.client.codecs import Codec, T, encode_with
 from dynamo.client.conditions import Expected, can_be_condition, condition_headers
 from dynamo.client.headers import VCLOCK, headers_for_put, parse_context
 from dynamo.client.indexes import Indexes, with_index_entries
+from dynamo.client.misses import read_and_confirm_miss
 from dynamo.client.options import (
     DeleteOptions,
+    GetOptions,
     PutOptions,
-    ReadOptions,
     UpdateOptions,
 )
 from dynamo.client.paths import Name, key_path
@@ -57,14 +59,21 @@ class SingleKeyRequests(BucketAdmin, Generic[T]):
         self._codec = codec
         self._resolve = resolve
 
-    async def get(self, key: Name, **options: Unpack[ReadOptions]) -> Found[T]:
+    async def get(self, key: Name, **options: Unpack[GetOptions]) -> Found[T]:
         """Read `key`. A missing key does not raise an exception; it returns a falsy result.
 
-        With `pr=1`, the read fails if no primary responds. Otherwise, see `Found.reached_primary`.
+        Raises:
+            QuorumError: Too few replicas responded. Also raised if only stand-ins report the key
+                as missing, since it may exist, unless you pass `allow_partial`.
         """
+        read = partial(self._read, key)
+        return await read_and_confirm_miss(read, options, self._client_parts.timeout_s)
+
+    async def _read(self, key: Name, options: GetOptions) -> Found[T]:
+        """Read a key with one request. The caller must handle a miss that reached no primary."""
         full_key = self._requests.key(key)
         request = ClientRequest(method="GET", path=key_path(full_key), headers=_ACCEPT)
-        answer = await self._requests.send_request(full_key, request, options, ReadOptions)
+        answer = await self._requests.send_request(full_key, request, options, GetOptions)
         return parse_get_result(
             answer, read=True, resolve=self._resolve, codec=self._codec, key=key
         )

@@ -32,7 +32,7 @@ from dynamo.client.datatypes.keys import CounterKey, HllKey, MapKey, SetKey
 from dynamo.client.indexes import Indexes
 from dynamo.client.network.blocking import BlockingConnections, iterate_blocking, run_blocking
 from dynamo.client.network.health import HEDGE_S
-from dynamo.client.options import LoadOptions, PutOptions, ReadOptions, UpdateOptions
+from dynamo.client.options import GetOptions, LoadOptions, PutOptions, ReadOptions, UpdateOptions
 from dynamo.client.paths import Name, Quorum
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.retries import RETRY_S
@@ -131,7 +131,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
     # class's type parameter in a generated attribute.
 
     @_documented_like(BucketClient.get)
-    def get(self, key: Name, **options: Unpack[ReadOptions]) -> Found[T]:
+    def get(self, key: Name, **options: Unpack[GetOptions]) -> Found[T]:
         return run_blocking(self._wrapped.get(key, **options))
 
     @_documented_like(BucketClient.put)
@@ -186,13 +186,13 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
 
     @_documented_like(BucketClient.get_many)
     def get_many(
-        self, keys: Iterable[Name] | AsyncIterable[Name], **options: Unpack[ReadOptions]
+        self, keys: Iterable[Name] | AsyncIterable[Name], **options: Unpack[GetOptions]
     ) -> list[Found[T]]:
         return run_blocking(self._wrapped.get_many(keys, **options))
 
     @_documented_like(BucketClient.get_each)
     def get_each(
-        self, keys: Iterable[KeyName] | AsyncIterable[KeyName], **options: Unpack[ReadOptions]
+        self, keys: Iterable[KeyName] | AsyncIterable[KeyName], **options: Unpack[GetOptions]
     ) -> Iterator[tuple[KeyName, Found[T] | DynamoError]]:
         return iterate_blocking(self._wrapped.get_each(keys, **options))
 
@@ -247,8 +247,12 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         *,
         prefix: Name | None = None,
         on_status: Callable[[WatchStatus], None] | None = None,
+        allow_partial: bool = False,
     ) -> Iterator[tuple[Any, Found[T]]]:
-        return iterate_blocking(self._wrapped.watch(keys, prefix=prefix, on_status=on_status))
+        changes = self._wrapped.watch(
+            keys, prefix=prefix, on_status=on_status, allow_partial=allow_partial
+        )
+        return iterate_blocking(changes)
 
     @_documented_like(BucketClient.put_many)
     def put_many(
@@ -267,6 +271,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         key: Name,
         change: Callable[[T | None], T | Value | bytes | None],
         *,
+        conditional: bool = False,
         keep_ttl: bool | None = None,
         indexes: Indexes | None = None,
         drop_undeclared: bool = False,
@@ -277,6 +282,7 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         update = self._wrapped.update(
             key,
             change,
+            conditional=conditional,
             keep_ttl=keep_ttl,
             indexes=indexes,
             drop_undeclared=drop_undeclared,

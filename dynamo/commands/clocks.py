@@ -5,6 +5,7 @@ from typing import Final
 import click
 from rich.console import Console
 
+from dynamo.client.misses import unconfirmed_miss_error
 from dynamo.client.paths import Quorum
 from dynamo.client.reports import parse_report
 from dynamo.client.values import Context
@@ -24,7 +25,12 @@ _SHOWN_CHARS_MAX: Final = 60
 
 
 async def get_clocks(
-    target: KeyTarget, *, r: Quorum | None, as_json: bool, trace: Console | None = None
+    target: KeyTarget,
+    *,
+    r: Quorum | None,
+    as_json: bool,
+    allow_partial: bool = False,
+    trace: Console | None = None,
 ) -> ExitStatus:
     """Read a key, and print its siblings with their dots, and its vector clock.
 
@@ -34,6 +40,8 @@ async def get_clocks(
     async with target.open_bucket(trace) as bucket:
         report = await bucket.clocks(target.key, r=r, pr=target.pr, sloppy_quorum=target.sloppy)
     seen = parse_report(report, KeyClocks)
+    if not (seen.values or seen.reached_primary or allow_partial):
+        raise unconfirmed_miss_error()
     if as_json:
         print_json(report)
     else:

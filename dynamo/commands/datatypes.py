@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from typing import Any
 
 import click
@@ -9,8 +10,9 @@ import click
 from dynamo.client.answers import Json
 from dynamo.client.datatypes.keys import Fetched
 from dynamo.client.datatypes.operations import Increment, Members
+from dynamo.client.options import GetOptions
 from dynamo.client.paths import Quorum
-from dynamo.client.sync_client import SyncBucketClient, SyncClient
+from dynamo.client.sync_client import SyncBucketClient, SyncClient, SyncMapKey, SyncSetKey
 from dynamo.commands import key_options as options
 from dynamo.commands.key_options import Command, help_examples
 from dynamo.commands.key_requests import (
@@ -21,6 +23,8 @@ from dynamo.commands.key_requests import (
 )
 from dynamo.commands.printing import ExitStatus, as_one_line, print_json
 from dynamo.terminal.options import given_credential_options
+
+_PAGE_MEMBERS = 10_000
 
 _members = click.argument("members", metavar="MEMBER...", nargs=-1, required=True)
 _amount = click.argument("amount", type=click.IntRange(min=0), default=1)
@@ -55,15 +59,33 @@ def _command_group(kind: str, summary: str, *uses: str) -> click.Group:
     @options.key_target_options
     @options.r
     @options.as_json
-    def get(target: KeyTarget, r: Quorum | None, as_json: bool) -> None:
+    @options.allow_partial_read
+    def get(target: KeyTarget, r: Quorum | None, as_json: bool, allow_partial: bool) -> None:
         """Print the value of a key.
 
         Exits with status 4 if the key is not found.
         """
         with _open_bucket(target) as bucket:
-            _print(getattr(bucket, kind)(target.key).get(r=r), as_json=as_json)
+            key = getattr(bucket, kind)(target.key)
+            reading = GetOptions(r=r, allow_partial=allow_partial)
+            is_paged = kind in ("set", "map")
+            _print(_read_pages(key, reading) if is_paged else key.get(**reading), as_json=as_json)
 
     return group
+
+
+def _read_pages(key: SyncSetKey | SyncMapKey, reading: GetOptions) -> Fetched[Any]:
+    """Read a set or a map of any size."""
+    whole: Fetched[Any] = key.page(max_results=_PAGE_MEMBERS, **reading)
+    while whole.continuation is not None:
+        page = key.page(whole.continuation, max_results=_PAGE_MEMBERS, **reading)
+        whole = replace(
+            whole,
+            value=whole.value | page.value,
+            continuation=page.continuation,
+            reached_primary=whole.reached_primary and page.reached_primary,
+        )
+    return whole
 
 
 def _print(fetched: Fetched[object], *, as_json: bool) -> None:

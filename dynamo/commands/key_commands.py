@@ -31,8 +31,14 @@ from dynamo.terminal.console import plain_console
 @click.option("--clocks", is_flag=True, help="Show each sibling's dot and the key's vector clock.")
 @options.trace
 @options.as_json
+@options.allow_partial_read
 def get(
-    target: KeyTarget, r: Quorum | None, clocks: bool, trace: Console | None, as_json: bool
+    target: KeyTarget,
+    r: Quorum | None,
+    allow_partial: bool,
+    clocks: bool,
+    trace: Console | None,
+    as_json: bool,
 ) -> None:
     """Print the value of a key.
 
@@ -43,7 +49,9 @@ def get(
     replace them, and exits with status 3. Exits with status 4 if the key is not found.
     """
     read = get_clocks if clocks else key_requests.get
-    raise SystemExit(asyncio.run(read(target, r=r, as_json=as_json, trace=trace)))
+    raise SystemExit(
+        asyncio.run(read(target, r=r, as_json=as_json, allow_partial=allow_partial, trace=trace))
+    )
 
 
 @click.command(

@@ -11,7 +11,9 @@ from rich.console import Console
 from dynamo.client.paths import Quorum
 from dynamo.commands.bucket_names import check_bucket_argument
 from dynamo.commands.key_requests import KeyTarget
+from dynamo.commands.remedies import with_available_remedies
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE
+from dynamo.errors import QuorumError
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import FiniteRange, validate_quorum, with_node_options
 
@@ -89,6 +91,11 @@ def _trace_console(ctx: click.Context, param: click.Parameter, given: bool) -> C
 
 
 as_json = click.option("--json", "as_json", is_flag=True, help="Print the output as JSON.")
+allow_partial_read = click.option(
+    "--allow-partial",
+    is_flag=True,
+    help="Report a key as not found even if only stand-ins responded, although it may exist.",
+)
 bucket_type = click.option(
     "--type",
     "bucket_type",
@@ -229,6 +236,12 @@ def key_target_options(command: Command) -> Command:
             pw=pw,
             retry_writes=retry_writes,
         )
-        command(where, **others)
+        try:
+            command(where, **others)
+        except QuorumError as error:
+            offered = click.get_current_context().params
+            notes = getattr(error, "__notes__", ())
+            error.__notes__ = [with_available_remedies(note, offered) for note in notes]
+            raise
 
     return with_target

@@ -138,7 +138,12 @@ def _row(holder: PreferenceListNode, role: str) -> tuple[str, str, str, str]:
 
 
 async def get(
-    target: KeyTarget, *, r: Quorum | None, as_json: bool, trace: Console | None = None
+    target: KeyTarget,
+    *,
+    r: Quorum | None,
+    as_json: bool,
+    allow_partial: bool = False,
+    trace: Console | None = None,
 ) -> ExitStatus:
     """Read a key, and print its value unchanged, or all its siblings with their context.
 
@@ -148,7 +153,9 @@ async def get(
         DynamoError: the read failed.
     """
     async with target.open_bucket(trace) as bucket:
-        found = await bucket.get(target.key, r=r, pr=target.pr, sloppy_quorum=target.sloppy)
+        found = await bucket.get(
+            target.key, r=r, pr=target.pr, sloppy_quorum=target.sloppy, allow_partial=allow_partial
+        )
     if as_json:
         print_json(found_json(found))
     elif not found.values:
@@ -278,8 +285,10 @@ async def put(
         )
         value = Value(body=body, content_type=content_type)
         if keeps_attributes:
-            found = await bucket.get(target.key, pr=target.pr, sloppy_quorum=target.sloppy)
-            if not (found or found.reached_primary):
+            found = await bucket.get(
+                target.key, pr=target.pr, sloppy_quorum=target.sloppy, allow_partial=True
+            )
+            if not (found or found.reached_primary):  # `put` has no --allow-partial to suggest
                 raise only_stand_ins()
             if found:
                 value = _with_format_of(found, value)

@@ -58,6 +58,7 @@ _DENIED_ADVICE: Final = (
     help="Print one JSON object per line, with complete values. An object has either a key and its"
     " state, or the `status` of the watch.",
 )
+@options.allow_partial_read
 def watch(
     urls: list[str],
     bucket_type: str,
@@ -66,6 +67,7 @@ def watch(
     keys: tuple[str, ...],
     prefix: str | None,
     as_json: bool,
+    allow_partial: bool,
 ) -> None:
     """Print keys as they change.
 
@@ -91,7 +93,9 @@ def watch(
         credentials = given_credential_options()
         async with Client(urls, timeout_s=timeout_s, direct=False, **credentials) as client:
             watched = client.bucket(bucket, bucket_type=bucket_type)
-            await _run_while_output_is_read(_print_changes(watched, keys, prefix, lines))
+            await _run_while_output_is_read(
+                _print_changes(watched, keys, prefix, lines, allow_partial=allow_partial)
+            )
 
     try:
         asyncio.run(run())
@@ -110,6 +114,8 @@ async def _print_changes(
     keys: tuple[str, ...],
     prefix: str | None,
     lines: ReadableLines | JsonLines,
+    *,
+    allow_partial: bool,
 ) -> None:
     def print_status(status: WatchStatus) -> None:
         for line in lines.format_status(status):
@@ -117,7 +123,8 @@ async def _print_changes(
 
     if not keys:
         prefix = prefix or ""
-    async with aclosing(bucket.watch(keys, prefix=prefix, on_status=print_status)) as changes:
+    changes = bucket.watch(keys, prefix=prefix, on_status=print_status, allow_partial=allow_partial)
+    async with aclosing(changes):
         async for key, found in changes:
             click.echo(lines.format_change(key, found))
 

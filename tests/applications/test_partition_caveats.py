@@ -36,7 +36,7 @@ def test_removal_without_primaries_succeeds_with_the_same_context_after_healing(
                 await carts.set(key).add("milk", "tea", w="all")
                 contexts[key] = (await carts.set(key).get()).context
             await simulation.split(*SIDES)
-            reads = {key: await carts.set(key).get() for key in KEYS}
+            reads = {key: await carts.set(key).get(allow_partial=True) for key in KEYS}
             key = next(key for key, read in reads.items() if not read.reached_primary)
             with pytest.raises(DynamoError, match="has seen this context") as failure:
                 await carts.set(key).remove("milk", context=contexts[key])

@@ -49,8 +49,8 @@ _TOPICS = {
     "Results and values": "Found Context Value Conflicts",
     "Codecs": "TEXT JSON Codec",
     "Request options": """
-        KeyOptions ReadOptions WriteOptions ConditionOptions StoreOptions PutOptions DeleteOptions
-        UpdateOptions LoadOptions Session""",
+        KeyOptions ReadOptions GetOptions WriteOptions ConditionOptions StoreOptions PutOptions
+        DeleteOptions UpdateOptions LoadOptions Session""",
     "Bulk operations": """
         BucketClient.get_many BucketClient.get_each BucketClient.put_many BucketClient.delete_many
         Put""",

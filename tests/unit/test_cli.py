@@ -214,7 +214,7 @@ def test_get_passes_nodes_and_options(asked: list[tuple[KeyTarget, dict[str, obj
     (target, how) = asked[0]
     assert target.urls == ["http://h:1", "http://g:0", "http://i:2"]
     assert (target.bucket_type, target.bucket, target.key) == ("t", "b", "k")
-    assert how == {"r": 2, "as_json": False, "trace": None}
+    assert how == {"r": 2, "as_json": False, "allow_partial": False, "trace": None}
 
 
 @pytest.mark.parametrize(

@@ -58,7 +58,7 @@ async def _keys_in_conflict(client: Client) -> AsyncIterator[str]:
                 continue
             bucket = client.bucket(name, bucket_type=listed.name)
             keys = [key async for key in bucket.list_keys(sloppy_quorum=False)]
-            async for key, found in bucket.get_each(keys):
+            async for key, found in bucket.get_each(keys, allow_partial=True):
                 if isinstance(found, DynamoError):
                     raise found
                 if len(found.siblings) > 1:

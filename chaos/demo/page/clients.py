@@ -77,7 +77,10 @@ class LoadClients:
         history = self._histories[key]
         read = self._begin(Action.GET, mode, side, key)
         found = await bucket.get(
-            key, r=None if mode.linearizable else mode.r, sloppy_quorum=mode.sloppy
+            key,
+            r=None if mode.linearizable else mode.r,
+            sloppy_quorum=mode.sloppy,
+            allow_partial=True,
         )
         self._must_read.discard((side, key))
         history.record(read := self._finish(read, side, found))

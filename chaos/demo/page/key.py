@@ -158,7 +158,7 @@ async def _send(bucket: BucketClient, asked: KeyRequest) -> CommandResult:
     if asked.action == "delete":
         existed = await bucket.delete(key, context=context, r=r, w=w, dw=w, **how)
         return CommandResult(asked.command, "Deleted." if existed else "Not found.")
-    found = await bucket.get(key, r=r, **how)
+    found = await bucket.get(key, r=r, allow_partial=True, **how)
     texts = sorted(
         "(deleted)" if sibling.deleted else shorten_value(sibling.body)
         for sibling in found.siblings[:DISPLAYED_SIBLINGS_MAX]

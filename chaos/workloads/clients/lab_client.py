@@ -27,7 +27,7 @@ from dynamo.client.buckets import BucketClient, OnReceipt
 from dynamo.client.client import Client
 from dynamo.client.datatypes.keys import Fetched
 from dynamo.client.errors import Refused, Unavailable
-from dynamo.client.options import PutOptions, ReadOptions, UpdateOptions
+from dynamo.client.options import GetOptions, PutOptions, ReadOptions, UpdateOptions
 from dynamo.client.sessions import Session
 from dynamo.client.values import Context, Found, covers_no_write
 from dynamo.core.values import Value
@@ -283,7 +283,8 @@ class LabClient:
         """
         asked = self.history.invoke(self, Action.GET, target, intended_s, note=note)
         door = self._bucket(target, on_receipt)
-        options = _read_options(target.mode)
+        # An experiment judges what the store answers, including a miss that stand-ins report.
+        options: GetOptions = {**_read_options(target.mode), "allow_partial": True}
         if target.mode.conflicts.is_datatype:
             key = door.counter if target.mode.conflicts is Conflicts.COUNTER else door.set
             work: Awaitable[Fetched[Any]] = key(target.key).get(**options)

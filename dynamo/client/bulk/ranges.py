@@ -12,13 +12,14 @@ from dynamo.client.codecs import T
 from dynamo.client.errors import BadAnswer
 from dynamo.client.indexes import fetch_most_complete_page
 from dynamo.client.listing import report_partial
-from dynamo.client.options import ReadOptions, query_parameters_of
-from dynamo.client.paths import Option, bucket_path
+from dynamo.client.misses import unconfirmed_miss_error
+from dynamo.client.options import GetOptions, ReadOptions, options_declared_by, query_parameters_of
+from dynamo.client.paths import Name, Option, bucket_path
 from dynamo.client.requests import ClientRequest
 from dynamo.client.values import Found
 from dynamo.core.bulk.bulk import KEYS_MAX, BulkResult, KeyItem, from_json
 from dynamo.core.bulk.ranges import RangeResponseBody
-from dynamo.errors import BadRequest, DynamoError, only_stand_ins
+from dynamo.errors import BadRequest, DynamoError
 
 FIRST_PAGE_RESULTS: Final = 100
 """Pages then grow, so that a caller who stops early has not read much too far."""
@@ -33,7 +34,7 @@ class RangeCall(Generic[T]):
     Attributes:
         selection: the query parameters that select the keys and their order.
         decode: turns the result of a key that was read into the caller's result.
-        get: reads a single key.
+        read: reads a single key.
     """
 
     requests: BucketRequestSender
@@ -41,7 +42,7 @@ class RangeCall(Generic[T]):
     options: ReadOptions
     allow_partial: bool
     decode: Callable[[BulkResult], Found[T]]
-    get: Callable[..., Awaitable[Found[T]]]
+    read: Callable[[Name, GetOptions], Awaitable[Found[T]]]
 
     async def entries(self, limit: int | None) -> AsyncIterator[tuple[str, Found[T]]]:
         """Yield the first `limit` keys, or all, with their results."""
@@ -91,9 +92,9 @@ class RangeCall(Generic[T]):
             return self.decode(result)
         try:
             # A single read is routed by its key, so it may reach replicas that the node could not.
-            found = await self.get(name, **self.options)
+            found = await self.read(name, options_declared_by(self.options, GetOptions))
             if not (found or found.reached_primary):
-                raise only_stand_ins()
+                raise unconfirmed_miss_error()
         except DynamoError as error:
             if not (self.allow_partial and result.status == 503):
                 error.add_note(f"while reading the key {name!r:.200} of a range")

@@ -1,13 +1,13 @@
 """Reads of many keys."""
 
 from collections.abc import AsyncIterable, Awaitable, Callable, Iterable
-from functools import partial
 from typing import TypeVar
 
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.bulk.pages import BulkCall, BulkOperation, key_bytes
 from dynamo.client.codecs import Codec, T
-from dynamo.client.options import ReadOptions
+from dynamo.client.misses import unconfirmed_miss_error
+from dynamo.client.options import GetOptions
 from dynamo.client.paths import Name
 from dynamo.client.values import Context, Found, Resolver
 from dynamo.core.bulk.bulk import (
@@ -26,7 +26,7 @@ _Key = TypeVar("_Key", bound=Name)
 def make_bulk_read_call(
     requests: BucketRequestSender,
     keys: Iterable[_Key] | AsyncIterable[_Key],
-    options: ReadOptions,
+    options: GetOptions,
     codec: Codec[T],
     resolve: Resolver[T] | None,
     get: Callable[..., Awaitable[Found[T]]],
@@ -40,9 +40,14 @@ def make_bulk_read_call(
     def reread(key: _Key, timeout_s: float) -> Awaitable[Found[T]]:
         return get(key, **{**options, "timeout_s": timeout_s})
 
-    decode = partial(found_of_result, codec, resolve)
+    def decode(result: BulkResult) -> Found[T]:
+        found = found_of_result(codec, resolve, result)
+        if not (found or found.reached_primary or options.get("allow_partial")):
+            raise unconfirmed_miss_error()
+        return found
+
     operation: BulkOperation[_Key, Found[T]] = BulkOperation(
-        "get", ReadOptions, _encode, decode, lambda key: get(key, **options), reread
+        "get", GetOptions, _encode, decode, lambda key: get(key, **options), reread
     )
     return BulkCall(requests, operation, keys, options)
 

@@ -9,9 +9,11 @@ nothing more, so an update that only removes members or fields is retried after 
 """
 
 import json
+import operator
 import re
 from collections.abc import Callable, Sized
 from dataclasses import dataclass
+from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar, Unpack, cast
 
 from dynamo.client.answers import (
@@ -38,9 +40,10 @@ from dynamo.client.datatypes.operations import (
 )
 from dynamo.client.errors import BadAnswer, Refused
 from dynamo.client.headers import parse_ttl_s
+from dynamo.client.misses import read_and_confirm_miss
 from dynamo.client.options import (
+    GetOptions,
     KeyOptions,
-    ReadOptions,
     UpdateOptions,
     check_options,
     options_declared_by,
@@ -106,13 +109,28 @@ class DataTypeKey(Generic[_V]):
             raise self._wrong_type_error("the bucket has no type")
         self._path = key_path(self._key, "counters" if self._is_plain else "datatypes")
 
-    async def get(self, **options: Unpack[ReadOptions]) -> Fetched[_V]:
-        """Read the key. A missing key does not raise an exception; it returns a falsy result."""
+    async def get(self, **options: Unpack[GetOptions]) -> Fetched[_V]:
+        """Read the key. A missing key does not raise an exception; it returns a falsy result.
+
+        Raises:
+            QuorumError: Too few replicas responded. Also raised if only stand-ins report the key
+                as missing, since it may exist, unless you pass `allow_partial`.
+        """
         return await self._get([], options)
 
-    async def _get(self, query: list[Option], options: KeyOptions) -> Fetched[_V]:
+    async def _get(
+        self,
+        query: list[Option],
+        options: GetOptions,
+        is_miss: Callable[[Fetched[_V]], bool] = operator.not_,
+    ) -> Fetched[_V]:
+        read = partial(self._fetch, query)
+        timeout_s = self._requests.client_parts.timeout_s
+        return await read_and_confirm_miss(read, options, timeout_s, is_miss)
+
+    async def _fetch(self, query: list[Option], options: GetOptions) -> Fetched[_V]:
         request = ClientRequest(method="GET", path=self._path, options=query)
-        return self._parse_fetched(await self._ask(request, options, ReadOptions), read=True)
+        return self._parse_fetched(await self._ask(request, options, GetOptions), read=True)
 
     async def _update(self, operation: Json, options: KeyOptions, *, returns: bool) -> HttpAnswer:
         request = ClientRequest(
@@ -144,7 +162,7 @@ class DataTypeKey(Generic[_V]):
 
     async def _read_before_removal(self, options: KeyOptions) -> Fetched[_V]:
         check_options(options, UpdateOptions)
-        seen = await self._get([("max_results", 1)], options_declared_by(options, ReadOptions))
+        seen = await self._fetch([("max_results", 1)], options_declared_by(options, GetOptions))
         if not seen.exists and not seen.reached_primary:
             raise only_stand_ins()
         return _warn_if_only_stand_ins(seen, "the removed items may still be present")
@@ -226,7 +244,7 @@ class CounterKey(DataTypeKey[int]):
 class CollectionKey(DataTypeKey[_V]):
     """The base class of `SetKey` and `MapKey`."""
 
-    async def count(self, **options: Unpack[ReadOptions]) -> int:
+    async def count(self, **options: Unpack[GetOptions]) -> int:
         """Return the number of members or fields."""
         page = _warn_if_only_stand_ins(
             await self.page(max_results=1, **options), "the count may be too low"
@@ -238,7 +256,7 @@ class CollectionKey(DataTypeKey[_V]):
         continuation: str | None = None,
         *,
         max_results: int = 1000,
-        **options: Unpack[ReadOptions],
+        **options: Unpack[GetOptions],
     ) -> Fetched[_V]:
         """Return up to `max_results` members or fields, in no particular order.
 
@@ -260,11 +278,14 @@ class SetKey(CollectionKey[frozenset[str]]):
     _empty: ClassVar[Json] = []
     _read = staticmethod(decode_set_value)
 
-    async def contains(self, member: str, **options: Unpack[ReadOptions]) -> bool:
-        """Return whether the set contains `member`, without reading the whole set."""
+    async def contains(self, member: str, **options: Unpack[GetOptions]) -> bool:
+        """Return whether the set contains `member`, without reading the whole set.
+
+        Like a missing key in `get`, a missing member must be confirmed by a primary.
+        """
         _require_strings("contains", (member,))
-        seen = await self._get([("member", member)], options)
-        return member in _warn_if_only_stand_ins(seen, "members may be missing").value
+        seen = await self._get([("member", member)], options, lambda seen: member not in seen.value)
+        return member in _warn_if_only_stand_ins(seen, "the answer may be outdated").value
 
     async def add(self, *members: str, **options: Unpack[UpdateOptions]) -> None:
         """Add members.
@@ -326,12 +347,17 @@ class MapKey(CollectionKey[dict[str, Any]]):
     _read = staticmethod(decode_map_value)
 
     async def fields(
-        self, name: str, *more: str, **options: Unpack[ReadOptions]
+        self, name: str, *more: str, **options: Unpack[GetOptions]
     ) -> Fetched[dict[str, Any]]:
-        """Like `get`, but read only the named fields."""
+        """Like `get`, but read only the named fields. A primary must confirm a missing field."""
         names = _require_strings("fields", (name, *more))
         typed = [f"{name}_{kind}" for name in names for kind in FIELD_KINDS.values()]
-        return await self._get([("member", member) for member in typed], options)
+
+        def lacks_field(seen: Fetched[dict[str, Any]]) -> bool:
+            untyped = {field.rpartition("_")[0] for field in seen.value.keys() & typed}
+            return not untyped.union(seen.value).issuperset(names)
+
+        return await self._get([("member", member) for member in typed], options, lacks_field)
 
     async def update(
         self, changes: Changes, *, context: Context | None = None, **options: Unpack[UpdateOptions]

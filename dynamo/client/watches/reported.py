@@ -68,13 +68,14 @@ class ReportedStates:
         has_initial_states: the connection has sent the states of all keys.
     """
 
-    def __init__(self, *, is_prefix: bool) -> None:
+    def __init__(self, *, is_prefix: bool, allow_partial: bool = False) -> None:
         self.needed_reads: dict[bytes, NeededRead] = {}
         self.key_errors: dict[bytes, str] = {}
         self.unreachable: tuple[str, ...] = ()
         self.listing_error: str | None = None
         self.has_initial_states = False
         self._is_prefix = is_prefix
+        self._allow_partial = allow_partial
         self._fingerprints: dict[bytes, int] = {}
         self._unconfirmed: set[bytes] = set()
         self._from_stand_ins: set[bytes] = set()
@@ -103,6 +104,7 @@ class ReportedStates:
             self._on_notice(event)
             return None
         was_present = key in self._unconfirmed and self._fingerprints[key] != _MISSING
+        needs_primary = was_present or not self._allow_partial
         self.needed_reads.pop(key, None)
         if event.error is None:
             self._unconfirmed.discard(key)
@@ -110,8 +112,8 @@ class ReportedStates:
             self.key_errors[key] = event.error
         elif event.too_large:
             self.needed_reads[key] = NeededRead(is_too_large=True)
-        elif was_present and event.values == [] and is_unknown_to_stand_ins(event.as_found()):
-            # Stand-ins do not know the key, which does not show that it was deleted.
+        elif needs_primary and event.values == [] and is_unknown_to_stand_ins(event.as_found()):
+            # Stand-ins do not know the key, which does not show that it is missing.
             self.needed_reads[key] = NeededRead(is_too_large=False)
         elif event.values is not None or event.type is not None:
             found = event.as_found()

@@ -52,6 +52,8 @@ class ReconnectingWatch:
         keys: Name | Iterable[Name] | None,
         prefix: Name | None,
         on_status: Callable[[WatchStatus], None] | None,
+        *,
+        allow_partial: bool = False,
     ) -> None:
         """Check the arguments, and connect to nothing yet.
 
@@ -73,7 +75,7 @@ class ReconnectingWatch:
         self._timeout_s = requests.client_parts.timeout_s
         self._get = get
         self._on_status = on_status
-        self._reported = ReportedStates(is_prefix=prefix is not None)
+        self._reported = ReportedStates(is_prefix=prefix is not None, allow_partial=allow_partial)
         self._status = WatchStatus()
         self._has_connected = False
         self._pause_s = FIRST_PAUSE_S

@@ -215,7 +215,7 @@ def test_reconnect_to_stand_ins_does_not_report_deletes(selection):
                     await cluster.kill("n1")
                     await cluster.start("n1")
                     await asyncio.sleep(20)
-                    found = await bucket.get_many(MANY_KEYS)
+                    found = await bucket.get_many(MANY_KEYS, allow_partial=True)
                     assert not all(one.reached_primary for one in found)
                     assert mirror.items == dict.fromkeys(MANY_KEYS, "first")
                 await eventually(

@@ -180,7 +180,7 @@ async def test_lost_read_fails_over():
         node(answers({"status": 404, "primaries": 0})) as two,
         Client([one.url, two.url]) as client,
     ):
-        [found] = await client.bucket("b").get_many(["a"])
+        [found] = await client.bucket("b").get_many(["a"], allow_partial=True)
     assert (found.value, found.reached_primary) == (None, False)
 
 

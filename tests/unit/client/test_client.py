@@ -65,7 +65,7 @@ async def test_result_reports_whether_a_primary_was_reached() -> None:
     old = says(200, b"old", Content_Type="text/plain", X_Dynamo_Primaries="0", **VCLOCK)
     async with node(missed, old, MISSING, missed) as one, Client([one.url]) as client:
         bucket = client.bucket("b")
-        found = [await bucket.get("k") for _ in range(3)]
+        found = [await bucket.get("k", allow_partial=True) for _ in range(3)]
         assert [each.reached_primary for each in found] == [False, False, True]
         with pytest.raises(QuorumError) as caught:
             await bucket.delete("k")

@@ -67,8 +67,8 @@ async def test_misspelled_parameter_raises_with_suggestion():
     async with Client([refusing_url()]) as client:
         with pytest.raises(TypeError, match=r"'timeout'.*timeout_s\?"):
             await client.bucket("b").get("k", timeout=1)
-        with pytest.raises(TypeError, match="'r'"):
-            await client.bucket("b").put("k", b"", r=1)
+        with pytest.raises(TypeError, match="'w'"):
+            await client.bucket("b").get("k", w=1)
 
 
 async def test_parameter_values_are_escaped_and_validated():

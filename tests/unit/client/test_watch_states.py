@@ -38,10 +38,18 @@ def test_stand_ins_prove_a_delete_only_with_a_tombstone(context, is_deleted):
     assert (b"k" in reported.needed_reads) != is_deleted
 
 
+@pytest.mark.parametrize("allow_partial", [False, True])
+def test_key_that_stand_ins_do_not_know_is_reported_only_on_request(allow_partial):
+    reported = ReportedStates(is_prefix=False, allow_partial=allow_partial)
+    state = reported.on_event(WatchEvent(key="k", values=[], primaries=0))
+    assert (state is not None) == allow_partial
+    assert (b"k" in reported.needed_reads) != allow_partial
+
+
 @pytest.mark.parametrize("is_prefix", [False, True])
 @pytest.mark.parametrize("values", [[], [BulkSibling(value="new")]], ids=["deleted", "changed"])
 def test_state_from_stand_ins_is_reported_again_once_a_primary_confirms_it(values, is_prefix):
-    reported = ReportedStates(is_prefix=is_prefix)
+    reported = ReportedStates(is_prefix=is_prefix, allow_partial=True)
     reported.on_event(WatchEvent(key="k", values=[BulkSibling(value="old")]))
     states = [
         reported.on_event(WatchEvent(key="k", values=values, primaries=primaries))

@@ -53,17 +53,20 @@ async def test_get_returns_not_found_for_missing_key(
     assert capsys.readouterr() == ("", "not found\n")
 
 
-async def test_get_warns_if_not_found_without_reaching_primary(
+async def test_get_reports_a_miss_without_a_primary_only_on_request(
     node: FakeNode, capsys: pytest.CaptureFixture[str]
 ) -> None:
     status, body, headers = NOT_FOUND
     headers = {**headers, "X-Dynamo-Primaries": "0"}
     node.says(VALUE, status=status, body=body, headers=headers)
-    assert await get(node.target(), r=None, as_json=False) is ExitStatus.NOT_FOUND
+    with pytest.raises(QuorumError, match="--allow-partial"):
+        await get(node.target(), r=None, as_json=False)
+    status = await get(node.target(), r=None, as_json=False, allow_partial=True)
+    assert status is ExitStatus.NOT_FOUND
     first, second = capsys.readouterr().err.splitlines()
     assert first == "not found"
     assert "only stand-ins" in second
-    await get(node.target(), r=None, as_json=True)
+    await get(node.target(), r=None, as_json=True, allow_partial=True)
     assert json.loads(capsys.readouterr().out)["reached_primary"] is False
 
 

@@ -21,6 +21,8 @@ async def node():
     async with running() as node:
         await node.bucket_types.create(b"sets", {"datatype": "set"})
         await node.bucket_types.activate(b"sets")
+        await node.bucket_types.create(b"maps", {"datatype": "map"})
+        await node.bucket_types.activate(b"maps")
         add_members(node, n2=tuple(range(7)))
         yield node
 
@@ -173,7 +175,55 @@ async def test_writes_that_could_hide_a_value_are_not_applied(python_client):
         assert (refused.value.what, refused.value.definite) == ("PR", True)
     with pytest.warns(StandInWarning):
         assert await bucket.get_or_load("k", lambda: "loaded") == "loaded"
-    assert not await bucket.get("k")
+    assert not await bucket.get("k", allow_partial=True)
+
+
+async def first_result(results):
+    async for _, result in results:
+        if isinstance(result, Exception):
+            raise result
+        return result
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda bucket, **options: bucket("default").get("k", **options),
+        lambda bucket, **options: first_result(bucket("default").get_each(["k"], **options)),
+        lambda bucket, **options: bucket("counters").counter("k").get(**options),
+        lambda bucket, **options: bucket("sets").set("k").get(**options),
+        lambda bucket, **options: bucket("sets").set("k").page(**options),
+        lambda bucket, **options: bucket("maps").map("k").fields("a", **options),
+        lambda bucket, **options: bucket("maps").map("partly").fields("a", "b", **options),
+    ],
+)
+async def test_miss_raises_unless_the_caller_accepts_stand_ins(python_client, read):
+    def bucket(bucket_type):
+        return python_client.bucket("b", bucket_type=bucket_type)
+
+    await bucket("maps").map("partly").update({"a": "1"})
+    assert await bucket("maps").map("partly").fields("a")
+    with pytest.raises(QuorumError, match="allow_partial=True") as refused:
+        await read(bucket)
+    assert refused.value.definite
+    assert not (await read(bucket, allow_partial=True)).reached_primary
+
+
+async def test_stand_ins_can_confirm_a_member_but_not_its_absence(python_client):
+    members = python_client.bucket("b", bucket_type="sets").set("k")
+    await members.add("new")
+    with pytest.warns(StandInWarning):
+        assert await members.contains("new")
+    with pytest.raises(QuorumError):
+        await members.contains("old")
+
+
+async def test_conditional_put_accepts_the_read_quorums_that_a_node_may_suggest(python_client):
+    bucket = python_client.bucket("b", bucket_type="multi", codec=TEXT)
+    condition = {"if_none_match": True, "sloppy_condition": True}
+    with pytest.raises(QuorumError, match="pr=0"):
+        await bucket.put_returning("k", "x", pr=1, **condition)
+    assert await bucket.put_returning("k", "x", pr=0, **condition)
 
 
 async def test_condition_names_its_majority_and_the_way_to_give_it_up(python_client):
@@ -212,8 +262,10 @@ async def test_update_with_resolver_needs_no_primary(python_client, bucket_type)
 @pytest.mark.parametrize(
     "ask",
     [
-        lambda client: client.bucket("b", bucket_type="sets").set("k").contains("x"),
-        lambda client: client.bucket("b", bucket_type="sets").set("k").count(),
+        lambda client: (
+            client.bucket("b", bucket_type="sets").set("k").contains("x", allow_partial=True)
+        ),
+        lambda client: client.bucket("b", bucket_type="sets").set("k").count(allow_partial=True),
         lambda client: client.bucket("b", bucket_type="counters").counter("k").increment(),
     ],
 )
