@@ -2,6 +2,10 @@
 
 An entry becomes the operation that a single request would send, and `node/extensions/transactions/`
 runs these operations together.
+
+Most failures are lost races, in which an entry's context is *stale*. A version never returns, so no
+copy of such a request can succeed any more. It therefore ends without taking that key's lock, and
+does not hold up the next winner. The other entries are then only read, to name all that fail.
 """
 
 import dataclasses
@@ -35,15 +39,22 @@ from dynamo.core.datatypes.versions import pack
 from dynamo.core.encoding.codec import encode_value, is_context_of_miss, write_and_expiry_times
 from dynamo.core.ids import Bucket, Key, encode_key
 from dynamo.core.objects.plain_writes import require_plain_writes_allowed
-from dynamo.core.objects.transaction_entries import Decision, decide_transaction
+from dynamo.core.objects.transaction_entries import (
+    Decision,
+    EntryOperations,
+    decide_transaction,
+    failure_record,
+    positions_in,
+)
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Value, value_bytes
 from dynamo.core.versioning.conditions import ALWAYS, ONLY_CREATES, Condition
 from dynamo.core.versioning.siblings import Context
-from dynamo.errors import BadRequest, UnknownBucketType
+from dynamo.errors import BadRequest, DynamoError, OutcomeUnknown, UnknownBucketType
 from dynamo.node.extensions.transactions.attempt import Operations, Outcomes, Transaction
 from dynamo.node.extensions.transactions.router import TransactionRouter
 from dynamo.node.node import Node
+from dynamo.node.requests.scope import RequestScope
 
 LOCKED_BYTES_MAX: Final = 2**26
 """Each entry may lock, and so rewrite, a stored value of its share of this size.
@@ -116,6 +127,8 @@ class TransactionService:
         operations = self._operations_of(entries, attempt)
         if not operations:
             return TransactionOutcome([], [])
+        deadline_s = node.ctx.clock_s() + timeout_s
+        stale: set[Key] = set()
         written = [entry.key for entry in entries if entry.action != "check"]
         buckets = {Bucket(*key[:2]) for key in written}
         results: list[ObjectResult] = []
@@ -135,8 +148,9 @@ class TransactionService:
 
         transaction = Transaction(
             {key: (operation,) for key, operation in operations.items()},
-            value_bytes_max=max(LOCKED_BYTES_MAX // len(entries), _LOCKED_VALUE_BYTES_MIN),
+            value_bytes_max=_locked_bytes_max(len(entries)),
             choose_writes=choose_writes,
+            on_changed=stale.add,
         )
         require_no_record_lost()
         client = current_client()
@@ -147,13 +161,60 @@ class TransactionService:
             await run_when_admitted(
                 node.transactions, transaction, timeout_s, self._gate, client.ticket, client
             )
+        if stale:
+            failed = await self._find_failed_entries(operations, stale, deadline_s)
+            failed = await self._record_failure(operations, failed, deadline_s)
+            require_no_record_lost()
+            return TransactionOutcome(failed, [])
         if decision.failed:
             return TransactionOutcome(decision.failed, [])
         return TransactionOutcome([], list(map(self._outcome_of, operations.values(), results)))
 
+    async def _find_failed_entries(
+        self, operations: EntryOperations, stale: set[Key], deadline_s: float
+    ) -> list[int]:
+        """The positions of all entries that fail at one point in time, given some stale ones."""
+        node = self._node
+        outcomes: Outcomes | None = None
+        while outcomes is None and len(stale) < len(operations):
+            checks = {
+                key: (CheckObject(operation.condition),)
+                for key, operation in operations.items()
+                if key not in stale
+            }
+            transaction = Transaction(
+                checks, value_bytes_max=_locked_bytes_max(len(checks)), on_changed=stale.add
+            )
+            outcomes = await node.transactions.run(transaction, deadline_s - node.ctx.clock_s())
+        failed = {
+            key for key, [found] in (outcomes or {}).items() if _object_result(found).mismatch
+        }
+        return [at for at, key in enumerate(operations) if key in stale or key in failed]
+
+    async def _record_failure(
+        self, operations: EntryOperations, failed: list[int], deadline_s: float
+    ) -> list[int]:
+        """Record the failure of a retryable transaction. Returns the first recorded result."""
+        if (record := failure_record(operations, failed)) is None:
+            return failed
+        key, operation = record
+        properties = self._properties(*key[:2])
+        quorums = properties.read_quorum(), properties.write_quorum()
+        scope = RequestScope(deadline_s - self._node.ctx.clock_s())
+        try:
+            result = await self._node.object_requests.update(
+                key, operation, *quorums, scope, operation.attempt
+            )
+        except DynamoError as error:
+            error.definite = True  # whether or not it was recorded, the transaction has failed
+            raise
+        if not result.state:  # its context was of a version that had not yet reached a majority
+            raise OutcomeUnknown("another attempt of this transaction has taken effect meanwhile")
+        return positions_in(result.state)
+
     def _operations_of(
         self, entries: Sequence[TransactionEntry], attempt: Attempt | None
-    ) -> dict[Key, ReplaceObject | CheckObject]:
+    ) -> EntryOperations:
         require_entry_count(len(entries))
         operations: dict[Key, ReplaceObject | CheckObject] = {}
         for at, entry in enumerate(entries):
@@ -168,11 +229,13 @@ class TransactionService:
                 raise
             except BadRequest as error:
                 raise BadRequest(f"keys[{at}]: {error}") from None
-        if attempt is not None:
+        if attempt is not None and ReplaceObject in map(type, operations.values()):
             attempt = replace(attempt, fingerprint=_fingerprint_of(entries, attempt))
             for key, operation in operations.items():
                 if type(operation) is ReplaceObject:
                     operations[key] = replace(operation, attempt=attempt)
+                else:  # an earlier attempt may have succeeded, which only a written key shows
+                    operations[key] = replace(operation, refuses_stale=False)
         return operations
 
     def _operation_of(self, entry: TransactionEntry) -> ReplaceObject | CheckObject:
@@ -226,6 +289,10 @@ def require_entry_count(count: int) -> None:
             f"a transaction can contain at most {ENTRIES_MAX} keys, got {count}; split it into"
             " several transactions, or keep data that changes together in one value"
         )
+
+
+def _locked_bytes_max(key_count: int) -> int:
+    return max(LOCKED_BYTES_MAX // key_count, _LOCKED_VALUE_BYTES_MIN)
 
 
 def _object_result(outcome: object) -> ObjectResult:

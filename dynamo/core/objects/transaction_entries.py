@@ -6,8 +6,8 @@ a ledger entry (`core/retries/ledger.py`) in the first key that it would have wr
 the request locks that key, and so finds the record of either outcome.
 """
 
-from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from collections.abc import Iterable, Mapping, Sequence
+from typing import NamedTuple, TypeAlias
 
 from dynamo.core.datatypes.operations import (
     FAILED_ENTRIES_BYTES,
@@ -18,6 +18,9 @@ from dynamo.core.datatypes.operations import (
     ReplaceObject,
 )
 from dynamo.core.ids import Key
+
+EntryOperations: TypeAlias = Mapping[Key, ReplaceObject | CheckObject]
+"""The operation of each entry, in the order of the request."""
 
 
 class Decision(NamedTuple):
@@ -32,21 +35,29 @@ class Decision(NamedTuple):
     writes: Mapping[Key, Sequence[Operation]]
 
 
-def decide_transaction(
-    operations: Mapping[Key, ReplaceObject | CheckObject], results: Sequence[ObjectResult]
-) -> Decision:
+def decide_transaction(operations: EntryOperations, results: Sequence[ObjectResult]) -> Decision:
     """Decide a transaction, given the result of each operation at one point in time."""
     if replay := next((result for result in results if result.is_replay), None):
-        bitmap = int.from_bytes(replay.state)
-        return Decision([at for at in range(len(results)) if bitmap >> at & 1], {})
-    writes = {key: write for key, write in operations.items() if type(write) is ReplaceObject}
-    failed = [at for at, result in enumerate(results) if result.mismatch is not None]
-    if not failed:
-        return Decision([], {key: (write,) for key, write in writes.items()})
-    first = next(iter(writes), None)
-    if first is None or (attempt := writes[first].attempt) is None:
-        return Decision(failed, {})
-    bitmap = sum([1 << at for at in failed])
-    return Decision(
-        failed, {first: (RecordFailure(attempt, bitmap.to_bytes(FAILED_ENTRIES_BYTES)),)}
-    )
+        return Decision(positions_in(replay.state), {})
+    if failed := [at for at, result in enumerate(results) if result.mismatch is not None]:
+        record = failure_record(operations, failed)
+        return Decision(failed, {record[0]: record[1:]} if record else {})
+    writes = {key: (write,) for key, write in operations.items() if type(write) is ReplaceObject}
+    return Decision([], writes)
+
+
+def failure_record(
+    operations: EntryOperations, failed: Iterable[int]
+) -> tuple[Key, RecordFailure] | None:
+    """Where and how to record a failure; None unless the transaction is a retryable write."""
+    for key, write in operations.items():
+        if type(write) is ReplaceObject and write.attempt is not None:
+            bitmap = sum([1 << at for at in failed])
+            return key, RecordFailure(write.attempt, bitmap.to_bytes(FAILED_ENTRIES_BYTES))
+    return None
+
+
+def positions_in(failed: bytes) -> list[int]:
+    """The positions of the entries in `RecordFailure.failed`."""
+    bitmap = int.from_bytes(failed)
+    return [at for at in range(bitmap.bit_length()) if bitmap >> at & 1]

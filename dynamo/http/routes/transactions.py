@@ -3,6 +3,7 @@
 from collections.abc import Iterator
 
 from dynamo.core.bulk.transactions import ENTRIES_MAX
+from dynamo.http.epoch_header import EPOCH
 from dynamo.http.openapi.answers import WITH_BODY, json_content, json_response, response_ref
 from dynamo.http.openapi.parameters import RETRYING
 from dynamo.http.routes.route import OBJECTS, HttpRoute
@@ -30,7 +31,7 @@ def routes() -> Iterator[HttpRoute]:
             ),
             "422": response_ref("KeyReused"),
         },
-        ("timeout", *RETRYING),
+        ("timeout", EPOCH, *RETRYING),
         needs=(),  # the handler checks each entry
         tag=OBJECTS,
         body={

@@ -416,3 +416,32 @@ def test_concurrent_transfers_keep_the_total():
             )
         )
         assert await N1.values(*accounts) == ["4", "16", "10"]
+
+
+def test_lost_race_commits_nothing_and_is_repeated_with_the_same_result(monkeypatch):
+    @story()
+    async def _(world):
+        await N1.transact(put("a", "1"), put("b", "1"), put("c", "1"))
+        a, b, c = [each["context"] for each in await N1.read("a", "b", "c")]
+        await N1.transact(put("b", "2", b))
+        has_committed, _ = stall_next_commit(monkeypatch, has_committed=False)
+        attempt = retry_headers(world)
+        entries = put("a", "x", a), put("b", "x", b), check("c")
+        assert failed_keys_of(await N1.transact(*entries, headers=attempt(1))) == ["b", "c"]
+        assert not has_committed.is_set()
+        monkeypatch.undo()
+        await N1.transact(put("a", "2", a), delete("c", c))
+        assert failed_keys_of(await N2.transact(*entries, headers=attempt(2))) == ["b", "c"]
+        assert failed_keys_of(await N2.transact(*entries)) == ["a", "b"]
+
+
+def test_retry_gets_the_first_success_although_a_checked_key_has_changed():
+    @story()
+    async def _(world):
+        await N1.transact(put("a", "1"), put("b", "1"))
+        a, b = [each["context"] for each in await N1.read("a", "b")]
+        attempt = retry_headers(world)
+        entries = check("a", a), put("b", "2", b)
+        assert statuses_of(await N1.transact(*entries, headers=attempt(1))) == [200, 204]
+        await N1.transact(put("a", "2", a))
+        assert statuses_of(await N2.transact(*entries, headers=attempt(2))) == [200, 204]

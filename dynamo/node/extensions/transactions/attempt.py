@@ -63,6 +63,7 @@ class Transaction(Struct, frozen=True):
         value_bytes_max: it raises `NotAtomic` rather than lock, and so rewrite, a larger value.
         choose_writes: gets the validated outcomes, and returns what to commit to the locked keys in
             place of their operations. These writes get no trial run, so they must not fail.
+        on_changed: is told each key that ends the transaction with `Refusal.CHANGED`.
     """
 
     operations: Operations
@@ -73,6 +74,7 @@ class Transaction(Struct, frozen=True):
     prepare_s_max: float = math.inf
     value_bytes_max: int | None = None
     choose_writes: Callable[[Outcomes], Operations] | None = None
+    on_changed: Callable[[Key], None] = lambda _key: None
 
     @property
     def can_be_combined(self) -> bool:
@@ -186,6 +188,9 @@ class TransactionAttempt:
                 self._refusals.clear()
                 await self.take_locks(refused, waits=False)
         if Refusal.CHANGED in self._refusals.values():
+            for key, refusal in self._refusals.items():
+                if refusal is Refusal.CHANGED:
+                    self._transaction.on_changed(key)
             return False
         if Refusal.WRONG_KIND in self._refusals.values():
             raise NotAtomic("a key holds a plain object, which cannot be part of a transaction")
@@ -230,10 +235,11 @@ class TransactionAttempt:
     async def take_locks(self, keys: Sequence[Key], *, waits: bool) -> None:
         """Rule 2: lock these keys in parallel, and record their outcomes and writes."""
         step = TakeLock(self._lock, waits, self._transaction.value_bytes_max)
+        locked_before = self._writes.keys() & keys
 
         def make(key: Key) -> AnyKeyRequest:
             request = self._steps.update(key, (step, *self._operations[key]), self._until_s)
-            request.is_counted = key not in self._writes
+            request.is_counted = key not in locked_before
             self._writes[key] = ()
             return request
 
@@ -241,7 +247,7 @@ class TransactionAttempt:
             taken = request.results[0]
             if taken.refusal is not None:
                 self._refusals[key] = taken.refusal
-                if taken.refusal is not Refusal.CHANGED:
+                if taken.refusal is not Refusal.CHANGED or key not in locked_before:
                     del self._writes[key]
                 return
             self._writes[key] = (

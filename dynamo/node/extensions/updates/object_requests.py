@@ -6,6 +6,7 @@ from typing import Final
 from dynamo.core.datatypes.operations import (
     ObjectResult,
     ReadObject,
+    RecordFailure,
     ReplaceObject,
     TouchObject,
     Update,
@@ -46,7 +47,7 @@ class ObjectRequests:
     def update(
         self,
         key: Key,
-        operation: ReadObject | ReplaceObject | TouchObject,
+        operation: ReadObject | ReplaceObject | TouchObject | RecordFailure,
         read: ReadQuorum,
         write: WriteQuorum,
         scope: RequestScope,
