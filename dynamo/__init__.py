@@ -62,6 +62,7 @@ if TYPE_CHECKING:
         SyncSetKey,
         SyncUsers,
     )
+    from dynamo.client.transactions.entries import DELETE, Write
     from dynamo.client.usage_warnings import PartialResultWarning, StandInWarning, UsageWarning
     from dynamo.client.users import Users
     from dynamo.client.values import Context, Found, Resolver
@@ -83,6 +84,7 @@ if TYPE_CHECKING:
     )
 
 __all__ = [
+    "DELETE",
     "JSON",
     "TEXT",
     "BadAnswer",
@@ -166,6 +168,7 @@ __all__ = [
     "Users",
     "Value",
     "WatchStatus",
+    "Write",
     "WriteOptions",
 ]
 
@@ -222,6 +225,7 @@ _EXPORTS = {
         "SyncSetKey",
         "SyncUsers",
     ),
+    "dynamo.client.transactions.entries": ("DELETE", "Write"),
     "dynamo.client.usage_warnings": ("PartialResultWarning", "StandInWarning", "UsageWarning"),
     "dynamo.client.users": ("Users",),
     "dynamo.client.values": ("Context", "Found", "Resolver"),

@@ -11,10 +11,10 @@ tries the next, unless repeating the request is unsafe (`network/failover.py`).
 """
 
 import json
-from collections.abc import AsyncIterator, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, ClassVar, Literal, Self
+from typing import TYPE_CHECKING, Any, ClassVar, Literal, Self
 from urllib.parse import quote
 
 from dynamo.client.addresses import endpoint_urls
@@ -38,6 +38,8 @@ from dynamo.client.paths import Name, Option, bucket_type_path, name_bytes
 from dynamo.client.properties import put_properties, unwrap_properties
 from dynamo.client.regions import RegionAdmin
 from dynamo.client.requests import ClientRequest, checked_timeout_s
+from dynamo.client.retries import RETRY_S
+from dynamo.client.transactions.update import TransactionalUpdate
 from dynamo.client.update_queue import UpdateQueues
 from dynamo.client.users import Users
 from dynamo.client.values import Resolver
@@ -193,6 +195,55 @@ class Client:
         return BucketClient(
             BucketRequestSender(self._client_parts, bucket, on_receipt), codec_for(codec), resolve
         )
+
+    async def update(
+        self,
+        keys: Iterable[tuple[BucketClient[Any], Name]],
+        change: Callable[..., Sequence[Any] | None],
+        *,
+        drop_undeclared: bool = False,
+        rewrite: bool = False,
+        retry_s: float = RETRY_S,
+        timeout_s: float | None = None,
+    ) -> tuple[Any, ...] | None:
+        """Read several keys of consistent buckets, apply `change`, and write them atomically.
+
+        The writes take effect only if none of the keys has changed since it was read. Otherwise,
+        the update starts over, so `change` may be called several times and should have no side
+        effects. Its result or exception counts only if its arguments were a single state of the
+        keys. Values keep their attributes and expiry times, as in `BucketClient.update`.
+
+        Args:
+            keys: Up to 100 pairs of a bucket and a key, such as `(accounts, "ann")`.
+            change: Receives one argument for each key: its value, or None if it has none. Returns
+                None to write nothing, or a tuple with one result for each key: a new value, a
+                `Write`, `DELETE`, or None to leave the key as it is.
+            drop_undeclared: As in `BucketClient.update`, for the buckets with a model class.
+            rewrite: As in `BucketClient.update`.
+            retry_s: The time after which no retry starts, including the time spent waiting for this
+                client's other updates of the keys.
+            timeout_s: The time limit for each read and each commit. Defaults to the client's.
+
+        Returns:
+            The value of each key after the transaction, or None if `change` returned None.
+
+        Raises:
+            ConditionFailed: Other writes kept winning for `retry_s`. Nothing was written.
+            BadRequest: A key is repeated or is in an ordinary bucket, a result cannot be encoded,
+                or `change` modified a value in place without returning it.
+            QuorumError: A majority of some key's primaries did not respond.
+            DynamoError: If the error is `definite`, nothing was written. Otherwise, all of the
+                writes are applied once, or none is.
+        """
+        update = TransactionalUpdate(
+            self._client_parts,
+            keys,
+            change,
+            timeout_s=timeout_s,
+            drop_undeclared=drop_undeclared,
+            rewrite=rewrite,
+        )
+        return await update.run(retry_s)
 
     def list_buckets(
         self,

@@ -20,7 +20,7 @@ from collections.abc import (
     Sequence,
 )
 from functools import wraps
-from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack, cast
 
 from dynamo.client.bucket_requests import LISTING_S, OnReceipt
 from dynamo.client.buckets import BucketClient, KeyName
@@ -347,6 +347,14 @@ class SyncUsers(_Wrapper[Users]):
     remove = _blocking_method(Users.remove)
 
 
+def _with_wrapped_bucket(pair: object) -> tuple[BucketClient[Any], Name]:
+    """Convert one key of `SyncClient.update`. Anything else is left for `Client` to reject."""
+    match pair:
+        case (SyncBucketClient() as bucket, name):
+            pair = (bucket._wrapped, name)
+    return cast("tuple[BucketClient[Any], Name]", pair)
+
+
 class _BlockingClient(Client):
     _connections_type = BlockingConnections
 
@@ -428,6 +436,27 @@ class SyncClient(_Wrapper[Client]):
             name, bucket_type=bucket_type, codec=codec, resolve=resolve, on_receipt=on_receipt
         )
         return SyncBucketClient(bucket)
+
+    @_documented_like(Client.update)
+    def update(
+        self,
+        keys: Iterable[tuple[SyncBucketClient[Any], Name]],
+        change: Callable[..., Sequence[Any] | None],
+        *,
+        drop_undeclared: bool = False,
+        rewrite: bool = False,
+        retry_s: float = RETRY_S,
+        timeout_s: float | None = None,
+    ) -> tuple[Any, ...] | None:
+        update = self._wrapped.update(
+            map(_with_wrapped_bucket, keys),
+            change,
+            drop_undeclared=drop_undeclared,
+            rewrite=rewrite,
+            retry_s=retry_s,
+            timeout_s=timeout_s,
+        )
+        return run_blocking(update)
 
     close = _blocking_method(Client.close)
     remove_bucket_type = _blocking_method(Client.remove_bucket_type)

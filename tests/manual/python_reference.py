@@ -46,6 +46,7 @@ _TOPICS = {
     "Reading and writing": """
         BucketClient BucketClient.get BucketClient.put BucketClient.put_returning
         BucketClient.update BucketClient.delete BucketClient.touch BucketClient.get_or_load""",
+    "Transactions": "Client.update Write DELETE",
     "Results and values": "Found Context Value Conflicts",
     "Codecs": "TEXT JSON Codec",
     "Request options": """
@@ -86,7 +87,16 @@ _REPORT_METHODS = """
     rights"""
 """The methods of `Client` that share a signature, and are therefore described in one list."""
 
-_CONSTRUCTED_BY_USERS = {"Client", "Codec", "Increment", "Members", "Put", "Session", "Value"}
+_CONSTRUCTED_BY_USERS = {
+    "Client",
+    "Codec",
+    "Increment",
+    "Members",
+    "Put",
+    "Session",
+    "Value",
+    "Write",
+}
 
 _INTERNAL = {
     "Grant.scope",

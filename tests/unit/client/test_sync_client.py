@@ -32,7 +32,10 @@ def client_threads():
 def surface(kind):
     methods = inspect.getmembers(kind, inspect.isfunction)
     return {
-        name: inspect.signature(method).parameters
+        name: [
+            str(parameter).replace("sync_client.SyncBucketClient", "buckets.BucketClient")
+            for parameter in inspect.signature(method).parameters.values()
+        ]
         for name, method in methods
         if not name.startswith("_")
     }

@@ -1,0 +1,1 @@
+"""Atomic updates of several keys in consistent buckets (docs/http/transactions.md)."""
