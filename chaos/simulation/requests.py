@@ -10,17 +10,20 @@ import zlib
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import count, pairwise
 from typing import Final
 from urllib.parse import parse_qsl, unquote, unquote_to_bytes
 
 import httptools
+import msgspec
 
 from chaos.simulation.connection import Endpoint
 from chaos.simulation.front_ends import REDIS_PORT
 from chaos.simulation.world import World
 from dynamo.core.buckets.property_settings import REDIS_TYPE
+from dynamo.core.bulk.bulk import BulkRequestBody, from_json
+from dynamo.core.bulk.transactions import TransactionItem, TransactionResponseBody
 from dynamo.core.commands.replies import Failure
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Address, Key, encode_key
 from dynamo.core.users.permissions import Permission
@@ -41,6 +44,10 @@ _WRITE_BY_POST: Final = re.compile(r"(.*/buckets/[^/]+/keys/[^/]+)(/delete)?")
 _RETRY_LOOKUP = re.compile(r"(/types/[^/]+)?/buckets/[^/]+/retries")
 _WATCH_PATH: Final = re.compile(r"(/types/[^/]+)?/buckets/[^/]+/watch")
 
+_TRANSACTION: Final = msgspec.json.Decoder(BulkRequestBody[TransactionItem])
+_TRANSACTION_RESULTS: Final = msgspec.json.Decoder(TransactionResponseBody)
+_SHOWN_ENTRIES_MAX: Final = 3
+
 _KEY_PATH: Final = re.compile(
     r"(?:/types/([^/]+))?/buckets/([^/]+)/(?:keys|datatypes|counters)/([^/]+)"
 )
@@ -59,8 +66,9 @@ class SeenRequest:
         beside: the node given to `Application.beside`, whose network faults the client shares.
         connection: the number of the application's connection that carried the request.
         caller: which of the concurrent callers sent it, counted from 1; 0 if that is not known.
-        key: the key's name for display; empty unless the request has exactly one key.
+        key: the name of its only key, or of a transaction's first written key; otherwise empty.
         primaries: the primaries of that key.
+        other_keys: the primaries of each other key of a transaction, by name.
         is_blocking: it may wait for another client, as BLPOP does.
         lease_s: the TTL of a create-if-absent write, such as SET NX EX for a lock; else 0.
         ended_s: when its response arrived or its connection ended; None until then.
@@ -75,6 +83,7 @@ class SeenRequest:
     caller: int = 0
     key: str = ""
     primaries: tuple[str, ...] = ()
+    other_keys: dict[str, tuple[str, ...]] = field(default_factory=dict)
     is_write: bool = False
     is_blocking: bool = False
     lease_s: float = 0.0
@@ -230,6 +239,9 @@ class _HttpTap(RequestTap):
         if not path.startswith(DATA_PATHS) or _RETRY_LOOKUP.fullmatch(path):
             self._waiting.append(None)
             return
+        if path == "/transactions" and (entries := _parse_transaction(body)):
+            self._on_transaction(entries)
+            return
         if method == "POST" and (write := _WRITE_BY_POST.fullmatch(path)):
             method = "DELETE" if write[2] else "PUT"
             path = write[1]
@@ -253,10 +265,23 @@ class _HttpTap(RequestTap):
             request.lease_s = _parse_amount(dict(parse_qsl(query)).get("ttl_s", "").encode())
         self._asked(request, key, name)
 
+    def _on_transaction(self, entries: list[tuple[str, Key]]) -> None:
+        names = {key: _shown(key.bucket + b"/" + key.key) or "..." for _, key in entries}
+        shown = [f"{action} {names[key]}" for action, key in entries[:_SHOWN_ENTRIES_MAX]]
+        if len(entries) > len(shown):
+            shown.append("...")
+        request = self._seen(f"TRANSACTION {', '.join(shown)}", self._log.now_s())
+        action, first = entries[0]
+        request.is_write = action != "check"
+        request.other_keys = {names[key]: self._log.primaries(key) for _, key in entries[1:]}
+        self._asked(request, first, names[first])
+
     def _on_answer(self, _url: bytes, body: bytes) -> None:
         if (status := self._answers.get_status_code()) >= 200:
             if datatype := _DATATYPE_ANSWER.fullmatch(body):
                 body = datatype[1]
+            elif body.startswith(b'{"failed":'):
+                body = _summarize_transaction(body)
             description = {300: "siblings", 404: "not found"}.get(status) or _shown(
                 body, status >= 400
             )
@@ -312,6 +337,28 @@ class _RedisTap(RequestTap):
                 # RESP3 pushes (`>`) are not replies, except for those that confirm a subscription.
                 if kind != b">" or b"subscribe" in reply_text:
                     self._answered(_shown(reply_text, kind == b"-"), is_answered=kind != b"-")
+
+
+def _parse_transaction(body: bytes) -> list[tuple[str, Key]]:
+    """The action and key of each entry, with the writes first. Empty if the body is invalid."""
+    entries: list[tuple[str, Key]] = []
+    try:
+        for item in from_json(body, _TRANSACTION).keys:
+            names = (item.type, item.bucket, item.key or "")
+            bucket_type, bucket, key = (name.encode(errors="surrogateescape") for name in names)
+            entries.append((item.action, Key(bucket_type, bucket, item.key_base64 or key)))
+    except ValueError:
+        return []
+    return sorted(entries, key=lambda entry: entry[0] == "check")
+
+
+def _summarize_transaction(body: bytes) -> bytes:
+    """The keys whose conditions have failed, or `body` if it is the response to another request."""
+    with suppress(ValueError):
+        response = from_json(body, _TRANSACTION_RESULTS)
+        names = [f"{result.bucket}/{result.key or '...'}" for result in response.results]
+        return f"conflict on {', '.join(names)}".encode() if response.failed else b""
+    return body
 
 
 def _parse_amount(text: bytes) -> float:

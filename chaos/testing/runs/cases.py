@@ -143,6 +143,7 @@ class FaultInterval:
         if not request.primaries and request.is_answered:
             return True  # its primaries are unknown, so it may have needed any node
         needed = {request.node, request.beside, *request.primaries}
+        needed.update(*request.other_keys.values())
         touched = sum(not needed.isdisjoint(group) for group in self.fault.groups)
         return touched >= min(len(self.fault.groups), 2)
 

@@ -9,6 +9,7 @@ import re
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import dataclass
 from functools import lru_cache
+from itertools import chain, combinations
 from typing import Final, NamedTuple
 
 from chaos.faults.fault import Fault
@@ -56,6 +57,7 @@ class _Target:
 
     Attributes:
         next_node: the next different node that receives a request for the key; "" if there is none.
+        other_primaries: the primaries of each other key of a transaction.
     """
 
     nodes: tuple[str, ...]
@@ -65,6 +67,7 @@ class _Target:
     is_write: bool
     pause_s: float
     stall_s: float
+    other_primaries: tuple[tuple[str, ...], ...] = ()
 
     @property
     def coordinator(self) -> str:
@@ -87,6 +90,23 @@ class _Target:
                 count = len({node, partner} & set(self.primaries))
                 by_count.setdefault(count, self.split_off([node, partner]))
         return [by_count[count] for count in (1, 0) if count in by_count]
+
+    def list_splits_between_keys(self) -> list[Fault]:
+        """Splits that leave `node` with a majority for one key of a transaction, but not another.
+
+        The transaction can then begin, but cannot finish.
+        """
+        splits: dict[bool, Fault] = {}
+        others = [node for node in self.nodes if node != self.node]
+        for partners in chain(combinations(others, 1), combinations(others, 2)):
+            side = {self.node, *partners}
+            has_majority = [
+                2 * len(side.intersection(primaries)) > len(primaries)
+                for primaries in (self.primaries, *self.other_primaries)
+            ]
+            if any(has_majority) and not all(has_majority):
+                splits.setdefault(has_majority[0], self.split_off(side))
+        return list(splits.values())
 
 
 def request_signature(request: SeenRequest) -> tuple[str, ...]:
@@ -182,6 +202,7 @@ class FaultPlanner:
                 stall_s=_STALL_S
                 if run.is_deterministic or request.is_write
                 else _REAL_READ_STALL_S,
+                other_primaries=tuple(request.other_keys.values()),
             )
             targets.append(target)
         return targets[::-1]
@@ -221,6 +242,7 @@ def _choose_faults(target: _Target, kinds: frozenset[str]) -> list[tuple[_Choice
         choices.append((_Choice(Fault.of("cut", others, node, one_way=True)),))
     choices += [
         (_Choice(target.split_off([node])),),
+        *((_Choice(split, _LONG_S),) for split in target.list_splits_between_keys()),
         (_Choice(Fault.of("delay", lagging if writes else node, delay_ms=_DELAY_MS), 1.0),),
         (_Choice(_skew_clock(target, is_ahead=not writes), _LONG_S),),
         (_Choice(Fault.of("pause", node), target.stall_s),),

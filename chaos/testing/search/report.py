@@ -219,6 +219,8 @@ def _timeline(run: RunResult) -> Iterator[str]:
             yield f"{at}  {row.text}" if row.rank != 1 else f"{'':19}{row.text}"
     met = [row.request for row in rows if row.request and row.mark.startswith("*")]
     keys = {request.key: request.primaries for request in met if request.primaries}
+    for request in met:
+        keys |= {key: primaries for key, primaries in request.other_keys.items() if primaries}
     if keys:
         yield ""
     for key, primaries in list(keys.items())[:_KEYS_MAX]:
