@@ -118,7 +118,7 @@ async def test_partition_leaves_carts_writable_and_orders_partial(dynamo_simulat
 
 async def test_last_unit_is_sold_once(dynamo_simulation, east, west):
     """Ann and Bob check out at the same moment."""
-    await east.inventory.reserve("tea", "wholesale", INITIAL_STOCK - 1)
+    await east.inventory.bucket.put("tea", Stock(available=1))
     await east.carts.add("ann", "tea")
     await west.carts.add("bob", "tea")
     orders = await asyncio.gather(
@@ -126,6 +126,7 @@ async def test_last_unit_is_sold_once(dynamo_simulation, east, west):
         west.checkout.place_order("o2", "bob", "visa"),
     )
     assert {order.status for order in orders} == {"paid", "sold out"}
+    assert await east.inventory.get("tea") == Stock(available=0)
 
 
 async def test_one_of_two_simultaneous_checkouts_wins(dynamo_simulation, east, west):
@@ -154,14 +155,19 @@ async def test_recovery_can_overtake_a_slow_checkout(dynamo_simulation, east, we
 @pytest.mark.filterwarnings("ignore::dynamo.PartialResultWarning")
 async def test_recovery_skips_unreachable_data(dynamo_simulation, west):
     """During a partition, a server still abandons every interrupted order that it can reach."""
+    claims = west.client.bucket("claimed-items", bucket_type="shop-consistent")
     order_ids = [f"o{number}" for number in range(8)]
     for order_id in order_ids:
-        await west.orders.create(Order(id=order_id, customer="ann", items={}, placed_at_s=0))
+        order = Order(id=order_id, customer=order_id, items={}, placed_at_s=0)
+        await west.checkout.create_order(order)
     async with dynamo_simulation.split("n1,n2", "n3,n4,n5"):
         await west.checkout.recover()
         orders = [await attempt(west.orders.get(order_id)) for order_id in order_ids]
+        reachable = [
+            order for order in orders if order and await attempt(claims.get(order.customer))
+        ]
     assert None in orders
-    assert {order.status for order in orders if order} == {"abandoned"}
+    assert {order.status for order in reachable} == {"abandoned"}
 
 
 async def test_claims_last_until_the_order_fails(dynamo_simulation, east, west):
@@ -172,17 +178,15 @@ async def test_claims_last_until_the_order_fails(dynamo_simulation, east, west):
     assert (await west.checkout.place_order("o2", "ann", "visa")).status == "duplicate"
     await west.checkout.recover(older_than_s=0)
     assert (await west.checkout.place_order("o3", "ann", "visa")).status == "paid"
-    assert not await east.claims.acquire(await checkout)
+    assert (await checkout).status == "abandoned"
     await assert_books_balance(west)
 
 
-async def test_late_steps_of_a_cancelled_order_are_undone(dynamo_simulation, east):
-    """A reservation and a payment arrive after their order has finished."""
+async def test_late_payment_of_a_cancelled_order_is_rejected(dynamo_simulation, east):
+    """The payment arrives after its order has finished."""
     await east.carts.add("ann", "tea")
     await east.checkout.place_order("o1", "ann", "declined")
-    await east.inventory.reserve("tea", "o1", 1)
-    await east.payments.charge("o1", "visa", PRICES_CENTS["tea"])
-    await east.checkout.recover(older_than_s=0)
+    assert not await east.payments.charge("o1", "visa", PRICES_CENTS["tea"])
     await assert_books_balance(east)
 
 
@@ -232,10 +236,19 @@ async def test_two_tabs_buy_an_item_once(dynamo_simulation, east, west):
 async def test_checkout_recovers_from_a_crash(dynamo_simulation, east, west, card):
     """The search kills one server at each of its requests, and the other server cleans up."""
     await east.carts.add("ann", "tea")
-    order = await dynamo_simulation.under_faults(
-        attempt(east.checkout.place_order("o1", "ann", card))
-    )
+
+    async def check_out():
+        try:
+            return await east.checkout.place_order("o1", "ann", card)
+        except DynamoError as error:
+            return error
+
+    result = await dynamo_simulation.under_faults(check_out())
     await west.checkout.recover(older_than_s=0)
     await assert_books_balance(west)
-    if order:
-        assert await west.orders.get("o1") == order
+    stored = await west.orders.get("o1")
+    if isinstance(result, Order):
+        assert stored.items == result.items
+        assert result.status in ("pending", stored.status)
+    elif result and result.definite:
+        assert stored is None, "a definite failure left an order"

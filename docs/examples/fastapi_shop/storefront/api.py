@@ -76,7 +76,7 @@ async def log_out(shop: CurrentShop, response: Response, session: Token = "") ->
 
 @router.get("/stock/{product}")
 async def show_stock(shop: CurrentShop, product: Product) -> Stock:
-    """Show the available and reserved units of a product."""
+    """Show the available units of a product."""
     return await shop.inventory.get(product)
 
 

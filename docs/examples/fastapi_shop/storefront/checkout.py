@@ -1,12 +1,12 @@
-"""Checkout as a saga, because no transaction can span an order, its stock and its payment.
+"""Checkout: a transaction for the stock and the order, and a short saga for the payment.
 
-1. Record the order as pending, so that it can be found after a crash.
-2. Claim the items, reserve the stock and take the payment. Only the original request does this.
-3. Decide the outcome with one atomic write. The first decision is final.
-4. Complete or undo step 2, according to that decision. This is safe to repeat.
+1. One transaction creates the order as pending, takes its stock, and claims its cart items.
+2. The payment provider, which no transaction can include, charges the card.
+3. Another transaction records the outcome. Unless the order is paid, it also undoes step 1.
+4. The items leave the cart, or the payment is voided. This is safe to repeat.
 
-Recovery performs steps 3 and 4, and proposes the outcome "abandoned". If the original request
-was merely slow, both act on the same decision, so every server can run recovery without a lock.
+After a crash, recovery performs steps 3 and 4 with the outcome "abandoned". The first outcome is
+final, so recovery needs no lock, even if the original request was merely slow.
 """
 
 import logging
@@ -14,33 +14,43 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
+from typing import Any
 
-from dynamo import DynamoError
+from dynamo import BucketClient, Client, DynamoError, Write
 from storefront.carts import Carts
-from storefront.claims import Claims
-from storefront.inventory import PRICES_CENTS, Inventory
+from storefront.inventory import PRICES_CENTS, Inventory, Stock
 from storefront.orders import Order, Orders, Status
 from storefront.payments import Payments
 
 ABANDON_AFTER_S = 60
 
+Claims = set[str]
+"""The cart items that a customer's pending and paid orders have taken, by ID."""
+
 log = logging.getLogger(__name__)
 
 
 @contextmanager
-def _postpone_on_error(subject: str) -> Iterator[None]:
+def _leave_to_recovery(subject: str) -> Iterator[None]:
     try:
         yield
     except DynamoError as error:
-        log.warning("recovery skips %s until its next run: %s", subject, error)
+        log.warning("%s must wait for the next recovery: %s", subject, error)
+
+
+def _adjust_stock(stocks: tuple[Stock | None, ...], order: Order, per_item: int) -> list[Stock]:
+    return [
+        Stock(available=(stock or Stock()).available + per_item * quantity)
+        for stock, quantity in zip(stocks, order.quantities.values(), strict=True)
+    ]
 
 
 @dataclass
 class Checkout:
     """Turns carts into orders."""
 
+    client: Client
     carts: Carts
-    claims: Claims
     inventory: Inventory
     orders: Orders
     payments: Payments
@@ -48,45 +58,74 @@ class Checkout:
     async def place_order(self, order_id: str, customer: str, card: str) -> Order | None:
         """Buy the items in a cart. Return None if it is empty or the order already exists."""
         cart = await self.carts.get(customer)
-        order = Order(id=order_id, customer=customer, items=cart.items, placed_at_s=time.time())
-        if not cart.items or not await self.orders.create(order):
-            return None
-        outcome = await self._reserve_and_charge(order, card)
-        return await self._finish(order_id, outcome)
+        draft = Order(id=order_id, customer=customer, items=cart.items, placed_at_s=time.time())
+        order = await self.create_order(draft) if cart.items else None
+        if order and order.status == "pending":
+            # The order exists now, so a failure must not tell the customer that it does not.
+            with _leave_to_recovery(f"order {order_id}"):
+                total_cents = sum(PRICES_CENTS[product] for product in order.items.values())
+                is_paid = await self.payments.charge(order_id, card, total_cents)
+                order = await self._decide(order, "paid" if is_paid else "declined")
+                await self._finish(order)
+        return order
+
+    async def create_order(self, order: Order) -> Order | None:
+        """Store an order as pending or rejected, or return None if its ID is taken."""
+        indexes = {"customer_bin": order.customer}
+
+        def create(
+            existing: Order | None, claims: Claims | None, *stocks: Stock | None
+        ) -> list[object] | None:
+            if existing:
+                return None
+            claims = claims or set()
+            left = _adjust_stock(stocks, order, per_item=-1)
+            if not claims.isdisjoint(order.items):
+                status = "duplicate"
+            elif any(stock.available < 0 for stock in left):
+                status = "sold out"
+            else:
+                pending = Write(order, indexes={**indexes, "saga_bin": "unfinished"})
+                return [pending, claims.union(order.items), *left]
+            rejected = Write(order.model_copy(update={"status": status}), indexes=indexes)
+            return [rejected, None, *stocks]
+
+        values = await self.client.update(self._keys_of(order), create)
+        return values[0] if values else None
 
     async def recover(self, older_than_s: float = ABANDON_AFTER_S) -> None:
         """Finish every interrupted checkout whose data is reachable."""
-        order_ids: set[str] = set()
-        with _postpone_on_error("the order index"):
-            order_ids = await self.orders.list_unfinished()
-        # A stalled request can reserve stock after its order was abandoned, and then crash.
-        for product in PRICES_CENTS:
-            with _postpone_on_error(f"product {product}"):
-                order_ids.update((await self.inventory.get(product)).reserved)
+        with _leave_to_recovery("the order index"):
+            for order_id in sorted(await self.orders.list_unfinished()):
+                with _leave_to_recovery(f"order {order_id}"):
+                    order = await self.orders.get(order_id)
+                    if order and time.time() - order.placed_at_s >= older_than_s:
+                        await self._finish(await self._decide(order, "abandoned"))
 
-        for order_id in sorted(order_ids):
-            with _postpone_on_error(f"order {order_id}"):
-                order = await self.orders.get(order_id)
-                if order and time.time() - order.placed_at_s >= older_than_s:
-                    await self._finish(order_id, "abandoned")
+    async def _decide(self, order: Order, status: Status) -> Order:
+        """Set an order's outcome unless it already has one, and return the stored order."""
 
-    async def _reserve_and_charge(self, order: Order, card: str) -> Status:
-        if not await self.claims.acquire(order):
-            return "duplicate"
-        for product, quantity in order.quantities.items():
-            if not await self.inventory.reserve(product, order.id, quantity):
-                return "sold out"
-        total_cents = sum(PRICES_CENTS[product] for product in order.items.values())
-        return "paid" if await self.payments.charge(order.id, card, total_cents) else "declined"
+        def decide(stored: Order, claims: Claims, *stocks: Stock) -> list[object]:
+            if stored.status == "pending":
+                stored.status = status
+                if status != "paid":
+                    returned = _adjust_stock(stocks, order, per_item=1)
+                    return [stored, claims.difference(order.items), *returned]
+            return [stored, claims, *stocks]  # only a value that has changed is written
 
-    async def _finish(self, order_id: str, proposed: Status) -> Order:
-        order = await self.orders.decide(order_id, proposed)
-        is_paid = order.status == "paid"
-        if is_paid:
+        values = await self.client.update(self._keys_of(order), decide)
+        assert values is not None
+        decided: Order = values[0]
+        return decided
+
+    async def _finish(self, order: Order) -> None:
+        if order.status == "paid":
             await self.carts.remove(order.customer, order.items)
         else:
             await self.payments.void(order.id)
-        for product in order.quantities:
-            await self.inventory.settle(product, order.id, sold=is_paid)
         await self.orders.mark_finished(order)
-        return order
+
+    def _keys_of(self, order: Order) -> list[tuple[BucketClient[Any], str]]:
+        claims = self.client.bucket("claimed-items", bucket_type="shop-consistent", codec=Claims)
+        stock = [(self.inventory.bucket, product) for product in order.quantities]
+        return [(self.orders.bucket, order.id), (claims, order.customer), *stock]

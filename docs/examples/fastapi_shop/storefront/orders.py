@@ -5,7 +5,7 @@ from typing import Literal
 
 from pydantic import BaseModel
 
-from dynamo import BulkError, Client, ConditionFailed, Found
+from dynamo import BulkError, Client, Found
 
 Status = Literal["pending", "paid", "duplicate", "sold out", "declined", "abandoned"]
 
@@ -34,53 +34,31 @@ class OrderPage(BaseModel):
 
 
 class Orders:
-    """All orders, by ID. They also serve as the log of the checkout saga."""
+    """All orders, by ID. They also serve as the log of the payment saga."""
 
     def __init__(self, client: Client) -> None:
-        self._orders = client.bucket("orders", bucket_type="shop-consistent", codec=Order)
+        self.bucket = client.bucket("orders", bucket_type="shop-consistent", codec=Order)
 
     async def get(self, order_id: str) -> Order | None:
         """Read an order."""
-        return (await self._orders.get(order_id)).value
-
-    async def create(self, order: Order) -> bool:
-        """Store an unfinished order, or return False if its ID is taken."""
-        indexes = {"customer_bin": order.customer, "saga_bin": "unfinished"}
-        try:
-            await self._orders.put(order.id, order, indexes=indexes, if_none_match=True)
-        except ConditionFailed:
-            return False
-        return True
-
-    async def decide(self, order_id: str, status: Status) -> Order:
-        """Set an order's outcome unless it already has one, and return the stored order."""
-
-        def set_status(order: Order | None) -> Order | None:
-            if order is None or order.status != "pending":
-                return None
-            order.status = status
-            return order
-
-        order = await self._orders.update(order_id, set_status) or await self.get(order_id)
-        assert order is not None, "orders are never deleted"
-        return order
+        return (await self.bucket.get(order_id)).value
 
     async def mark_finished(self, order: Order) -> None:
         """Remove an order from the index of unfinished orders."""
-        await self._orders.update(order.id, lambda stored: stored, indexes={"saga_bin": []})
+        await self.bucket.update(order.id, lambda stored: stored, indexes={"saga_bin": []})
 
     async def list_unfinished(self) -> set[str]:
         """Return the IDs of reachable orders whose checkout is in progress or was interrupted."""
-        order_ids = self._orders.query("saga_bin", "unfinished", allow_partial=True)
+        order_ids = self.bucket.query("saga_bin", "unfinished", allow_partial=True)
         return {order_id async for order_id in order_ids}
 
     async def list_for(self, customer: str, continuation: str | None = None) -> OrderPage:
         """Return a page of a customer's orders, or as many of them as can be reached."""
-        page = await self._orders.query_page(
+        page = await self.bucket.query_page(
             "customer_bin", customer, continuation=continuation, allow_partial=True
         )
         try:
-            results = await self._orders.get_many(page.keys)
+            results = await self.bucket.get_many(page.keys)
         except BulkError as error:
             results = [result for result in error.results if isinstance(result, Found)]
         return OrderPage(

@@ -4,7 +4,6 @@ from dynamo import Client
 from storefront.accounts import Accounts
 from storefront.carts import Carts
 from storefront.checkout import Checkout
-from storefront.claims import Claims
 from storefront.inventory import Inventory
 from storefront.orders import Orders
 from storefront.payments import Payments
@@ -29,10 +28,9 @@ class Shop:
         self.carts = Carts(self.client)
         self.inventory = Inventory(self.client)
         self.orders = Orders(self.client)
-        self.claims = Claims(self.client, self.orders)
         self.payments = Payments(self.client)
         self.checkout = Checkout(
-            self.carts, self.claims, self.inventory, self.orders, self.payments
+            self.client, self.carts, self.inventory, self.orders, self.payments
         )
 
     async def create_bucket_types(self) -> None:
