@@ -301,6 +301,7 @@ const scenarios = {
     const frozen = await serve(() => {});
     await new Client([refusing, frozen, n1]).bucket("b").put("k", 1);
     const hurried = new Client(frozen, { timeoutS: 0.2 }).bucket("b");
+    await assert.rejects(hurried.put("k", 2), { code: "timeout", definite: false });
     await assert.rejects(hurried.put("k", 2), { code: "timeout", definite: true });
     const bucket = new Client(urls).bucket("b");
     await bucket.update("k", increment);

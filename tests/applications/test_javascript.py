@@ -10,6 +10,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from dynamo import JSON
+from dynamo.http.javascript_bundle import bundled_client
 from tests.applications.running import ROOT, passes
 
 SCENARIOS = Path(__file__).with_name("javascript_scenarios.mjs")
@@ -61,7 +62,7 @@ def test_any_page_may_import_and_revalidate_the_module():
         url = f"{simulation.url('n1')}/dynamo.js"
         page = {"Origin": "http://shop.invalid", "Sec-Fetch-Site": "cross-site"}
         with urlopen(Request(url, headers=page)) as response:
-            assert response.read() == MODULE.read_bytes()
+            assert response.read() == bundled_client().encode()
             assert response.headers.get_all("Access-Control-Allow-Origin") == ["*"]
         with pytest.raises(HTTPError, match="304"):
             urlopen(Request(url, headers={"If-None-Match": response.headers["ETag"]}))
@@ -69,13 +70,11 @@ def test_any_page_may_import_and_revalidate_the_module():
     passes(test, real_ports=True)
 
 
-def test_every_option_is_declared_and_documented():
-    checked = set(
-        re.findall(
-            r'(\w+): (?:"(?:string|number|boolean|object|function)|bound)', MODULE.read_text()
-        )
-    )
-    declared = set(re.findall(r"(\w+)\?: ", MODULE.with_suffix(".d.ts").read_text()))
-    assert len(checked) > 20
-    assert checked <= declared
-    assert {name for name in checked if f"`{name}`" not in MANUAL} == set()
+def test_every_option_and_method_is_documented():
+    """The type checker compares the declarations with the source."""
+    declarations = MODULE.with_suffix(".d.ts").read_text()
+    entry = re.search(r"interface Entry \{.*?\n\}", declarations, re.S)[0]
+    names = set(re.findall(r"^  ([a-z]\w*)(?:\?: |[(<])", declarations.replace(entry, ""), re.M))
+    assert len(names) > 50
+    documented = set(re.findall(r"\w+", " ".join(re.findall(r"`([^`\n]+)`", MANUAL))))
+    assert names - documented == {"constructor"}

@@ -12,12 +12,12 @@ from chaos.clusters.control import ClusterControl
 from chaos.demo.responses import HEADERS, page_response
 from chaos.demo.shared_list.forwarding import BUCKET, BUCKET_PATH, NodeForwarder
 from dynamo.errors import DynamoError
+from dynamo.http.javascript_bundle import bundled_client
 
 LIST_PATH: Final = "/list"
 
 _STATIC: Final = files("chaos.demo.shared_list") / "static"
 _EXAMPLE_NODE_URL: Final = "http://127.0.0.1:8098"
-_CLIENT_MODULE: Final = files("dynamo.http") / "javascript" / "dynamo.js"
 _DEFAULT_QUORUM: Final = 2
 _PROPERTY_CHANGE_S_MAX: Final = 3.0
 
@@ -48,7 +48,7 @@ def add_shared_list(app: web.Application, cluster: ClusterControl) -> None:
 
     async def serve_module(request: web.Request) -> web.Response:
         # It is not fetched from the node, so that the pane of a stopped node can say what is wrong.
-        source = _CLIENT_MODULE.read_text("utf-8")
+        source = bundled_client()
         return web.Response(text=source, content_type="text/javascript", headers=HEADERS)
 
     example = LIST_PATH + "/{node}"

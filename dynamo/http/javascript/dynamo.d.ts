@@ -5,14 +5,29 @@ export type Key = string | Uint8Array;
 export type Term = string | number | bigint;
 /** Combines the values of two or more siblings. It must not depend on their order. */
 export type Merge<T> = (values: T[]) => T;
+export type Quorum = number | "one" | "quorum" | "all" | "default";
 
 export class DynamoError extends Error {
-  /** A node's error code, or "conflict", "undecodable" or "unreachable". */
+  constructor(
+    code: string,
+    message: string,
+    details?: { status?: number; definite?: boolean; cause?: unknown },
+  );
+  /** A node's error code, or "conflict", "undecodable", "unreachable" or "bulk". */
   readonly code: string;
   /** The HTTP status, or 0 if the error does not come from a response. */
   readonly status: number;
   /** If false, the write may have taken effect, or may still do so. */
   readonly definite: boolean;
+}
+
+/** At least one key of a bulk call has failed. It is `definite` only if no key was written. */
+export class BulkError extends DynamoError {
+  constructor(results: unknown[], isRead: boolean);
+  /** The result or the `DynamoError` of each key, in the order of the call. */
+  readonly results: unknown[];
+  /** The errors, by their index in `results`. */
+  readonly errors: Map<number, DynamoError>;
 }
 
 export interface ClientOptions {
@@ -29,7 +44,50 @@ export interface ClientOptions {
 export class Client {
   /** Takes the URL of a node, or several as an array or separated by commas. */
   constructor(urls: string | readonly string[], options?: ClientOptions);
-  bucket<T = any>(name: string, options?: { type?: string; merge?: Merge<T> }): Bucket<T>;
+  bucket<T = any>(name: string, options?: BucketOptions<T>): Bucket<T>;
+  /**
+   * Changes up to 100 keys of consistent buckets atomically, and returns their values afterwards.
+   * `change` gets the value of each key, and may be called several times.
+   */
+  update<const Keys extends readonly BucketKey<any>[]>(
+    keys: Keys,
+    change: (...values: ValuesOf<Keys>) => ResultsOf<Keys> | void | Promise<ResultsOf<Keys> | void>,
+    options?: TransactionOptions,
+  ): Promise<ValuesOf<Keys> | undefined>;
+}
+
+export type BucketKey<T> = readonly [bucket: Bucket<T>, key: Key];
+type ValueOf<Pair> = Pair extends readonly [Bucket<infer T>, Key] ? T : never;
+type ValuesOf<Keys extends readonly unknown[]> = {
+  -readonly [I in keyof Keys]: ValueOf<Keys[I]> | undefined;
+};
+type ResultsOf<Keys extends readonly unknown[]> = {
+  readonly [I in keyof Keys]:
+    ValueOf<Keys[I]> | Write<ValueOf<Keys[I]>> | typeof DELETE | undefined;
+};
+
+export interface TransactionOptions {
+  timeoutS?: number;
+  /** The time after which no further attempt starts. The default is 30. */
+  retryS?: number;
+}
+
+/** As a result of `client.update`, deletes its key. */
+export const DELETE: unique symbol;
+
+export interface WriteAttributes extends Pick<WriteOptions, "indexes" | "ttlS"> {}
+
+/** As a result of `client.update`, a value with new index terms or a new TTL. */
+export class Write<T> {
+  constructor(value: T, attributes?: WriteAttributes);
+  readonly value: T;
+  readonly attributes: WriteAttributes;
+}
+
+export interface BucketOptions<T> {
+  /** The bucket type. */
+  type?: string;
+  merge?: Merge<T>;
 }
 
 /** One sibling as the HTTP API returns it. */
@@ -45,10 +103,7 @@ export interface Entry {
   modified_at_ms: number;
 }
 
-export interface Found<T> {
-  readonly exists: boolean;
-  /** The value, with siblings merged. Throws a "conflict" error if there is no `merge`. */
-  readonly value: T | undefined;
+interface FoundState<T> {
   /** The value of each sibling, oldest first and without concurrent deletes. */
   readonly values: T[];
   readonly entries: Entry[];
@@ -62,22 +117,99 @@ export interface Found<T> {
   readonly reachedPrimary: boolean;
 }
 
-export interface WriteOptions {
-  /** The seconds until the value expires, or 0 for never. */
-  ttlS?: number;
-  /** Secondary index terms, such as `{ user_bin: "ann" }`. */
-  indexes?: Record<string, Term | Term[]>;
+/**
+ * The result of a read. `value` is the value with siblings merged. Reading it throws a "conflict"
+ * error if there are siblings and no `merge`.
+ */
+export type Found<T> = FoundState<T> &
+  ({ readonly exists: true; value: T } | { readonly exists: false; value: undefined });
+
+/** An omitted option defaults to the bucket's property. */
+export interface RequestOptions {
+  /** Whether stand-ins count towards the quorum. */
+  sloppyQuorum?: boolean;
+  /** The number of distinct machines that must respond. */
+  nodeConfirms?: Quorum;
+  /** The time limit of each request, including failover. The default is that of the client. */
+  timeoutS?: number;
 }
 
-export interface PutOptions extends WriteOptions {
-  context?: string;
-  /** Write only if the key has no value. */
-  ifNoneMatch?: boolean;
+export interface ReadOptions extends RequestOptions {
+  /** The number of replicas that must respond. */
+  r?: Quorum;
+  /** The number of primaries that must respond. */
+  pr?: Quorum;
+  /** Report a key as missing as soon as a majority does. */
+  basicQuorum?: boolean;
+  /** Whether a replica that lacks the key counts towards `r`. */
+  notfoundOk?: boolean;
+}
+
+export interface WriteQuorums extends RequestOptions {
+  /** The number of replicas that must acknowledge the write. */
+  w?: Quorum;
+  /** The number of primaries that must acknowledge it. */
+  pw?: Quorum;
+  /** The number of replicas that must store it durably. */
+  dw?: Quorum;
+}
+
+export interface StoreOptions extends WriteQuorums {
+  /** The seconds until the value expires, or 0 for never. */
+  ttlS?: number;
+  /** The fraction by which to randomize the TTL. */
+  ttlJitter?: number;
+}
+
+/** The options of a call that reads a key and then writes it. */
+export interface ChangeOptions extends ReadOptions, StoreOptions {}
+
+export interface FetchOptions extends ReadOptions {
+  /** Accept what can be reached, instead of throwing if a key or member could be missing. */
+  allowPartial?: boolean;
+}
+
+export interface GetOptions<T> extends FetchOptions {
+  merge?: Merge<T>;
+}
+
+/** Secondary index terms, such as `{ user_bin: "ann" }`. */
+export type Indexes =
+  Readonly<Record<string, Term | readonly Term[]>> | ReadonlyMap<string, Term | readonly Term[]>;
+
+export interface WriteOptions extends StoreOptions {
+  indexes?: Indexes;
+  /** Allows a plain object in a Redis database, where Redis clients cannot read it. */
+  asObject?: boolean;
+}
+
+export interface PutManyOptions extends WriteOptions {
   /** What to keep of the replaced values: "all", or "ttl", "indexes", "metadata" and "links". */
   keep?: string | readonly string[];
 }
 
-export interface UpdateOptions<T> extends WriteOptions {
+export interface PutOptions extends PutManyOptions, Pick<ReadOptions, "r" | "pr"> {
+  context?: string;
+  /** Write only if the key has no value. */
+  ifNoneMatch?: boolean;
+  /** Check the condition with the usual quorums. Each side of a partition can then have a winner. */
+  sloppyCondition?: boolean;
+}
+
+/** One write of `putMany`. */
+export type Put<T> = readonly [
+  key: Key,
+  value: T,
+  options?: Pick<PutOptions, "context" | "ttlS" | "indexes">,
+];
+
+export interface DeleteManyOptions extends WriteQuorums, Pick<ReadOptions, "r" | "pr"> {}
+
+export interface DeleteOptions extends DeleteManyOptions {
+  context?: string;
+}
+
+export interface UpdateOptions<T> extends ReadOptions, WriteOptions {
   /** Keeps the key writable in a network partition. Without it, an update needs a majority. */
   merge?: Merge<T>;
   /** Requires a majority even with `merge`, which then merges only what other writes have left. */
@@ -86,9 +218,9 @@ export interface UpdateOptions<T> extends WriteOptions {
   retryS?: number;
 }
 
-export interface RangeOptions<T> {
+export interface RangeOptions<T> extends GetOptions<T> {
   prefix?: Key;
-  /** The lowest key or term, inclusive, also with `reverse`. */
+  /** The lowest key or term, inclusive, also with `reverse`. A number needs an `_int` index. */
   start?: Key | Term;
   /** The highest key or term, inclusive. */
   end?: Key | Term;
@@ -96,7 +228,8 @@ export interface RangeOptions<T> {
   index?: string;
   reverse?: boolean;
   limit?: number;
-  merge?: Merge<T>;
+  /** Called once if `allowPartial` takes effect. */
+  onPartial?: () => void;
 }
 
 export interface WatchStatus {
@@ -118,11 +251,13 @@ export interface WatchOptions<T> {
   /** Aborting ends the loop without an error. */
   signal?: AbortSignal;
   onStatus?: (status: WatchStatus) => void;
+  /** Yield a key as missing even if only stand-ins say so. */
+  allowPartial?: boolean;
   merge?: Merge<T>;
 }
 
 export interface Bucket<T> {
-  get(key: Key, options?: { merge?: Merge<T> }): Promise<Found<T>>;
+  get(key: Key, options?: GetOptions<T>): Promise<Found<T>>;
   /** Replaces the values that `context` covers. Without one, the bucket's policy applies. */
   put(key: Key, value: T, options?: PutOptions): Promise<void>;
   /**
@@ -134,10 +269,128 @@ export interface Bucket<T> {
     change: (value: T | undefined) => T | undefined | Promise<T | undefined>,
     options?: UpdateOptions<T>,
   ): Promise<T | undefined>;
-  /** Deletes the values that `context` covers or, without a context, all current values. */
-  delete(key: Key, options?: { context?: string }): Promise<void>;
+  /**
+   * Deletes the values that `context` covers or, without a context, all current values. Returns
+   * false if no value was found.
+   */
+  delete(key: Key, options?: DeleteOptions): Promise<boolean>;
+  /** Makes the value expire `ttlS` seconds from now. Returns false if the key has no value. */
+  touch(key: Key, options?: ChangeOptions): Promise<boolean>;
+
+  /** Reads any number of keys, and returns the results in order. Throws a `BulkError`. */
+  getMany(keys: Iterable<Key> & object, options?: GetOptions<T>): Promise<Found<T>[]>;
+  /** Each write succeeds or fails by itself. Throws a `BulkError`. */
+  putMany(
+    writes: Iterable<Put<T>> | Readonly<Record<string, T>>,
+    options?: PutManyOptions,
+  ): Promise<void>;
+  /** Returns what `delete` would for each key. Throws a `BulkError`. */
+  deleteMany(
+    keys: Iterable<Key | readonly [key: Key, options: { context?: string }]> & object,
+    options?: DeleteManyOptions,
+  ): Promise<boolean[]>;
+
   /** Yields existing keys in order. Pass `Key` as `K` if some keys are not UTF-8. */
-  range<K extends Key = string>(options?: RangeOptions<T>): AsyncGenerator<[K, Found<T>], void>;
+  range<K extends Key = string>(
+    options?: RangeOptions<T>,
+  ): AsyncGenerator<[K, Found<T> & { exists: true }], void>;
   /** Yields each key's current state, and then each new one. */
   watch<K extends Key = string>(options: WatchOptions<T>): AsyncGenerator<[K, Found<T>], void>;
+
+  /** The bucket type needs the datatype `counter`. An untyped bucket needs `allow_mult`. */
+  counter(key: Key): CounterKey;
+  /** The bucket type needs the datatype `set` or `gset`. */
+  set(key: Key): SetKey;
+  /** The bucket type needs the datatype `map`. */
+  map(key: Key): MapKey;
+  /** The bucket type needs the datatype `hll`. */
+  hll(key: Key): HllKey;
+}
+
+/** The result of reading a data type. */
+export interface Fetched<V> {
+  readonly exists: boolean;
+  /** It is 0 or empty if the key does not exist. */
+  readonly value: V;
+  /** The context of a set or map, for a removal that is based on this read. */
+  readonly context: string | undefined;
+  readonly ttlS: number | undefined;
+  /** False if only stand-ins responded, so the value may be incomplete. */
+  readonly reachedPrimary: boolean;
+  /** The total number of members or fields, if `value` has only some of them. */
+  readonly count: number | undefined;
+  /** The token for the next page, unless this is the last one. */
+  readonly continuation: string | undefined;
+}
+
+export interface PageOptions extends FetchOptions {
+  continuation?: string;
+  /** The default is 1000. */
+  maxResults?: number;
+}
+
+export interface RemoveOptions extends ChangeOptions {
+  /** Removals undo only what this context covers. Without one, the client reads the key first. */
+  context?: string;
+}
+
+/** A total is a `bigint` only beyond 2^53. Pass `number | bigint` as `N` if it can get that large. */
+export interface CounterKey {
+  get<N extends number | bigint = number>(options?: FetchOptions): Promise<Fetched<N>>;
+  /** Adds `by` (1), which may be negative, and returns the new total. */
+  increment<N extends number | bigint = number>(
+    by?: number | bigint,
+    options?: ChangeOptions,
+  ): Promise<N>;
+}
+
+/** One member, or an array or `Set` of them. */
+export type OneOrMore = string | Iterable<string>;
+
+interface CollectionKey<V> {
+  /** Reads up to 10,000 members or fields. Use `page` for more. */
+  get(options?: FetchOptions): Promise<Fetched<V>>;
+  page(options?: PageOptions): Promise<Fetched<V>>;
+  count(options?: FetchOptions): Promise<number>;
+}
+
+export interface SetKey extends CollectionKey<string[]> {
+  contains(member: string, options?: FetchOptions): Promise<boolean>;
+  add(members: OneOrMore, options?: ChangeOptions): Promise<void>;
+  /** A member that is added again concurrently remains. A missing member is ignored. */
+  remove(members: OneOrMore, options?: RemoveOptions): Promise<void>;
+}
+
+export interface HllKey {
+  /** Estimates the number of distinct members. */
+  get(options?: FetchOptions): Promise<Fetched<number>>;
+  add(members: OneOrMore, options?: ChangeOptions): Promise<void>;
+}
+
+/** A change to a counter field of a map. */
+export class Increment {
+  constructor(by?: number | bigint);
+  readonly by: number | bigint;
+}
+
+/** A change to a set field of a map. */
+export class Members {
+  constructor(changes: { add?: OneOrMore; remove?: OneOrMore });
+  readonly add: string[];
+  readonly remove: string[];
+}
+
+/** A string sets a register, a boolean sets a flag, an object changes a nested map, and null removes. */
+export interface MapChanges {
+  readonly [field: string]: string | boolean | Increment | Members | MapChanges | null | undefined;
+}
+
+/** Fields of different types that share a name keep their suffix, as in `name_counter`. */
+export type MapValue = Record<string, any>;
+
+export interface MapKey extends CollectionKey<MapValue> {
+  /** Like `get`, but reads only the named fields. */
+  fields(names: OneOrMore, options?: FetchOptions): Promise<Fetched<MapValue>>;
+  /** Changes the given fields atomically, and keeps the others. */
+  update(changes: MapChanges, options?: RemoveOptions): Promise<void>;
 }

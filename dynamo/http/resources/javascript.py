@@ -2,8 +2,8 @@
 
 import hashlib
 from functools import cache
-from importlib.resources import files
 
+from dynamo.http.javascript_bundle import bundled_client
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import VARY, HttpReply
 from dynamo.http.request import HttpRequest
@@ -17,7 +17,7 @@ async def javascript_module(request: HttpRequest, target: PathNames, query: str)
 
 @cache
 def _module() -> tuple[str, HttpReply]:
-    body = (files("dynamo.http") / "javascript" / "dynamo.js").read_bytes()
+    body = bundled_client().encode()
     tag = f'W/"{hashlib.blake2b(body, digest_size=8).hexdigest()}"'
     head = (
         f"Content-Type: text/javascript; charset=utf-8\r\nETag: {tag}\r\n{VARY}"

@@ -1,0 +1,155 @@
+// `update`: reads a key, calls the application's function, and starts over after a lost race.
+
+import { datatypeOf, encodeEntry, termsByIndex } from "./entries.js";
+import { check, DynamoError, unconfirmedMiss } from "./errors.js";
+import { foundOf, isUnknown } from "./found.js";
+import { keyPath, readState } from "./keys.js";
+import { keyId } from "./names.js";
+import { writeQuery } from "./options.js";
+import { now, sleep } from "./transport.js";
+
+/** @import { BucketScope } from "./client.js" */
+
+export const RETRY_S = 30;
+
+const BACKOFFS_MAX = 1000;
+const NEEDS_MAJORITY =
+  "without merge, update needs a majority of the key's primaries; to stay writable in a network" +
+  " partition, pass merge";
+
+export const updateId = (bucket, key) => `${bucket.path}/${keyId(key)}`;
+
+/** Runs one client's updates of a key in order, and paces those that compete with other clients. */
+export class UpdateQueues {
+  #queues = new Map();
+  #backoffs = new Map(); // the time until which the updates of a contested key back off
+
+  /**
+   * Repeats `attempt`, which returns `{ value }`, or `{ lostRace }` with the error. An update joins
+   * the queues of all its keys at once, so two updates never wait for each other.
+   * @param {string[]} ids
+   */
+  run(ids, retryS, attempt) {
+    const retryMs = 1000 * retryS;
+    const queues = ids.map((id) => this.#queues.get(id) ?? { id });
+    const turns = queues.filter(({ end }) => end).map((queue) => waitForTurn(queue, retryMs));
+    const result = Promise.all(turns).then(async () => {
+      const value = await this.#repeat(ids.join(" "), retryMs, attempt);
+      for (const queue of queues) queue.progressMs = now();
+      return value;
+    });
+    for (const queue of queues) {
+      const end = Promise.allSettled([queue.end, result]).then(() => {
+        if (queue.end === end) this.#queues.delete(queue.id);
+      });
+      queue.end = end;
+      this.#queues.set(queue.id, queue);
+    }
+    return result;
+  }
+
+  async #repeat(id, retryMs, attempt) {
+    const deadlineMs = now() + retryMs;
+    // Let others go first after a contested win, or the nearest clients would always win.
+    let backoffMs = Math.max((this.#backoffs.get(id) ?? 0) - now(), 0);
+    this.#backoffs.delete(id);
+    if (backoffMs) await sleep(Math.random() * Math.min(backoffMs, retryMs / 8));
+    for (let decay = 0.75; ; decay = 1) {
+      const beganMs = now();
+      const { value, lostRace } = await attempt();
+      if (!lostRace) {
+        if (this.#backoffs.size >= BACKOFFS_MAX) this.#backoffs.clear();
+        if (decay * backoffMs >= 10) this.#backoffs.set(id, now() + decay * backoffMs);
+        return value;
+      }
+      const tookMs = now() - beganMs; // slow attempts overlap more
+      backoffMs = Math.min(Math.max(2 * backoffMs, tookMs, 10), Math.max(32 * tookMs, 500));
+      // Backoff alone favours newcomers. It shrinks again with age, so that no update starves.
+      const untilUrgentMs = deadlineMs - retryMs / 2 - now();
+      const pauseMs = Math.random() * Math.min(backoffMs, Math.max(untilUrgentMs / 8, 120));
+      if (now() + pauseMs >= deadlineMs) throw lostRace;
+      await sleep(pauseMs);
+    }
+  }
+}
+
+/** Waits for the earlier updates of a key, unless none of them succeeds for `limitMs`. */
+function waitForTurn(queue, limitMs) {
+  return new Promise((resolve, reject) => {
+    let timer = setTimeout(function expire() {
+      const leftMs = (queue.progressMs ?? -Infinity) + limitMs - now();
+      if (leftMs > 0) timer = setTimeout(expire, leftMs);
+      else reject(new DynamoError("timeout", "an earlier update of the key has exceeded retryS"));
+    }, limitMs);
+    queue.end.then(() => resolve(clearTimeout(timer)));
+  });
+}
+
+/** @param {BucketScope} bucket */
+export function updateKey(bucket, key, change, options) {
+  check(typeof change === "function", "update needs a function that returns the new value");
+  const { merge = bucket.merge, conditional, indexes, ttlS, timeoutS } = options;
+  const path = `${keyPath(bucket, key)}/versions`;
+  const keep = keptBy(options);
+  let expiresMs = Infinity; // the earliest expiry of the value that the previous attempt read
+
+  return bucket.updates.run([updateId(bucket, key)], options.retryS ?? RETRY_S, async () => {
+    const isMerged = merge && !conditional && (await bucket.writer.checkMerge(bucket, timeoutS));
+    const explain = (error) => Promise.reject(isMerged ? error : withMajorityAdvice(error, merge));
+    const askedMs = now();
+    // If `change` decides to write nothing, no condition would reveal a stale read.
+    const reading = isMerged ? options : { sloppyQuorum: false, ...options };
+    const state = await readState(bucket, key, reading).catch(explain);
+    const numbers = [];
+    const found = foundOf(state, merge, numbers);
+    const isDatatype = found.entries.some(datatypeOf);
+    check(!isDatatype, "the key holds a data type; change it with counter, set, map or hll");
+    if (!found.exists && expiresMs <= now()) return {};
+    const value = await change(found.value);
+    if (value === undefined && isUnknown(state)) throw unconfirmedMiss();
+    if (value === undefined) return {};
+
+    const entry = encodeEntry(value, { indexes, numbers, replaced: found.entries.at(-1) });
+    const sloppyCondition = isMerged ? undefined : false;
+    try {
+      await bucket.writer.write(bucket, {
+        kind: "keyed",
+        path,
+        query: writeQuery({ ...options, sloppyCondition, keep: found.exists ? keep : undefined }),
+        headers: isMerged ? {} : unchangedSince(found, state.etag),
+        body: JSON.stringify({ ...entry, context: found.context }),
+        isConditional: true,
+        url: state.url,
+        timeoutS,
+      });
+      return { value };
+    } catch (error) {
+      if (error?.status !== 412 && error?.code !== "too-many-siblings") return explain(error);
+      expiresMs = ttlS === undefined && found.ttlS ? askedMs + 1000 * found.ttlS : Infinity;
+      return { lostRace: error };
+    }
+  });
+}
+
+/** What the node keeps of the replaced value: each attribute that the update does not mention. */
+export function keptBy(options) {
+  const { ttlS, indexes = {} } = options;
+  const cleared = termsByIndex(indexes).filter(([, terms]) => !terms.length);
+  const kept = ttlS === undefined ? ["all"] : ["indexes", "metadata", "links"];
+  return [...kept, ...cleared.map(([name]) => `-indexes.${name.toLowerCase()}`)];
+}
+
+/** @returns {Record<string, string>} */
+function unchangedSince(found, etag) {
+  if (!found.exists) return { "If-None-Match": "*" };
+  check(etag, "the read has no ETag; check that no proxy removes the header");
+  return { "If-Match": etag.replace(/^W\//, "") }; // a proxy that compresses weakens the ETag
+}
+
+/** Replaces the node's advice on conditional writes with the remedy that `update` has. */
+function withMajorityAdvice(error, merge) {
+  if (error?.code !== "quorum-not-met") return error;
+  error.message = error.message.replace(/, or set sloppyCondition=.*/, "");
+  if (!merge) error.message += `\n${NEEDS_MAJORITY}`;
+  return error;
+}
