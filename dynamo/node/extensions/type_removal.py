@@ -10,7 +10,8 @@ No acknowledged write may be lost, or be read under a later definition. No step 
 order events. The versions of a type are ordered as described in `core/buckets/bucket_types.py`.
 
 1. A node that knows a type as closing, removed or re-created stores no live value of it, neither in
-   a copy nor in a hint (`TypeFence`). It still serves reads, and stores tombstones.
+   a copy nor in a hint (`TypeFence`). It still serves reads, and stores tombstones. It refuses
+   a transaction's lock too, so that no write commits that could not be applied.
 2. Every member confirms that it has the closing type on disk, so 1 survives a restart. Joining
    nodes are covered as in an activation (`bucket_types.py`). A node that is down prevents this,
    because it may hold keys.
@@ -40,6 +41,8 @@ from typing import Final
 from dynamo.core.buckets.bucket_types import decode_type, type_fact_name
 from dynamo.core.cluster.facts import TYPE, Fact
 from dynamo.core.cluster.levels import TYPE_REMOVAL_LEVEL, describe_node_problems
+from dynamo.core.datatypes.locks import has_any_lock
+from dynamo.core.encoding.codec import decode_siblings
 from dynamo.core.ids import NodeId, decode_key, type_prefix
 from dynamo.core.objects.dead_keys import is_dead
 from dynamo.core.quorums.quorum import Conflicts
@@ -87,7 +90,9 @@ class TypeFence:
 
     def check_write(self, key: bytes, state: bytes) -> None:
         """Raise `NotReady` if this state of an encoded key must not be stored."""
-        if key.startswith(self._prefixes) and not is_dead(state, self._cluster_ms()):
+        if key.startswith(self._prefixes) and (
+            not is_dead(state, self._cluster_ms()) or has_any_lock(decode_siblings(state))
+        ):
             raise NotReady(
                 f"bucket type {decode_key(key).bucket_type.decode()} is being removed; to keep it,"
                 " run `dynamo bucket-type activate`"

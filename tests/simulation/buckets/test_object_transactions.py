@@ -445,3 +445,42 @@ def test_retry_gets_the_first_success_although_a_checked_key_has_changed():
         assert statuses_of(await N1.transact(*entries, headers=attempt(1))) == [200, 204]
         await N1.transact(put("a", "2", a))
         assert statuses_of(await N2.transact(*entries, headers=attempt(2))) == [200, 204]
+
+
+def test_large_values_are_locked_and_replaced():
+    texts = ["".join(map(str, range(start, start + 150_000))) for start in (0, 1)]
+
+    @story()
+    async def _(_world):
+        await N1.transact(put("a", texts[0]), put("b", texts[0]))
+        a, b = [each["context"] for each in await N2.read("a", "b")]
+        assert statuses_of(await N3.transact(put("a", texts[1], a), check("b", b))) == [204, 200]
+        assert await N1.values("a", "b") == texts[::-1]
+
+
+async def create_type(definition):
+    assert (await N1.ask("PUT", "/admin/bucket-types/made", definition)).status < 300
+    assert (await N1.ask("POST", "/admin/bucket-types/made/activate", {})).status < 300
+
+
+def test_transaction_on_a_closing_type_fails_without_effect():
+    @story()
+    async def _(world):
+        await create_type({"consistent": True})
+        closing = world.node("n1").properties.type_closing_fact(b"made")
+        for node in world.running_nodes():
+            node.view.merge_fact(closing)
+        response = await N1.transact(put("a", "1"), {**put("b", "1"), "type": "made"})
+        assert (response.status, response.headers["x-dynamo-definite"]) == (503, "true")
+        assert await N2.values("a") == [None]
+
+
+def test_record_of_a_removed_type_blocks_nothing():
+    @story()
+    async def _(world):
+        await create_type({"consistent": True})
+        assert statuses_of(await N1.transact({**delete("a"), "type": "made"})) == [404]
+        await asyncio.sleep(0.1)
+        await world.call("n1", lambda node: node.type_remover.remove(b"made"))
+        await asyncio.sleep(15)
+        assert not any(node.lock_resolver.blocked_reasons() for node in world.running_nodes())

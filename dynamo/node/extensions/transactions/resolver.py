@@ -8,7 +8,7 @@ listings converge without any reader, and a record does not keep deleted data on
 import asyncio
 from collections.abc import Mapping, Sequence
 from functools import partial
-from itertools import compress
+from itertools import compress, filterfalse
 from typing import Final
 
 from dynamo.core.buckets.property_settings import SLOTS_PREFIX
@@ -170,7 +170,13 @@ class LockResolver(Part):
             state, has_record = await self._slots.swap(name, SwapSlot(), until_s)
             if has_record:
                 obstacle = "a committed write cannot be applied"
-                writes = {key: unpack_operations(packed) for key, packed in state.writes}
+                registry = self._view.properties
+                removed = set(filterfalse(registry.created_type, registry.closed_types()))
+                writes = {
+                    key: unpack_operations(packed)
+                    for key, packed in state.writes
+                    if key.bucket_type not in removed
+                }
                 await self._steps.release(state.attempt_id, writes, until_s, retries=False)
                 obstacle = "the commit record cannot be removed"
                 emptied = SlotState(state.version, state.attempt_id)
