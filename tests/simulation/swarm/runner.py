@@ -36,7 +36,8 @@ With --only NAME, only the clients of that feature work (`features/table.py`), i
 `--only order` draws the smallest worlds, for the order of commands on a key (`ordering/`), and
 `--only conditions` the same for the keys of consistent buckets (`conditions/`). `--only late`
 delivers client requests after their timeout, and twice (`late/`). `--only transactions` checks
-that commands on several keys are strictly serializable (`transactions/`).
+that commands on several keys are strictly serializable (`transactions/`), and
+`--only object-transactions` the same for `POST /transactions` (`object_transactions/`).
 """
 
 import argparse
@@ -82,6 +83,8 @@ from tests.simulation.swarm.machines import trial as of_machines
 from tests.simulation.swarm.machines.plans import draw as draw_machines
 from tests.simulation.swarm.neighbours import trial as of_neighbours
 from tests.simulation.swarm.neighbours.plans import draw as draw_neighbours
+from tests.simulation.swarm.object_transactions import trial as of_object_transactions
+from tests.simulation.swarm.object_transactions.plans import draw as draw_object_transactions
 from tests.simulation.swarm.onset import trial as of_onset
 from tests.simulation.swarm.onset.plans import draw as draw_onset
 from tests.simulation.swarm.ordering import trial as of_ordering
@@ -109,6 +112,7 @@ WATCHES = "watches"
 CAUSAL = "causal"
 UPDATES = "updates"
 TRANSACTIONS = "transactions"
+OBJECT_TRANSACTIONS = "object-transactions"
 
 SEEDS_BY_KIND = {
     # kind: (first seed, modulus, remainders)
@@ -185,6 +189,8 @@ def _run(seed: int, *, regions: bool, only: str | None, keep_all: bool) -> Resul
         return of_conditions.run_plan(seed, of_conditions.draw(seed), **how)
     if kind == TRANSACTIONS:
         return of_transactions.run_plan(seed, draw_transactions(seed), **how)
+    if kind == OBJECT_TRANSACTIONS:
+        return of_object_transactions.run_plan(seed, draw_object_transactions(seed), **how)
     if kind == WINNERS:
         return slow_races.run_plan(seed, slow_races.draw(seed), keep_all=keep_all)
     if kind == MACHINES:
@@ -321,6 +327,7 @@ def main() -> None:
             CAUSAL,
             UPDATES,
             TRANSACTIONS,
+            OBJECT_TRANSACTIONS,
             *FEATURES,
         ],
         help="the clients of this feature alone",

@@ -15,7 +15,7 @@ from tests.simulation.support.checks import Outcome, Violation
 from tests.simulation.swarm.conditions.consistent_keys import CONSISTENT
 from tests.simulation.swarm.conditions.http_ports import HttpPorts, Reply
 
-RETRY_S, ATTEMPT_S = 25.0, 3.0
+ATTEMPT_S = 3.0
 MISHAPS = ("lost response", "abandoned attempt", "late attempt")
 MISHAPS_MAX = 3
 NO_RESPONSE = Reply(0, {}, b"no response")
@@ -28,6 +28,8 @@ class RetryingPorts:
         tasks: the task group for attempts, which may outlive their write.
     """
 
+    RETRY_S = 25.0
+
     def __init__(self, world, plan, tasks):
         self._world, self._plan, self._tasks = world, plan, tasks
         self._ports, self._rng = HttpPorts(world), world.rng("retries")
@@ -38,7 +40,7 @@ class RetryingPorts:
         if method == "GET" or "/bulk/" in path:
             return await self._ports.ask(node, method, path, headers, body)
         lane = self._idle_lanes.pop() if self._idle_lanes else self._rng.getrandbits(62)
-        key, versions = self._new_key(lane), set()
+        key, replies = self._new_key(lane), []
 
         async def send(node, attempt, delay_s):
             await asyncio.sleep(delay_s)
@@ -50,19 +52,25 @@ class RetryingPorts:
                 f"{method} {path} {body[:8]} {key} attempt {attempt} at {node}:"
                 f" {reply.failure or reply.status}"
             )
-            if f"/{CONSISTENT}/" in path and reply.status < 300 and "etag" in reply.headers:
-                versions.add(reply.headers["etag"])
-                if len(versions) > 1:
-                    self._report("original result", path, f"{key} returned {sorted(versions)}")
+            replies.append(reply)
+            self._compare_results(path, key, replies)
             return reply
 
         reply = await self._retry(send, node)
         if reply.outcome is not Outcome.ACKNOWLEDGED:
-            self._report("known outcome", path, f"{key} ended with {reply.failure}")
-            return NO_RESPONSE
+            return self._give_up(path, key, reply)
         if self._plan.reuses_lanes:
             self._idle_lanes.append(lane)
         return reply
+
+    def _compare_results(self, path, key, replies):
+        versions = {reply.headers.get("etag") for reply in replies if reply.status < 300} - {None}
+        if f"/{CONSISTENT}/" in path and len(versions) > 1:
+            self._report("original result", path, f"{key} returned {sorted(versions)}")
+
+    def _give_up(self, path, key, last_reply):
+        self._report("known outcome", path, f"{key} ended with {last_reply.failure}")
+        return NO_RESPONSE
 
     def _new_key(self, lane):
         """A version 7 UUID whose first half increases, even within one millisecond."""
@@ -72,7 +80,7 @@ class RetryingPorts:
 
     async def _retry(self, send, node):
         now_s, attempt = self._world.loop.time, 1
-        deadline_s = now_s() + RETRY_S
+        deadline_s = now_s() + self.RETRY_S
         while True:
             reply = await self._attempt(send, node, attempt)
             if 0 < reply.status < 500 or now_s() > deadline_s:

@@ -23,15 +23,15 @@ MIXES = (
 )
 """A fault that many kinds of request would hide shows among few."""
 
-SINGLE_KEY_MIX = "set append get transfer"
-"""Below feature level 14, these are either atomic or refused."""
-
 PIPELINE_SETS = 9
 """Enough for a node to run them as one transaction."""
 
 
 class Clients:
     """Each public method sends one request for a group of keys through a node."""
+
+    EARLIER_LEVEL_MIX = ("set", "append", "get", "transfer")
+    """Below feature level 14, these are either atomic or refused."""
 
     def __init__(self, world, plan, listings):
         self._plan = plan

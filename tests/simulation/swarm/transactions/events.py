@@ -78,19 +78,21 @@ class TransactionEvents(ClusterEvents):
         split(world, *sides, self._rng.choice(list(Cut)))
         await self._trial.calm_down(SETTLED_S)
         for side in sides:
-            await self._check_majority(side)
+            await self._check_side(side)
         world.network.heal_all()
 
-    async def _check_majority(self, side):
+    def _keys_with_majority(self, group, side, *, has_majority=True):
+        """Names for which this side of a network partition has, or lacks, most primaries."""
+        node = self._world.node(side[0])
+        for name in map("key{}".format, range(100)):
+            reachable = set(primaries(node, group.key(name))).intersection(side)
+            if (len(reachable) >= 2) is has_majority:
+                yield name
+
+    async def _check_side(self, side):
         """Use new keys, since a lock may refer to a slot on the other side."""
         group = self._trial.new_group([])
-        node = self._world.node(side[0])
-        reachable = (
-            name
-            for name in map("key{}".format, range(100))
-            if len(set(primaries(node, group.key(name))).intersection(side)) >= 2
-        )
-        group.strings += itertools.islice(reachable, 3)
+        group.strings += itertools.islice(self._keys_with_majority(group, side), 3)
         for name in side if group.strings else ():
             call = await self._trial.clients.transfer(group, name)
             group.counts["transactions in a network partition"] += 1
@@ -113,7 +115,7 @@ class TransactionEvents(ClusterEvents):
         await trial.send_requests(6)
         await trial.calm_down(SETTLED_S)
         group = trial.group
-        commands = [*map(group.read_command, group.names), ("DEL", *group.names)]
+        commands = [*map(group.read_command, group.names), *group.deletions()]
         calls = [await group.command(self._any_node(), *command) for command in commands]
         for call in calls:
             if not call.is_acknowledged:

@@ -65,6 +65,10 @@ class KeyGroup:
             return ("GET", name)
         return ("LRANGE", name, "0", "-1") if self.collection_type == "list" else ("SMEMBERS", name)
 
+    def deletions(self):
+        """Commands that delete all keys, even while the disks are full."""
+        return [("DEL", *self.names)]
+
     def connect(self, node):
         return RedisConnection(self.world, node)
 
@@ -134,14 +138,16 @@ class KeyGroup:
         """Apply the invariants of `history.py`."""
         for text in traces_of_failures(self.history, [call.replies for call in self.history]):
             self.report("no trace", text)
-        history = [part for call in self.history for part in self._atomic_parts(call)]
         try:
-            if calls := unexplained_calls(history, error_s, evicts_from_s):
+            if calls := unexplained_calls(self._calls_to_order(), error_s, evicts_from_s):
                 lines = ["no order explains the last of these calls", *map(str, calls)]
                 self.report("serializable", "\n    ".join(lines))
             self.counts["transaction histories judged"] += 1
         except SearchTooLong:
             self.counts["transaction histories without a verdict"] += 1
+
+    def _calls_to_order(self):
+        return [part for call in self.history for part in self._atomic_parts(call)]
 
     def _atomic_parts(self, call):
         """If a full disk has no room for its locks, a DEL deletes its keys one by one."""

@@ -1,13 +1,20 @@
-"""A sequential model of the Redis commands that the transaction swarm sends.
+"""A sequential model of the commands that the transaction swarms send.
 
 A string is a `str`, a list a `tuple`, and a set a `frozenset`. Clients use each key for one type.
+IF and TOUCH are not Redis commands. They model the conditions and touches of HTTP requests.
 """
 
 from typing import NamedTuple
 
 NO_SUCH_KEY = "ERR no such key"
 APPEND_SCRIPT = "redis.call('APPEND', KEYS[1], ARGV[1]) return redis.call('GET', KEYS[1])"
-READS = frozenset({"GET", "MGET", "EXISTS", "LRANGE", "SMEMBERS"})
+READS = frozenset({"GET", "MGET", "EXISTS", "LRANGE", "SMEMBERS", "IF"})
+
+ABSENT = "absent"
+"""The version of a key without a value. Any other version is the number in a value's token."""
+
+MISMATCH = "mismatch"
+"""The reply to an IF that does not hold."""
 
 
 class Entry(NamedTuple):
@@ -41,10 +48,13 @@ class Database:
         self.changed = set()
         self.popped = popped
         self._span_s = span_s
+        self._has_mismatch = False
 
     def run(self, command):
-        """Apply a command, and return its reply."""
+        """Apply a command, and return its reply. After a mismatch, only IF is still run."""
         name, *arguments = command
+        if self._has_mismatch and name != "IF":
+            return None
         return getattr(self, f"_{name.lower()}")(*arguments)
 
     def _value(self, key, default=None):
@@ -64,6 +74,21 @@ class Database:
         began_s, ended_s = self._span_s
         return began_s + int(ttl_ms) / 1000, ended_s + int(ttl_ms) / 1000
 
+    def _if(self, key, version):
+        """Return the key's value if it has this version."""
+        value = self._value(key)
+        if version == ABSENT if value is None else value.startswith(f"<{version}>"):
+            return value
+        self._has_mismatch = True
+        return MISMATCH
+
+    def _touch(self, key, ttl_ms):
+        """Replace the expiry. A TTL of 0 removes it."""
+        if key not in self.entries:
+            return 0
+        self._store(key, Entry(self._value(key), self._expiry_s(ttl_ms) if int(ttl_ms) else None))
+        return 1
+
     def _get(self, key):
         return self._value(key)
 
@@ -76,7 +101,10 @@ class Database:
     def _set(self, key, value, option=None, ttl_ms=None):
         if option == "NX" and key in self.entries:
             return None
-        self._store(key, Entry(value, ttl_ms and self._expiry_s(ttl_ms)))
+        if option == "KEEPTTL":
+            self._modify(key, value)
+        else:
+            self._store(key, Entry(value, ttl_ms and self._expiry_s(ttl_ms)))
         return "OK"
 
     def _mset(self, *pairs):

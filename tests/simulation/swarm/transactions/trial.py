@@ -25,7 +25,7 @@ from tests.simulation.support.service import SETTLED_S
 from tests.simulation.support.upgrades import at_previous_level, levels, upgrade
 from tests.simulation.swarm.cluster.trial import BAD_DISK_ERRORS, Result
 from tests.simulation.swarm.ordering.messages import FaultyMessages
-from tests.simulation.swarm.transactions.clients import SINGLE_KEY_MIX, Clients
+from tests.simulation.swarm.transactions.clients import Clients
 from tests.simulation.swarm.transactions.events import TransactionEvents
 from tests.simulation.swarm.transactions.groups import WATCH_FAILED, KeyGroup
 from tests.simulation.swarm.transactions.history import has_rival
@@ -37,8 +37,9 @@ IN_FLIGHT_MAX = 8
 """More concurrent requests would make the search for an order too long."""
 
 
-def run_plan(seed, plan, *, keep_all=False, read_s=None):
+def run_plan(seed, plan, *, keep_all=False, read_s=None, trial_class=None):
     """Run the world of a plan, as `cluster.trial.run_plan`."""
+    trial_class = trial_class or TransactionTrial
     messages = FaultyMessages()
     stalls = StepStalls(plan.stalled)
     options = replace(plan.options, keep_all=keep_all, read_s=read_s)
@@ -47,7 +48,7 @@ def run_plan(seed, plan, *, keep_all=False, read_s=None):
         return in_world(
             seed,
             options,
-            lambda world: TransactionTrial(world, plan, messages, stalls).run(),
+            lambda world: trial_class(world, plan, messages, stalls).run(),
             excused=excused,
         )
 
@@ -197,7 +198,7 @@ class TransactionTrial:
                 return
             self._replace_group()
         self.node = machine.name
-        mix = self._mix if machine.node.view.level == LEVEL_MAX else SINGLE_KEY_MIX.split()
+        mix = self._mix if machine.node.view.level == LEVEL_MAX else self.clients.EARLIER_LEVEL_MIX
         request = getattr(self.clients, self._rng.choice(mix))
         self._requests.add(task := self._tasks.create_task(request(self.group, self.node)))
         task.add_done_callback(self._requests.discard)
@@ -218,6 +219,9 @@ class TransactionTrial:
             if not call.is_acknowledged:
                 group.report("unlocked", str(call))
 
+    async def _check_recovered(self, group):
+        await self.check_unlocked(group, self._rng.choice(self.world.names))
+
     async def _judge(self):
         world, plan = self.world, self.plan
         self._events.align_clocks()
@@ -226,7 +230,7 @@ class TransactionTrial:
         await asyncio.sleep(0 if plan.is_calm else SETTLED_S)
         for group in self.groups:
             if group.names:
-                await self.check_unlocked(group, self._rng.choice(world.names))
+                await self._check_recovered(group)
         keys = [group.key(name) for group in self.groups for name in group.names]
         await until(lambda: not convergence_problems(world, keys), within_s=120, every_s=0.25)
         await self.listings.judge()
