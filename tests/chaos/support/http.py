@@ -67,6 +67,14 @@ class HttpClient:
     async def increment(self, node, counter, amount):
         return await self.request("POST", node, counter, json={"increment": amount})
 
+    async def put_together(self, node, values, contexts):
+        """Write several keys in one transaction, each on the condition of its context."""
+        entries = []
+        for key, value in values.items():
+            names = dict(zip(("type", "bucket", "key"), key.split("/")[2::2], strict=True))
+            entries.append({**names, "value": value, "context": contexts[key]})
+        return await self.request("POST", node, "/transactions", json={"keys": entries})
+
     async def put_many(self, node, bucket, keys, value):
         """Write the keys in one bulk request, and return their statuses."""
         items = [{"key": key, "value": value} for key in keys]
