@@ -1,9 +1,9 @@
 """The JavaScript module in Node.js. `tests/console/test_javascript_module.py` uses a browser."""
 
 import json
+import random
 import re
 import subprocess
-from pathlib import Path
 from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
@@ -13,9 +13,14 @@ from dynamo import JSON
 from dynamo.http.javascript_bundle import bundled_client
 from tests.applications.running import ROOT, passes
 
-SCENARIOS = Path(__file__).with_name("javascript_scenarios.mjs")
+SCENARIOS = ROOT / "tests/javascript/scenarios.mjs"
+CODEC = ROOT / "tests/javascript/codec.mjs"
 MODULE = ROOT / "dynamo/http/javascript/dynamo.js"
 MANUAL = (ROOT / "docs/http/javascript.md").read_text()
+
+
+def run_in(directory, *command):
+    return subprocess.check_output(command, cwd=directory, text=True, timeout=120)
 
 
 @pytest.mark.parametrize("name", re.findall(r"^  async (\w+)\(\) \{", SCENARIOS.read_text(), re.M))
@@ -24,6 +29,8 @@ def test_scenario(name):
         with simulation.sync_client("n1") as client:
             client.ensure_bucket_type("consistent", {"consistent": True})
             client.ensure_bucket_type("cache", {"allow_mult": False})
+            for datatype in ("counter", "set", "map"):
+                client.ensure_bucket_type(f"{datatype}s", {"datatype": datatype})
         command = ["node", SCENARIOS, name, ",".join(map(simulation.url, simulation.nodes))]
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
         with subprocess.Popen(command, text=True, **pipes) as node:
@@ -55,6 +62,46 @@ def test_consistent_bucket_counts_each_click_once(faults, clicks):
             assert client.bucket("clicks", bucket_type="app", codec=JSON).get("a/b").value == clicks
 
     assert passes(test, faults, real_ports=True).has_begun_all_faults
+
+
+@pytest.mark.parametrize("name", re.findall(r"^  (\w+_\w+)\(\) \{", CODEC.read_text(), re.M))
+def test_codec_property(name):
+    seed = str(random.getrandbits(32))
+    subprocess.run(["node", CODEC, name, seed, "1000"], check=True, timeout=120)
+
+
+def test_importing_the_module_does_nothing(tmp_path):
+    """Cloudflare Workers forbid these calls outside a request."""
+    (tmp_path / "dynamo.mjs").write_text(bundled_client())
+    program = """
+        const forbidden = () => { throw new Error("called during the import"); };
+        crypto.getRandomValues = crypto.randomUUID = Math.random = forbidden;
+        globalThis.fetch = globalThis.setTimeout = globalThis.setInterval = forbidden;
+        const module = await import("./dynamo.mjs");
+        new module.Client("http://127.0.0.1:1").bucket("b");
+        console.log(Object.keys(module).join(" "));"""
+    exported = run_in(tmp_path, "node", "--input-type=module", "--eval", program)
+    declarations = MODULE.with_suffix(".d.ts").read_text()
+    assert exported.split() == sorted(re.findall(r"export (?:class|const) (\w+)", declarations))
+
+
+def test_package_works_outside_the_checkout(tmp_path):
+    (tmp_path / "package.json").write_text("{}")
+    offline = ("--offline", "--no-audit", "--no-fund", f"--cache={tmp_path / 'cache'}")
+    run_in(tmp_path, "npm", "install", "--install-links", *offline, ROOT)  # packs and copies it
+    package = tmp_path / "node_modules/dynamo-kv"
+    assert not package.is_symlink()
+    assert (package / json.loads((package / "package.json").read_text())["types"]).is_file()
+
+    def test(simulation):
+        program = f"""
+            import {{ Client }} from "dynamo-kv";
+            const bucket = new Client("{simulation.url("n1")}").bucket("b");
+            await bucket.put("k", "installed");
+            console.log((await bucket.get("k")).value);"""
+        assert run_in(tmp_path, "node", "--input-type=module", "--eval", program) == "installed\n"
+
+    passes(test, real_ports=True)
 
 
 def test_any_page_may_import_and_revalidate_the_module():

@@ -58,11 +58,12 @@ class NodeForwarder:
             if key in (".", ".."):
                 raise SettingError(f"the key {key!r} cannot be part of a URL; choose another key")
             path += f"/keys/{quote(key, safe='')}"
-        endpoint = request.match_info["endpoint"]
+        if endpoint := request.match_info.get("endpoint"):
+            path += f"/{endpoint}"
         try:
             async with self._session.request(
                 request.method,
-                f"{self._cluster.url(node)}{path}/{endpoint}",
+                f"{self._cluster.url(node)}{path}",
                 params=request.query,
                 headers=_forwarded(request.headers),
                 data=await request.read() or None,

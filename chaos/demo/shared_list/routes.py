@@ -62,6 +62,7 @@ def add_shared_list(app: web.Application, cluster: ClusterControl) -> None:
             web.get(example + "/dynamo.js", serve_module),
             web.get(bucket + "/{endpoint:watch|retries}", forwarder.forward, allow_head=False),
             web.get(item + "/{endpoint:versions}", forwarder.forward, allow_head=False),
+            web.post(item, forwarder.forward),
             web.post(item + "/{endpoint:versions|delete}", forwarder.forward),
         ]
     )

@@ -11,6 +11,7 @@ import { check } from "./errors.js";
  * @property {string} text
  * @property {object} holder The object or array that contains it.
  * @property {number | undefined} length The length that its array had.
+ * @property {string | undefined} neighbours The simple values of its object, to recognize a copy.
  * @property {string | number} key Its name or index in `holder`.
  * @property {string} path The names and indexes from the root.
  * @property {string} field The path without indexes, which stays the same if items move.
@@ -24,17 +25,32 @@ export function numberText(number) {
   return Math.abs(number) > Number.MAX_SAFE_INTEGER ? number.toExponential() : String(number);
 }
 
-/** @returns {Occurrence} */
-export function occurrenceAt(path, holder, text) {
-  const field = path.map((step) => (typeof step === "number" ? 0 : step));
-  return {
-    text,
-    holder,
-    length: Array.isArray(holder) ? holder.length : undefined,
-    key: path.at(-1),
-    path: JSON.stringify(path),
-    field: JSON.stringify(field),
+/** Returns a function that describes the numbers of one document. */
+export function occurrenceFactory() {
+  const neighboursByHolder = new Map();
+  /** @returns {Occurrence} */
+  return (path, holder, text) => {
+    const isInArray = Array.isArray(holder);
+    if (!isInArray && !neighboursByHolder.has(holder)) {
+      const scalars = Object.values(holder).filter((item) => Object(item) !== item);
+      const asParsed = (item) => String(typeof item === "bigint" ? Number(item) : item);
+      neighboursByHolder.set(holder, scalars.map(asParsed).join());
+    }
+    return {
+      text,
+      holder,
+      length: isInArray ? holder.length : undefined,
+      neighbours: neighboursByHolder.get(holder),
+      key: path.at(-1),
+      path: JSON.stringify(path),
+      field: JSON.stringify(path.map((step) => (typeof step === "number" ? 0 : step))),
+    };
   };
+}
+
+/** The numbers that need protection, for a write to another key, where their paths mean nothing. */
+export function movableNumbers(occurrences) {
+  return [...byDouble(occurrences).values()].flat().map((one) => ({ ...one, path: "", field: "" }));
 }
 
 /**
@@ -91,7 +107,12 @@ function pairWithinField(sources, targets, pair) {
   const byPath = new Map(sources.map((source) => [source.path, source]));
   const targetPaths = new Set(targets.map(({ path }) => path));
   const moved = [...byPath.values()].filter(({ path }) => !targetPaths.has(path));
-  if (moved.length || targets.length > byPath.size) checkUnambiguous(sources);
+  const known = new Set(sources.map(({ neighbours }) => neighbours));
+  const isReordered = ({ path, neighbours }) =>
+    known.has(neighbours) && byPath.get(path)?.neighbours !== neighbours;
+  if (moved.length || targets.length > byPath.size || targets.some(isReordered)) {
+    checkUnambiguous(sources);
+  }
   let movedCount = 0;
   for (const target of targets) {
     const source = byPath.get(target.path) ?? moved[movedCount++];

@@ -1,7 +1,7 @@
 // JSON without silent losses: a value is read back as it was written, or it is refused.
 
 import { tagOf } from "./bytes.js";
-import { byDouble, numberText, occurrenceAt, restoreDigits } from "./digits.js";
+import { byDouble, numberText, occurrenceFactory, restoreDigits } from "./digits.js";
 import { check } from "./errors.js";
 
 /** @import { Occurrence } from "./digits.js" */
@@ -13,6 +13,7 @@ const UNUSUAL_NUMBER = /[\d.]{16}|\d[eE][+-]?\d+\s*(?:[,\]}]|$)|\.\d*0(?!\d)|0\.
 // A use of a private field, also as TypeScript, Babel and esbuild compile it for older engines.
 const PRIVATE_FIELD =
   /\bthis\.#[\p{ID_Continue}$]+(?![\p{ID_Continue}$(])|_classPrivateField|__privateGet/u;
+const COLLECTIONS = ["Array", "Map", "Set"]; // a `toJSON` that was added to them is ignored
 const BOXED = ["String", "Number", "Boolean", "BigInt"];
 
 const hasPrivateFieldsByClass = new WeakMap();
@@ -30,6 +31,7 @@ export function parse(text, numbers = []) {
     text.replace(TOKENS, (token) => (token[0] === '"' ? token : `"${token}"`)),
   );
   const path = [];
+  const occurrenceAt = occurrenceFactory();
   function visit(item, source, holder) {
     if (typeof item === "number") {
       if (!Number.isSafeInteger(item) && /^-?\d+$/.test(source)) return BigInt(source);
@@ -57,6 +59,7 @@ export function stringify(value, numbers = []) {
   const written = new Map();
   const parts = [];
   const path = [];
+  const occurrenceAt = occurrenceFactory();
 
   function refuse(problem) {
     const place = path.slice(0, 20).map((step) => `[${JSON.stringify(step)}]`);
@@ -121,7 +124,7 @@ function convert(object, refuse) {
     refuse(`${tag} is not JSON; store bytes as a Uint8Array under their own key, or as Base64`);
   }
   let converted = object;
-  if (typeof object.toJSON === "function" && tag !== "Array") {
+  if (typeof object.toJSON === "function" && !COLLECTIONS.includes(tag)) {
     converted = object.toJSON("");
     if (converted === null || converted === undefined) refuse(`the ${classOf(object)} is invalid`);
     if (typeof converted !== "object") return converted;

@@ -9,6 +9,8 @@ import { changeQuery, readQuery } from "./options.js";
 
 /** @import { BucketScope } from "./client.js" */
 
+const BARE_CHARS_MAX = 2 ** 20; // so that the value is within the 4 MiB that a read can return
+
 export const keyPath = (bucket, key) => `${bucket.path}/keys/${segment(key)}`;
 
 /**
@@ -44,20 +46,33 @@ export async function getKey(bucket, key, options) {
 /** @param {BucketScope} bucket */
 export async function putKey(bucket, key, value, options) {
   const { context, ifNoneMatch, indexes, timeoutS } = options;
-  const path = `${keyPath(bucket, key)}/versions`;
   const entry = encodeEntry(value, { indexes, numbers: numbersOf(value) });
+  const request = putRequest(keyPath(bucket, key), entry, options);
   const query = changeQuery(options);
   if (context && bucket.merge && !ifNoneMatch) await bucket.writer.checkMerge(bucket, timeoutS);
-  await bucket.writer.write(bucket, {
-    kind: "keyed",
-    path,
-    query,
+  const isConditional = Boolean(ifNoneMatch || query.keep);
+  await bucket.writer.write(bucket, { kind: "keyed", ...request, query, isConditional, timeoutS });
+}
+
+/**
+ * `/versions` accepts any entry, but sends the key's values back. The usual put avoids that cost.
+ * @returns {{ path: string, headers: Record<string, string>, body: string }}
+ */
+function putRequest(path, entry, options) {
+  const { context, ifNoneMatch } = options;
+  if (entry.value?.length <= BARE_CHARS_MAX && !entry.indexes && !ifNoneMatch) {
+    const headers = { "Content-Type": entry.content_type, ...contextHeader(context) };
+    return { path, headers, body: entry.value };
+  }
+  return {
+    path: `${path}/versions`,
     headers: ifNoneMatch ? { "If-None-Match": "*" } : {},
     body: JSON.stringify({ ...entry, context }),
-    isConditional: Boolean(ifNoneMatch || query.keep),
-    timeoutS,
-  });
+  };
 }
+
+/** @returns {Record<string, string>} */
+const contextHeader = (context) => (context ? { "X-Riak-Vclock": context } : {});
 
 /** @param {BucketScope} bucket */
 export async function deleteKey(bucket, key, options) {
@@ -65,7 +80,7 @@ export async function deleteKey(bucket, key, options) {
     kind: "keyed",
     path: `${keyPath(bucket, key)}/delete`,
     query: changeQuery(options),
-    headers: options.context ? { "X-Riak-Vclock": options.context } : {},
+    headers: contextHeader(options.context),
     timeoutS: options.timeoutS,
   });
   return hadValue(resultOfReply(reply));

@@ -5,6 +5,7 @@
 // therefore held back until a transaction of checks has shown that its arguments were one state.
 
 import { getMany } from "./bulk.js";
+import { movableNumbers } from "./digits.js";
 import { encodeEntry } from "./entries.js";
 import { BulkError, check, isNodeFailure } from "./errors.js";
 import { foundOf } from "./found.js";
@@ -110,6 +111,8 @@ async function readAll(targets, timeoutS) {
 /** Calls `change`. Returns an entry for each key, and the keys' values afterwards. */
 async function planChanges(reads, change) {
   const drafts = reads.map((read) => new Draft(read));
+  const foreign = drafts.flatMap(({ numbers }) => movableNumbers(numbers));
+  for (const draft of drafts) draft.foreignNumbers = foreign;
   const results = await change(...drafts.map(({ value }) => value));
   check(
     results === undefined || (Array.isArray(results) && results.length === drafts.length),
@@ -122,6 +125,7 @@ async function planChanges(reads, change) {
 /** One key's value during an attempt. */
 class Draft {
   numbers = [];
+  foreignNumbers = []; // those of all keys, since the function may move a value to another key
 
   constructor({ exists, entries }) {
     this.exists = exists;
@@ -131,7 +135,8 @@ class Draft {
   }
 
   encode(value, indexes) {
-    return encodeEntry(value, { indexes, numbers: this.numbers, replaced: this.replaced });
+    const numbers = [...this.numbers, ...this.foreignNumbers];
+    return encodeEntry(value, { indexes, numbers, replaced: this.replaced });
   }
 
   isStored(entry) {

@@ -102,7 +102,10 @@ export class Transport {
         headers: { ...this.#login, ...request.headers },
         credentials: "omit", // so that a 401 opens no login dialog
         cache: "no-store",
-        redirect: "manual", // following one can turn a write into a read, which would succeed
+        // Following a redirect can turn a write into a read, which would succeed. Node.js copies
+        // each request, unless it has no window and rejects redirects.
+        redirect: isNodeJs() ? "error" : "manual",
+        window: null,
         signal: limit.signal,
       });
       clearTimeout(patienceTimer);
@@ -129,8 +132,7 @@ export class Transport {
     const { isWrite, isStream } = request;
     const { status, headers } = response;
     if (response.type === "opaqueredirect" || (status >= 300 && status < 400)) {
-      const message = `${url} responded with a redirect; use the URL of a node or of its proxy`;
-      throw new DynamoError("unreachable", message);
+      throw redirectError(url);
     }
     this.respondedAtMs.set(url, now());
     const clock = isWrite && headers.get("X-Dynamo-Clock");
@@ -151,6 +153,8 @@ export class Transport {
   }
 }
 
+const isNodeJs = () => Boolean(globalThis["process"]?.versions?.undici);
+
 function isNodeUrl(url) {
   try {
     return /^https?:\/\/[^@?#]+$/.test(url) && Boolean(new URL(url));
@@ -168,7 +172,14 @@ function isNetworkFailure(error) {
   );
 }
 
+/** Nodes do not redirect these requests, so none has received it. */
+function redirectError(url) {
+  const message = `${url} responded with a redirect; use the URL of a node or of its proxy`;
+  return new DynamoError("unreachable", message);
+}
+
 function connectionError(url, cause, isTimeout, isWrite) {
+  if (cause?.cause?.message === "unexpected redirect") return redirectError(url);
   const definite = !isWrite || UNSENT_CODES.includes(cause?.cause?.code ?? cause?.code);
   if (isTimeout) return new DynamoError("timeout", `${url} did not respond in time`, { definite });
   const hint = globalThis.location ? "; is it up, and is this page in its http_origins?" : "";

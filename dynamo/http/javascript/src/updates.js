@@ -94,7 +94,7 @@ export function updateKey(bucket, key, change, options) {
   let expiresMs = Infinity; // the earliest expiry of the value that the previous attempt read
 
   return bucket.updates.run([updateId(bucket, key)], options.retryS ?? RETRY_S, async () => {
-    const isMerged = merge && !conditional && (await bucket.writer.checkMerge(bucket, timeoutS));
+    const isMerged = merge && !conditional && (await bucket.writer.keepsSiblings(bucket, timeoutS));
     const explain = (error) => Promise.reject(isMerged ? error : withMajorityAdvice(error, merge));
     const askedMs = now();
     // If `change` decides to write nothing, no condition would reveal a stale read.

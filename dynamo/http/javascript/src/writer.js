@@ -61,13 +61,18 @@ export class Writer {
     return cached && now() < cached.expiresMs ? cached.policy : this.#lookUp(bucket, timeoutS);
   }
 
-  /** Whether the bucket keeps the siblings that `merge` needs. Refuses a `merge` without effect. */
-  async checkMerge(bucket, timeoutS) {
+  async keepsSiblings(bucket, timeoutS) {
     const { consistent, conflict_policy: policy } = await this.policyOf(bucket, timeoutS);
-    const keepsSiblings = !consistent && (policy === "causal" || policy === "siblings");
-    const message = "merge would never be called, since the bucket keeps no siblings; remove it";
-    check(keepsSiblings || consistent || !policy, message);
-    return keepsSiblings;
+    return !consistent && (policy === "causal" || policy === "siblings");
+  }
+
+  /** Refuses a write that relies on `merge`, if it would silently replace a concurrent one. */
+  async checkMerge(bucket, timeoutS) {
+    const { consistent } = await this.policyOf(bucket, timeoutS);
+    check(
+      consistent || (await this.keepsSiblings(bucket, timeoutS)),
+      "merge would never be called, since the bucket keeps no siblings; use update, or remove merge",
+    );
   }
 
   /** Concurrent writes share a lookup, unless they have their own time limit. */

@@ -6,7 +6,7 @@ import { createServer } from "node:http";
 import { createInterface } from "node:readline";
 import { setTimeout as sleep } from "node:timers/promises";
 
-import { Client } from "../../dynamo/http/javascript/dynamo.js";
+import { Client, DELETE, Increment, Members, Write } from "../../dynamo/http/javascript/dynamo.js";
 
 const urls = process.argv[3].split(",");
 const [n1, n2, n3] = urls;
@@ -340,6 +340,247 @@ const scenarios = {
     await assert.rejects(bucket.update("k", increment), refusal);
     await new Client([moved, n1]).bucket("b").update("k", increment);
     assert.equal((await raw("k")).values[0].value, "1");
+  },
+
+  async write_is_one_request() {
+    const requests = [];
+    const url = await proxy(({ method, url }) => void requests.push(`${method} ${url}`));
+    const client = new Client(url);
+    const bucket = client.bucket("b");
+    await bucket.put("k", 1);
+    await bucket.put("k", 2, { indexes: { a_bin: "a" } });
+    await bucket.touch("k", { ttlS: 60 });
+    await bucket.update("k", increment);
+    await bucket.delete("k");
+    await client.bucket("b", { type: "sets" }).set("k").add("a");
+    const methods = requests.splice(0).map((request) => request.split(" ")[0]);
+    assert.deepEqual(methods, ["POST", "POST", "POST", "GET", "POST", "POST", "POST"]);
+
+    const consistent = new Client([url, n2]).bucket("b", { type: "consistent" });
+    for (const key of KEYS) await consistent.put(key, 1);
+    assert.equal(requests.length, KEYS.length + 1);
+  },
+
+  async first_write_corrects_a_wrong_clock() {
+    const { now } = Date;
+    for (const skewS of [-1e9, -3600, -45, -5, 45, 3600]) {
+      Date.now = () => now() + 1000 * skewS;
+      await new Client(n1).bucket("b").put(`put${skewS}`, 1);
+      await new Client(n1).bucket("b").update(`update${skewS}`, increment);
+      const counter = new Client(n1).bucket("b", { type: "counters" }).counter(`${skewS}`);
+      assert.equal(await counter.increment(), 1);
+      for (const call of ["put", "update"]) {
+        assert.equal((await raw(`${call}${skewS}`)).values.length, 1);
+      }
+    }
+  },
+
+  async objects_work_behind_proxies() {
+    const wrap = (item) =>
+      Object(item) === item && /Object|Array/.test(Object.prototype.toString.call(item))
+        ? new Proxy(item, { get: (...access) => wrap(Reflect.get(...access)) })
+        : item;
+    const client = wrap(new Client(urls));
+    const bucket = wrap(client.bucket("b", { type: "consistent" }));
+    await bucket.put("k", wrap({ items: ["milk"] }));
+    const found = wrap(await bucket.get("k"));
+    found.value.items.push("tea");
+    await bucket.put("k", found.value, wrap({ context: found.context }));
+    await client.update(wrap([[bucket, "k"]]), (cart) => [wrap({ ...cart, paid: true })]);
+    const plain = await bucket.get("k");
+    assert.deepEqual(plain.value, { items: ["milk", "tea"], paid: true });
+    assert.deepEqual(structuredClone(plain), plain);
+    const set = wrap(client.bucket("b", { type: "sets" }).set("k"));
+    await set.add(wrap(["a"]));
+    assert.deepEqual((await set.get()).value, ["a"]);
+  },
+
+  async foreign_exception_passes_through() {
+    const bucket = new Client(urls).bucket("b");
+    await bucket.put("k", 1);
+    const thrown = Object.assign(new Error("Dynamic server usage"), { digest: "DYNAMIC" });
+    globalThis.fetch = () => Promise.reject(thrown);
+    for (const call of [
+      () => bucket.get("k"),
+      () => bucket.put("k", 1),
+      () => bucket.update("k", increment),
+      () => bucket.getMany(["k"]),
+      () => bucket.deleteMany(["k"]),
+      () => bucket.counter("k").get(),
+      () => bucket.range().next(),
+      () => bucket.watch({ prefix: "" }).next(),
+    ]) {
+      await assert.rejects(call, (error) => error === thrown);
+    }
+  },
+
+  async cart_keeps_the_changes_of_both_sides() {
+    const [left, right] = [n1, n3].map((url) => new Client(url).bucket("b", { type: "sets" }));
+    for (const key of KEYS) await left.set(key).add(["milk", "tea", "jam"], { w: "all" });
+    await simulation("split", ...SIDES);
+    const expected = {};
+    async function edit(cart, added, removed) {
+      const { exists } = await cart.get({ allowPartial: true });
+      if (exists) await cart.remove(removed);
+      else await assert.rejects(cart.remove(removed), { code: "quorum-not-met", definite: true });
+      await cart.add(added);
+      return exists ? [added] : [added, removed];
+    }
+    for (const key of KEYS) {
+      const kept = [edit(left.set(key), "left", "milk"), edit(right.set(key), "right", "tea")];
+      expected[key] = union([["jam"], ...(await Promise.all(kept))]);
+    }
+    assert.ok(Object.values(expected).some((cart) => cart.length === 3));
+    await simulation("recover");
+    await follow(left, { prefix: "" }).shows(expected);
+  },
+
+  async data_types_are_decoded_in_every_read() {
+    const client = new Client(urls);
+    const many = Array.from({ length: 2500 }, (_, number) => `m${1000 + number}`);
+    const changes = {
+      n: new Increment(2n ** 60n),
+      tags: new Members({ add: "a" }),
+      in: { b: true },
+    };
+    for (const [type, write, expected] of [
+      ["counters", (bucket) => bucket.counter("k").increment(2n ** 60n), 2n ** 60n],
+      ["sets", (bucket) => bucket.set("k").add(many), many],
+      [
+        "maps",
+        (bucket) => bucket.map("k").update(changes),
+        { n: 2n ** 60n, tags: ["a"], in: { b: true } },
+      ],
+    ]) {
+      const bucket = client.bucket("b", { type });
+      const watch = follow(bucket, { keys: ["k"] });
+      await write(bucket);
+      await watch.shows({ k: expected });
+      assert.deepEqual((await bucket.get("k")).value, expected);
+      assert.deepEqual((await bucket.getMany(["k"]))[0].value, expected);
+      assert.deepEqual((await bucket.range().next()).value[1].value, expected);
+      await assert.rejects(bucket.update("k", increment), /data type/);
+    }
+    const counters = client.bucket("b", { type: "counters" });
+    const watch = follow(counters, { keys: ["small"] });
+    for (const small of [1, 2, 3]) {
+      await counters.counter("small").increment();
+      await watch.shows({ small });
+    }
+  },
+
+  async bulk_calls_span_pages_and_report_each_key() {
+    const bucket = new Client(urls).bucket("b");
+    const keys = Array.from({ length: 1100 }, (_, number) => `k${number}`);
+    const large = ["a", "b", "c"].map((key) => [key, key.repeat(1_500_000)]);
+    const writes = [...keys.map((key) => [key, key]), ["k0", "again"], ["bad", NaN], ...large];
+    const error = await bucket.putMany(writes).catch((error) => error);
+    assert.deepEqual([[...error.errors.keys()], error.definite], [[1101], false]);
+    const found = await bucket.getMany([...keys, "bad", "a", "b", "c"]);
+    const expected = ["again", ...keys.slice(1), undefined, ...large.map(([, value]) => value)];
+    assert.ok(found.every(({ value }, index) => value === expected[index]));
+    assert.deepEqual(await bucket.deleteMany(["k1", "bad"]), [true, false]);
+  },
+
+  async transfers_keep_the_total() {
+    const names = KEYS.slice(0, 3);
+    const accountsOf = (client) => client.bucket("b", { type: "consistent" });
+    const keysOf = (client, ...keys) => keys.map((key) => [accountsOf(client), key]);
+    const clients = [n1, n2, n3].map((url) => new Client(url));
+    await accountsOf(clients[0]).putMany(names.map((name) => [name, 100]));
+    const transfer = (client, index) =>
+      client.update(keysOf(client, names[index % 3], names[(index + 1) % 3]), (source, target) => [
+        source - index,
+        target + index,
+      ]);
+    const audit = (client) =>
+      client.update(keysOf(client, ...names), (a, b, c) => assert.equal(a + b + c, 300));
+    await Promise.all(
+      clients.flatMap((client) =>
+        [1, 2, 3].flatMap((index) => [transfer(client, index), audit(client)]),
+      ),
+    );
+    const balances = await clients[0].update(keysOf(clients[0], ...names), (...all) => all);
+    assert.deepEqual(balances, [97, 106, 97]);
+  },
+
+  async transaction_applies_each_kind_of_result() {
+    const client = new Client(urls);
+    const bucket = client.bucket("b", { type: "consistent" });
+    const keys = ["kept", "moved", "new", "same", "missing"].map((key) => [bucket, key]);
+    await bucket.put("kept", { n: 1 }, { ttlS: 900, indexes: { a_bin: "a" } });
+    const price = '{"price":1.000000000000000001}';
+    const headers = { "Content-Type": "application/json" };
+    await fetch(`${n1}/types/consistent/buckets/b/keys/moved`, {
+      method: "PUT",
+      headers,
+      body: price,
+    });
+    await bucket.put("same", 1);
+    const { context } = await bucket.get("same");
+    const values = await client.update(keys, (kept, moved, _, same) => [
+      new Write({ n: kept.n + 1 }, { indexes: { b_int: 2 } }),
+      DELETE,
+      new Write(moved, { ttlS: 60 }),
+      same,
+      undefined,
+    ]);
+    assert.deepEqual(values, [{ n: 2 }, undefined, { price: 1 }, 1, undefined]);
+    const [kept, moved, created, same] = await bucket.getMany(keys.map(([, key]) => key));
+    assert.deepEqual(kept.entries[0].indexes.flat().sort(), ["2", "a", "a_bin", "b_int"]);
+    assert.ok(kept.ttlS > 800 && created.ttlS <= 60);
+    assert.deepEqual(
+      [moved.exists, created.entries[0].value, same.context],
+      [false, price, context],
+    );
+
+    const refusal = { code: "bad-request", definite: true };
+    for (const [wrongKeys, change] of [
+      [[keys[0]], (value) => void value.n++],
+      [[keys[0]], () => [1, 2]],
+      [[keys[0], keys[0]], () => [1, 2]],
+      [[[new Client(urls).bucket("b", { type: "consistent" }), "k"]], () => [1]],
+      [[[client.bucket("b"), "k"]], () => [1]],
+      [[], () => []],
+    ]) {
+      await assert.rejects(client.update(wrongKeys, change), refusal);
+    }
+    await assert.rejects(
+      bucket.update("kept", () => new Write(1)),
+      refusal,
+    );
+    assert.deepEqual((await bucket.get("kept")).value, { n: 2 });
+  },
+
+  async transaction_drops_the_exception_of_a_stale_attempt() {
+    const client = new Client(n1);
+    const bucket = client.bucket("b", { type: "consistent" });
+    const other = new Client(n2).bucket("b", { type: "consistent" });
+    const seen = [];
+    const update = client.update([[bucket, "k"]], async (value) => {
+      if (seen.push(value) === 1) await other.put("k", 1);
+      throw new Error(`saw ${value}`);
+    });
+    await assert.rejects(update, { message: "saw 1" });
+    assert.deepEqual(seen, [undefined, 1]);
+  },
+
+  async transaction_survives_a_lost_response_and_fails_in_a_minority() {
+    let commits = 0;
+    const lossy = await proxy(({ url }) => url.startsWith("/transactions") && !commits++ && "lose");
+    const addOne = (url) => {
+      const client = new Client(url);
+      const bucket = client.bucket("b", { type: "consistent" });
+      return client.update(
+        ["a", "b"].map((key) => [bucket, key]),
+        (a, b) => [increment(a), increment(b)],
+      );
+    };
+    assert.deepEqual([await addOne(lossy), commits], [[1, 1], 2]);
+    await simulation("split", "n1", "n2,n3,n4,n5");
+    await assert.rejects(addOne(n1), { status: 503, definite: true });
+    await simulation("recover");
+    assert.deepEqual(await eventually(() => addOne(n2)), [2, 2]);
   },
 
   async watch_reports_large_values_and_deletes_during_a_reconnect() {
