@@ -10,6 +10,7 @@ the identity of the Python object decides whether a changed object can keep its 
 """
 
 from collections import Counter, defaultdict
+from collections.abc import Set
 from dataclasses import dataclass, field
 from enum import Enum, auto
 
@@ -164,7 +165,8 @@ class Merge:
         origins = self._original_positions(original, modified, items, path)
         is_rearranged = list(sources.values()) != list(range(len(stored)))
         is_rewritten = is_reencoded or self.drop_undeclared
-        if is_rearranged and not self.drop_undeclared:
+        is_same_set = isinstance(part, Set) and len(sources) == len(stored)
+        if is_rearranged and not (self.drop_undeclared or is_same_set):
             self.divergent.append(path)
         if is_rearranged and not is_rewritten and _is_same(original, modified):
             return stored

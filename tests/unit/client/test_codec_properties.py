@@ -284,3 +284,8 @@ def test_json_update_keeps_the_digits_of_merged_siblings():
 def test_json_update_with_kept_digits_still_refuses_a_loss():
     with pytest.raises(BadRequest, match="key 1"):
         updated(JSON, lambda old: old | {1: 2}, '{"a":1.10}')
+
+
+@pytest.mark.filterwarnings("error")
+def test_update_that_changes_nothing_does_not_warn_about_the_order_of_a_set():
+    assert updated(codec_for(set[int]), lambda same: same, "[3,1,2]") == ["3", "1", "2"]
