@@ -85,27 +85,6 @@ const stateOf = (key, value) => ({
 });
 
 const scenarios = {
-  async conflict_needs_a_merge() {
-    const carts = new Client(urls).bucket("b");
-    const { context, exists, value } = await carts.get("ann");
-    assert.deepEqual([exists, value], [false, undefined]);
-    await carts.put("ann", ["milk"], { context });
-    await carts.put("ann", ["tea"], { context });
-    const found = await carts.get("ann");
-    assert.deepEqual(union(found.values), ["milk", "tea"]);
-    assert.throws(() => found.value, { code: "conflict" });
-    await assert.rejects(carts.update("ann", Array.of), { code: "conflict", definite: true });
-    await carts.update("ann", (cart) => [...cart, "jam"], { merge: union });
-    await carts.delete("ann", { context: found.context });
-    assert.deepEqual((await carts.get("ann", { merge: union })).value, ["milk", "tea", "jam"]);
-    await assert.rejects(carts.put("ann", [], { ifNoneMatch: true }), { status: 412 });
-    await carts.delete("ann");
-    assert.equal((await carts.get("ann")).exists, false);
-
-    const cache = new Client(urls).bucket("b", { type: "cache", merge: union });
-    await assert.rejects(cache.update("ann", Array.of), /keeps no siblings/);
-  },
-
   async concurrent_updates_are_all_applied() {
     for (const type of [undefined, "consistent", "cache"]) {
       const buckets = [n1, n2, n3].map((url) => new Client(url).bucket("b", { type }));
@@ -307,26 +286,6 @@ const scenarios = {
     await bucket.update("k", increment);
     await simulation("kill", "n1");
     assert.equal(await bucket.update("k", increment), 3);
-  },
-
-  async lost_response_is_retried_only_where_safe() {
-    for (const [type, retryWrites, expected] of [
-      [undefined, false, ["1"]],
-      [undefined, true, ["1", "2"]],
-      ["consistent", false, ["1", "2"]],
-    ]) {
-      const writes = [];
-      const url = await proxy(({ method, headers }) => {
-        if (method === "POST" && writes.push(headers) === 1) return "lose";
-      });
-      const bucket = new Client(url, { retryWrites }).bucket(`b${retryWrites}`, { type });
-      const outcome = await bucket.update("k", increment).catch((error) => error.definite);
-      assert.equal(outcome, expected.length === 1 ? false : 1);
-      const sent = (name) => writes.map((headers) => headers[name]);
-      assert.deepEqual(sent("x-dynamo-attempt"), expected);
-      assert.equal(new Set(sent("idempotency-key")).size, 1);
-      assert.deepEqual((await bucket.get("k")).values, [1]);
-    }
   },
 
   async redirected_write_is_not_reported_as_done() {

@@ -1,0 +1,476 @@
+"""What every client must do. `docs/http/python-details.md` lists the differences that remain."""
+
+from unittest.mock import ANY
+
+from tests.conformance.clients.steps import (
+    CONTEXT,
+    FAR_KEY,
+    Between,
+    Having,
+    LoseNextResponse,
+    Scenario,
+    Store,
+    Stored,
+    call,
+    change,
+    failure,
+    found,
+    missing,
+    special,
+)
+
+BUCKET_TYPES = {
+    "consistent": {"consistent": True},
+    "latest": {"allow_mult": False},
+    **{f"app-{kind}s": {"datatype": kind} for kind in ("counter", "set", "map", "hll")},
+}
+
+VALUES = [
+    *(None, False, 0, "", [], {}, 0.1 + 0.2, 1e-7, 2**53 + 1, -(2**63), 'é🍎\0"\\', "\ud800"),
+    {"__proto__": 1, "toJSON": [2**53 + 1], "7": {"text": "9007199254740993"}},
+]
+KEYS = ["\0", "%2e", "+", "...", "a b", "a/b?c#d", "é🍎"]
+BYTES = special("bytes", [255, 0, 49])
+NUMBERS = {
+    "balance": "12345678901234567.89",
+    "tokens": "1.000000000000000001",
+    "price": "1.10",
+    "whole": "1.0",
+    "scaled": "1E3",
+    "zero": "-0",
+    "id": "9007199254740993",
+}
+ATTRIBUTES = {
+    "content_type": "application/vnd.cart+json",
+    "meta": {"owner": "ann"},
+    "indexes": [["age_int", "7"], ["team_bin", "red"]],
+    "links": [["b", "other", "tag"]],
+}
+MANY = [f"k{number:04}" for number in range(1001)]
+INCREMENT = change("increment")
+
+TWO_SIBLINGS = [
+    call("get", "k").gives(missing()).remembered(),
+    call("put", "k", ["milk"], context=CONTEXT),
+    call("put", "k", ["tea"], context=CONTEXT),
+]
+
+
+def json_text(text):
+    return {"value": text, "content_type": "application/json"}
+
+
+def numbers_and(rest):
+    fields = ",".join(f'"{name}":{text}' for name, text in NUMBERS.items())
+    return json_text(f"{{{fields},{rest}}}")
+
+
+SCENARIOS = {
+    # -- values ----------------------------------------------------------------------------------
+    "JSON values are read back equal by every client": Scenario(
+        [
+            step
+            for value in VALUES
+            for step in (
+                call("put", "k", value),
+                call("get", "k").gives(found(value)),
+                call("get", "k").gives(found(value)).by_other(),
+            )
+        ]
+    ),
+    "bytes are read back equal by every client": Scenario(
+        [call("put", "k", BYTES), call("get", "k").gives(found(BYTES)).by_other()], codec="bytes"
+    ),
+    "text stays text in an update": Scenario(
+        [
+            Store("k", {"value": "1", "content_type": "text/plain; charset=utf-8"}),
+            call("update", "k", change("concatenate", "é")).gives("1é"),
+            Stored("k", {"value": "1é", "content_type": "text/plain; charset=utf-8"}),
+        ],
+        codec="text",
+    ),
+    "value that JSON would change is refused": Scenario(
+        [
+            call("put", "k", special("nan")).fails("bad-request"),
+            call("put", "k", {"tags": special("set", ["a"])}).fails("bad-request"),
+            call("put", "k", [BYTES]).fails("bad-request"),
+            call("get", "k").gives(missing()),
+        ]
+    ),
+    "edit of a result is stored": Scenario(
+        [
+            call("put", "k", ["milk"]),
+            call("edit_and_put", "k", "tea"),
+            call("get", "k").gives(found(["milk", "tea"])),
+        ]
+    ),
+    "keys mean the same in every client": Scenario(
+        [
+            *(call("put", key, key, w="all") for key in KEYS),
+            *(call("get", key).gives(found(key)).by_other() for key in KEYS),
+            call("range").gives([[key, found(key)] for key in KEYS]).by_other(),
+        ]
+    ),
+    # -- attributes ------------------------------------------------------------------------------
+    "TTL is set, kept, touched and removed": Scenario(
+        [
+            call("put", "k", 1, ttl_s=600),
+            call("update", "k", INCREMENT).gives(2).by_other(),
+            call("get", "k").gives(found(2, ttl_s=Between(500, 600))),
+            call("touch", "k", ttl_s=9000).gives(True),
+            call("put", "k", 3, keep=["ttl"]),
+            call("get", "k").gives(found(3, ttl_s=Between(8900, 9000))),
+            call("update", "k", INCREMENT, ttl_s=0).gives(4),
+            call("get", "k").gives(found(4, ttl_s=None)),
+            call("touch", "absent", ttl_s=60).gives(False),
+        ]
+    ),
+    "update keeps the attributes that it does not name": Scenario(
+        [
+            Store("k", {"value": "1", **ATTRIBUTES}),
+            call("update", "k", INCREMENT).gives(2),
+            Stored("k", {"value": "2", **ATTRIBUTES}),
+            call("update", "k", INCREMENT, indexes={"age_int": 8, "team_bin": []}).gives(3),
+            Stored("k", {**ATTRIBUTES, "indexes": [["age_int", "8"]]}),
+        ]
+    ),
+    "range selects by key and by index": Scenario(
+        [
+            *(call("put", f"m/{at}", at, indexes={"at_int": at}, w="all") for at in (2, 9, 10)),
+            call("range", prefix="m/", reverse=True, limit=1).gives([["m/9", found(9)]]),
+            call("range", index="at_int", start=9, end=10)
+            .gives([["m/9", found(9)], ["m/10", found(10)]])
+            .by_other(),
+        ]
+    ),
+    # -- updates ---------------------------------------------------------------------------------
+    **{
+        f"clients continue each other's updates in a {bucket_type} bucket": Scenario(
+            [
+                call("update", "k", change("nothing")).gives(None),
+                call("get", "k").gives(missing()),
+                call("update", "k", INCREMENT).gives(1),
+                call("update", "k", INCREMENT).gives(2).by_other(),
+                call("get", "k").gives(found(2)),
+            ],
+            bucket_type=bucket_type,
+        )
+        for bucket_type in ("default", "consistent", "latest")
+    },
+    "update keeps the digits of untouched numbers": Scenario(
+        [
+            Store("k", numbers_and('"list":[0.10],"name":"Ann"')),
+            call("update", "k", change("assign", {"name": "Anne"})).gives(Having({"name": "Anne"})),
+            call("update", "k", change("assign", {"age": 7})).gives(Having({"age": 7})).by_other(),
+            Stored("k", {"json": {**NUMBERS, "list": ["0.10"], "name": "Anne", "age": "7"}}),
+        ]
+    ),
+    "exception of an update's function passes through": Scenario(
+        [
+            call("put", "k", 1),
+            call("update", "k", change("raise")).gives({"error": "application"}),
+            call("get", "k").gives(found(1)),
+        ]
+    ),
+    # -- conflicts -------------------------------------------------------------------------------
+    "siblings need a merge function": Scenario(
+        [
+            *TWO_SIBLINGS,
+            call("get", "k")
+            .gives(found(failure("conflict"), values=[["milk"], ["tea"]]))
+            .remembered(),
+            call("update", "k", change("append", "jam")).fails("conflict"),
+            call("put", "k", ["both"], context=CONTEXT).by_other(),
+            call("get", "k").gives(found(["both"])),
+        ]
+    ),
+    "equal siblings are a conflict": Scenario(
+        [
+            call("get", "k").gives(missing()).remembered(),
+            *[call("put", "k", 1, context=CONTEXT)] * 2,
+            call("get", "k").gives(found(failure("conflict"))),
+        ]
+    ),
+    "siblings are merged in every kind of read": Scenario(
+        [
+            *TWO_SIBLINGS,
+            call("get", "k", r="all").gives(found(["milk", "tea"])),
+            call("get_many", ["k"]).gives([found(["milk", "tea"])]),
+            call("range").gives([["k", found(["milk", "tea"])]]),
+            call("watch", "k").gives(["k", found(["milk", "tea"])]),
+            call("edit_and_put", "k", "jam"),
+            call("get", "k").gives(Having({"values": [["milk", "tea", "jam"]]})),
+        ],
+        merge="union",
+    ),
+    "value survives a concurrent delete": Scenario(
+        [
+            call("put", "k", ["milk"]),
+            call("get", "k").gives(found(["milk"])).remembered(),
+            call("update", "k", change("append", "tea")).gives(["milk", "tea"]),
+            call("delete", "k", context=CONTEXT).gives(True),
+            call("get", "k").gives(found(["milk", "tea"])),
+        ],
+        merge="union",
+    ),
+    "merge function is not relied on where it would never be called": Scenario(
+        [
+            call("update", "k", change("append", "tea")).gives(["tea"]),
+            call("get", "k").gives(found(["tea"])).remembered(),
+            call("put", "k", ["jam"], context=CONTEXT).fails("bad-request"),
+        ],
+        bucket_type="latest",
+        merge="union",
+    ),
+    **{
+        f"only one write creates a key in a {bucket_type} bucket": Scenario(
+            [
+                call("put", "k", 1, if_none_match=True),
+                call("put", "k", 2, if_none_match=True).fails("condition-failed"),
+                call("get", "k").gives(found(1)),
+            ],
+            bucket_type=bucket_type,
+        )
+        for bucket_type in ("default", "consistent")
+    },
+    # -- misses ----------------------------------------------------------------------------------
+    "missing key is not an error": Scenario(
+        [
+            call("get", "k").gives(missing(value=None, reached_primary=True)).remembered(),
+            call("watch", "k").gives(["k", missing()]),
+            call("delete", "k").gives(False),
+            call("put", "k", 1),
+            call("delete", "k", context=CONTEXT).gives(ANY),  # a documented difference
+            call("get", "k").gives(found(1)),
+            call("delete", "k").gives(True),
+            call("get", "k").gives(missing()),
+        ]
+    ),
+    "miss needs a primary or the caller's consent": Scenario(
+        [
+            call("put", FAR_KEY, 1).via("n3"),
+            call("get", FAR_KEY).fails("quorum-not-met"),
+            call("get_many", [FAR_KEY]).fails("bulk", results=[failure("quorum-not-met")]),
+            call("get", FAR_KEY, allow_partial=True).gives(missing(reached_primary=False)),
+            call("get_many", [FAR_KEY], allow_partial=True).gives([missing(reached_primary=False)]),
+            call("update", FAR_KEY, INCREMENT).fails("quorum-not-met"),
+            call("delete", FAR_KEY).fails("quorum-not-met"),
+            call("touch", FAR_KEY, ttl_s=60).fails("quorum-not-met"),
+            call("get", FAR_KEY).via("n1", "n3").gives(found(1)),
+            call("get_many", [FAR_KEY]).via("n1", "n3").gives([found(1)]),
+        ],
+        is_partitioned=True,
+    ),
+    "merging update needs no primary": Scenario(
+        [
+            call("update", FAR_KEY, change("nothing")).fails("quorum-not-met"),
+            call("update", FAR_KEY, change("append", "tea")).gives(["tea"]),
+            call("get", FAR_KEY).gives(found(["tea"], reached_primary=False)),
+        ],
+        merge="union",
+        is_partitioned=True,
+    ),
+    "missing member needs a primary": Scenario(
+        [
+            call("set.get", FAR_KEY).fails("quorum-not-met"),
+            call("set.count", FAR_KEY).fails("quorum-not-met"),
+            call("set.remove", FAR_KEY, ["milk"]).fails("quorum-not-met"),
+            call("set.get", FAR_KEY, allow_partial=True).gives(missing(reached_primary=False)),
+            call("set.add", FAR_KEY, ["tea"]),
+            call("set.get", FAR_KEY).gives(found(["tea"], reached_primary=False)),
+            call("set.contains", FAR_KEY, "tea").gives(True),
+            call("set.contains", FAR_KEY, "milk").fails("quorum-not-met"),
+        ],
+        bucket_type="app-sets",
+        is_partitioned=True,
+    ),
+    "remedies of a range in a partition work": Scenario(
+        [
+            call("put", FAR_KEY, 1, w="all"),
+            call("range").fails("quorum-not-met"),
+            call("range", r=1).gives([[FAR_KEY, found(1)]]),
+            call("range", allow_partial=True).gives([[FAR_KEY, found(1)]]),
+        ],
+        endpoints=("n3",),
+        is_partitioned=True,
+    ),
+    # -- retries ---------------------------------------------------------------------------------
+    "write is one request": Scenario(
+        [
+            call("put", "k", 1).sends(1),
+            call("touch", "k", ttl_s=60).gives(True).sends(1),
+            call("update", "k", INCREMENT).gives(2).sends(2),
+            call("delete", "k").gives(True).sends(1),
+            call("put_many", [["a", 1], ["b", 2]]).sends(1),
+        ],
+        endpoints=("proxy",),
+    ),
+    "retryable write is one request once the bucket is known": Scenario(
+        [call("put", "first", 1), call("put", "k", 1).sends(1)],
+        bucket_type="consistent",
+        endpoints=("proxy",),
+    ),
+    "lost response is not retried by default": Scenario(
+        [
+            LoseNextResponse(),
+            call("update", "k", INCREMENT).fails("unreachable", definite=False),
+            call("get", "k").gives(found(1, values=[1])),
+        ],
+        endpoints=("proxy",),
+    ),
+    **{
+        f"lost response is retried once {where}": Scenario(
+            [
+                LoseNextResponse(),
+                call("update", "k", INCREMENT).gives(1),
+                call("get", "k").gives(found(1, values=[1])),
+            ],
+            endpoints=("proxy",),
+            **settings,
+        )
+        for where, settings in {
+            "in a consistent bucket": {"bucket_type": "consistent"},
+            "with retry_writes": {"client": {"retry_writes": True}},
+        }.items()
+    },
+    "lost increment is never repeated": Scenario(
+        [
+            LoseNextResponse(),
+            call("counter.increment", "k", 1).fails("unreachable", definite=False),
+            call("counter.get", "k").gives(found(1)),
+        ],
+        bucket_type="app-counters",
+        client={"retry_writes": True},
+        endpoints=("proxy",),
+    ),
+    # -- failover --------------------------------------------------------------------------------
+    "write leaves a closed port": Scenario(
+        [call("put", "k", 1), call("update", "k", INCREMENT).gives(2)], endpoints=("closed", "n1")
+    ),
+    "bulk write leaves a closed port": Scenario(
+        [call("put_many", [["k", 1]]), call("get", "k").gives(found(1))], endpoints=("closed", "n1")
+    ),
+    "read leaves a frozen node": Scenario(
+        [Store("k", json_text("1")), call("get", "k").gives(found(1))], endpoints=("frozen", "n1")
+    ),
+    # -- errors ----------------------------------------------------------------------------------
+    "unusable endpoint is a definite failure": Scenario(
+        [
+            call("get", "k").via("closed").fails("unreachable"),
+            call("put", "k", 1).via("closed").fails("unreachable"),
+            call("get", "k", timeout_s=0.2).via("frozen").fails("timeout"),
+        ]
+    ),
+    "invalid request is refused": Scenario(
+        [
+            call("put", "", 1).fails("bad-request"),
+            call("put", "k", 1, ttl=60).fails("bad-request"),
+            call("put", "k", 1, ttl_s=-1).fails("bad-request"),
+            call("put", "k", 1, w=9).fails("bad-request"),
+            call("put", "k", 1, indexes={"untyped": "a"}).fails("bad-request"),
+            call("set.add", "k", ["tea"]).fails("bad-request"),
+            call("get", "k").gives(missing()),
+        ]
+    ),
+    "unknown bucket type is not a miss": Scenario(
+        [call(method, "k").fails("unknown-bucket-type") for method in ("get", "delete", "watch")],
+        bucket_type="absent",
+    ),
+    "malformed value is undecodable": Scenario(
+        [
+            Store("k", json_text("{")),
+            call("get", "k").gives(found(failure("undecodable"))),
+            call("update", "k", INCREMENT).fails("undecodable"),
+            Stored("k", {"value": "{"}),
+        ]
+    ),
+    # -- data types ------------------------------------------------------------------------------
+    "counter": Scenario(
+        [
+            call("counter.get", "k").gives(missing(value=0)),
+            call("counter.increment", "k", 5).gives(5),
+            call("counter.increment", "k", -2).gives(3).by_other(),
+            call("counter.increment", "k", 2**53).gives(2**53 + 3),
+            call("counter.get", "k").gives(found(2**53 + 3)).by_other(),
+            call("counter.increment", "k", 0.5).fails("bad-request"),
+        ],
+        bucket_type="app-counters",
+    ),
+    "set": Scenario(
+        [
+            call("set.remove", "k", ["absent"]),
+            call("set.add", "k", ["milk", "é🍎", "tea"]),
+            call("set.get", "k").gives(found(["milk", "tea", "é🍎"])).remembered(),
+            call("set.add", "k", ["tea"]).by_other(),
+            call("set.remove", "k", ["milk", "tea"], context=CONTEXT),
+            call("set.remove", "k", ["é🍎", "absent"]).by_other(),
+            call("set.get", "k").gives(found(["tea"])),
+            call("set.contains", "k", "milk").gives(False),
+            call("set.count", "k").gives(1),
+            call("counter.get", "k").fails("bad-request"),
+        ],
+        bucket_type="app-sets",
+    ),
+    "map": Scenario(
+        [
+            call("map.update", "k", {"home": {"city": "Oslo"}, "phone": "1", "admin": True}),
+            call(
+                "map.update",
+                "k",
+                {"phone": None, "orders": special("increment", 2), "tags": special("add", ["new"])},
+            ).by_other(),
+            call("map.get", "k").gives(
+                found({"home": {"city": "Oslo"}, "admin": True, "orders": 2, "tags": ["new"]})
+            ),
+            call("map.fields", "k", ["orders", "absent"]).gives(found({"orders": 2})),
+            call("map.update", "k", {"orders": 3}).fails("bad-request"),
+        ],
+        bucket_type="app-maps",
+    ),
+    "HyperLogLog": Scenario(
+        [call("hll.add", "k", ["a", "b", "a"]), call("hll.get", "k").gives(found(2))],
+        bucket_type="app-hlls",
+    ),
+    **{
+        f"{kind} is decoded in every kind of read": Scenario(
+            [
+                call(write, "k", argument, w="all").gives(ANY),
+                call("get_many", ["k"]).gives([found(value)]),
+                call("range").gives([["k", found(value)]]),
+                call("watch", "k").gives(["k", found(value)]),
+                call("get", "k").gives(found(value)),
+            ],
+            bucket_type=f"app-{kind}s",
+        )
+        for kind, write, argument, value in [
+            ("set", "set.add", ["tea"], ["tea"]),
+            ("counter", "counter.increment", 2, 2),
+        ]
+    },
+    # -- bulk requests ---------------------------------------------------------------------------
+    "bulk results are in order": Scenario(
+        [
+            call("put_many", [["a", 1], ["b", [2**53 + 1]], ["a", 3]], ttl_s=600),
+            call("get_many", ["b", "absent", "a"])
+            .gives([found([2**53 + 1]), missing(), found(3, ttl_s=Between(500, 600))])
+            .by_other(),
+            call("delete_many", ["a", "absent"]).gives([True, False]),
+            call("get_many", []).gives([]),
+        ]
+    ),
+    "bulk read spans several requests": Scenario(
+        [
+            call("put", MANY[-1], 1),
+            call("get_many", MANY).gives([*[missing()] * 1000, found(1)]).sends(2),
+        ],
+        endpoints=("proxy",),
+    ),
+    "each key of a bulk write fails by itself": Scenario(
+        [
+            call("put_many", [["a", 1], ["b", special("nan")], ["c", 3]]).fails(
+                "bulk", definite=False, results=[None, failure("bad-request"), None]
+            ),
+            call("get_many", ["a", "b", "c"]).gives([found(1), missing(), found(3)]),
+        ]
+    ),
+}
