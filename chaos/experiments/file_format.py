@@ -75,7 +75,8 @@ WORKLOADS: Final[Mapping[str, tuple[str, ...]]] = {
     "batches": _VALUES,
     **dict.fromkeys(("write-once", "lists", "long-lists"), ("siblings",)),
     "updates": ("counter", "set"),
-    **dict.fromkeys(("sessions", "counters", "locks", "leases", "transfers"), ("redis",)),
+    **dict.fromkeys(("sessions", "counters", "locks", "leases"), ("redis",)),
+    "transfers": ("redis", "consistent"),
 }
 """The `conflicts` that each workload works with."""
 

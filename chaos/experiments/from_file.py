@@ -42,7 +42,7 @@ from chaos.workloads.multi_key import BulkReadsAndWrites, KeyLists, LongKeyLists
 from chaos.workloads.redis_clients import RedisUseCases
 from chaos.workloads.registers import Registers
 from chaos.workloads.serial_updates import PreloadedUpdates
-from chaos.workloads.transfers import RedisTransfers
+from chaos.workloads.transfers import make_atomic_transfers
 from chaos.workloads.workload import Workload
 from chaos.workloads.write_once import WriteOnce
 
@@ -56,7 +56,7 @@ _WORKLOADS: Final[Mapping[str, Callable[..., Workload]]] = {
     "lists": KeyLists,
     "long-lists": partial(LongKeyLists, partitions=PARTITIONS),
     "updates": DataTypeUpdates,
-    "transfers": RedisTransfers,
+    "transfers": make_atomic_transfers,
     **{
         name: partial(RedisUseCases, name=name)
         for name in ("sessions", "counters", "locks", "leases")

@@ -10,8 +10,20 @@ from chaos.workloads.clients.lab_client import LabClient, Reply
 from chaos.workloads.workload import Workload, assign_writers
 
 SELECTED_KEYS_MAX: Final = 16
-_CANDIDATE_KEYS: Final = 3 * SELECTED_KEYS_MAX
-"""`PreloadedUpdates` selects its keys from this many, if their placement matters."""
+CANDIDATE_KEYS: Final = 3 * SELECTED_KEYS_MAX
+"""A workload selects its keys from this many, if their placement matters."""
+
+
+def keys_with_minority_on(
+    nodes: Collection[str], workload: Workload, placements: Mapping[tuple[str, str], Placement]
+) -> tuple[str, ...]:
+    """The keys that have the largest possible minority of their primaries on these nodes."""
+    primaries = min((workload.mode.n - 1) // 2, len(nodes))
+    return tuple(
+        key
+        for key in workload.keys
+        if len(set(nodes).intersection(placements[workload.bucket, key].primaries)) == primaries
+    )
 
 
 class SerialUpdates(Workload):
@@ -45,7 +57,7 @@ class PreloadedUpdates(SerialUpdates):
     """
 
     def __init__(self, mode: ConsistencyMode, *, keys: int, minority: Collection[str] = ()) -> None:
-        super().__init__(mode, keys=_CANDIDATE_KEYS if minority else keys)
+        super().__init__(mode, keys=CANDIDATE_KEYS if minority else keys)
         self._keys_max = keys
         self._minority = frozenset(minority)
         self._last_replies: dict[str, Reply] = {}
@@ -54,13 +66,7 @@ class PreloadedUpdates(SerialUpdates):
         self._last_replies = await self._preload(assign_writers(self.keys, clients))
 
     def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
-        primaries = min((self.mode.n - 1) // 2, len(self._minority))
-        selected = [
-            key
-            for key in self.keys
-            if len(self._minority.intersection(placements[self.bucket, key].primaries)) == primaries
-        ]
-        self.keys = tuple(selected[: self._keys_max])
+        self.keys = keys_with_minority_on(self._minority, self, placements)[: self._keys_max]
 
     async def _update(self, client: LabClient, key: str, rng: Random, intended_s: float) -> None:
         reply = await self._get(client, key, rng, intended_s)

@@ -1,28 +1,58 @@
 """Transfers between accounts, and audits of all accounts (`recordings/transfers.py`)."""
 
 from abc import abstractmethod
+from collections.abc import Callable, Collection, Mapping
 from itertools import count
 from random import Random
-from typing import Final
+from typing import Any, Final
 
-from chaos.checkers.recordings.modes import ConsistencyMode
-from chaos.checkers.recordings.recording import Action, Operation, Outcome
-from chaos.checkers.recordings.transfers import TRANSFERS, Transfer, format_balances
+from chaos.checkers.recordings.modes import Conflicts, ConsistencyMode
+from chaos.checkers.recordings.recording import Action, Operation, Outcome, Placement
+from chaos.checkers.recordings.transfers import (
+    INDEPENDENT_TRANSFERS,
+    TRANSFERS,
+    Transfer,
+    format_balances,
+)
 from chaos.workloads.clients.lab_client import LabClient
 from chaos.workloads.clients.redis import CommandError
 from chaos.workloads.redis_clients import send_command
+from chaos.workloads.serial_updates import CANDIDATE_KEYS, keys_with_minority_on
 from chaos.workloads.workload import Workload
+from dynamo.client.buckets import BucketClient
+from dynamo.client.client import Client
+from dynamo.client.codecs import JSON
+from dynamo.errors import ConditionFailed, DynamoError, OutcomeUnknown, Overloaded
 
 _AUDIT_FRACTION: Final = 0.3
 _AMOUNT_MAX: Final = 100
 
 
 class Transfers(Workload):
-    """Each step is a transfer or an audit. A subclass sends them, and records their outcomes."""
+    """Each step is a transfer or an audit. A subclass sends them, and records their outcomes.
 
-    def __init__(self, mode: ConsistencyMode, *, keys: int) -> None:
-        super().__init__(TRANSFERS, mode, keys=keys)
+    With `minority`, each account has a minority of its primaries on those nodes.
+    """
+
+    def __init__(
+        self,
+        mode: ConsistencyMode,
+        *,
+        keys: int,
+        minority: Collection[str] = (),
+        name: str = TRANSFERS,
+    ) -> None:
+        super().__init__(name, mode, keys=CANDIDATE_KEYS if minority else keys)
+        self._keys_max = keys
+        self._minority = minority
         self._numbers = count(1)
+
+    def set_placements(self, placements: Mapping[tuple[str, str], Placement]) -> None:
+        if self._minority:
+            self.keys = keys_with_minority_on(self._minority, self, placements)[: self._keys_max]
+
+    def _accounts(self, connection: Client) -> BucketClient[Any]:
+        return connection.bucket(self.bucket, bucket_type=self.mode.bucket_type, codec=JSON)
 
     async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
         payer, payee = rng.sample(self.keys, 2)
@@ -66,3 +96,93 @@ class RedisTransfers(Transfers):
             client.history.end(asked, outcome, error=str(error))
         else:
             client.history.end(asked, Outcome.OK)
+
+
+class TransactionalTransfers(Transfers):
+    """In a consistent bucket, a transfer is an `update` of two keys, and an audit one of all."""
+
+    async def _update(
+        self, connection: Client, keys: Collection[str], change: Callable[..., Any], retry_s: float
+    ) -> None:
+        accounts = self._accounts(connection)
+        try:
+            await connection.update([(accounts, key) for key in keys], change, retry_s=retry_s)
+        except ConditionFailed:
+            # The lab counts a 412 as a served request, but this client has given up.
+            raise Overloaded(f"every attempt for {retry_s:g} s lost a race") from None
+
+    async def _audit(self, client: LabClient, asked: Operation) -> None:
+        balances: dict[str, int] = {}
+
+        def note_balances(*values: int | None) -> None:
+            balances.update(zip(self.keys, [value or 0 for value in values], strict=True))
+
+        async def audit(connection: Client) -> tuple[str, ...]:
+            await self._update(connection, self.keys, note_balances, client.timeout_s)
+            return format_balances(balances)
+
+        await client.run_program(asked, audit)
+
+    async def _transfer(self, client: LabClient, asked: Operation, transfer: Transfer) -> None:
+        def move(payer: int | None, payee: int | None) -> tuple[int, int]:
+            return (payer or 0) - transfer.amount, (payee or 0) + transfer.amount
+
+        async def commit(connection: Client) -> None:
+            await self._update(connection, (transfer.payer, transfer.payee), move, client.timeout_s)
+
+        await client.run_program(asked, commit)
+
+
+class IndependentTransfers(Transfers):
+    """A transfer reads and overwrites one account after the other, in a last-write-wins bucket.
+
+    Clients take turns, so the total is constant unless there is a fault. A step is skipped if
+    another is in progress.
+    """
+
+    def __init__(self, mode: ConsistencyMode, *, keys: int, minority: Collection[str] = ()) -> None:
+        super().__init__(mode, keys=keys, minority=minority, name=INDEPENDENT_TRANSFERS)
+        self._is_busy = False
+
+    async def run_step(self, client: LabClient, rng: Random, intended_s: float) -> None:
+        if self._is_busy:
+            return
+        self._is_busy = True
+        try:
+            await super().run_step(client, rng, intended_s)
+        finally:
+            self._is_busy = False
+
+    async def _read(self, connection: Client, keys: Collection[str]) -> dict[str, int]:
+        accounts = self._accounts(connection)
+        results = await accounts.get_many(keys, r=self.mode.r, sloppy_quorum=self.mode.sloppy)
+        return {key: found.value or 0 for key, found in zip(keys, results, strict=True)}
+
+    async def _write(self, connection: Client, key: str, balance: int) -> None:
+        accounts = self._accounts(connection)
+        await accounts.put(key, balance, w=self.mode.w, sloppy_quorum=self.mode.sloppy)
+
+    async def _audit(self, client: LabClient, asked: Operation) -> None:
+        async def audit(connection: Client) -> tuple[str, ...]:
+            return format_balances(await self._read(connection, self.keys))
+
+        await client.run_program(asked, audit)
+
+    async def _transfer(self, client: LabClient, asked: Operation, transfer: Transfer) -> None:
+        _, amount, payer, payee = transfer
+
+        async def write_both(connection: Client) -> None:
+            balances = await self._read(connection, (payer, payee))
+            await self._write(connection, payer, balances[payer] - amount)
+            try:
+                await self._write(connection, payee, balances[payee] + amount)
+            except DynamoError as error:
+                raise OutcomeUnknown(f"only the payer's write succeeded: {error}") from None
+
+        await client.run_program(asked, write_both)
+
+
+def make_atomic_transfers(mode: ConsistencyMode, *, keys: int) -> Transfers:
+    """Transfers in a Redis database or a consistent bucket, depending on the mode."""
+    kind = RedisTransfers if mode.conflicts is Conflicts.REDIS else TransactionalTransfers
+    return kind(mode, keys=keys)

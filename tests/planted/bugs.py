@@ -53,6 +53,7 @@ from tests.planted.condition_bugs import creation_checks_then_writes
 from tests.planted.data_bugs import DATA_BUGS
 from tests.planted.expiry_bugs import drops_by_time, shortest_ttl_counts, trusts_its_own_clock
 from tests.planted.healing_bugs import waits_only_for_the_coordinators_copy
+from tests.planted.object_transaction_bugs import every_fifth_commit_omits_a_write
 from tests.planted.ordering_bugs import own_copy_ignored
 from tests.planted.query_bugs import queries_find_expired_values
 from tests.planted.replacing import Bug, Wrong, replaced
@@ -408,6 +409,7 @@ BUGS: Final[Mapping[str, Bug]] = {
         queries_find_expired_values,
         waits_only_for_the_coordinators_copy,
         every_fifth_apply_is_empty,
+        every_fifth_commit_omits_a_write,
         *CLUSTER_BUGS,
         *DATA_BUGS,
         *REQUEST_BUGS,

@@ -54,6 +54,7 @@ FOUND_BY = {
         copies.REBALANCING_KEEPS_REPLICAS.name,
     ),
     "every_fifth_apply_is_empty": ("transactions", transfers.TOTAL_IS_CONSTANT.name),
+    "every_fifth_commit_omits_a_write": ("bank", transfers.TOTAL_IS_CONSTANT.name),
     "failed_updates_claim_no_effect": ("contention", REFUSED),
     "forgets_the_context_of_a_delete": (
         "deletes",

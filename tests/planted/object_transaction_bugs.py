@@ -1,6 +1,7 @@
 """Planted bugs in the rules that `POST /transactions` adds to those of `transaction_bugs.py`."""
 
 import asyncio
+from itertools import count
 
 from msgspec.structs import replace
 
@@ -33,6 +34,18 @@ def failed_transaction_writes_its_other_keys():
             if type(operation) is ReplaceObject and at not in decision.failed
         }
         return decision._replace(writes=passed) if decision.failed else decision
+
+    return _with_decision(change)
+
+
+def every_fifth_commit_omits_a_write():
+    """The lab finds this one on real nodes."""
+    commits = count(1)
+
+    def change(decision, _operations):
+        if len(decision.writes) > 1 and next(commits) % 5 == 0:
+            return decision._replace(writes=dict(list(decision.writes.items())[1:]))
+        return decision
 
     return _with_decision(change)
 

@@ -8,7 +8,13 @@ from collections.abc import Mapping, Sequence
 from typing import Final, NamedTuple, Self
 
 TRANSFERS: Final = "transfers"
-"""The name of the workload."""
+"""The name of the workloads whose transfers are atomic."""
+
+INDEPENDENT_TRANSFERS: Final = "independent-transfers"
+"""The name of the workload that writes each account by itself, and so promises nothing."""
+
+TRANSFER_WORKLOADS: Final = (TRANSFERS, INDEPENDENT_TRANSFERS)
+"""Their operations span several keys, so the rules for single keys do not apply to them."""
 
 
 class Transfer(NamedTuple):

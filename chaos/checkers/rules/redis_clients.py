@@ -11,7 +11,6 @@ from chaos.checkers.outcomes import Breach, Rule, RuleOutcome
 from chaos.checkers.recordings.commands import COMMANDS
 from chaos.checkers.recordings.modes import Conflicts
 from chaos.checkers.recordings.recording import Operation, Outcome, Trial
-from chaos.checkers.recordings.transfers import TRANSFERS
 from chaos.checkers.rules.jobs import QUEUE
 from chaos.checkers.support import objects
 from chaos.checkers.support.messages import key_path
@@ -26,11 +25,7 @@ RULE: Final = Rule(
 
 def select_redis_keys(trial: Trial) -> Trial:
     """The trial with only its Redis keys, except those of workloads with rules of their own."""
-    others = {
-        op.bucket
-        for op in trial.operations
-        if op.note in COMMANDS or op.workload in (QUEUE, TRANSFERS)
-    }
+    others = {op.bucket for op in trial.operations if op.note in COMMANDS or op.workload == QUEUE}
     return objects.drop_buckets(objects.select_by_conflict_mode(trial, Conflicts.REDIS), others)
 
 

@@ -32,6 +32,11 @@ class _Posting(NamedTuple):
     request: Operation
 
 
+def total_of(audit: Operation) -> int:
+    """The sum of all balances in a successful audit."""
+    return sum(parse_balances(audit.shown or ()).values())
+
+
 def check_total(trial: Trial) -> RuleOutcome:
     """Check that no audit has seen one half of a transfer."""
     audits = _audits(trial)
@@ -40,7 +45,7 @@ def check_total(trial: Trial) -> RuleOutcome:
             f"the accounts total {total} instead of 0: {' '.join(audit.shown or ())}", read=audit
         )
         for audit in audits
-        if (total := sum(parse_balances(audit.shown or ()).values()))
+        if (total := total_of(audit))
     ]
     return TOTAL_IS_CONSTANT.judge(trial, len(audits), breaches=breaches)
 

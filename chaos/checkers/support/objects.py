@@ -16,6 +16,7 @@ from chaos.checkers.recordings.recording import (
     StoredSibling,
     Trial,
 )
+from chaos.checkers.recordings.transfers import TRANSFER_WORKLOADS
 from chaos.checkers.support.causality import Causality
 from chaos.checkers.support.memo import cache_by_identity
 from chaos.checkers.support.messages import key_path
@@ -112,7 +113,7 @@ def key_histories(trial: Trial, conflicts: Conflicts) -> Sequence[KeyRecord]:
     found = []
     for place, operations in group_by_key(trial.operations).items():
         mode = _mode(modes, operations[0])
-        if mode.conflicts is not conflicts:
+        if mode.conflicts is not conflicts or operations[0].workload in TRANSFER_WORKLOADS:
             continue
         found.append(
             KeyRecord(
@@ -128,9 +129,13 @@ def key_histories(trial: Trial, conflicts: Conflicts) -> Sequence[KeyRecord]:
 
 @cache_by_identity
 def select_by_conflict_mode(trial: Trial, *kinds: Conflicts) -> Trial:
-    """A copy of the trial with only the buckets that resolve conflicts in one of these ways."""
+    """A copy of the trial with only the buckets that resolve conflicts in one of these ways.
+
+    The buckets of transfers are always left out, since they have no history of single keys.
+    """
     others = {mode.name for mode in trial.head.modes if mode.conflicts not in kinds}
     left_out = {op.bucket for op in (*trial.operations, *trial.last_reads) if op.mode in others}
+    left_out |= {op.bucket for op in trial.operations if op.workload in TRANSFER_WORKLOADS}
     return drop_buckets(trial, left_out)
 
 

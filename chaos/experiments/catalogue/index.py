@@ -8,6 +8,7 @@ from typing import Final, NamedTuple
 from chaos.clusters.local.packages import missing_packages, require_packages
 from chaos.errors import SettingError
 from chaos.experiments.catalogue.after_healing import AfterHealing
+from chaos.experiments.catalogue.bank import Bank
 from chaos.experiments.catalogue.baseline import Baseline
 from chaos.experiments.catalogue.cap import CapTradeOff
 from chaos.experiments.catalogue.cart import CartSplit
@@ -114,6 +115,7 @@ EXPERIMENTS: Final[tuple[Experiment, ...]] = (
     CapTradeOff(),
     AfterHealing(),
     _from_file("E51", "transactions"),
+    Bank(),
     Matrix(),
 )
 

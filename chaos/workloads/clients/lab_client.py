@@ -416,6 +416,13 @@ class LabClient:
                 )
             )
 
+    async def run_program(
+        self, asked: Operation, program: Callable[[Client], Awaitable[tuple[str, ...] | None]]
+    ) -> Reply:
+        """Record several requests to one node as one operation. `program` returns its `shown`."""
+        work = program(self._clients[asked.node])
+        return await self._record(asked, work, lambda shown: _Answer(200 if shown else 204, shown))
+
     def _session(self, target: LabRequestTarget) -> Session | None:
         """The session of this client name and bucket; None if the mode has no session tokens."""
         return self._sessions[self.name, target.bucket] if target.mode.token else None

@@ -12,6 +12,7 @@ from chaos.checkers.history.judging import HistoryRule
 PRECONDITIONS = {
     "after_healing.BACKLOG_CAUSES_STALE_READS",
     "availability.ALL_SIDES_HAD_REQUESTS",
+    "bank.INDEPENDENT_WRITES_BREAK_TOTAL",
     "coverage.RULE",
     "expiry.SKEWED_NODE_SERVED_READS",
     "fault_effects.FAULTS_HAD_EFFECT",
