@@ -264,7 +264,7 @@ async def test_differing_siblings_and_foreign_values_are_shown(tab, scripted):
 
 async def test_failed_write_is_reported_and_keeps_the_text(tab, scripted):
     tab.excused = ["503"]
-    await tab.can("/versions?*", {"error": "no quorum"}, status=503)
+    await tab.can("/keys/*timeout=*", {"error": "no quorum"}, status=503)
     await emit(tab, state("jam", False))
     await scripted.row("jam").get_by_role("checkbox").click()
     await tab.shows(re.compile(r"jam.*no quorum"), "[role=alert]")

@@ -34,7 +34,7 @@ export class UpdateQueues {
     const queues = ids.map((id) => this.#queues.get(id) ?? { id });
     const turns = queues.filter(({ end }) => end).map((queue) => waitForTurn(queue, retryMs));
     const result = Promise.all(turns).then(async () => {
-      const value = await this.#repeat(ids.join(" "), retryMs, attempt);
+      const value = await this.#repeat(ids, retryMs, attempt);
       for (const queue of queues) queue.progressMs = now();
       return value;
     });
@@ -48,7 +48,8 @@ export class UpdateQueues {
     return result;
   }
 
-  async #repeat(id, retryMs, attempt) {
+  async #repeat(ids, retryMs, attempt) {
+    const id = ids.join(" ");
     const deadlineMs = now() + retryMs;
     // Let others go first after a contested win, or the nearest clients would always win.
     let backoffMs = Math.max((this.#backoffs.get(id) ?? 0) - now(), 0);
@@ -66,7 +67,10 @@ export class UpdateQueues {
       backoffMs = Math.min(Math.max(2 * backoffMs, tookMs, 10), Math.max(32 * tookMs, 500));
       // Backoff alone favours newcomers. It shrinks again with age, so that no update starves.
       const untilUrgentMs = deadlineMs - retryMs / 2 - now();
-      const pauseMs = Math.random() * Math.min(backoffMs, Math.max(untilUrgentMs / 8, 120));
+      // A contested transaction takes longer than the shortest backoff of a single key.
+      const transactionMs = ids.length > 1 ? Math.min(8 * tookMs, (deadlineMs - now()) / 3) : 0;
+      const limitMs = Math.max(untilUrgentMs / 8, transactionMs, 120);
+      const pauseMs = Math.random() * Math.min(backoffMs, limitMs);
       if (now() + pauseMs >= deadlineMs) throw lostRace;
       await sleep(pauseMs);
     }
