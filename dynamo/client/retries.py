@@ -38,7 +38,6 @@ _PAUSE_S_MAX: Final = 0.5
 _PAUSE_IN_ATTEMPTS_MAX: Final = 32
 """Slow attempts overlap more, so the backoff may also grow to this multiple of their duration."""
 _URGENT_PAUSE_S: Final = 0.12
-"""The backoff of an update that has used half of its time."""
 
 _BACKOFFS_MAX: Final = 1000
 
@@ -125,11 +124,15 @@ class UpdateRetries:
         # Backoff alone favours newcomers. It shrinks again with age, so that no update starves.
         until_urgent_s = self._deadline_s - self._retry_s / 2 - time.monotonic()
         if not await self._sleep_up_to(
-            min(self._pause_s, max(until_urgent_s / 8, _URGENT_PAUSE_S))
+            min(self._pause_s, max(until_urgent_s / 8, self._urgent_pause_s(attempt_s)))
         ):
             return False
         await self.turn.wait(self._deadline_s)
         return time.monotonic() < self._deadline_s
+
+    def _urgent_pause_s(self, attempt_s: float) -> float:
+        """The backoff of an update that has used half of its time, given its last attempt."""
+        return _URGENT_PAUSE_S
 
     async def write_at_most_once(
         self,

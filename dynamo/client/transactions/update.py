@@ -35,8 +35,20 @@ from dynamo.errors import BadRequest, DynamoError
 _SINGLE_READS_MAX: Final = 4
 """More keys of one bucket share a bulk read, which is cheaper, but is neither routed nor hedged."""
 
+_URGENT_PAUSE_IN_ATTEMPTS: Final = 8
+
 _Target = tuple[BucketClient[Any], Name]
 _Reads = dict[Key, Found[Any]]
+
+
+class TransactionRetries(UpdateRetries):
+    """The retries of an update of several keys."""
+
+    def _urgent_pause_s(self, attempt_s: float) -> float:
+        """A losing transaction delays the winner, so hurried retries would starve all of them."""
+        left_s = self._deadline_s - time.monotonic()
+        scaled_s = min(_URGENT_PAUSE_IN_ATTEMPTS * attempt_s, left_s / 3)
+        return max(super()._urgent_pause_s(attempt_s), scaled_s)
 
 
 class TransactionalUpdate:
@@ -63,7 +75,7 @@ class TransactionalUpdate:
         """Take a turn in the queue of each key, and make attempts until one commits."""
         shared = self._shared
         *others, last = sorted(self._targets)  # in this order, updates never wait in a cycle
-        retries = UpdateRetries(shared, last, retry_s, self._timeout_s)
+        retries = TransactionRetries(shared, last, retry_s, self._timeout_s)
         deadline_s = time.monotonic() + retry_s
         with ExitStack() as turns:
             for key in others:

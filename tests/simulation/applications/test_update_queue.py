@@ -19,6 +19,7 @@ from dynamo.client.loading import SingleFlightLoads
 from dynamo.client.network.blocking import BlockingConnections, run_blocking
 from dynamo.client.network.connections import LoopConnections
 from dynamo.client.retries import UpdateRetries
+from dynamo.client.transactions.update import TransactionRetries
 from tests.simulation.support.scenario import in_world
 
 pytestmark = pytest.mark.simulation
@@ -210,3 +211,24 @@ def test_busy_key_with_a_resolver_loses_no_update(properties, within_s):
                 assert (await bucket.get("k")).values == (30,)
 
     in_world(0, WorldOptions(nodes=3, partitions=8), scenario)
+
+
+@simulated
+async def test_transactions_of_separate_clients_finish_even_if_losers_delay_winners(register):
+    node = asyncio.Lock()
+
+    async def attempt():
+        seen = register.value
+        async with node:
+            await asyncio.sleep(0.07)
+            if register.value != seen:
+                return ConditionFailed()
+            register.value += 1
+            return None
+
+    async def run_client(shared):
+        for _ in range(3):
+            await TransactionRetries(shared, "k", 30, None).retry_until_condition_holds(attempt)
+
+    await asyncio.gather(*(run_client(Register().shared) for _ in range(32)))
+    assert register.value == 96
