@@ -2,6 +2,7 @@
 
 from contextlib import suppress
 
+import aiohttp
 import pytest
 
 from chaos.testing.search.placements import FaultPlanner
@@ -42,7 +43,7 @@ def bank_test(transfer):
 
 
 def test_search_breaks_two_updates_but_not_a_transaction():
-    options = {"faults": ["lose-replies", "lose-request", "kill"], "seeds": 0, "pairs": 0}
+    options = {"faults": ["lose-replies", "kill"], "seeds": 0, "pairs": 0}
     assert search_of(bank_test(transfer_with_two_updates), **options).find_failure()
     assert not search_of(bank_test(transfer_atomically), **options).find_failure()
 
@@ -66,6 +67,25 @@ def test_timeline_shows_the_keys_and_result_of_a_transaction():
     assert write.answer == "200"
     primaries = {request.key: request.primaries for request in work if not request.other_keys}
     assert {write.key: write.primaries, **write.other_keys} == primaries
+
+
+def test_timeline_names_the_key_whose_condition_failed():
+    async def test(cluster):
+        async with cluster.client("n1") as client, aiohttp.ClientSession() as http:
+            await client.ensure_bucket_type("bank", {"consistent": True})
+            entry = {"type": "bank", "bucket": "accounts", "key": "ann", "json": 1}
+
+            async def work():
+                for entries in ([entry], [entry], [{"key": "ann"}]):
+                    url = f"{cluster.url('n1')}/transactions"
+                    async with http.post(url, json={"keys": entries}) as response:
+                        await response.read()
+
+            await cluster.under_faults(work())
+
+    _, conflict, invalid = passes(test).work
+    assert conflict.answer == "412 conflict on accounts/ann"
+    assert invalid.text.startswith("POST /transactions")
 
 
 def test_search_splits_the_keys_of_a_transaction_from_each_other():

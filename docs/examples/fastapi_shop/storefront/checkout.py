@@ -2,7 +2,7 @@
 
 1. One transaction creates the order as pending, takes its stock, and claims its cart items.
 2. The payment provider, which no transaction can include, charges the card.
-3. Another transaction records the outcome. Unless the order is paid, it also undoes step 1.
+3. The order is marked as paid, or another transaction cancels it and undoes step 1.
 4. The items leave the cart, or the payment is voided. This is safe to repeat.
 
 After a crash, recovery performs steps 3 and 4 with the outcome "abandoned". The first outcome is
@@ -64,8 +64,10 @@ class Checkout:
             # The order exists now, so a failure must not tell the customer that it does not.
             with _leave_to_recovery(f"order {order_id}"):
                 total_cents = sum(PRICES_CENTS[product] for product in order.items.values())
-                is_paid = await self.payments.charge(order_id, card, total_cents)
-                order = await self._decide(order, "paid" if is_paid else "declined")
+                if await self.payments.charge(order_id, card, total_cents):
+                    order = await self.orders.mark_paid(order_id)
+                else:
+                    order = await self._cancel(order, "declined")
                 await self._finish(order)
         return order
 
@@ -100,23 +102,22 @@ class Checkout:
                 with _leave_to_recovery(f"order {order_id}"):
                     order = await self.orders.get(order_id)
                     if order and time.time() - order.placed_at_s >= older_than_s:
-                        await self._finish(await self._decide(order, "abandoned"))
+                        await self._finish(await self._cancel(order, "abandoned"))
 
-    async def _decide(self, order: Order, status: Status) -> Order:
-        """Set an order's outcome unless it already has one, and return the stored order."""
+    async def _cancel(self, order: Order, status: Status) -> Order:
+        """Undo a pending order, and return the stored order, which may have another outcome."""
 
-        def decide(stored: Order, claims: Claims, *stocks: Stock) -> list[object]:
-            if stored.status == "pending":
-                stored.status = status
-                if status != "paid":
-                    returned = _adjust_stock(stocks, order, per_item=1)
-                    return [stored, claims.difference(order.items), *returned]
-            return [stored, claims, *stocks]  # only a value that has changed is written
+        def cancel(stored: Order, claims: Claims, *stocks: Stock) -> list[object]:
+            if stored.status != "pending":
+                return [stored, claims, *stocks]  # a value that has not changed is not written
+            stored.status = status
+            returned = _adjust_stock(stocks, order, per_item=1)
+            return [stored, claims.difference(order.items), *returned]
 
-        values = await self.client.update(self._keys_of(order), decide)
+        values = await self.client.update(self._keys_of(order), cancel)
         assert values is not None
-        decided: Order = values[0]
-        return decided
+        result: Order = values[0]
+        return result
 
     async def _finish(self, order: Order) -> None:
         if order.status == "paid":

@@ -43,6 +43,19 @@ class Orders:
         """Read an order."""
         return (await self.bucket.get(order_id)).value
 
+    async def mark_paid(self, order_id: str) -> Order:
+        """Record an order's payment unless it was cancelled first, and return the stored order."""
+
+        def set_paid(order: Order | None) -> Order | None:
+            if order is None or order.status != "pending":
+                return None
+            order.status = "paid"
+            return order
+
+        order = await self.bucket.update(order_id, set_paid) or await self.get(order_id)
+        assert order is not None, "orders are never deleted"
+        return order
+
     async def mark_finished(self, order: Order) -> None:
         """Remove an order from the index of unfinished orders."""
         await self.bucket.update(order.id, lambda stored: stored, indexes={"saga_bin": []})
