@@ -100,7 +100,7 @@ class _ClientSocket(asyncio.Transport):
     def close(self):
         self._end(Reply(0, {}, b"closed"))
 
-    abort = close
+    abort = write_eof = close
 
     def _end(self, reply):
         if not self.reply.done():

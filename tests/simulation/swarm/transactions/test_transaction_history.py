@@ -79,3 +79,17 @@ def test_value_of_failed_transaction_is_reported():
     history = [unanswered("MSET a <1> b <2>", 0, Outcome.FAILED), unanswered("SET a <3>", 0)]
     assert traces_of_failures(history, ["<3><2>"])
     assert not traces_of_failures(history, ["<3>"])
+
+
+@pytest.mark.parametrize(("value", "is_right"), [(None, True), ("<2>", False)])
+def test_failed_condition_prevents_every_write(value, is_right):
+    create = call("IF a absent; SET a <1>", 0, 1, None, "OK")
+    failed = call("IF a absent; IF b absent; SET b <2>", 2, 3, "mismatch", None, None)
+    assert has_order(create, failed, call("GET b", 4, 5, value)) is is_right
+
+
+def test_only_one_write_replaces_a_version():
+    create = call("SET a <1>", 0, 1, "OK")
+    first = call("IF a 1; SET a <2>", 2, 5, "<1>", "OK")
+    assert has_order(create, first, call("IF a 1; SET a <3>", 2, 5, "mismatch", None))
+    assert not has_order(create, first, call("IF a 1; SET a <3>", 2, 5, "<1>", "OK"))
