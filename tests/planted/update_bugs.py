@@ -4,7 +4,6 @@ from contextlib import contextmanager
 from dataclasses import replace
 
 from dynamo.api import client_source
-from dynamo.api.objects import puts
 from dynamo.client.bucket_requests import BucketRequestSender
 from dynamo.client.buckets import BucketClient
 from dynamo.core import conditional_order
@@ -119,7 +118,6 @@ def abandoned_overwrite_carries_on():
     """The checks back each other up, so `test_abandoned_writes.py` removes them one at a time."""
     with (
         replaced(HttpConnection, "_on_late_close", _returning(None)),
-        replaced(puts, "is_overwrite_wanted_after_read", _returning(True)),
         replaced(client_source, "is_overwrite_wanted_after_read", _returning(True)),
         replaced(version_generator, "context_sparing_later_writes", _returning(None)),
         replaced(put.PutSteps, "mark_if_abandoned", _returning(None)),
