@@ -178,9 +178,11 @@ export class Writer {
   #newStamp(deadlineMs) {
     const timeMs = this.#clusterMs();
     const time = hex(timeMs, 12);
-    const random = randomHex(18).replace(/(...)(...)/, "7$1-8$2-");
+    // `randomUUID` is faster, but pages that are not a secure context lack it.
+    const random =
+      crypto.randomUUID?.().slice(15) ?? randomHex(18).replace(/(...)(...)/, "$1-8$2-");
     return {
-      key: `${time.slice(0, 8)}-${time.slice(8)}-${random}`,
+      key: `${time.slice(0, 8)}-${time.slice(8)}-7${random}`,
       timeMs,
       deadline: Math.floor(timeMs + deadlineMs - now()),
       createdMs: now(),
