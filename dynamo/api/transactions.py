@@ -45,6 +45,7 @@ from dynamo.core.objects.transaction_entries import (
     decide_transaction,
     failure_record,
     positions_in,
+    prechecks_of,
 )
 from dynamo.core.retries.attempts import Attempt
 from dynamo.core.values import Value, value_bytes
@@ -151,6 +152,7 @@ class TransactionService:
             value_bytes_max=_locked_bytes_max(len(entries)),
             choose_writes=choose_writes,
             on_changed=stale.add,
+            prechecks=prechecks_of(operations),
         )
         require_no_record_lost()
         client = current_client()

@@ -46,6 +46,15 @@ def decide_transaction(operations: EntryOperations, results: Sequence[ObjectResu
     return Decision([], writes)
 
 
+def prechecks_of(operations: EntryOperations) -> dict[Key, Sequence[Operation]]:
+    """The reads that show, without a lock, whether the context of a write is outdated."""
+    return {
+        key: (CheckObject(write.condition, attempt=write.attempt),)
+        for key, write in operations.items()
+        if type(write) is ReplaceObject and write.condition.context is not None
+    }
+
+
 def failure_record(
     operations: EntryOperations, failed: Iterable[int]
 ) -> tuple[Key, RecordFailure] | None:

@@ -64,6 +64,8 @@ class Transaction(Struct, frozen=True):
         choose_writes: gets the validated outcomes, and returns what to commit to the locked keys in
             place of their operations. These writes get no trial run, so they must not fail.
         on_changed: is told each key that ends the transaction with `Refusal.CHANGED`.
+        prechecks: reads that are refused with `CHANGED` once a rival has won. They run whenever the
+            transaction has had to wait, so that all losers end at once, and without a lock.
     """
 
     operations: Operations
@@ -75,6 +77,7 @@ class Transaction(Struct, frozen=True):
     value_bytes_max: int | None = None
     choose_writes: Callable[[Outcomes], Operations] | None = None
     on_changed: Callable[[Key], None] = lambda _key: None
+    prechecks: Operations = {}
 
     @property
     def can_be_combined(self) -> bool:

@@ -55,12 +55,14 @@ class Batch:
 
     Attributes:
         awaited_count: once it has begun to answer, how many more clients may soon send another.
+        has_released_keys: set once it no longer holds up this node's other transactions.
     """
 
     requests: list[Pending] = field(default_factory=list)
     key_count: int = 0
     size_bytes: int = 0
     awaited_count: int | None = None
+    has_released_keys: asyncio.Event = field(default_factory=asyncio.Event)
     _starts: list[dict[Key, int]] = field(default_factory=list)  # of each request's outcomes
 
     def add(self, request: Pending) -> bool:

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from dynamo.core.cluster.levels import TRANSACTIONS_LEVEL
+from dynamo.core.datatypes.operations import Refusal
 from dynamo.core.datatypes.versions import pack
 from dynamo.core.ids import Key
 from dynamo.core.support.metrics import CounterMetric, Metric
@@ -24,6 +25,7 @@ from dynamo.node.extensions.transactions.attempt import (
 from dynamo.node.extensions.transactions.batches import Batch, Pending
 from dynamo.node.extensions.transactions.requests import PAUSE_S_MIN, StepRunner
 from dynamo.node.extensions.transactions.slots import SlotPool
+from dynamo.node.extensions.updates.request import AnyUpdateRequest
 from dynamo.node.membership.cluster_view import ClusterView
 from dynamo.node.part import Part
 from dynamo.node.requests.sources import TASK_SOURCE
@@ -110,11 +112,13 @@ class TransactionDriver(Part):
         now_s = self._ctx.clock_s()
         done: asyncio.Future[Outcomes | None] = self._ctx.loop.create_future()
         request = Pending(transaction, written, size_bytes, now_s, now_s + timeout_s, done)
-        if self.is_busy(written):
-            self._enqueue(request)
-        else:
-            self._start_alone(request)
         try:
+            if transaction.prechecks and await self._has_lost_race(request):
+                return None
+            if self.is_busy(written):
+                self._enqueue(request)
+            else:
+                self._start_alone(request)
             return await done
         except DynamoError:
             self._counts["transactions_failed"] += 1
@@ -125,6 +129,30 @@ class TransactionDriver(Part):
     def is_busy(self, keys: Iterable[Key]) -> bool:
         """Whether a transaction that this node drives is writing any of these keys."""
         return not self._holders.keys().isdisjoint(keys)
+
+    async def _has_lost_race(self, request: Pending) -> bool:
+        """Wait for this node's rivals of a transaction, and run its prechecks after each one."""
+        transaction = request.transaction
+        prechecks = transaction.prechecks
+        until_s = (request.queued_s + request.deadline_s) / 2
+        changed: list[Key] = []
+
+        def record(key: Key, update: AnyUpdateRequest) -> None:
+            if update.results[0].refusal is Refusal.CHANGED:
+                changed.append(key)
+
+        has_rival = self.is_busy(prechecks) or bool(self.recently_contended(prechecks))
+        while has_rival and not changed and self._ctx.clock_s() < until_s:
+            if holder := next(filter(None, map(self._holders.get, prechecks)), None):
+                await holder.has_released_keys.wait()  # within `QUEUED_S_MAX`
+            if await self._steps.run_all(
+                prechecks, lambda key: self._steps.update(key, prechecks[key], until_s), record
+            ):
+                break  # the attempt meets the same error, and handles it
+            has_rival = self.is_busy(prechecks)
+        for key in changed:
+            transaction.on_changed(key)
+        return bool(changed)
 
     def _enqueue(self, request: Pending) -> None:
         self._waiting.append(request)
@@ -153,6 +181,7 @@ class TransactionDriver(Part):
         for key in ended.written:
             if self._holders.get(key) is ended:
                 del self._holders[key]
+        ended.has_released_keys.set()
         waiting = self._waiting
         self._waiting = []
         batches: dict[Key, Batch] = {}
@@ -198,6 +227,8 @@ class TransactionDriver(Part):
             until_s, *(each.queued_s + each.transaction.prepare_s_max for each in batch.requests)
         )
         contended = set(self.recently_contended(written))
+        if contended and transaction.prechecks:  # rivals must all begin with the same key
+            contended.add(min(written))
         lock_timeout_s = LOCK_TIMEOUT_S_MIN + LOCK_TIMEOUT_S_PER_KEY * batch.key_count
         lock_timeout_s += LOCK_TIMEOUT_S_PER_BYTE * batch.size_bytes
         reason = "other transactions hold its keys"

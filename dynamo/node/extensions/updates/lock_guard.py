@@ -4,6 +4,7 @@ Rule numbers refer to `../transactions/__init__.py`.
 """
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
@@ -21,6 +22,10 @@ from dynamo.node.extensions.updates.request import AnyUpdateRequest
 
 RETRY_S: Final = 0.1
 """A waiting update looks again after this time, in case another node has removed the lock."""
+
+POLLING_WAITERS_MAX: Final = 4
+CROWD_RETRY_S: Final = 1.0
+"""Further waiters for one key look again less often, or their reads would slow down its holder."""
 
 SET_WAIT_S_MIN: Final = 0.1
 SET_IMLOCK_TIMEOUT_S: Final = 0.4
@@ -48,7 +53,8 @@ class LockGuard:
         self.on_blocked: list[Callable[[Key, Lock], None]] = []
         self._loop = ctx.loop
         self._run_script = run_script
-        self._released: dict[bytes, asyncio.Event] = {}
+        self._released: dict[tuple[bytes, float], asyncio.Event] = {}  # by key and delay
+        self._waiter_counts = Counter[bytes]()
 
     def apply_step(
         self,
@@ -66,7 +72,8 @@ class LockGuard:
         if type(step) is ReleaseLock:
             outcome = locks.release_lock(held, update, context, apply)
             if locks.is_held_by(held, step.attempt_id):
-                self._wake(request.encoded)
+                self._wake(request.encoded, CROWD_RETRY_S)
+                self._wake(request.encoded, RETRY_S)
             return outcome
         assert type(step) is TakeLock
         if context.stamping is None:
@@ -100,11 +107,16 @@ class LockGuard:
     def _blocked_by(self, request: AnyUpdateRequest, held: Lock) -> KeyLocked:
         for callback in self.on_blocked:
             callback(request.key, held)
-        if request.encoded not in self._released:
-            self._released[request.encoded] = asyncio.Event()
-            self._loop.call_later(RETRY_S, self._wake, request.encoded)
-        return KeyLocked(self._released[request.encoded])
+        key = request.encoded
+        self._waiter_counts[key] += 1
+        retry_s = RETRY_S if self._waiter_counts[key] <= POLLING_WAITERS_MAX else CROWD_RETRY_S
+        if (key, retry_s) not in self._released:
+            self._released[key, retry_s] = asyncio.Event()
+            self._loop.call_later(retry_s, self._wake, key, retry_s)
+        return KeyLocked(self._released[key, retry_s])
 
-    def _wake(self, key: bytes) -> None:
-        if (released := self._released.pop(key, None)) is not None:
+    def _wake(self, key: bytes, retry_s: float) -> None:
+        if (released := self._released.pop((key, retry_s), None)) is not None:
             released.set()
+            if retry_s == RETRY_S:
+                del self._waiter_counts[key]
