@@ -484,3 +484,19 @@ def test_record_of_a_removed_type_blocks_nothing():
         await world.call("n1", lambda node: node.type_remover.remove(b"made"))
         await asyncio.sleep(15)
         assert not any(node.lock_resolver.blocked_reasons() for node in world.running_nodes())
+
+
+def test_losers_of_a_race_end_together_and_a_waiting_copy_gets_the_success(monkeypatch):
+    @story()
+    async def _(world):
+        attempt = retry_headers(world)
+        task, driver, entries = await stalled_update(
+            monkeypatch, has_committed=True, headers=attempt(1)
+        )
+        copy = asyncio.create_task(N1.transact(*entries, headers=attempt(2)))
+        rivals = asyncio.gather(*(N1.transact(*entries) for _ in range(30)))
+        await asyncio.sleep(0.1)
+        driver.set()
+        async with asyncio.timeout(0.08):
+            assert {response.status for response in await rivals} == {412}
+        assert statuses_of(await task) == statuses_of(await copy) == [204, 204]
