@@ -10,7 +10,7 @@ from urllib.request import Request, urlopen
 import pytest
 
 from dynamo import JSON
-from dynamo.http.javascript_bundle import bundled_client
+from dynamo.javascript_bundle import bundled_client
 from tests.applications.running import ROOT, passes
 
 SCENARIOS = ROOT / "tests/javascript/scenarios.mjs"

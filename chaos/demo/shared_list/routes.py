@@ -12,7 +12,7 @@ from chaos.clusters.control import ClusterControl
 from chaos.demo.responses import HEADERS, page_response
 from chaos.demo.shared_list.forwarding import BUCKET, BUCKET_PATH, NodeForwarder
 from dynamo.errors import DynamoError
-from dynamo.http.javascript_bundle import bundled_client
+from dynamo.javascript_bundle import bundled_client
 
 LIST_PATH: Final = "/list"
 

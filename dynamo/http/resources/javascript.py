@@ -3,10 +3,10 @@
 import hashlib
 from functools import cache
 
-from dynamo.http.javascript_bundle import bundled_client
 from dynamo.http.paths import PathNames
 from dynamo.http.reply import VARY, HttpReply
 from dynamo.http.request import HttpRequest
+from dynamo.javascript_bundle import bundled_client
 
 
 async def javascript_module(request: HttpRequest, target: PathNames, query: str) -> HttpReply:

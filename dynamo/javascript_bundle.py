@@ -1,4 +1,4 @@
-"""Joins the modules of the JavaScript client into the single file that nodes serve.
+"""Joins the modules of the JavaScript client into the file that nodes and the demo serve.
 
 The modules share one scope there. So their top-level names must be unique, and they may use only
 named imports without `as`. The result stays readable, and needs no build step.
@@ -9,7 +9,7 @@ from functools import cache
 from importlib.resources import files
 from typing import Final
 
-_FOLDER: Final = files("dynamo.http") / "javascript"
+_FOLDER: Final = files("dynamo") / "http" / "javascript"
 _IMPORT: Final = re.compile(
     r'^(?:import|export) \{(?P<names>[\w\s,]+)\} from "\./(?:src/)?(?P<file>\w+\.js)";\n+',
     re.MULTILINE,
