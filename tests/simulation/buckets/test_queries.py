@@ -43,9 +43,9 @@ async def store(world, name, user, at="n1", **asked):
     await world.ask(at, put)
 
 
-async def found(world, user, at="n1", **options):
+async def found(world, user, at="n1", last_user=None, **options):
     async def query(api):
-        asked = term_query(BUCKET, b"user_bin", user.encode(), user.encode())
+        asked = term_query(BUCKET, b"user_bin", user.encode(), (last_user or user).encode())
         pages = api.queries.find_rows(BUCKET, asked, 10, **options)
         return [key_name_in_row(asked.field, row).decode() async for page in pages for row in page]
 
@@ -78,6 +78,36 @@ def test_query_returns_current_terms_despite_lagging_replica():
         await world.start_all()
         for at in world.names:
             assert (await found(world, "ann", at), await found(world, "bob", at)) == ([], ["k"])
+
+    in_world(1, UNREPAIRED, scenario)
+
+
+@pytest.mark.parametrize(
+    ("new_user", "expected"), [("amy", ["k"]), ("cy", ["k"]), ("zoe", [])], ids=str
+)
+def test_range_query_follows_term_that_changes_while_its_key_is_read(new_user, expected):
+    async def scenario(world):
+        await world.start_all()
+        # With sloppy quorums, the query would be repeated because of the hint for n2.
+        await world.call(
+            "n1", lambda node: node.bucket_properties.change(BUCKET, {"sloppy_quorum": False})
+        )
+        await world.wait_until_healthy()
+        await store(world, "k", "ann", w=3)
+        await world.stop("n2")
+        await store(world, "k", "bob")
+        await world.start_all()
+        await world.wait_until_healthy()
+
+        def after_a_write(decide):
+            async def _decide(*arguments):
+                await store(world, "k", new_user, w=3)
+                return await decide(*arguments)
+
+            return _decide
+
+        with replaced(queries.IndexSearch, "_decide", after_a_write):
+            assert await found(world, "a", "n2", last_user="d") == expected
 
     in_world(1, UNREPAIRED, scenario)
 

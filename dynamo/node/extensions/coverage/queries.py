@@ -6,7 +6,8 @@
    examined the rows before the earliest of these positions, so those rows are decided now.
 3. A row that all R show, with equal digests, is a result: a read would find the same state.
 4. Any other row is decided by reading its key through a quorum. The union of the answers would list
-   a key under a term that a lagging replica still holds.
+   a key under a term that a lagging replica still holds. The key is listed under each term of that
+   read which is on the page, since a write may have moved it there after step 2.
 
 So with R + W > N a key that matches throughout is found, since one of the R holds its value. A key
 that has lost its index term is not found, since one of the R lacks the row or has another digest.
@@ -196,15 +197,15 @@ class IndexSearch:
                 if query.is_before(row, until):
                     digests_by_row[row].append(digest)
         partition_of = self._coverage.view.ring.partition_of
-        found: list[bytes] = []
-        contested: dict[bytes, set[bytes]] = defaultdict(set)
+        found: set[bytes] = set()
+        contested: list[bytes] = []
         for row, digests in digests_by_row.items():
             name = key_name_in_row(query.field, row)
             if do_replicas_agree(digests, replicas.get(partition_of(query.bucket + name), 0)):
-                found.append(row)
+                found.add(row)
             else:
-                contested[name].add(row.removesuffix(name))
-        names = list(contested)
+                contested.append(name)
+        names = list(dict.fromkeys(contested))
         for at in range(0, len(names), READS_AT_ONCE):
             some = names[at : at + READS_AT_ONCE]
             read = await asyncio.gather(*map(self._read_starts, some), return_exceptions=True)
@@ -214,5 +215,6 @@ class IndexSearch:
                     continue
                 if isinstance(shown, BaseException):
                     raise shown
-                found += [start + name for start in contested[name] & shown]
+                rows = filter(query.contains_row, [start + name for start in shown])
+                found.update(row for row in rows if query.is_before(row, until))
         return query.in_order(found)
