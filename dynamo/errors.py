@@ -401,15 +401,15 @@ class QuorumError(RequestError):
         self.acks = acks
 
 
-def only_stand_ins() -> QuorumError:
+def only_stand_ins(missing: str = "the key") -> QuorumError:
     """Make the error for a key that only stand-ins reported as missing.
 
     It is for requests that must be sure of the key's absence: the primaries may still have the key.
     """
     error = QuorumError("PR", needed=1, got=0, definite=True)
     error.reason = (
-        "only stand-ins responded, and they do not have the key; it may still exist, so try again"
-        " when one of its primaries is reachable"
+        f"only stand-ins responded, and they do not have {missing}; it may still exist, so try"
+        " again when one of its primaries is reachable"
     )
     error.add_note(error.reason)
     return error

@@ -34,6 +34,7 @@ from dynamo.client.datatypes.operations import (
     decode_map_value,
     decode_set_value,
     has_removals,
+    has_removed,
     is_repeatable,
     map_operation,
     set_operation,
@@ -160,11 +161,17 @@ class DataTypeKey(Generic[_V]):
             seen: JsonObject = {} if context is None else {"context": str(context)}
             await self._update(operation | seen, options, returns=False)
 
-    async def _read_before_removal(self, options: KeyOptions) -> Fetched[_V]:
+    async def _read_before_removal(
+        self, options: KeyOptions, has_items: Callable[[_V], bool]
+    ) -> Fetched[_V]:
+        """Read a context. That of stand-ins would remove nothing that their value lacks."""
         check_options(options, UpdateOptions)
-        seen = await self._fetch([("max_results", 1)], options_declared_by(options, GetOptions))
-        if not seen.exists and not seen.reached_primary:
-            raise only_stand_ins()
+        reading = options_declared_by(options, GetOptions)
+        seen = await self._fetch([("max_results", 1)], reading)
+        if not seen.reached_primary and seen.continuation:
+            seen = await self._fetch([], reading)
+        if not seen.reached_primary and not (seen.exists and has_items(seen.value)):
+            raise only_stand_ins("the item to remove" if seen.exists else "the key")
         return _warn_if_only_stand_ins(seen, "the removed items may still be present")
 
     async def _ask(
@@ -303,12 +310,13 @@ class SetKey(CollectionKey[frozenset[str]]):
         """Remove members, undoing the additions that `context` covers.
 
         Without a context, the client reads the key first. A member that is added again concurrently
-        remains in the set. Removing a missing member does not raise an exception. If the response
-        is lost, the client retries with the same context.
+        remains in the set. Removing a missing member does not raise an exception, provided that a
+        primary confirms its absence. If the response is lost, the client retries with the same
+        context.
         """
         operation = set_operation(Members(remove=_require_strings("remove", members)))
         if context is None:
-            seen = await self._read_before_removal(options)
+            seen = await self._read_before_removal(options, lambda held: held.issuperset(members))
             if not seen.exists:
                 return
             context = seen.context
@@ -374,7 +382,7 @@ class MapKey(CollectionKey[dict[str, Any]]):
         """
         operation = map_operation(changes)
         if context is None and has_removals(changes):
-            seen = await self._read_before_removal(options)
+            seen = await self._read_before_removal(options, lambda held: has_removed(held, changes))
             operation = map_operation(changes, may_remove=seen.exists)
             context = seen.context
         await self._apply(operation, context, options)

@@ -111,6 +111,26 @@ def has_removals(changes: Changes) -> bool:
     )
 
 
+def has_removed(fields: object, changes: Changes) -> bool:
+    """Whether a map's value has each field, member and flag that the changes remove or disable."""
+    for name, change in changes.items():
+        value = fields.get(name) if isinstance(fields, dict) else None
+        match change:
+            case None:
+                is_present = value is not None
+            case False:
+                is_present = isinstance(value, bool)
+            case Members(remove=members) if members:
+                is_present = isinstance(value, frozenset) and value.issuperset(members)
+            case Mapping():
+                is_present = has_removed(value, change)
+            case _:
+                continue
+        if not is_present:
+            return False
+    return True
+
+
 def is_repeatable(operation: Json) -> bool:
     """Whether an operation only removes the members or fields that its context covers.
 

@@ -280,8 +280,27 @@ SCENARIOS = {
             call("set.get", FAR_KEY).gives(found(["tea"], reached_primary=False)),
             call("set.contains", FAR_KEY, "tea").gives(True),
             call("set.contains", FAR_KEY, "milk").fails("quorum-not-met"),
+            call("set.remove", FAR_KEY, ["tea", "milk"]).fails("quorum-not-met"),
+            call("set.contains", FAR_KEY, "tea").gives(True),
+            call("set.remove", FAR_KEY, ["tea"]),
+            call("set.get", FAR_KEY).gives(found([], reached_primary=False)),
         ],
         bucket_type="app-sets",
+        is_partitioned=True,
+    ),
+    "removal of a field that the stand-ins lack needs a primary": Scenario(
+        [
+            call("map.update", FAR_KEY, {"home": {"city": "Oslo"}, "name": "Ann"}),
+            call("map.update", FAR_KEY, {"phone": None}).fails("quorum-not-met"),
+            call("map.update", FAR_KEY, {"admin": False}).fails("quorum-not-met"),
+            call("map.update", FAR_KEY, {"home": {"zip": None}}).fails("quorum-not-met"),
+            call("map.update", FAR_KEY, {"name": {"first": None}}).fails("quorum-not-met"),
+            call("map.update", FAR_KEY, {"home": None, "phone": "1"}),
+            call("map.get", FAR_KEY).gives(
+                found({"name": "Ann", "phone": "1"}, reached_primary=False)
+            ),
+        ],
+        bucket_type="app-maps",
         is_partitioned=True,
     ),
     "remedies of a range in a partition work": Scenario(

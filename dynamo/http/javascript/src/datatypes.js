@@ -10,7 +10,9 @@ import { segment } from "./names.js";
 import {
   checkAmount,
   FIELD_TYPES,
+  hasMembers,
   hasRemovals,
+  hasRemoved,
   mapOperation,
   setOperation,
   stringsOf,
@@ -87,11 +89,16 @@ class DatatypeKey {
     return confirmMiss(() => this.readOnce({ ...options, pr: 1 }, selection));
   }
 
-  /** The context for a removal, or undefined if the key does not exist. */
-  async contextForRemoval(options) {
+  /**
+   * The context for a removal, or undefined if the key does not exist. The context of stand-ins
+   * would remove nothing that they lack, so their value must satisfy `hasItems`.
+   */
+  async contextForRemoval(options, hasItems) {
     const selection = { max_results: 1 };
-    const fetched = await this.read({ ...options, allowPartial: true }, selection);
-    if (fetched.exists || fetched.reachedPrimary) return fetched.context;
+    const fetched = await this.readOnce(options, selection);
+    if (fetched.reachedPrimary) return fetched.context;
+    const whole = fetched.continuation ? await this.readOnce(options, {}) : fetched;
+    if (whole.reachedPrimary || hasItems(whole.value)) return whole.context;
     const confirmed = await this.readOnce({ ...options, pr: 1 }, selection).catch((error) => {
       throw error?.code === "quorum-not-met" ? unconfirmedMiss() : error;
     });
@@ -111,8 +118,11 @@ class DatatypeKey {
     return written.catch(this.explain);
   }
 
-  /** A removal within a field is not idempotent, because it also creates that field. */
-  async apply(operation, options, context = undefined) {
+  /**
+   * A removal within a field is not idempotent, because it also creates that field.
+   * @param {string} [context]
+   */
+  async apply(operation, options, context) {
     if (!operation) return;
     const isIdempotent = Boolean(context) && !operation.add_all && !operation.update;
     await this.send({ ...operation, context }, options, { isIdempotent });
@@ -152,8 +162,11 @@ export function setKey(bucket, key) {
     },
     async remove(members, options = {}) {
       const checked = checkOptions(options, REMOVE);
-      const operation = setOperation([], stringsOf(members));
-      const context = operation && (checked.context ?? (await set.contextForRemoval(checked)));
+      const removed = stringsOf(members);
+      const operation = setOperation([], removed);
+      if (!operation) return;
+      const hasItems = (value) => hasMembers(value, removed);
+      const context = checked.context ?? (await set.contextForRemoval(checked, hasItems));
       if (context) await set.apply(operation, checked, context);
     },
   };
@@ -181,7 +194,7 @@ export function mapKey(bucket, key) {
         return map.apply(operation, checked, checked.context);
       }
       const withoutRemovals = mapOperation(changes, false);
-      const context = await map.contextForRemoval(checked);
+      const context = await map.contextForRemoval(checked, (value) => hasRemoved(value, changes));
       return map.apply(context ? operation : withoutRemovals, checked, context);
     },
   };

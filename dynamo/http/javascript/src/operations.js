@@ -85,6 +85,23 @@ export function hasRemovals(changes) {
   });
 }
 
+/** Whether a value is a set with all of these members. */
+export function hasMembers(value, members) {
+  const held = new Set(Array.isArray(value) ? value : []);
+  return members.every((member) => held.has(member));
+}
+
+/** Whether a map's value has every field, member and flag that the changes remove or disable. */
+export function hasRemoved(fields, changes) {
+  return Object.entries(changes).every(([name, change]) => {
+    const value = isPlainObject(fields) && Object.hasOwn(fields, name) ? fields[name] : undefined;
+    if (change instanceof Members) return hasMembers(value, change.remove);
+    if (isPlainObject(change)) return hasRemoved(value, change);
+    if (change === false) return typeof value === "boolean";
+    return change !== null || value !== undefined;
+  });
+}
+
 function nonEmpty(container) {
   return Object.values(container).some((item) => item !== undefined) ? container : undefined;
 }
