@@ -1,6 +1,7 @@
 """Conversions between an application's objects and stored values. Pure."""
 
 import json
+import marshal
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -207,9 +208,11 @@ def _plain_json(data: object) -> bytes | None:
     """Encode `data`, if it is read back equal without any conversion.
 
     msgspec silently converts sets, dates and NaN. Decoding and comparing runs in C, so it detects
-    that much faster than an inspection of `data` in Python could.
+    that much faster than an inspection of `data` in Python could. It would not detect that msgspec
+    ignores the order of an `OrderedDict`, so subclasses are excluded first.
     """
     with suppress(TypeError, ValueError, OverflowError, msgspec.MsgspecError):
+        marshal.dumps(cast("Any", data), 2)  # rejects subclasses; version 2 is the fastest
         body = msgspec.json.encode(data)
         if msgspec.json.decode(body) == data:
             return body

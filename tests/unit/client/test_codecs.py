@@ -200,3 +200,9 @@ async def test_resolver_and_update_receive_decoded_objects():
             assert await scores.update("k", lambda best: {"best": best}) == {"best": 5}
         assert one.bodies[-1] == b'{"best":5}'
         assert one.requests[-1].content_type == "application/json"
+
+
+def test_json_codec_keeps_the_order_of_an_ordered_dict():
+    recent = OrderedDict(a=1, b=2)
+    recent.move_to_end("a")
+    assert encode_with([recent], JSON).body == b'[{"b":2,"a":1}]'
