@@ -4,7 +4,7 @@ The node keeps the metadata, index entries and links (`revisions.py`). The predi
 `update` returns, and shows whether a custom codec could still decode the value with them.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from email.message import Message
@@ -54,16 +54,17 @@ class Inheritance(Generic[T]):
     ) -> None:
         codec = found.codec
         self._is_custom = not is_built_in(codec)
+        self._unknown: UnknownFields[T] | None = None
+        self._numbers = StoredNumbers()
         if isinstance(codec, ModelCodec) and not rewrite:
-            unknown: UnknownFields[T] = UnknownFields(codec, drop_undeclared=drop_undeclared)
-            current = unknown.read(found)
-            codec = replace(codec, encode=unknown.encode)
+            self._unknown = UnknownFields(codec, drop_undeclared=drop_undeclared)
+            current = self._unknown.read(found)
+            codec = replace(codec, encode=self._unknown.encode)
         else:
             if drop_undeclared and not isinstance(codec, ModelCodec):
                 warn_at_caller("drop_undeclared has no effect unless the codec is a model class")
             if codec is JSON and not rewrite:
-                numbers = StoredNumbers()
-                codec = replace(codec, encode=numbers.encode, decode=numbers.decode)
+                codec = replace(codec, encode=self._numbers.encode, decode=self._numbers.decode)
             current = replace(found, codec=codec).value
         self.current = current
         live = (sibling for sibling in found.siblings if not sibling.deleted)
@@ -93,6 +94,15 @@ class Inheritance(Generic[T]):
             bare = replace(self._siblings[-1], meta=(), indexes=(), links=())
             explicit += own.keys() & attributes_of([self._derived_from(bare)])
         return revise(self._siblings, value, explicit)
+
+    def learn_numbers_of(self, other: "Inheritance[Any]") -> None:
+        """Keep the digits of the numbers that the application moves here from another key."""
+        self._numbers.learn_texts_of(other._numbers)
+
+    def reject_moves(self, kept: object, elsewhere: Sequence[object]) -> None:
+        """Raise `BadRequest` if an object with undeclared fields has left for another key."""
+        if self._unknown is not None:
+            self._unknown.reject_moves(kept, elsewhere)
 
     def _encode_alone(self, changed: T | Value | bytes) -> Value:
         if self._stores_defaults:

@@ -21,6 +21,7 @@ class StoredNumbers:
         self._texts: dict[int, str] = {}
         self._siblings: list[tuple[bytes, list[float]]] = []  # also keeps each `id` in use
         self._has_unusual_text = False
+        self._others: list[StoredNumbers] = []
 
     def decode(self, value: Value) -> Json:
         """Parse a sibling, and remember the text of its floats."""
@@ -39,19 +40,28 @@ class StoredNumbers:
             self._has_unusual_text = True
         return json.loads(value.body, parse_float=parse_float)
 
+    def learn_texts_of(self, other: "StoredNumbers") -> None:
+        """Also keep the digits of another key's numbers, which the application may move here."""
+        if other._has_unusual_text and other is not self:
+            self._others.append(other)
+
+    def _text_of(self, number: float) -> str | None:
+        texts = (source._texts.get(id(number)) for source in (self, *self._others))
+        return next(filter(None, texts), None)
+
     def encode(self, data: Json) -> Value:
         """Encode the result of the application's function.
 
         Raises:
             ValueError: the `JSON` codec rejects it.
         """
-        if not self._has_unusual_text:
+        if not (self._has_unusual_text or self._others):
             return JSON.encode(data)
         numbers = list(_numbers_in(data))
         replaced = self._replaced_texts({id(number) for _, number in numbers})
         texts = {}
         for path, number in numbers:
-            if text := self._texts.get(id(number)) or replaced.get((path, repr(number))):
+            if text := self._text_of(number) or replaced.get((path, repr(number))):
                 texts[path] = text
         # Zeros stand for those numbers, since the codec would reject 1e999 as infinite.
         value = JSON.encode(_with_zeros(data, texts))

@@ -23,6 +23,7 @@ from dynamo.errors import BadRequest
 
 REPLACED = "its object was replaced instead of being modified in place"
 MOVED = "its object was moved to another field"
+MOVED_TO_OTHER_KEY = "its object was moved to another key"
 
 
 class Unchanged(Enum):

@@ -5,6 +5,7 @@ Decoding and encoding would delete the fields of a newer class, mask secrets and
 is decoded and compared with the application's instance before it is written.
 """
 
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import product
@@ -106,12 +107,25 @@ class UnknownFields(Generic[T]):
         if merge.shortened:
             raise _loss_error(merge.shortened, "the class discards some of their items on reading")
         new_paths = {id(part): path for path, part in parts_by_path(instance).items()}
+
+        def has_moved(path: JsonPath, part: object) -> bool:
+            return _names_in(new_paths.get(id(part), path)) != _names_in(path)
+
+        self._reject_undeclared(has_moved, merging.MOVED)
+
+    def reject_moves(self, kept: object, elsewhere: Sequence[object]) -> None:
+        """Raise `BadRequest` for undeclared fields of objects that only other keys now contain."""
+        if self._drop_undeclared or not self._siblings:
+            return
+        staying = {id(part) for part in parts_by_path(kept).values()}
+        leaving = {id(part) for part in parts_by_path(elsewhere).values()} - staying
+        self._reject_undeclared(lambda _, part: id(part) in leaving, merging.MOVED_TO_OTHER_KEY)
+
+    def _reject_undeclared(
+        self, has_moved: Callable[[JsonPath, object], bool], reason: str
+    ) -> None:
         for sibling in self._siblings:
-            moved = [
-                path
-                for path, part in sibling.parts.items()
-                if _names_in(new_paths.get(id(part), path)) != _names_in(path)
-            ]
+            moved = [path for path, part in sibling.parts.items() if has_moved(path, part)]
             if not moved:
                 continue
             stored = parse(sibling.stored)
@@ -121,7 +135,7 @@ class UnknownFields(Generic[T]):
                 if msgspec.UNSET in documents:
                     continue
                 if found := Merge(sibling.parts, {}).undeclared_in(*documents, path):
-                    raise cannot_preserve(found[0], merging.MOVED)
+                    raise cannot_preserve(found[0], reason)
 
     def _merge_and_verify(
         self, instance: T, body: bytes, mode: Unchanged, old: Removal

@@ -75,6 +75,9 @@ def plan_change(
     ]
     returned = change(*(argument.value for argument in arguments))
     results = _one_result_per_key(returned, len(arguments))
+    written = [result.value if isinstance(result, Write) else result for result in results]
+    for argument, value in zip(arguments, written, strict=True):
+        argument.reject_lossy_moves(value, written)
     entries = []
     values = []
     for argument, result in zip(arguments, results, strict=True):
@@ -139,8 +142,16 @@ class _Argument:
             return _entry(key, found, "check"), value
         return _put_entry(key, found, revision, write.ttl_s), value
 
+    def reject_lossy_moves(self, own: object, written: Sequence[object]) -> None:
+        """Only a whole value takes its unknown fields along to another key."""
+        has_moved_whole = own is not self.value and any(value is self.value for value in written)
+        if own is not None and not has_moved_whole:
+            self._inheritance.reject_moves(own, written)
+
     def _revise(self, write: Write, arguments: Sequence["_Argument"]) -> Revision:
         """Encode a result. One that moves from another key keeps its digits and unknown fields."""
+        for other in arguments:
+            self._inheritance.learn_numbers_of(other._inheritance)
         revision = self._inheritance.revise(write.value, write.indexes)
         source = next((other for other in (self, *arguments) if other.value is write.value), self)
         if source is self or not _are_same_format(source._found.codec, self._found.codec):

@@ -150,6 +150,30 @@ async def test_value_that_moves_to_another_key_keeps_its_digits(bank, codec):
 
 
 @simulated
+async def test_part_that_moves_to_another_key_keeps_its_digits(bank):
+    body = b'{"items":[{"price":12345678901234567.80}],"tax":1.10}'
+    carts = bank.bucket("carts")
+    await carts.put("old", Value(body=body, content_type="application/json"))
+    await bank.client.update([(carts, "old"), (carts, "new")], lambda old, _: ({}, {**old}))
+    assert (await carts.get("new")).siblings[0].body == body
+
+
+@simulated
+async def test_part_that_moves_to_another_key_never_loses_unknown_fields(bank):
+    carts = bank.bucket("carts", list[Item])
+    keys = [(carts, "old"), (carts, "new")]
+    body = b'[{"left":5,"label":"x","colour":"red"}]'
+    await carts.put("old", Value(body=body, content_type="application/json"))
+    for move in (lambda old, _: ([], [*old]), lambda old, _: (DELETE, Write([*old]))):
+        with pytest.raises(BadRequest, match=r"colour.*moved to another key"):
+            await bank.client.update(keys, move)
+    await bank.client.update(keys, lambda old, _: (None, [*old]))  # a copy loses nothing
+    assert (await carts.get("old")).siblings[0].body == body
+    await bank.client.update(keys, lambda old, _: ([], [*old]), drop_undeclared=True)
+    assert [found.value for found in await carts.get_many(["old", "new"])] == [[], [Item(5, "x")]]
+
+
+@simulated
 async def test_update_of_100_keys_writes_only_the_changed_ones(bank):
     keys = [(bank.accounts, f"k{number}") for number in range(100)]
     await bank.client.update(keys, lambda *_: list(range(100)))
