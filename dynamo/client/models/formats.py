@@ -27,6 +27,7 @@ from dynamo.client.models.round_trips import (
     loss_in,
     lost_zones,
 )
+from dynamo.client.models.standard_types import decode_standard_type, in_order_of, lost_settings
 from dynamo.client.usage_warnings import warn_at_caller
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest
@@ -94,9 +95,10 @@ class ModelFormat:
             raise TypeError(reason)
         if not _uses_pydantic(self.model):
             encoded = msgspec.json.encode(instance, enc_hook=as_builtin)
-            if _has_custom_equality(self.model) and b"null" in encoded:
+            has_custom_type = _has_custom_type(self.model)
+            if (has_custom_type or _has_custom_equality(self.model)) and b"null" in encoded:
                 _require_finite_numbers(instance)
-            return encoded
+            return serialize(in_order_of(parse(encoded), instance)) if has_custom_type else encoded
         # Use the instance's own class, because pydantic would omit the fields of a subclass.
         model: type = self.model if is_generic else type(instance)
         body: bytes = _validator(model).dump_json(
@@ -108,8 +110,12 @@ class ModelFormat:
 
     def compare(self, written: object, read: object) -> list[Difference]:
         """Return the differences between an instance and what is read in its place."""
-        zones = lost_zones(written, read) if _has_time_field(self.model) else ()
-        return [*differences(written, read, self.model), *zones]
+        found = list(differences(written, read, self.model))
+        if _has_custom_type(self.model):
+            found += lost_settings(written, read)
+        if _has_time_field(self.model) or _has_custom_type(self.model):
+            found += lost_zones(written, read)
+        return found
 
     def explain(self, found: list[Difference], body: bytes, read: object) -> dict[Cause, str]:
         """Describe the first difference of each cause. `body` encodes the written instance.
@@ -247,6 +253,15 @@ def _has_time_field(model: type) -> bool:
     )
 
 
+@lru_cache(maxsize=256)
+def _has_custom_type(model: type) -> bool:
+    """Whether a field needs `decode_standard_type`. The schema omits the types of its items."""
+    return any(
+        isinstance(part, msgspec.inspect.CustomType) and part.cls is not object
+        for part in _schema_parts(model)
+    )
+
+
 def _schema_parts(model: type) -> list[object]:
     if _uses_pydantic(model):
         return list(parts_by_path(_validator(model).core_schema).values())
@@ -276,7 +291,7 @@ def _uses_pydantic(model: type) -> bool:
 def _validator(model: type) -> Any:  # noqa: ANN401 - pydantic may not be installed
     if _uses_pydantic(model):
         return pydantic_adapter.type_adapter(model)
-    return msgspec.json.Decoder(model)
+    return msgspec.json.Decoder(model, dec_hook=decode_standard_type)
 
 
 def _msgspec_field_error(message: str) -> FieldError:

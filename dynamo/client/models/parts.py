@@ -9,6 +9,7 @@ from dataclasses import fields, is_dataclass
 from datetime import date, datetime
 from functools import lru_cache
 from inspect import getattr_static
+from pathlib import PurePath
 
 import msgspec
 
@@ -26,6 +27,7 @@ _SCALAR_BASES: dict[type, Callable[[Part], object]] = {
     float: float.__float__,
     datetime: datetime.isoformat,
     date: date.isoformat,
+    PurePath: PurePath.__str__,
 }
 """How to encode a subclass, such as NumPy's `float64`, without calling the methods it overrides."""
 

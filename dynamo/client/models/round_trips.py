@@ -38,6 +38,7 @@ class Cause(Enum):
     RETYPED = "would be read back as {read} instead of {written}; declare its exact type"
     CONVERTED = "would be read back with different contents; check its declared type and aliases"
     NO_ZONE = "would be read back without its time zone; store the zone in a separate field"
+    NO_SETTING = "would lose its maxlen, default_factory or order; restore it in __post_init__"
     INEXACT = "would be read back with a different value; make its serializer exact"
     UNSTABLE = "would change again on every read; make its validator idempotent"
     EXCLUDED = "is not stored, because the class excludes it from its JSON"
