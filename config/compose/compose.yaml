@@ -28,6 +28,8 @@ x-settings: &settings
   # Only this project's containers and this machine can connect. Remove this line, and secure the
   # cluster, before you publish a port on another address.
   DYNAMO_ALLOW_OPEN_ACCESS: "true"
+  # The names that other containers may use. Web pages cannot reach the nodes under other names.
+  DYNAMO_HTTP_NAMES: n1,n2,n3,host.docker.internal
   DYNAMO_SEEDS: n1@n1:9098,n2@n2:9098,n3@n3:9098
 
 services:

@@ -9,8 +9,8 @@ Browsers add headers that a page cannot forge:
     Host             the target's host name. The owner of a page can let its name resolve to this
                      machine (DNS rebinding), and the other headers look right then
 
-Clients other than browsers send only `Host`. It is checked only on a node that listens on loopback,
-because only then are all of the node's host names known.
+Clients other than browsers send only `Host`. A node that requires logins and listens beyond
+loopback accepts any name, since a browser sends no credentials to a name that was rebound.
 """
 
 import ipaddress
@@ -39,7 +39,8 @@ _UNKNOWN_HOST: Final = (
 
 def allowed_hosts_of(config: NodeConfig) -> frozenset[str] | None:
     """The names that `Host` may have; None if it is not checked."""
-    if _normalize_host(config.http_host) != "localhost" and not _is_loopback(config.http_host):
+    is_local = _normalize_host(config.http_host) == "localhost" or _is_loopback(config.http_host)
+    if config.logins == "required" and not is_local:
         return None
     names = ("localhost", config.http_host, config.advertise_host, *config.http_names)
     return frozenset(_normalize_host(name) for name in names if name)

@@ -281,10 +281,10 @@ class NodeConfig:
             file.
         http_host: Address to listen on for client connections.
         http_port: Port to listen on for HTTP clients.
-        http_names: Additional host names that clients may use when `http_host` is a loopback
-            address. IP addresses, `localhost`, `http_host` and `advertise_host` are always
-            accepted. Requests for other names are rejected to prevent DNS rebinding attacks from
-            web pages.
+        http_names: Additional host names that clients may use. IP addresses, `localhost`,
+            `http_host` and `advertise_host` are always accepted. Requests for other names are
+            rejected to prevent DNS rebinding attacks from web pages, unless the node requires
+            logins and listens on an address other than loopback.
         http_origins: Origins that may make cross-origin (CORS) requests for buckets and keys. They
             cannot access `/admin`.
         redis_port: Port on `http_host` to listen on for Redis clients. 0 disables the Redis

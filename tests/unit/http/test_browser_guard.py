@@ -84,11 +84,15 @@ def test_loopback_node_allows_non_browser_and_same_origin_requests(headers, answ
         ({"advertise_host": "tunnel.example"}, "tunnel.example:8098", True),
         ({"http_host": "::1"}, "other.example", False),
         ({"http_host": "localhost"}, "other.example", False),
-        ({"http_host": "10.0.0.7"}, "db1.example", True),
-        ({"http_host": "0.0.0.0", "advertise_host": "10.0.0.7"}, "db1.example", True),
+        ({"logins": "required"}, "other.example", False),
+        ({"http_host": "10.0.0.7"}, "other.example", False),
+        ({"http_host": "10.0.0.7", "logins": "trial"}, "other.example", False),
+        ({"http_host": "10.0.0.7", "logins": "required"}, "db1.example", True),
+        ({"http_host": "0.0.0.0", "advertise_host": "db1.example"}, "other.example", False),
+        ({"http_host": "0.0.0.0", "advertise_host": "db1.example"}, "db1.example", True),
     ],
 )
-def test_loopback_node_allows_only_known_hosts(settings, host, answered):
+def test_node_without_logins_or_on_loopback_allows_only_known_hosts(settings, host, answered):
     assert (
         refusal_reason({"Host": host}, allowed_hosts_of(config(**settings))) is None
     ) == answered

@@ -41,7 +41,7 @@ class HttpProtocol:
             body = json.dumps({"keys": keys})
         if timeout_ms:
             head += f"?timeout={timeout_ms}"
-        head += " HTTP/1.1\r\nHost: node\r\nContent-Type: application/json\r\n"
+        head += " HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
         if deadline_ms:
             head += f"X-Dynamo-Deadline: {deadline_ms}\r\n"
         return f"{head}Content-Length: {len(body)}\r\n\r\n{body}".encode()
