@@ -16,6 +16,7 @@ from dynamo.core.datatypes.join import plain_object_placeholder
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery, MemberQueryResult
 from dynamo.core.datatypes.members.selector import select_members
 from dynamo.core.datatypes.operations import (
+    IdentifiedUpdate,
     ReadKey,
     Refusal,
     Update,
@@ -26,6 +27,7 @@ from dynamo.core.encoding.codec import bind_context_to_key, encode_context
 from dynamo.core.ids import Key
 from dynamo.core.quorums.quorum import Conflicts, ReadQuorum, WriteQuorum, do_quorums_overlap
 from dynamo.core.quorums.replication import NORMAL_REPLICATION, Replication
+from dynamo.core.retries.attempts import Attempt
 from dynamo.core.versioning.siblings import WHOLE_CONTEXT_ACTORS_MAX, Context
 from dynamo.errors import BadRequest, DynamoError, NotPresent, OutcomeUnknown, QuorumError
 from dynamo.node.extensions.updates.coordinator import AppliedUpdate
@@ -160,8 +162,9 @@ class DatatypeService:
         scope: RequestScope,
         *,
         return_content: bool = False,
+        attempt: Attempt | None = None,
     ) -> DatatypeView:
-        """Apply all operations or none. Any primary may coordinate the update.
+        """Apply all operations or none. Without `attempt`, any primary may coordinate the update.
 
         If the request or the bucket has a TTL, the key's time to live starts again.
 
@@ -169,6 +172,7 @@ class DatatypeService:
             NotPresent: something that must exist is missing.
             BadRequest: an operation is refused for another reason, or the key would grow beyond a
                 limit.
+            OutcomeUnknown: a copy of this attempt may have been applied already.
         """
         node = self._node
         properties = self._properties(key.bucket_type, key.bucket)
@@ -185,10 +189,14 @@ class DatatypeService:
         )
         context = None if update.context is None else dict(context_for_key(key, update.context))
         change = Update(operations, context, is_atomic=True)
+        if attempt is not None:
+            change = IdentifiedUpdate(operations, context, is_atomic=True, attempt=attempt)
         deadline_s = node.ctx.clock_s() + scope.timeout_s
         read, write = _update_quorums(properties, options)
         while True:
-            request = node.coordinator.update(key, change, read, write, scope)
+            request = node.coordinator.update(
+                key, change, read, write, scope, needs_first_primary=attempt is not None
+            )
             # Assume that a primary answers. If this node coordinates the read, it replaces the 1
             # with the number of primaries that answered.
             request.primaries = 1

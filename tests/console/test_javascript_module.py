@@ -191,7 +191,21 @@ async def test_401_opens_no_login_dialog_on_the_origin_of_the_node(site, open_ta
     assert [urlsplit(url).path for url in challenges] == ["/buckets/plain/keys/k"]
 
 
-async def test_write_that_the_browser_resends_is_applied_once(site, open_tab):
+@pytest.mark.parametrize(
+    "script",
+    [
+        """const clicks = client.bucket("clicks");
+        await clicks.update("k", (count = 0) => count + 1);
+        return (await clicks.get("k")).values;""",
+        """const counter = client.bucket("counts").counter("n");
+        await counter.get(); // a browser resends only on a connection that it has used before
+        const error = await counter.increment().catch((error) => error);
+        return error.definite === false ? [(await counter.get()).value] : String(error);""",
+    ],
+    ids=["update", "increment"],
+)
+async def test_write_that_the_browser_resends_is_applied_once(site, open_tab, script):
+    await site.admin.bucket("counts").set_properties({"allow_mult": True})
     node = urlsplit(site.cluster.url("n1"))
     writes = []
 
@@ -218,13 +232,7 @@ async def test_write_that_the_browser_resends_is_applied_once(site, open_tab):
 
     proxy = await asyncio.start_server(relay, "127.0.0.1", 0)
     tab = await open_tab("resend", f"http://127.0.0.1:{proxy.sockets[0].getsockname()[1]}")
-    values = await tab.evaluate(
-        """async () => {
-            const clicks = client.bucket("clicks");
-            await clicks.update("k", (count = 0) => count + 1);
-            return (await clicks.get("k")).values;
-        }"""
-    )
+    values = await tab.evaluate(f"async () => {{ {script} }}")
     await tab.close()
     proxy.close()
     assert (len(writes), values) == (2, [1])

@@ -232,6 +232,11 @@ _ERRORS: Final[Mapping[str, Json]] = {
         {**TEXT_BODY, **PAGE_BODY},
         ("X-Dynamo-Time", "X-Dynamo-Acks", "X-Dynamo-Definite", PRIMARIES, *OF_OBJECT),
     ),
+    "NotRetryable": response_object(
+        "`X-Dynamo-Attempt` is greater than 1, but this write cannot be retried.",
+        TEXT_BODY,
+        ("X-Dynamo-Time", "X-Dynamo-Acks", "X-Dynamo-Definite"),
+    ),
     "TransactionRejected": response_object(
         "An attempt of a retryable transaction was rejected, or transactions require"
         " `dynamo cluster upgrade`.",

@@ -60,6 +60,7 @@ from dynamo.http.request import HttpRequest
 from dynamo.http.resources.object_view import with_datatype_rendered
 from dynamo.http.resources.objects import check_n_val
 from dynamo.http.resources.quorum_errors import explain_quorum_error, name_slow_links
+from dynamo.http.resources.retries import only_attempt_of
 from dynamo.http.value_headers import SESSION, VCLOCK
 
 _ACCESS: Final = {
@@ -141,6 +142,7 @@ class BulkHandlers:
         if _is_for_one_key(request, parameters):
             return _ONLY_FOR_ONE_KEY
         check_n_val(self._api, request, target, parameters, kind.method)
+        attempt = None if kind.method == "GET" else only_attempt_of(request)
         timeout_s = parameters.request_timeout_s(self._api.config.request_timeout_s)
         deadline_s = self._clock_s() + timeout_s
         body = await self._bodies.read(request, within_s=timeout_s)
@@ -171,6 +173,8 @@ class BulkHandlers:
             except BadRequest as error:
                 failures.append((result, error.with_traceback(None), access))
         bucket = Bucket(target.bucket_type, target.bucket)
+        if attempt is not None:
+            await self._api.retries.claim_bulk_write(attempt, deadline_s - self._clock_s())
         left_s = deadline_s - self._clock_s()
         outcomes = await kind.run(bucket, arguments, parameters.options, left_s)
         for result, argument, done in zip(begun, arguments, outcomes, strict=True):

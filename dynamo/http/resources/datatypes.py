@@ -16,6 +16,7 @@ from dynamo.core.datatypes.content import NUMBERS, Content, ContentNode, Kind, S
 from dynamo.core.datatypes.members.queries import EVERY_MEMBER, MemberQuery
 from dynamo.core.datatypes.operations import AddInteger, Update
 from dynamo.core.ids import DEFAULT_BUCKET_TYPE, Key
+from dynamo.core.retries.attempts import Attempt
 from dynamo.core.support.error_codes import ErrorCode
 from dynamo.errors import BadRequest
 from dynamo.http.datatype_json import parse_update
@@ -43,6 +44,7 @@ from dynamo.http.request import Headers, HttpRequest
 from dynamo.http.resources.members import continuation_of, parse_member_query, require_member_limit
 from dynamo.http.resources.objects import ObjectHandlers
 from dynamo.http.resources.replication import report_replication
+from dynamo.http.resources.retries import only_attempt_of
 from dynamo.http.warning_texts import ignored_parameters
 
 OPERATIONS_BYTES_MAX: Final = 4 * 2**20
@@ -134,7 +136,10 @@ class DatatypeHandlers:
         made = target
         if not target.key:
             made = replace(target, key=random_name(self._api.random_bits(DRAWN_BITS)).encode())
-        found = await self._change(made, update, parameters, trace, returns=parameters.return_body)
+        attempt = only_attempt_of(request) if target.key else None
+        found = await self._change(
+            made, update, parameters, trace, attempt, returns=parameters.return_body
+        )
         if parameters.return_body:
             if found.content is None and update.context:  # a removal from a missing key succeeds
                 found = found._replace(content=Content(kind, ContentNode(), 0, None))
@@ -175,8 +180,9 @@ class DatatypeHandlers:
         if not WHOLE_NUMBER.fullmatch(amount) or int(amount) not in NUMBERS:
             return _NO_AMOUNT
         update = Update((AddInteger(Kind.COUNTER, int(amount)),))
+        attempt = only_attempt_of(request)
         found = await self._change(
-            target, update, parameters, trace, returns=parameters.return_value
+            target, update, parameters, trace, attempt, returns=parameters.return_value
         )
         done = HttpReply(204, PLAIN + ttl_header_line(found.left_ms))
         reply = _number_reply(found) if parameters.return_value else done
@@ -230,6 +236,7 @@ class DatatypeHandlers:
         update: Update,
         parameters: ObjectParameters,
         trace: Trace | None,
+        attempt: Attempt | None,
         *,
         returns: bool,
     ) -> Awaitable[DatatypeView]:
@@ -241,6 +248,7 @@ class DatatypeHandlers:
             parameters.options,
             RequestScope(timeout_s, trace, parameters.session),
             return_content=returns,
+            attempt=attempt,
         )
 
     def _timeout_s(self, parameters: ObjectParameters) -> float:

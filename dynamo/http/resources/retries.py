@@ -39,6 +39,21 @@ def attempt_of(
     return None
 
 
+def only_attempt_of(request: HttpRequest) -> Attempt | None:
+    """The attempt of a write that cannot be retried, but whose resent copies are recognized.
+
+    Raises:
+        BadRequest: a header is missing or malformed.
+        AttemptRejected: the request is a retry.
+    """
+    if IDEMPOTENCY_KEY not in request.headers and ATTEMPT not in request.headers:
+        return None
+    attempt = parse_attempt(request)
+    if attempt.number > 1:
+        raise AttemptRejected("data type updates and bulk writes cannot be retried")
+    return attempt
+
+
 def parse_attempt(request: HttpRequest) -> Attempt:
     """The attempt of a request that has either header. Raises `BadRequest` if one is invalid."""
     number = request.derived[_attempt_number]

@@ -14,7 +14,7 @@ from dynamo.http.openapi.answers import (
     json_response,
     response_ref,
 )
-from dynamo.http.openapi.parameters import EXPIRING, READING, WRITING
+from dynamo.http.openapi.parameters import EXPIRING, READING, RETRYING, WRITING
 from dynamo.http.openapi.parts import Json
 from dynamo.http.routes.route import OBJECTS, HttpRoute
 
@@ -26,6 +26,7 @@ _ANSWERS: Final[Answers] = {
     "200": json_response("One result per key, including keys that failed.", "BulkResults"),
     "404": response_ref("UnknownType"),
 }
+_WRITTEN: Final[Answers] = {**_ANSWERS, "409": response_ref("NotRetryable")}
 
 
 def routes() -> Iterator[HttpRoute]:
@@ -68,8 +69,8 @@ def routes() -> Iterator[HttpRoute]:
             lambda on: on.bulk.put,
             f"storeObjects{style}",
             f"Store up to {KEYS_MAX} values. Each write succeeds or fails independently.",
-            _ANSWERS,
-            (*WRITING, *EXPIRING, "as_object", "keep", *_ANY),
+            _WRITTEN,
+            (*WRITING, *EXPIRING, "as_object", "keep", *_ANY, *RETRYING),
             needs=(Permission.PUT,),
             tag=OBJECTS,
             body=_body("BulkPut"),
@@ -80,8 +81,8 @@ def routes() -> Iterator[HttpRoute]:
             lambda on: on.bulk.delete,
             f"deleteObjects{style}",
             f"Delete up to {KEYS_MAX} keys. Each delete succeeds or fails independently.",
-            _ANSWERS,
-            (*READING, *WRITING, "rw", *_ANY),
+            _WRITTEN,
+            (*READING, *WRITING, "rw", *_ANY, *RETRYING),
             needs=(Permission.DELETE,),
             tag=OBJECTS,
             body=_body("BulkDelete"),

@@ -18,7 +18,7 @@ from dynamo.http.openapi.answers import (
     response_object,
     response_ref,
 )
-from dynamo.http.openapi.parameters import ANY_OBJECT, EXPIRING, READING, WRITING
+from dynamo.http.openapi.parameters import ANY_OBJECT, EXPIRING, READING, RETRYING, WRITING
 from dynamo.http.routes.route import DATATYPES, HttpRoute
 
 _TYPED: Final = "/types/{bucket_type}/buckets/{bucket}/datatypes"
@@ -60,9 +60,9 @@ _UPDATED: Final[Answers] = {
     ),
 }
 _NO_SIBLINGS: Final = response_object(
-    "The bucket does not have `allow_mult` enabled.",
+    "The bucket does not have `allow_mult` enabled, or `X-Dynamo-Attempt` is greater than 1.",
     TEXT_BODY,
-    ("X-Dynamo-Acks", "X-Dynamo-Definite"),
+    ("X-Dynamo-Time", "X-Dynamo-Acks", "X-Dynamo-Definite"),
 )
 _AMOUNT: Final = {"type": "integer", "format": "int64"}
 _OPERATION: Final = {
@@ -91,11 +91,11 @@ def routes() -> Iterator[HttpRoute]:
         f"{_TYPED}/{{key}}",
         lambda on: on.datatypes.update,
         "updateDatatype",
-        "Update a data type. Increments are not idempotent, so a repeated request is"
-        " counted twice. The update reads the key first. Unless `r` or `pr` is set, the"
-        " read quorum is capped at the write quorum.",
-        {**_UPDATED, "200": _VALUE, "204": _DONE},
-        (*_UPDATING, "returnbody", "include_context"),
+        "Update a data type. Increments are not idempotent, so a repeated request without an"
+        " idempotency key is counted twice. The update reads the key first. Unless `r` or `pr` is"
+        " set, the read quorum is capped at the write quorum.",
+        {**_UPDATED, "200": _VALUE, "204": _DONE, "409": response_ref("NotRetryable")},
+        (*_UPDATING, "returnbody", "include_context", *RETRYING),
         needs=(Permission.PUT,),
         tag=DATATYPES,
         body=_OPERATION,
@@ -139,9 +139,10 @@ def routes() -> Iterator[HttpRoute]:
         _COUNTER,
         lambda on: on.datatypes.increment_counter,
         "incrementCounter",
-        "Increment a Riak 1.4 counter. A repeated request is counted twice.",
+        "Increment a Riak 1.4 counter. A repeated request without an idempotency key is counted"
+        " twice.",
         {**WITH_BODY, "200": _NUMBER, "204": _DONE, "409": _NO_SIBLINGS},
-        (*_UPDATING, "returnvalue"),
+        (*_UPDATING, "returnvalue", *RETRYING),
         needs=(Permission.PUT,),
         tag=DATATYPES,
         body={

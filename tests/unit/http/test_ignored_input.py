@@ -77,7 +77,7 @@ async def test_listing_accepts_only_harmless_parameters(client, query, status):
         ("PUT", K, {"Range": "bytes=0-1"}, "Range"),
         ("PUT", f"{K}/versions", {"X-Riak-Index-f_bin": "a"}, "plain value"),
         ("POST", f"{K}/touch?ttl_s=5", {"X-Riak-Vclock": "a"}, "omit it"),
-        ("POST", "/buckets/b/counters/k", {"Idempotency-Key": "a"}, "can be retried"),
+        ("POST", "/types/counters/buckets/b/datatypes", {"Idempotency-Key": "a"}, "can be retried"),
         ("GET", K, {"X-Dynamo-Sesion": "new"}, "mean X-Dynamo-Session?"),
         ("GET", "/buckets/b/keys?keys=true", {"X-Dynamo-Session": "new"}, "single key"),
         ("GET", "/buckets/b/keys?keys=yes", {}, "true or stream"),

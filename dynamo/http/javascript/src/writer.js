@@ -31,8 +31,8 @@ const UNTYPED_POLICY = { supported: true, consistent: false };
 
 /**
  * @typedef {object} Write
- * @property {"keyed" | "idempotent" | "once"} kind What makes a second copy harmless, if anything.
- *   Even a keyed write that is not retried sends its key, because browsers resend requests.
+ * @property {"keyed" | "idempotent" | "once"} kind What makes a retry harmless, if anything.
+ *   A write that is not retried still sends an idempotency key, because browsers resend requests.
  * @property {string} path
  * @property {Record<string, any>} [query]
  * @property {Record<string, string>} [headers]
@@ -142,7 +142,7 @@ export class Writer {
     for (let tries = 0, attempt = 1, restarts = 0; ;) {
       /** @type {Record<string, any>} */
       const headers = { ...write.headers, "X-Dynamo-Deadline": stamp.deadline };
-      if (hasKey)
+      if (hasKey || write.kind === "once")
         Object.assign(headers, { "Idempotency-Key": stamp.key, "X-Dynamo-Attempt": attempt });
       const request = { body: write.body ?? "", headers, isWrite: true };
       const isImpatient = mayRepeat && transport.urls.length > 1;

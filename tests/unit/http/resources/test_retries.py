@@ -247,11 +247,30 @@ async def test_retry_of_data_type_write_is_rejected(client, send):
     path = "/buckets/b/counters/k"
     json_type = {"Content-Type": "application/json"}
     await client.ask("PUT", "/buckets/b/props", json_type, b'{"props": {"allow_mult": true}}')
-    assert "idempotency-key" in (await send("POST", path, 1, b"1")).headers["x-dynamo-warning"]
+    assert (await send("POST", path, 1, b"1")).status == 204
     assert outcome(await send("POST", path, 2, b"1")) == (409, "false")
     for headers in {}, {"If-Match": "*"}:
         assert outcome(await send("DELETE", LATEST, 2, b"", headers)) == (409, "false")
     assert (await client.get(path)).body == b"1"
+
+
+@pytest.mark.parametrize("path", ["/types/counters/buckets/b/datatypes/k", "/buckets/b/counters/k"])
+async def test_resent_increment_is_counted_once(client, send, path):
+    json_type = {"Content-Type": "application/json"}
+    await client.ask("PUT", "/buckets/b/props", json_type, b'{"props": {"allow_mult": true}}')
+    responses = [await send("POST", path, 1, b"7", json_type) for _ in range(2)]
+    assert (await client.get(path)).body in (b"7", b'{"type":"counter","value":7}')
+    assert [*map(outcome, responses)] == [(204, None), (503, "false")]
+
+
+@pytest.mark.parametrize(("action", "item"), [("put", {"key": "k", "value": "x"}), ("delete", "k")])
+async def test_resent_bulk_write_spares_a_later_write(client, send, action, item):
+    path, body = f"/buckets/b/bulk/{action}", json.dumps({"keys": [item]}).encode()
+    assert (await send("POST", path, 1, body)).status == 200
+    await client.put(LATEST, b"later")
+    copies = [await send("POST", path, number, body) for number in (1, 2)]
+    assert (await client.get(LATEST)).body == b"later"
+    assert [*map(outcome, copies)] == [(503, "false"), (409, "false")]
 
 
 def numbered(number):
