@@ -70,6 +70,12 @@ class ModelCodec(Codec[T]):
     format: ModelFormat
 
 
+class TransactionInstruction:
+    """The base of `Write` and `DELETE`, which a codec such as pickle would store as values."""
+
+    __slots__ = ()
+
+
 def codec_for(given: Codec[T] | type[T]) -> Codec[T]:
     """Convert the `codec` argument of `Client.bucket` to a `Codec`.
 
@@ -97,6 +103,11 @@ def encode_with(
     """
     if isinstance(given, Value):
         return checked_value(replace(given, content_type=content_type) if content_type else given)
+    if isinstance(given, TransactionInstruction):
+        raise BadRequest(
+            "Write and DELETE can be returned only by the function of client.update([(bucket, key),"
+            " ...], function); otherwise, pass ttl_s or indexes as arguments, or call delete"
+        )
     try:
         value = _as_value(codec.encode(cast("T", given)), codec)
         if content_type and value.content_type == _UTF8_TEXT:

@@ -8,7 +8,7 @@ from dataclasses import KW_ONLY, dataclass, replace
 from enum import Enum
 from typing import Any, Final, NamedTuple
 
-from dynamo.client.codecs import JSON, Codec, ModelCodec, decode_with
+from dynamo.client.codecs import JSON, Codec, ModelCodec, TransactionInstruction, decode_with
 from dynamo.client.indexes import Indexes
 from dynamo.client.inheritance import Inheritance
 from dynamo.client.models.round_trips import are_equal, differences, overridden
@@ -23,7 +23,7 @@ from dynamo.errors import BadRequest
 ChangeValues = Callable[..., Sequence[Any] | None]
 
 
-class _Deletion(Enum):
+class _Deletion(TransactionInstruction, Enum):
     DELETE = "delete"
 
 
@@ -32,7 +32,7 @@ DELETE: Final = _Deletion.DELETE
 
 
 @dataclass(frozen=True, slots=True)
-class Write:
+class Write(TransactionInstruction):
     """A result of the function of `Client.update` that also sets index terms or a TTL.
 
     Attributes:

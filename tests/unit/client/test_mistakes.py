@@ -1,10 +1,11 @@
 """The client reports mistakes that the server would accept silently."""
 
 import json
+import pickle
 
 import pytest
 
-from dynamo import BulkError, Client, Put, SyncClient
+from dynamo import DELETE, JSON, BulkError, Client, Codec, Put, SyncClient, Write
 from dynamo.errors import BadRequest
 from tests.unit.client.scripted import CONTEXT, STORED, node, refusing_url, says, shows
 
@@ -116,3 +117,12 @@ async def test_timeout_parameter_added_by_client_causes_no_warning():
     warning = "unknown-parameter: timeout has no effect (did you mean timeout_s?)"
     async with node(says(200, b"{}", X_Dynamo_Warning=warning)) as one, Client(one.url) as client:
         assert await client.wait_for_hints(1)
+
+
+@pytest.mark.parametrize("codec", [JSON, Codec(pickle.dumps, pickle.loads)])
+@pytest.mark.parametrize("result", [DELETE, Write("value", ttl_s=60)])
+async def test_result_for_a_transaction_is_never_stored_as_a_value(codec, result):
+    async with node(STORED) as one, Client([one.url]) as client:
+        with pytest.raises(BadRequest, match=r"client\.update"):
+            await client.bucket("b", codec=codec).put("k", result)
+    assert not one.bodies
