@@ -28,7 +28,7 @@ CROWD_RETRY_S: Final = 1.0
 """Further waiters for one key look again less often, or their reads would slow down its holder."""
 
 SET_WAIT_S_MIN: Final = 0.1
-SET_IMLOCK_TIMEOUT_S: Final = 0.4
+SET_WAIT_MARGIN_S: Final = 0.4
 """A plain SET waits for this much less than the lock's timeout, which grows with its size."""
 
 _LOCKED: Final = "the key is locked by a transaction; `dynamo status` shows if it is blocked"
@@ -98,7 +98,7 @@ class LockGuard:
         """Rule 8: make a plain SET retry for a short time before it overwrites a lock."""
         now_s = self._loop.time()
         lock_timeout_s = 0.0 if held is None else held.timeout_ms / 1000
-        wait_s = max(SET_WAIT_S_MIN, lock_timeout_s - SET_IMLOCK_TIMEOUT_S)
+        wait_s = max(SET_WAIT_S_MIN, lock_timeout_s - SET_WAIT_MARGIN_S)
         wait_s = min(wait_s, (request.deadline_s - now_s) / 2)
         request.defers_until_s = min(request.defers_until_s, now_s + wait_s)
         if now_s < request.defers_until_s:
