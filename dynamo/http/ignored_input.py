@@ -46,7 +46,7 @@ from dynamo.http.warning_texts import (
     printable_name,
 )
 
-UNSUPPORTED_RETRY: Final = "only writes of a single key under /keys/ can be retried"
+UNSUPPORTED_RETRY: Final = "only transactions and single writes under /keys/ can be retried"
 
 _WARNED_NAMES_MAX: Final = 8
 _UNUSED_NAMES_MAX: Final = 32
