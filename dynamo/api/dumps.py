@@ -27,7 +27,7 @@ from dynamo.core.dumps.decisions import RestoreRules, decide
 from dynamo.core.dumps.roll_back import ROLL_BACK_LEVEL
 from dynamo.core.dumps.states import DumpedState, iter_validated_states
 from dynamo.core.dumps.tombstone_hold import TombstoneHold
-from dynamo.core.dumps.unfinished import RollBackRecord
+from dynamo.core.dumps.unfinished import RestoreRecord
 from dynamo.core.dumps.verdicts import OUTCOMES, Outcome, Verdict
 from dynamo.core.expiry.expiry_times import NEVER_MS
 from dynamo.core.ids import Bucket, decode_bucket, decode_key, encode_bucket
@@ -162,7 +162,7 @@ class DumpService:
         return RestoreNotes(dormant_notes + notes, [], sorted(per_bucket))
 
     async def restore_page(self, given: RestorePageRequest) -> list[Outcome]:
-        """Merge keys into the cluster, as `restore_keys` does, and return the outcome for each."""
+        """Merge the keys of an import into the cluster, and return the outcome for each."""
         request = RestoreKeysRequest(
             origin=given.origin,
             dumped_ms=0,
@@ -172,66 +172,73 @@ class DumpService:
             undelete=given.undelete,
             replace=bool(given.replace),
         )
-        return [OUTCOMES[verdict] for verdict in (await self.restore_keys(request)).verdicts]
+        with self._limit_concurrency():
+            return [OUTCOMES[verdict] for verdict in await self._process_page(request)]
 
     async def restore_keys(self, request: RestoreKeysRequest) -> RestoredKeys:
         """Restore or roll back the keys of a dump's page, or predict the result.
 
         Raises:
-            BadRequest: a key or state is not valid, or the roll-back could undo a later delete or
+            BadRequest: a key or state is not valid, or the restore could undo a later delete or
                 flush; nothing of the page was stored.
             LevelTooLow: some nodes may not know how to roll back.
             RequestError: as for `DumpRestorer.restore_page`.
         """
-        response = RestoredKeys([], request.before_ms)
         restorer = self._node.dump_restorer
         with self._limit_concurrency():
-            if request.roll_back:
-                response = await self._prepare_roll_back(request)
-                request = replace(request, before_ms=response.before_ms)
-            states = await self._validate_states(request)
-            self._require_no_flush(request)
-            if request.dry_run:
-                verdicts = await self._predict(states, request)
-            else:
-                verdicts = await self._restore(states, request)
+            response = await self._begin_or_continue(request)
+            verdicts = await self._process_page(replace(request, before_ms=response.before_ms))
         if request.completes is not None and not request.dry_run:
-            if request.roll_back:
-                await restorer.end_roll_back(request)
-            elif request.origin != self._origin:
+            await restorer.end_restore(request)
+            if self._may_create_keys(request):
                 await restorer.record_completion(request, request.completes)
         return replace(response, verdicts=verdicts)
 
-    async def _prepare_roll_back(self, request: RestoreKeysRequest) -> RestoredKeys:
-        """Begin or continue a roll-back. Returns the response, without verdicts."""
-        self._view.require_level(ROLL_BACK_LEVEL, "a roll-back")
+    async def _process_page(self, request: RestoreKeysRequest) -> list[Verdict]:
+        states = await self._validate_states(request)
+        self._require_no_flush(request)
+        if request.dry_run:
+            return await self._predict(states, request)
+        return await self._restore(states, request)
+
+    def _may_create_keys(self, request: RestoreKeysRequest) -> bool:
+        """Whether a missing key may count as new to this cluster (`core/dumps/origins.py`)."""
+        return request.origin != self._origin and not request.roll_back
+
+    def _restores_missing_keys(self, request: RestoreKeysRequest) -> bool:
+        return request.undelete or self._may_create_keys(request)
+
+    async def _begin_or_continue(self, request: RestoreKeysRequest) -> RestoredKeys:
+        """Protect later changes (`core/dumps/later_changes.py`). The response has no verdicts."""
+        if request.roll_back:
+            self._view.require_level(ROLL_BACK_LEVEL, "a roll-back")
         response = RestoredKeys([], request.before_ms)
-        if request.completes:
+        may_undo = request.roll_back or request.replace or self._restores_missing_keys(request)
+        if request.completes or not may_undo or self._view.level < ROLL_BACK_LEVEL:
             return response
-        restorer = self._node.dump_restorer
-        now_ms = restorer.confirmed_now_ms()
+        now_ms = self._node.dump_restorer.confirmed_now_ms()
         hold = TombstoneHold.read(self._view.facts.get).extended(now_ms)
         if request.held_since_ms is not None and not hold.continues(request.held_since_ms):
-            raise _forgotten_deletes_error(request.before_ms or request.held_since_ms)
+            raise self._forgotten_deletes_error(request, request.before_ms or request.held_since_ms)
         has_begun = bool(request.keys or request.pieces) or request.held_since_ms is not None
         if request.before_ms is None or not has_begun:
-            return await self._begin_roll_back(request, hold, now_ms)
+            return await self._begin_restore(request, hold, now_ms)
         await self._hold_tombstones(request, hold)
         return response
 
-    async def _begin_roll_back(
+    async def _begin_restore(
         self, request: RestoreKeysRequest, hold: TombstoneHold, now_ms: int
     ) -> RestoredKeys:
-        """Handle the first request of a run, which may continue an unfinished roll-back."""
+        """Handle the first request of a run, which may continue an unfinished restore."""
         generations = {bucket: one.number for bucket, one in self._view.generations.known.items()}
-        record = RollBackRecord(self._view.facts.get, request, generations)
+        record = RestoreRecord(self._view.facts.get, request, generations)
         before_ms = request.before_ms
         began_ms = record.began_ms if before_ms is None else None
-        if began_ms is not None and request.undelete:
+        if began_ms is not None and self._restores_missing_keys(request):
             if record.predates_flush:
-                raise _flush_error("a selected bucket", began_ms)
+                raise self._flush_error(request, "a selected bucket", began_ms)
             if began_ms < hold.since_ms:
-                raise _forgotten_deletes_error(began_ms)
+                raise self._forgotten_deletes_error(request, began_ms)
         held_since_ms = await self._hold_tombstones(request, hold)
         if began_ms is not None:
             before_ms = began_ms
@@ -240,25 +247,44 @@ class DumpService:
             if not request.dry_run:
                 await self._node.dump_restorer.publish(record.beginning_fact(now_ms))
         # A write that is to be undone may still be in a hint.
-        behind = await self._node.dump_reader.wait_for_hints()
+        behind = await self._node.dump_reader.wait_for_hints() if request.roll_back else []
         return RestoredKeys([], before_ms, behind, began_ms is not None, generations, held_since_ms)
 
     async def _hold_tombstones(
         self, request: RestoreKeysRequest, hold: TombstoneHold
     ) -> int | None:
-        """Publish `hold` and return its start, if the roll-back needs it."""
-        if request.dry_run or not request.undelete:
+        """Publish `hold` and return its start, if the restore needs it."""
+        if request.dry_run or not self._restores_missing_keys(request):
             return None
         if hold != TombstoneHold.read(self._view.facts.get):
             await self._node.dump_restorer.publish(hold.to_fact())
         return hold.since_ms
+
+    def _flush_error(self, request: RestoreKeysRequest, name: str, began_ms: int) -> BadRequest:
+        alternative = "" if self._may_create_keys(request) else "omit --undelete or "
+        return BadRequest(
+            f"{name} was flushed during the restore; to restore its keys anyway, pass"
+            f" --before={format_time(began_ms)}, and to leave them out, {alternative}select other"
+            " buckets with --bucket"
+        )
+
+    def _forgotten_deletes_error(self, request: RestoreKeysRequest, began_ms: int) -> BadRequest:
+        began_at = format_time(began_ms)
+        alternative = ", and to leave all deleted keys out, omit --undelete"
+        if self._may_create_keys(request):
+            alternative = ", which is safe if no application has deleted keys"
+        return BadRequest(
+            f"the restore of {began_at} was interrupted, and can no longer recognize the keys that"
+            f" were deleted since then; to restore those keys too, pass --before={began_at}"
+            + alternative
+        )
 
     def _require_no_flush(self, request: RestoreKeysRequest) -> None:
         for bucket, number in request.generations.items():
             known = self._view.generations.known.get(bucket)
             if known is not None and known.number != number:
                 name = b"/".join(decode_bucket(bucket)).decode(errors="replace")
-                raise _flush_error(name, request.before_ms or 0)
+                raise self._flush_error(request, name, request.before_ms or 0)
 
     async def _validate_states(self, request: RestoreKeysRequest) -> dict[bytes, DumpedState]:
         """The dumped states, by their keys in the current generation of their buckets."""
@@ -313,7 +339,8 @@ class DumpService:
             Conflicts.SIBLINGS,
             known_until_ms=NEVER_MS if is_own else -1,
             undelete=request.undelete,
-            roll_back_ms=request.before_ms if request.roll_back else None,
+            before_ms=request.before_ms,
+            roll_back=request.roll_back,
         )
         now_ms = self._node.cluster_ms()
         verdicts = []
@@ -325,20 +352,3 @@ class DumpService:
             else:
                 break
         return verdicts
-
-
-def _flush_error(bucket_name: str, began_ms: int) -> BadRequest:
-    return BadRequest(
-        f"{bucket_name} was flushed during the roll-back; to restore its keys anyway, pass"
-        f" --before={format_time(began_ms)}, and to leave them out, omit --undelete or select other"
-        " buckets with --bucket"
-    )
-
-
-def _forgotten_deletes_error(began_ms: int) -> BadRequest:
-    began_at = format_time(began_ms)
-    return BadRequest(
-        f"the roll-back of {began_at} was interrupted, and can no longer recognize the keys that"
-        f" were deleted since then; to restore those keys too, pass --before={began_at}, and to"
-        " leave all deleted keys out, omit --undelete"
-    )

@@ -80,8 +80,8 @@ def _parse_time_ms(_ctx: click.Context, _param: click.Parameter, text: str | Non
     "before_ms",
     metavar="TIME",
     callback=_parse_time_ms,
-    help="With --roll-back, skip keys that were written after this ISO 8601 time. The default is"
-    " the time at which the roll-back began.",
+    help="Do not undo writes and deletes that were made after this ISO 8601 time. The default is"
+    " the time at which the restore began.",
 )
 @click.option("--dry-run", is_flag=True, help="Only list the keys that would change, and how.")
 @click.option(
@@ -129,12 +129,13 @@ def restore(
     and may already contain data. The dump is merged without overwriting newer values or deleting
     keys, so you can safely run the command again after an interruption.
 
-    With --roll-back, the dumped values replace newer ones. Writes that arrive while the command
-    runs are kept, and no key is deleted. After an interruption, the same command continues that
-    roll-back, and keeps the writes made in between.
+    With --roll-back, the dumped values replace newer ones. With any option, writes and deletes that
+    arrive during the restore are kept. After an interruption, the same command continues that
+    restore, and keeps the changes made in between.
 
     The command exits with status 3 if it leaves out keys that need your decision: conflicts, keys
-    that cannot be rolled back, and keys that are missing although this cluster has had them.
+    that changed during the restore or cannot be rolled back, and keys that are missing although
+    this cluster has had them.
     """
     selection = key_selection_of(bucket_type, bucket, prefix)
     if keep_properties and apply_properties:
@@ -143,9 +144,7 @@ def restore(
         raise click.UsageError("--key requires --bucket, and cannot be combined with --prefix")
     if "" in names:
         raise click.UsageError("--key cannot be empty")
-    if before_ms is not None and not roll_back:
-        raise click.UsageError("--before requires --roll-back")
-    if check and (dry_run or roll_back):
+    if check and (dry_run or roll_back or before_ms is not None):
         raise click.UsageError("--check reads only the file; use --dry-run to preview a restore")
     keys = KeyFilter(selection, list(map(name_bytes, names)))
     if file.isatty():

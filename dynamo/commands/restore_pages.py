@@ -2,12 +2,14 @@
 
 import hashlib
 import time
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from typing import Final
 
 from msgspec.structs import replace
 
-from dynamo.client.errors import Refused
+from dynamo.client.errors import Refused, Unavailable
 from dynamo.commands.dump_requests import DumpClient, ProgressLine, retry_request
 from dynamo.commands.printing import as_one_line
 from dynamo.commands.restore_properties import PropertyRestorer
@@ -25,8 +27,11 @@ from dynamo.core.dumps.contents import (
 from dynamo.core.dumps.frames import FrameReader
 from dynamo.core.dumps.tombstone_hold import RENEWAL_MS
 from dynamo.core.ids import Bucket, bucket_and_type_prefixes
-from dynamo.errors import CodecError
+from dynamo.errors import CodecError, DynamoError
 from dynamo.system.times import format_time
+
+_SOME_KEYS: Final = KeySelection(prefix=b"-")
+"""Ends a run without recording that the cluster has had the keys, as any prefix does."""
 
 
 class KeyFilter:
@@ -77,10 +82,11 @@ class RestoreRun:
     """The options and the progress of one restore.
 
     Attributes:
-        before_ms: the time up to which a roll-back replaces values. If None, a node chooses it.
+        before_ms: changes after this time are kept. If None, a node chooses it.
         may_lack: the pages so far may lack acknowledged writes.
         gaps: the nodes and buckets that they may lack.
-        generations: the generations of the flushed buckets when a roll-back began.
+        generations: the generations of the flushed buckets when the restore began.
+        is_continued: an earlier, interrupted command began this restore.
         sent_s: when the last request was sent, by the monotonic clock.
     """
 
@@ -97,6 +103,7 @@ class RestoreRun:
     may_lack: bool = False
     gaps: DumpGaps = field(default_factory=DumpGaps)
     generations: dict[bytes, int] = field(default_factory=dict)
+    is_continued: bool = False
     sent_s: float = 0.0
 
     async def run(self, urls: list[str], reader: FrameReader, buckets: set[Bucket]) -> None:
@@ -108,7 +115,15 @@ class RestoreRun:
             request = await self._begin(client, header, narrowest)
             preparation = RestorePreparation(header, self.keep_properties, self.apply_properties)
             properties = PropertyRestorer(client, preparation, dry_run=self.dry_run)
-            await properties.begin(buckets)
+            ending = replace(request, completes=_SOME_KEYS)
+            try:
+                await properties.begin(buckets)
+            except Exception:
+                # No key was restored, so the next command has nothing to continue.
+                if self.before_ms is None and not self.is_continued:
+                    with suppress(DynamoError):
+                        await client.post("/admin/restore/keys", ending, RestoredKeys)
+                raise
             label = "rolling back" if self.roll_back else "restoring"
             progress = ProgressLine("comparing" if self.dry_run else label, header.partitions)
             for page in reader.read_pages():
@@ -120,8 +135,10 @@ class RestoreRun:
                 self.may_lack |= page.may_lack
                 progress.update(page.cursor.partition, self.report.counts.total())
             self.keys.require_matches()
-            if not self.dry_run and (self.roll_back or not self.keys.names):
-                await self._send(client, replace(request, completes=narrowest))
+            if not self.keys.names:
+                ending = replace(request, completes=narrowest)
+            if not self.dry_run:
+                await self._send(client, ending)
 
     def _selected_header(self, header: DumpHeader) -> DumpHeader:
         selection = self.keys.selection
@@ -148,6 +165,8 @@ class RestoreRun:
         self.sent_s = time.monotonic()
         try:
             response = await client.post("/admin/restore/keys", request, RestoredKeys)
+        except Unavailable:  # a node that has just started may not have the cluster time yet
+            response = await self._send(client, request)
         except Refused as error:
             if error.status == 404:
                 error.add_note(
@@ -155,16 +174,23 @@ class RestoreRun:
                 )
             raise
         self.generations = response.generations
+        self.is_continued = response.is_continued
         if response.before_ms is not None:
-            self._announce_roll_back(response, format_time(response.before_ms))
+            self._announce_start(response, format_time(response.before_ms))
+        elif self.undelete or self.replaces:
+            ProgressLine.print_message(
+                "warning: the node runs an older release, and may restore keys that are deleted"
+                " while this command runs; pass --node with a node that is upgraded"
+            )
         return replace(request, before_ms=response.before_ms, held_since_ms=response.held_since_ms)
 
-    def _announce_roll_back(self, response: RestoredKeys, began_at: str) -> None:
+    def _announce_start(self, response: RestoredKeys, began_at: str) -> None:
         if self.before_ms is None and not self.dry_run:
             self.report.repeat_options = [f"--before={began_at}"]
         if response.is_continued:
+            kind = "roll-back" if self.roll_back else "restore"
             ProgressLine.print_message(
-                f"continuing the unfinished roll-back of {began_at}; later writes are kept"
+                f"continuing the unfinished {kind} of {began_at}; later writes and deletes are kept"
             )
         if response.behind:
             warning = (
@@ -185,7 +211,7 @@ class RestoreRun:
         pieces = [piece for piece in page.pieces if self.keys.includes(piece.key)]
         if self.dry_run:
             pieces = []
-        if self.roll_back and self.undelete:
+        if request.held_since_ms is not None:
             buckets = {bucket_and_type_prefixes(key)[0] for key in keys}
             generations = {bucket: self.generations.get(bucket, 0) for bucket in buckets}
             request = replace(request, generations=generations)

@@ -15,7 +15,7 @@ from dynamo.terminal.options import current_command_with_option
 
 _SKIPPED: Final[dict[Verdict, str]] = {
     "conflict": "conflict",
-    "changed": "not rolled back (written after the roll-back began)",
+    "changed": "not restored (written or deleted after the restore began)",
     "unordered": "not rolled back (a data type that merges concurrent updates)",
     "incompatible": "not rolled back (the bucket or the key holds another kind of value)",
 }
@@ -63,6 +63,9 @@ class RestoreReport:
         self._dry_run = dry_run
         self._roll_back = roll_back
         self._labels = _SKIPPED | _PLANNED if dry_run else _SKIPPED
+        if roll_back:
+            changed = "not rolled back (written after the roll-back began)"
+            self._labels = {**self._labels, "changed": changed}
 
     def add(self, keys: Iterable[bytes], verdicts: list[Verdict]) -> None:
         """Count the verdicts of the first keys, and print those that are listed."""
@@ -110,9 +113,9 @@ class RestoreReport:
             )
         if counts["changed"]:
             yield (
-                f"{self._keys_were('changed')} left unchanged because of later writes. To undo"
-                " those too, stop their writers and roll back again. If a node's clock was ahead,"
-                " pass a later time in --before."
+                f"{self._keys_were('changed')} left unchanged because of later writes or deletes."
+                " To undo those too, stop their writers and run the command again, without"
+                " --before. If a node's clock was ahead, pass a later time in --before."
             )
         if counts["unordered"] or counts["incompatible"]:
             yield (

@@ -34,4 +34,4 @@ def outlives_unread_deletes():
 
 def forgets_interruption():
     """The command after an interruption begins a new roll-back."""
-    return replaced(unfinished.RollBackRecord, "began_ms", lambda _right: None)
+    return replaced(unfinished.RestoreRecord, "began_ms", lambda _right: None)

@@ -52,6 +52,9 @@ LEASES_LEVEL: Final = 14
 TRANSACTIONS_LEVEL: Final = 14
 """From this level, commands on several keys of an ordered database are atomic."""
 
+RESTORE_START_LEVEL: Final = 14
+"""From this level, a key's coordinator keeps the changes that follow the start of a restore."""
+
 _NAMED_MAX: Final = 10
 _Name = TypeVar("_Name", bound=str)
 

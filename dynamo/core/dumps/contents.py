@@ -322,16 +322,17 @@ class RestoreKeysRequest(Struct, frozen=True, kw_only=True, forbid_unknown_field
         undelete: also restore keys that the cluster has had, and no longer has.
         replace: whether the dump wins a conflict with a live key.
         roll_back: replace the values that were written up to `before_ms`.
-        before_ms: None in the first request of a roll-back, whose response has the time to use.
+        before_ms: later changes are kept. If None in the first request, its response has the time.
         held_since_ms: from the response to the first request. The request is refused if tombstones
             may have been collected since. Without keys, it only extends the hold.
-        generations: the generations of encoded buckets when the roll-back began. The request is
+        generations: the generations of encoded buckets when the restore began. The request is
             refused if one of these buckets has been flushed since.
-        selection_id: a hash of the options that select keys, which identifies a roll-back.
+        selection_id: a hash of the options that select keys, which identifies a restore.
         key_prefix: the encoded prefix of all selected keys of the dump.
         dry_run: change nothing.
         with_siblings: for a dry run, as in `RestoreNotes`.
         completes: all keys of this selection have been restored or rolled back by earlier requests.
+            With a prefix, it only ends the run, and the cluster does not remember the keys.
     """
 
     origin: DumpOrigin
@@ -359,11 +360,11 @@ class RestoredKeys(Struct, frozen=True):
 
     Attributes:
         verdicts: one for each key. If time ran out, only the first keys have one.
-        before_ms: the time up to which a roll-back replaces values.
+        before_ms: later changes are kept. None if the restore cannot undo any change.
         behind: when a roll-back begins, the nodes whose latest writes it may fail to read.
-        is_continued: `before_ms` is that of an earlier, unfinished roll-back.
-        generations: when a roll-back begins, the generations of the buckets that were ever flushed.
-        held_since_ms: when the pause of tombstone collection began, if the roll-back needs one.
+        is_continued: `before_ms` is that of an earlier, unfinished restore.
+        generations: when a restore begins, the generations of the buckets that were ever flushed.
+        held_since_ms: when the pause of tombstone collection began, if the restore needs one.
     """
 
     verdicts: list[Verdict]

@@ -4,6 +4,7 @@ A key that the cluster has had, and that is now gone, returns only with `undelet
 collected within minutes, so this cannot depend on them (`origins.py`).
 """
 
+from functools import partial
 from typing import NamedTuple
 
 from dynamo.core.dumps.restoring import (
@@ -26,7 +27,8 @@ class RestoreRules(NamedTuple):
     Attributes:
         is_own: the actors of the dumped values may still be writing.
         known_until_ms: the cluster has had the dumped values that were written up to this time.
-        roll_back_ms: if set, the dumped values replace those written up to this time.
+        before_ms: changes after this time are kept. None for an import, which has no such limit.
+        roll_back: the dumped values replace those written up to `before_ms`.
         update_bytes_max: the largest data type that an ordered update can roll back; 0 for none.
     """
 
@@ -35,9 +37,15 @@ class RestoreRules(NamedTuple):
     known_until_ms: int = -1
     undelete: bool = False
     replace: bool = False
-    roll_back_ms: int | None = None
+    before_ms: int | None = None
+    roll_back: bool = False
     is_consistent: bool = False
     update_bytes_max: int = 0
+
+    @property
+    def roll_back_ms(self) -> int | None:
+        """`before_ms` in a roll-back, and otherwise None."""
+        return self.before_ms if self.roll_back else None
 
 
 def decide(
@@ -92,9 +100,16 @@ def _decide_plain_value(
 
 
 def _restore(old: DecodedState, live: DecodedState, rules: RestoreRules) -> tuple[Verdict, bytes]:
-    outcome, state = restore_decoded(
-        old, live, rules.conflicts, is_own=rules.is_own, undelete=rules.undelete, replace=False
+    restore = partial(
+        restore_decoded,
+        old,
+        live,
+        rules.conflicts,
+        is_own=rules.is_own,
+        undelete=rules.undelete,
+        before_ms=rules.before_ms,
     )
+    outcome, state = restore(replace=False)
     is_known = old.written_ms <= rules.known_until_ms
     if outcome in ("restored", "conflict") and is_known and not (live.shown or rules.undelete):
         return "missing", b""
@@ -108,10 +123,8 @@ def _restore(old: DecodedState, live: DecodedState, rules: RestoreRules) -> tupl
     elif outcome == "deleted" and live.shown:
         verdict = "recreated"
     elif outcome == "conflict" and rules.replace:
-        verdict = "replaced"
-        _, state = restore_decoded(
-            old, live, rules.conflicts, is_own=rules.is_own, undelete=rules.undelete, replace=True
-        )
+        outcome, state = restore(replace=True)
+        verdict = "replaced" if outcome == "restored" else "changed"
     else:
         verdict = outcome
     return verdict, b"" if state is None else encode_siblings(state)

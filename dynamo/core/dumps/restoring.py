@@ -9,6 +9,8 @@
     can be merged so that all of both is kept             restored
     is anything else                                      conflict; with `replace`, restored
 
+Neither option applies to a key that has changed since the restore began (`later_changes.py`).
+
 A vector clock alone does not prove that the live key is a later state of the dumped key. An actor
 has one counter for all keys, so a key that is created again after a FLUSHDB or a delete covers the
 old dots too. So for data types the creation times are also compared (`comparing.py`). A PUT or SET
@@ -35,6 +37,7 @@ them.
 import hashlib
 from collections import Counter
 from functools import reduce
+from typing import Literal
 
 from msgspec import Struct
 
@@ -54,6 +57,7 @@ from dynamo.core.dumps.comparing import (
     have_common_creation,
     is_contained_in_live,
 )
+from dynamo.core.dumps.later_changes import is_changed_after
 from dynamo.core.dumps.verdicts import Outcome
 from dynamo.core.encoding.codec import (
     NO_PROVENANCE,
@@ -86,7 +90,8 @@ def restore_key(
     is_own: bool,
     undelete: bool,
     replace: bool = False,
-) -> tuple[Outcome, Siblings | None]:
+    before_ms: int | None = None,
+) -> tuple[Outcome | Literal["changed"], Siblings | None]:
     """Restore one key. Returns the outcome, and the state to store or None for no change.
 
     Args:
@@ -99,9 +104,12 @@ def restore_key(
         is_own: the dump was made of this cluster.
         undelete: bring the key's values back if it is deleted.
         replace: resolve a conflict in favour of the dump.
+        before_ms: `undelete` and `replace` apply only if the key has not changed after this time.
     """
     old, live = (DecodedState.of(state, conflicts, now_ms, workspace) for state in (dumped, held))
-    return restore_decoded(old, live, conflicts, is_own=is_own, undelete=undelete, replace=replace)
+    return restore_decoded(
+        old, live, conflicts, is_own=is_own, undelete=undelete, replace=replace, before_ms=before_ms
+    )
 
 
 def restore_decoded(
@@ -112,7 +120,8 @@ def restore_decoded(
     is_own: bool,
     undelete: bool,
     replace: bool,
-) -> tuple[Outcome, Siblings | None]:
+    before_ms: int | None = None,
+) -> tuple[Outcome | Literal["changed"], Siblings | None]:
     """`restore_key` for the decoded dumped and live states."""
     dumped = old.stored
     held = live.stored
@@ -148,6 +157,8 @@ def restore_decoded(
     else:
         outcome = "conflict"
     if undelete if outcome == "deleted" else replace:
+        if is_changed_after(held, before_ms):
+            return "changed", None
         return "restored", replace_with_dumped(dumped, held)
     return outcome, None
 

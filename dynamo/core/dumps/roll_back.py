@@ -20,8 +20,7 @@ No concurrent write is lost:
 3. The keys of consistent buckets and ordered Redis databases are read and written in one ordered
    update. Other data types are not rolled back: replacing a counter or a set would drop or undo
    concurrent increments and removals.
-4. With `undelete`, the tombstones of later deletes must last (`tombstone_hold.py`). A flush leaves
-   none, so it stops the roll-back.
+4. With `undelete`, later deletes are recognized as in any restore (`later_changes.py`).
 
 An interrupted roll-back may leave its value on one replica, which the next one fails to read. Both
 then write under the same actor, a hash of what they have read. Their counters are their times, so
@@ -30,6 +29,7 @@ the later value replaces the earlier one instead of becoming its sibling.
 
 from typing import Final
 
+from dynamo.core.dumps.later_changes import is_changed_after
 from dynamo.core.dumps.restoring import DecodedState, covers, have_same_values, new_actor, reissued
 from dynamo.core.dumps.verdicts import Verdict
 from dynamo.core.encoding.codec import (
@@ -37,18 +37,15 @@ from dynamo.core.encoding.codec import (
     clock_of,
     decode_siblings,
     encode_siblings,
-    ledger_of,
     with_policy,
     with_write_and_expiry_times,
-    write_and_expiry_times,
 )
 from dynamo.core.encoding.codec.heads import Head, decode_head
 from dynamo.core.encoding.codec.lengths import U32_BYTES
 from dynamo.core.ids import Actor
 from dynamo.core.objects.conflicts import visible_values
 from dynamo.core.quorums.quorum import Conflicts
-from dynamo.core.retries.ledger import touched_until_ms
-from dynamo.core.versioning.siblings import Context, Encoded, Entry, Siblings, join_contexts
+from dynamo.core.versioning.siblings import Context, Entry, Siblings, join_contexts
 
 ROLL_BACK_LEVEL: Final = 13
 """From this level, a restore can roll keys back, and a cluster records its completed restores."""
@@ -66,14 +63,9 @@ def judge_roll_back(
         return "identical"
     if not (live.shown or undelete):
         return "deleted" if covers(live.stored.version_vector(), old.seen) else "missing"
-    for _, values in live.stored.entries.values():
-        if any(_changed_at_ms(value) > before_ms for value in values):
-            return "changed"
+    if is_changed_after(live.stored, before_ms):
+        return "changed"
     return "rolled_back" if live.shown else "undeleted"
-
-
-def _changed_at_ms(value: Encoded) -> int:
-    return max(write_and_expiry_times(value)[0], touched_until_ms(ledger_of(value)))
 
 
 def rolled_back_object(

@@ -1,9 +1,9 @@
-"""Pauses tombstone collection while a roll-back restores deleted keys.
+"""Pauses tombstone collection while a restore may bring missing keys back.
 
-A roll-back keeps the deletes that are later than its start, but only a tombstone has that time.
+A restore keeps the deletes that are later than its start, but only a tombstone has that time.
 Once it was collected, the key would look like one that was deleted earlier, and would be restored.
 
-The pause is a lease in one gossiped fact, so that an abandoned roll-back does not fill the disks.
+The pause is a lease in one gossiped fact, so that an abandoned restore does not fill the disks.
 Its version is the end of the pause, and its body is the start. Each request extends it.
 Every node obeys it, because the collector of a shared bucket may be in another region.
 """

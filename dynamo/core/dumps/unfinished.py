@@ -1,11 +1,11 @@
-"""Records the unfinished roll-backs, so that running the same command again continues one.
+"""Records the unfinished restores, so that running the same command again continues one.
 
-A roll-back replaces only the values that were written before it began. Without the record, a second
-run after an interruption would begin later, and undo the writes that the first run had to keep.
+A restore keeps the changes that follow its start. Without the record, a second run after an
+interruption would begin later, and undo the writes and deletes that the first run had to keep.
 
 Gossiped facts are never forgotten, so the records reuse a fixed number of facts, called slots. The
-body of a slot is the time at which a roll-back began, a hash of the generations of its buckets at
-that time, and its ID. It is empty once the roll-back has ended.
+body of a slot is the time at which a restore began, a hash of the generations of its buckets at
+that time, and its ID. It is empty once the restore has ended.
 """
 
 import hashlib
@@ -22,8 +22,8 @@ _NUMBER_BYTES: Final = 8
 _HASH_BYTES: Final = 16
 
 
-class RollBackRecord:
-    """The record of the roll-backs of one dump with one selection of keys."""
+class RestoreRecord:
+    """The record of the restores of one dump with one selection of keys."""
 
     def __init__(
         self,
@@ -39,31 +39,32 @@ class RollBackRecord:
         ]
         self._generations_hash = _hash_of(selected)
         names = request.origin.name, request.origin.born_ms, request.dumped_ms, request.selection_id
-        self._id = _hash_of(names)
-        # The order depends on the ID, so that simultaneous roll-backs prefer different slots.
+        # A roll-back does not continue another kind of restore, whose start may be long ago.
+        self._id = _hash_of(names if request.roll_back else (*names, "merge"))
+        # The order depends on the ID, so that simultaneous restores prefer different slots.
         slots = [_NAME_START + bytes([(self._id[0] + at) % _SLOTS]) for at in range(_SLOTS)]
         self._slots = [get_fact(name) or Fact(name, b"", b"") for name in slots]
         self._own = [slot for slot in self._slots if slot.body.endswith(self._id)]
 
     @property
     def began_ms(self) -> int | None:
-        """When the unfinished roll-back began, or None if there is none."""
+        """When the unfinished restore began, or None if there is none."""
         return min((int.from_bytes(slot.body[:_NUMBER_BYTES]) for slot in self._own), default=None)
 
     @property
     def predates_flush(self) -> bool:
-        """Whether a selected bucket has been flushed since the unfinished roll-back began."""
+        """Whether a selected bucket has been flushed since the unfinished restore began."""
         return not all(slot.body.endswith(self._generations_hash + self._id) for slot in self._own)
 
     def beginning_fact(self, began_ms: int) -> Fact:
-        """The fact that records a new roll-back in a free slot, or else in the oldest one."""
+        """The fact that records a new restore in a free slot, or else in the oldest one."""
         slot = min(self._slots, key=lambda one: one.body)
         return _next_version(
             slot, began_ms.to_bytes(_NUMBER_BYTES) + self._generations_hash + self._id
         )
 
     def ending_facts(self) -> list[Fact]:
-        """The facts that record the end of the roll-back."""
+        """The facts that record the end of the restore."""
         return [_next_version(slot, b"") for slot in self._own]
 
 

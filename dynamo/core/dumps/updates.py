@@ -38,6 +38,7 @@ def state_after_restore(
         is_own=given.is_own,
         undelete=given.undelete,
         replace=given.replace,
+        before_ms=given.before_ms,
     )
     is_restored = outcome == "restored"
     if is_restored and update_context.stamping is not None:

@@ -19,7 +19,7 @@ Verdict = Literal[
     "missing",  # the cluster has had the key, but no longer knows why it is gone
     "conflict",
     "undecided",  # a dry run cannot compare the members of large collections
-    "changed",  # the key was written after the roll-back began
+    "changed",  # the key was written or deleted after the restore began
     "unordered",  # a data type whose concurrent updates a roll-back could lose
     "incompatible",  # the dumped value cannot take the place of the live one
 ]

@@ -66,7 +66,7 @@ class TombstoneState(enum.IntEnum):
     """The node holds the same state, but according to its clock a value has not expired yet."""
 
     HELD = 7
-    """A roll-back has paused collection in this cluster (`core/dumps/tombstone_hold.py`)."""
+    """A restore has paused collection in this cluster (`core/dumps/tombstone_hold.py`)."""
 
 
 _SETTLED = int(TombstoneState.SETTLED)

@@ -23,7 +23,7 @@ from dynamo.rpc.messages.tombstones import (
 )
 
 SETTLING: Final = "settling"
-HELD: Final = "a roll-back with --undelete has run in the last 5 minutes"
+HELD: Final = "a restore of missing keys has run in the last 5 minutes"
 
 _REASONS: Final = {
     int(TombstoneState.SETTLING): SETTLING,

@@ -20,6 +20,7 @@ from dynamo.core.dumps.contents import DumpOrigin, KeySelection, RestoreKeysRequ
 from dynamo.core.ids import Bucket, Key, encode_bucket, encode_key
 from dynamo.core.values import Value
 from dynamo.errors import BadRequest, DynamoError, NotReady, OutcomeUnknown
+from dynamo.node.extensions.coverage import dump_restorer
 from dynamo.node.extensions.coverage.dump_restorer import DumpRestorer
 from dynamo.node.requests.scope import RequestScope
 from dynamo.storage.memory_engine import SimulatedDisk
@@ -352,6 +353,81 @@ def test_slow_roll_back_does_not_undelete_what_was_removed_meanwhile(change):
     run(scenario)
 
 
+@pytest.mark.parametrize(
+    ("is_own", "options"),
+    [
+        (True, {"undelete": True}),
+        (False, {}),
+        (False, {"replace": True}),
+        pytest.param(False, {"undelete": True, "replace": True}, marks=pytest.mark.thorough),
+    ],
+)
+def test_slow_and_resumed_restore_keeps_later_deletes(is_own, options):
+    keys = [*(Key(b"default", name, b"k") for name in POLICIES), CONSISTENT]
+
+    async def scenario(world):
+        for key in keys:
+            await write(world, "n1", key, b"good")
+        await redis(world, "n1", "SET s good", "RPUSH jobs a", BOARD)
+        header, pages = await take_dump(world)
+        dump = header if is_own else replace(header, origin=DumpOrigin("lost", 1)), pages
+        request = await begin(world, dump, **options)
+        await asyncio.sleep(0.1)
+        for key in keys:
+            await remove(world, "n2", key)
+        await redis(world, "n2", "DEL s", "LPOP jobs", "DEL k")
+        for _ in range(4):
+            await asyncio.sleep(50)
+            await world.ask("n3", lambda api: api.dumps.restore_keys(request))
+        resumed = await begin(world, dump, "n2", **options)
+        assert await send(world, dump, resumed) == {"changed" if request.undelete else "deleted": 8}
+
+        await until(lambda: not is_stored(world, PLAIN), within_s=600, every_s=20)
+        with pytest.raises(BadRequest, match="--before"):
+            await send(world, dump, request)
+        with pytest.raises(BadRequest, match="--before"):
+            await begin(world, dump, **options)
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("level", [13, 14])
+def test_restore_keeps_a_delete_between_the_read_and_the_update(level):
+    async def scenario(world):
+        await write(world, "n1", CONSISTENT, b"good")
+        await redis(world, "n1", "SET k good")
+        dump = await take_dump(world)
+        if level == 14:  # only the coordinator can tell that this key was deleted again
+            await redis(world, "n1", "DEL k")
+        await asyncio.sleep(0.1)
+        request = await begin(world, dump, undelete=True, replace=True)
+        has_read, is_deleted = asyncio.Event(), asyncio.Event()
+
+        def paused(right):
+            async def store(*arguments):
+                has_read.set()
+                await is_deleted.wait()
+                await right(*arguments)
+
+            return store
+
+        async def delete():
+            await has_read.wait()
+            await remove(world, "n2", CONSISTENT)
+            await redis(world, "n2", "SET k later", "DEL k")
+            is_deleted.set()
+
+        with (
+            replaced(DumpRestorer, "_store", paused),
+            replaced(dump_restorer, "_operation", lambda right: lambda *a: right(*a[:-1], level)),
+        ):
+            await asyncio.gather(send(world, dump, request), delete())
+        assert not bodies(await read(world, "n3", CONSISTENT))
+        assert await redis(world, "n3", "GET k") == [None]
+
+    run(scenario)
+
+
 def test_roll_back_notices_a_lapse_although_another_has_renewed_the_hold():
     async def scenario(world):
         await write(world, "n1", PLAIN, b"good")
@@ -606,9 +682,9 @@ def test_completed_restore_is_remembered_by_all_nodes_after_a_restart():
         await write(world, "n1", PLAIN, b"good")
         header, pages = await take_dump(world)
         dump = replace(header, origin=DumpOrigin("lost", 1)), pages
-        request = await begin(world, dump)
         await remove(world, "n1", PLAIN)
         await asyncio.sleep(600)
+        request = await begin(world, dump)
         assert await send(world, dump, replace(request, dry_run=True)) == {"created": 1}
         await begin(world, dump, completes=KeySelection())
         await asyncio.sleep(3)

@@ -379,7 +379,7 @@ async def test_roll_back_replaces_exactly_the_named_keys():
         ("--key", "k"),
         ("--bucket", "b", "--key", ""),
         ("--bucket", "b", "--prefix", "k", "--key", "k"),
-        ("--before", "2030-01-31T14:00:00Z"),
+        ("--check", "--before", "2030-01-31T14:00:00Z"),
         ("--roll-back", "--before", "2030-01-31T14:00:00"),
         ("--check", "--dry-run"),
     ],
@@ -435,6 +435,40 @@ async def test_interrupted_roll_back_is_continued_and_a_finished_one_is_not():
         assert [await bodies(own, name) for name in ("k1", "k2")] == [[b"later"], [b"v"]]
         assert (await own.run(*words)).exit_code == 0
         assert await bodies(own, "k1") == [b"v"]
+
+
+@pytest.mark.parametrize("change", ["delete", "flush"])
+async def test_resumed_restore_of_another_cluster_keeps_later_deletes(monkeypatch, change):
+    now_ms = STARTED_AT_MS - 5
+
+    async def failing(*_arguments):
+        raise NotReady("n2 is down")
+
+    async with served(NAMES) as source, served(wall_ms=lambda: now_ms) as target:
+        await source.run("dump", str(DUMP))
+        words = "restore", "--undelete", "--retry", "0", str(DUMP)
+        with monkeypatch.context() as patch:
+            patch.setattr(target.node.dump_restorer, "end_restore", failing)
+            assert (await target.run(*words)).exit_code == 1
+        now_ms += 100
+        await (target.bucket.delete("k1") if change == "delete" else target.bucket.flush())
+        resumed = await target.run(*words)
+        if change == "flush":
+            assert (resumed.exit_code, await target.names()) == (1, set())
+            return
+        assert (resumed.exit_code, await target.names()) == (3, NAMES - {"k1"})
+        assert "after the restore began): default/b/k1\n" in resumed.stdout
+        assert ((await target.run(*words)).exit_code, await target.names()) == (0, NAMES)
+
+
+async def test_restore_that_is_refused_for_its_properties_leaves_nothing_to_continue():
+    async with served({"k"}) as source, served() as target:
+        await source.run("bucket", "update", "b", '{"allow_mult": true}')
+        await source.run("dump", str(DUMP))
+        await target.run("bucket", "update", "b", '{"allow_mult": false}')
+        assert (await target.run("restore", str(DUMP))).exit_code == 1
+        done = await target.run("restore", "--keep-properties", str(DUMP))
+        assert (done.exit_code, "continuing" in done.stderr) == (0, False)
 
 
 async def test_roll_back_keeps_a_later_change_of_the_expiry():

@@ -31,6 +31,27 @@ GOOD = put(EMPTY, A, b"good", 10)
 BAD = put(GOOD, B, b"bad", 20)
 
 
+def test_no_option_undoes_a_change_after_the_start():
+    lives = [
+        put(GOOD, B, b"", 20, deleted=True),
+        put(EMPTY, B, b"", 20, deleted=True),
+        put(EMPTY, B, b"other", 20),
+    ]
+    undone = set()
+    for live, is_own, undelete, replace, roll_back in product(lives, *[(False, True)] * 4):
+        rules = RestoreRules(
+            Conflicts.LATEST, is_own, undelete=undelete, replace=replace, roll_back=roll_back
+        )
+        earlier, later = (
+            decide(dumped_state(GOOD), encode_siblings(live), rules._replace(before_ms=at), NOW_MS)
+            for at in (20, 19)
+        )
+        assert later == (("changed", b"") if earlier[1] else earlier)
+        if earlier[1]:
+            undone.add(earlier[0])
+    assert undone == {"undeleted", "replaced", "rolled_back"}
+
+
 def test_shortcut_for_single_objects_matches_the_general_rules():
     variants = [
         {},
@@ -46,7 +67,7 @@ def test_shortcut_for_single_objects_matches_the_general_rules():
     for old_fields, live_fields, body, at_ms, conflicts in cases:
         old = put(EMPTY, A, bodies[0], 10, **old_fields)
         held = encode_siblings(put(old, B, body, at_ms, **live_fields))
-        rules = RestoreRules(conflicts, roll_back_ms=50)
+        rules = RestoreRules(conflicts, roll_back=True, before_ms=50)
         dumped = dumped_state(old)
         general = decide(dumped._replace(plain_until_ms=0), held, rules, NOW_MS)
         assert decide(dumped, held, rules, NOW_MS) == general
@@ -55,7 +76,9 @@ def test_shortcut_for_single_objects_matches_the_general_rules():
 def test_two_roll_backs_of_the_same_state_leave_one_value():
     first, second = (
         decide(dumped_state(GOOD), encode_siblings(BAD), rules, NOW_MS)[1]
-        for rules in (RestoreRules(Conflicts.SIBLINGS, roll_back_ms=at_ms) for at_ms in (50, 51))
+        for rules in (
+            RestoreRules(Conflicts.SIBLINGS, roll_back=True, before_ms=at_ms) for at_ms in (50, 51)
+        )
     )
     merged = decode_siblings(first).merge(decode_siblings(second))
     assert [value.body for _, value in visible_values(merged, Conflicts.SIBLINGS)] == [b"good"]

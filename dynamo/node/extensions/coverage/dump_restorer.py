@@ -22,6 +22,7 @@ from typing import Any, Final, NamedTuple
 from dynamo.core.buckets.properties import Properties
 from dynamo.core.chunks.heads import root_chunk_ids_in_encoded
 from dynamo.core.cluster.facts import Fact
+from dynamo.core.cluster.levels import RESTORE_START_LEVEL
 from dynamo.core.cluster.preference_list import PreferenceList
 from dynamo.core.consistent_buckets import require_single_object
 from dynamo.core.datatypes.operations import MergeDumped, RestoreObject, Update
@@ -30,7 +31,7 @@ from dynamo.core.dumps.decisions import RestoreRules, decide
 from dynamo.core.dumps.origins import completed_restore_fact, restored_until_ms
 from dynamo.core.dumps.roll_back import ROLL_BACK_LEVEL
 from dynamo.core.dumps.states import DumpedState
-from dynamo.core.dumps.unfinished import RollBackRecord
+from dynamo.core.dumps.unfinished import RestoreRecord
 from dynamo.core.dumps.verdicts import FINAL_VERDICTS, OUTCOMES, Outcome, Verdict, verdict_of_update
 from dynamo.core.encoding.codec import clock_of, decode_siblings
 from dynamo.core.expiry.expiry_times import NEVER_MS
@@ -133,16 +134,16 @@ class DumpRestorer:
         return list(verdicts.values())
 
     def confirmed_now_ms(self) -> int:
-        """The cluster time, for a roll-back.
+        """The cluster time, for the start of a restore.
 
         Raises:
-            NotReady: it is in doubt. A time in the future would let the roll-back replace later
+            NotReady: it is in doubt. A time in the future would let the restore replace later
                 writes, and would pause tombstone collection until then.
         """
         reason = self._time.why_unsynchronised
         if reason or not self._cluster_ms():
             raise NotReady(
-                f"a roll-back needs the cluster time, which {self._view.me} does not have:"
+                f"a restore needs the cluster time, which {self._view.me} does not have:"
                 f" {reason or 'too few machines have replied'}"
             )
         return self._time.now_ms()
@@ -153,9 +154,9 @@ class DumpRestorer:
         if generations.known and not all(map(generations.is_in_current_generation, keys)):
             raise OutcomeUnknown("a bucket was flushed during the restore: restore the page again")
 
-    async def end_roll_back(self, request: RestoreKeysRequest) -> None:
-        """Record that a roll-back has ended, so that the same command begins a new one."""
-        for fact in RollBackRecord(self._view.facts.get, request, {}).ending_facts():
+    async def end_restore(self, request: RestoreKeysRequest) -> None:
+        """Record that a restore has ended, so that the same command begins a new one."""
+        for fact in RestoreRecord(self._view.facts.get, request, {}).ending_facts():
             await self.publish(fact)
 
     async def record_completion(self, request: RestoreKeysRequest, selection: KeySelection) -> None:
@@ -197,7 +198,7 @@ class DumpRestorer:
                 if request.dry_run:
                     verdicts[key] = _predict_update(group, dumped, copies, verdict, now_ms)
                 else:
-                    updates.append((key, _operation(group, dumped)))
+                    updates.append((key, _operation(group, dumped, verdict, self._view.level)))
             elif state:
                 clock = clock_of(state)
                 for node in group.reachable:
@@ -297,7 +298,8 @@ class DumpRestorer:
             known_until_ms=known_until_ms,
             undelete=request.undelete,
             replace=request.replace,
-            roll_back_ms=request.before_ms if request.roll_back else None,
+            before_ms=request.before_ms,
+            roll_back=request.roll_back,
             is_consistent=properties.consistent,
             update_bytes_max=self._update_bytes_max if is_ordered else 0,
         )
@@ -369,12 +371,23 @@ async def _result_of(update: KeyRequest[Any]) -> Outcome | Verdict:
     return outcome
 
 
-def _operation(group: _RestoreGroup, dumped: DumpedState) -> MergeDumped | RestoreObject:
+def _operation(
+    group: _RestoreGroup, dumped: DumpedState, verdict: Verdict, level: int
+) -> MergeDumped | RestoreObject:
     rules = group.rules
     kind = RestoreObject if group.is_consistent else MergeDumped
     is_ordered = group.is_consistent or rules.update_bytes_max
     roll_back_ms = rules.roll_back_ms if is_ordered else None
-    return kind(dumped.encoded, rules.is_own, rules.undelete, rules.replace, roll_back_ms)
+    before_ms = rules.before_ms
+    if before_ms is not None and level < RESTORE_START_LEVEL:
+        # The coordinator cannot recognize a later delete. If the key did not need the options when
+        # it was read, they could only undo a change that was made since.
+        before_ms = None
+        if verdict in ("identical", "newer", "updated"):
+            rules = rules._replace(undelete=False, replace=False)
+    return kind(
+        dumped.encoded, rules.is_own, rules.undelete, rules.replace, roll_back_ms, before_ms
+    )
 
 
 def _predict_update(
