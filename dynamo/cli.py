@@ -1,7 +1,7 @@
 """The command `dynamo`: its subcommands, options and help.
 
-Commands import their modules when they run. A node should serve within two seconds and use little
-memory, and it needs neither terminal tables nor an HTTP client.
+Commands import their modules when they run, because imports take most of a short command's time. A
+node should also use little memory, and it needs neither terminal tables nor an HTTP client.
 """
 
 import errno
@@ -17,16 +17,11 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
 import click
+from click.shell_completion import CompletionItem
 
 from dynamo.core.ids import PROCESSES_MAX
 from dynamo.errors import DynamoError
 from dynamo.system import IS_WINDOWS, explain_unix_requirement
-from dynamo.terminal.options import (
-    NODES_VARIABLE,
-    connection_advice,
-    is_error_about_env_url,
-    with_connection_options,
-)
 from dynamo.terminal.streams import InputError, discard_output, prepare_standard_streams
 from dynamo.terminal.suggestions import ClusterStartCommand, SuggestingGroup
 from dynamo.terminal.text import escape_terminal_output
@@ -87,15 +82,66 @@ _UNIX_COMMANDS = {"backup", "chaos", "compact", "demo", "detach", "prepare", "se
 """Commands that run nodes or handle their files. Their modules cannot be imported on Windows."""
 
 _HELP_SECTIONS = {
-    "Commands": "demo up put get delete status chaos",  # scripts look for click's usual heading
-    "Diagnostics": "top locate hints gossip divergence tombstones",
-    "Keys and buckets": "keys watch touch buckets bucket bucket-type",
-    "Data types": "counter set map hll",
-    "Cluster administration": "prepare config serve cluster remove region bench",
-    "Users and certificates": "user grant revoke cert",
-    "Backup, migration and storage": "dump restore import export backup detach compact",
+    "Commands": {  # scripts look for click's usual heading
+        "demo": "Start a cluster with fault injection and a dashboard.",
+        "up": "Start a local cluster, with one process per node.",
+        "put": "Store a value under a key.",
+        "get": "Print the value of a key.",
+        "delete": "Delete a key.",
+        "status": "Show node health, data safety and the impact on clients.",
+        "chaos": "Inject faults into a test cluster and check its guarantees.",
+    },
+    "Diagnostics": {
+        "top": "Show the busiest keys, buckets and clients.",
+        "locate": "Show which nodes store a key.",
+        "hints": "Show writes that are waiting for hinted handoff.",
+        "gossip": "Show each node's view of its peers, and recent gossip.",
+        "divergence": "Check whether the replicas of each partition are in sync.",
+        "tombstones": "Show deleted and expired keys that await collection.",
+    },
+    "Keys and buckets": {
+        "keys": "List or search the keys in a bucket.",
+        "watch": "Print keys as they change.",
+        "touch": "Change the TTL of a key.",
+        "buckets": "List non-empty buckets.",
+        "bucket": "Configure, count or flush a bucket.",
+        "bucket-type": "Manage bucket types.",
+    },
+    "Data types": {
+        "counter": "Read and update counters.",
+        "set": "Read and update sets and grow-only sets (gset).",
+        "map": "Read and update maps of registers, flags, counters and sets.",
+        "hll": "Estimate distinct counts with HyperLogLog.",
+    },
+    "Cluster administration": {
+        "prepare": "Generate deployment files with TLS and authentication.",
+        "config": "Print a sample configuration or deployment file.",
+        "serve": "Run a node in the foreground.",
+        "cluster": "Add, replace, remove and upgrade nodes without downtime.",
+        "remove": "Permanently remove a failed node from the cluster.",
+        "region": "Manage active-active replication between clusters.",
+        "bench": "Measure throughput, latency and CPU time per operation.",
+    },
+    "Users and certificates": {
+        "user": "Manage users.",
+        "grant": "Grant permissions globally, or on a bucket type or bucket.",
+        "revoke": "Revoke permissions from a user.",
+        "cert": "Create and renew TLS certificates.",
+    },
+    "Backup, migration and storage": {
+        "dump": "Back up a running cluster to a single file.",
+        "restore": "Restore a dump into a running cluster.",
+        "import": "Import keys from a JSON Lines or CSV file, or from Redis.",
+        "export": "Export a bucket as JSON Lines or CSV.",
+        "backup": "Take a snapshot of a local data directory.",
+        "detach": "Make a copied data directory independent of its cluster.",
+        "compact": "Reclaim unused disk space on a stopped node.",
+    },
 }
-"""The section headings of `dynamo --help`, each with the names of its commands."""
+"""The sections of `dynamo --help`, each with its commands and the first sentence of their help.
+
+The sentences are repeated here so that listing the commands imports none of them.
+"""
 
 _ADVICE: dict[tuple[str, ...], str] = {
     ("start", "run"): (
@@ -135,21 +181,30 @@ class LazyCommandGroup(SuggestingGroup):
         if IS_WINDOWS and cmd_name in _UNIX_COMMANDS:
             return _make_unavailable_command(cmd_name)
         if cmd_name in _DECLARED_IN:
-            with _gc_paused_for_imports():
+            from dynamo.terminal.system_certificates import system_certificates_postponed
+
+            with _gc_paused_for_imports(), system_certificates_postponed():
                 return cast(click.Command, pkgutil.resolve_name(_DECLARED_IN[cmd_name]))
         return super().get_command(ctx, cmd_name)
 
     def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, self.list_commands(ctx)))
-        for heading, names in _HELP_SECTIONS.items():
+        for heading, summaries in _HELP_SECTIONS.items():
+            rows = [
+                (name.ljust(width), _make_listed_command(name).get_short_help_str(sys.maxsize))
+                for name in summaries
+            ]
             with formatter.section(heading):
-                formatter.write_dl(
-                    [
-                        (name.ljust(width), command.get_short_help_str(limit=sys.maxsize))
-                        for name in names.split()
-                        if (command := self.get_command(ctx, name))
-                    ]
-                )
+                formatter.write_dl(rows)
+
+    def shell_complete(self, ctx: click.Context, incomplete: str) -> list[CompletionItem]:
+        commands = [
+            CompletionItem(name, help=_make_listed_command(name).get_short_help_str())
+            for name in self.list_commands(ctx)
+            if name.startswith(incomplete)
+        ]
+        options = click.Command.shell_complete(self, ctx, incomplete)
+        return commands + options
 
     def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
         with _errors_with_journal_priority():
@@ -163,14 +218,9 @@ class LazyCommandGroup(SuggestingGroup):
         try:
             return super().invoke(ctx)
         except DynamoError as error:
-            error_lines = [str(error), *getattr(error, "__notes__", ())]
-            if is_error_about_env_url(ctx, error_lines[0]):
-                error_lines.append(
-                    f"The address was set by {NODES_VARIABLE}; change the variable, or pass --node."
-                )
-            else:
-                error_lines += connection_advice(error_lines[0])
-            raise click.ClickException(with_connection_options("\n".join(error_lines))) from error
+            from dynamo.terminal.options import error_with_advice
+
+            raise click.ClickException(error_with_advice(ctx, error)) from error
 
     def main(self, *args: Any, **extra: Any) -> Any:  # noqa: ANN401  click's signature
         prepare_standard_streams()
@@ -215,6 +265,14 @@ def _errors_with_journal_priority() -> Iterator[None]:
             text, status = error.format_message(), error.exit_code
         click.echo(with_priority(f"Error: {text}", logging.ERROR), err=True)
         raise SystemExit(status) from error
+
+
+def _make_listed_command(name: str) -> click.Command:
+    """A placeholder for a command in a list, which has only its name and summary."""
+    if IS_WINDOWS and name in _UNIX_COMMANDS:
+        return _make_unavailable_command(name)
+    summary = next(section[name] for section in _HELP_SECTIONS.values() if name in section)
+    return click.Command(name, help=summary)
 
 
 def _make_unavailable_command(name: str) -> click.Command:

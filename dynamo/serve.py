@@ -39,11 +39,11 @@ from dynamo.node.reports.pauses import pause_metrics
 from dynamo.old_data import convert_old_data, require_current_seeds
 from dynamo.process.idle_memory import RequestActivity, releasing_idle_memory
 from dynamo.process.logs import log_to_stderr
+from dynamo.process.missing_streams import open_missing_streams
 from dynamo.process.signals import STOP_SIGNALS, install_signal_handlers
 from dynamo.process.standard_streams import (
     call_at_end_of_input,
     install_background_writers,
-    open_missing_streams,
     print_line,
 )
 from dynamo.resp.server import RespServer

@@ -2,19 +2,20 @@
 
 import asyncio
 import sys
-from typing import BinaryIO
+from typing import TYPE_CHECKING, BinaryIO
 
 import click
-from rich.console import Console
 
 from dynamo.client.paths import Quorum
 from dynamo.commands import key_options as options
 from dynamo.commands import key_requests
-from dynamo.commands.clocks import get_clocks
 from dynamo.commands.key_options import help_examples
 from dynamo.commands.key_requests import KeyTarget
 from dynamo.commands.value_input import guess_content_type, read_value
 from dynamo.terminal.console import plain_console
+
+if TYPE_CHECKING:
+    from rich.console import Console
 
 
 @click.command(
@@ -37,7 +38,7 @@ def get(
     r: Quorum | None,
     allow_partial: bool,
     clocks: bool,
-    trace: Console | None,
+    trace: "Console | None",
     as_json: bool,
 ) -> None:
     """Print the value of a key.
@@ -48,7 +49,11 @@ def get(
     If concurrent writes have created siblings, prints all of them, along with the context needed to
     replace them, and exits with status 3. Exits with status 4 if the key is not found.
     """
-    read = get_clocks if clocks else key_requests.get
+    read = key_requests.get
+    if clocks:
+        from dynamo.commands.clocks import get_clocks
+
+        read = get_clocks
     raise SystemExit(
         asyncio.run(read(target, r=r, as_json=as_json, allow_partial=allow_partial, trace=trace))
     )
@@ -109,7 +114,7 @@ def put(
     if_match: str | None,
     if_absent: bool,
     w: Quorum | None,
-    trace: Console | None,
+    trace: "Console | None",
 ) -> None:
     """Store a value under a key.
 
@@ -189,7 +194,7 @@ def delete(
     if_match: str | None,
     r: Quorum | None,
     w: Quorum | None,
-    trace: Console | None,
+    trace: "Console | None",
 ) -> None:
     """Delete a key.
 

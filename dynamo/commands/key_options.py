@@ -3,10 +3,9 @@
 import functools
 import re
 from collections.abc import Callable
-from typing import cast
+from typing import TYPE_CHECKING, cast
 
 import click
-from rich.console import Console
 
 from dynamo.client.paths import Quorum
 from dynamo.commands.bucket_names import check_bucket_argument
@@ -16,6 +15,9 @@ from dynamo.core.ids import DEFAULT_BUCKET_TYPE
 from dynamo.errors import QuorumError
 from dynamo.terminal.console import plain_console
 from dynamo.terminal.options import FiniteRange, validate_quorum, with_node_options
+
+if TYPE_CHECKING:
+    from rich.console import Console
 
 Command = Callable[..., None]
 
@@ -86,7 +88,7 @@ def _reject_empty(ctx: click.Context, param: click.Parameter, given: str | None)
     return given
 
 
-def _trace_console(ctx: click.Context, param: click.Parameter, given: bool) -> Console | None:
+def _trace_console(ctx: click.Context, param: click.Parameter, given: bool) -> "Console | None":
     return plain_console(stderr=True) if given else None
 
 

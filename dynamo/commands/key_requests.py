@@ -12,11 +12,11 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from operator import attrgetter
+from typing import TYPE_CHECKING
 
 import click
-from rich.console import Console
 
-from dynamo.client.answers import Json
+from dynamo.client.answers import Json, JsonObject
 from dynamo.client.buckets import BucketClient
 from dynamo.client.client import Client
 from dynamo.client.errors import ConditionFailed
@@ -24,7 +24,6 @@ from dynamo.client.indexes import Indexes
 from dynamo.client.inheritance import Inheritance, as_utf8
 from dynamo.client.options import PutOptions, StoreOptions
 from dynamo.client.paths import Quorum
-from dynamo.client.reports import Located, PreferenceListNode, parse_report
 from dynamo.client.values import Context, Found
 from dynamo.commands.bucket_names import is_database_name
 from dynamo.commands.printing import ExitStatus, as_one_line, new_table, print_json, print_receipt
@@ -33,6 +32,11 @@ from dynamo.core.values import Value
 from dynamo.errors import DynamoError, QuorumError, only_stand_ins
 from dynamo.shell import shell_command
 from dynamo.terminal.options import given_credential_options, typed_connection_options
+
+if TYPE_CHECKING:
+    from rich.console import Console
+
+    from dynamo.client.reports import Located, PreferenceListNode
 
 _LOCATE_S_MAX = 1.0
 
@@ -69,13 +73,13 @@ class KeyTarget:
             **given_credential_options(),
         )
 
-    def bucket_of(self, client: Client, trace: Console | None = None) -> BucketClient:
+    def bucket_of(self, client: Client, trace: "Console | None" = None) -> BucketClient:
         """The bucket of the key. Receipts of its requests are printed to `trace`."""
         on_receipt = None if trace is None else partial(print_receipt, trace)
         return client.bucket(self.bucket, bucket_type=self.bucket_type, on_receipt=on_receipt)
 
     @asynccontextmanager
-    async def open_bucket(self, trace: Console | None = None) -> AsyncIterator[BucketClient]:
+    async def open_bucket(self, trace: "Console | None" = None) -> AsyncIterator[BucketClient]:
         """Open a client, and yield the key's bucket.
 
         A `QuorumError` from the block gets notes that say which primaries are unreachable.
@@ -88,11 +92,11 @@ class KeyTarget:
                 with suppress(DynamoError, TimeoutError):
                     async with asyncio.timeout(_LOCATE_S_MAX):
                         report = await self.bucket_of(client).locate(self.key)
-                    for note in self._missed_quorum_notes(parse_report(report, Located).primaries):
+                    for note in self._missed_quorum_notes(_parse_location(report).primaries):
                         error.add_note(note)
                 raise
 
-    def _missed_quorum_notes(self, primaries: Sequence[PreferenceListNode]) -> Iterator[str]:
+    def _missed_quorum_notes(self, primaries: Sequence["PreferenceListNode"]) -> Iterator[str]:
         if not (lost := [primary.node for primary in primaries if primary.opinion != "up"]):
             return
         names = ", ".join(primary.node for primary in primaries)
@@ -109,7 +113,7 @@ class KeyTarget:
             yield f"Alternatively, omit {flags} to count stand-ins; reads may then miss writes."
 
 
-async def locate(target: KeyTarget, console: Console, *, as_json: bool) -> ExitStatus:
+async def locate(target: KeyTarget, console: "Console", *, as_json: bool) -> ExitStatus:
     """Print the key's primaries, and the nodes that stand in when those are unreachable.
 
     Raises:
@@ -120,7 +124,7 @@ async def locate(target: KeyTarget, console: Console, *, as_json: bool) -> ExitS
     if as_json:
         print_json(report)
         return ExitStatus.DONE
-    located = parse_report(report, Located)
+    located = _parse_location(report)
     console.print(f"partition {located.partition}")
     if located.coordinator is not None:
         console.print(f"coordinator {located.coordinator}, term {located.term}")
@@ -133,7 +137,13 @@ async def locate(target: KeyTarget, console: Console, *, as_json: bool) -> ExitS
     return ExitStatus.DONE
 
 
-def _row(holder: PreferenceListNode, role: str) -> tuple[str, str, str, str]:
+def _parse_location(report: JsonObject) -> "Located":
+    from dynamo.client.reports import Located, parse_report  # most requests do not need it
+
+    return parse_report(report, Located)
+
+
+def _row(holder: "PreferenceListNode", role: str) -> tuple[str, str, str, str]:
     return holder.node, role, holder.http or "?", holder.opinion
 
 
@@ -143,7 +153,7 @@ async def get(
     r: Quorum | None,
     as_json: bool,
     allow_partial: bool = False,
-    trace: Console | None = None,
+    trace: "Console | None" = None,
 ) -> ExitStatus:
     """Read a key, and print its value unchanged, or all its siblings with their context.
 
@@ -263,7 +273,7 @@ async def put(
     indexes: Indexes | None = None,
     ttl_s: float | None = None,
     ttl_jitter: float | None = None,
-    trace: Console | None = None,
+    trace: "Console | None" = None,
 ) -> ExitStatus:
     """Store `body`, and print the receipt to `trace`.
 
@@ -347,7 +357,7 @@ async def delete(
     r: Quorum | None,
     w: Quorum | None,
     if_match: str | None = None,
-    trace: Console | None = None,
+    trace: "Console | None" = None,
 ) -> ExitStatus:
     """Delete the key, or only what `context` has seen of it, and print the receipt to `trace`.
 

@@ -3,13 +3,16 @@
 import json
 from collections.abc import Iterator
 from enum import IntEnum
+from typing import TYPE_CHECKING
 
 import click
-from rich.console import Console
-from rich.table import Table
 
 from dynamo.client.answers import Json
 from dynamo.core.receipts import HintWaitOutcome, QuorumTrace, Receipt, ReplicaAnswer
+
+if TYPE_CHECKING:
+    from rich.console import Console
+    from rich.table import Table
 
 
 class ExitStatus(IntEnum):
@@ -23,8 +26,10 @@ class ExitStatus(IntEnum):
     CONDITION_FAILED = 7
 
 
-def new_table(*columns: str) -> Table:
+def new_table(*columns: str) -> "Table":
     """A table without borders."""
+    from rich.table import Table
+
     return Table(*columns, box=None, pad_edge=False)
 
 
@@ -41,7 +46,7 @@ def as_one_line(text: str) -> str:
     return text if text.isprintable() and not text.startswith('"') else json.dumps(text)
 
 
-def print_receipt(console: Console, receipt: Receipt) -> None:
+def print_receipt(console: "Console", receipt: Receipt) -> None:
     """Print what each replica did for the read and the write of a request."""
     for what, account in (("read", receipt.read), ("write", receipt.write)):
         if account is not None:
@@ -62,7 +67,7 @@ def _headline(what: str, account: QuorumTrace) -> str:
     return f"{by}, quorum met after {account.met_ms:g} ms"
 
 
-def _table_of_answers(account: QuorumTrace) -> Table:
+def _table_of_answers(account: QuorumTrace) -> "Table":
     table = new_table("node", "role", "result", "version", "ms")
     for answer in account.replicas:
         role = f"stand-in for {answer.stands_in_for}" if answer.stands_in_for else "primary"
@@ -88,7 +93,7 @@ def _awaited_hint_lines(account: QuorumTrace) -> Iterator[str]:
             yield f"{wait}, {endings[hint.outcome]}"
 
 
-def _add_answer(table: Table, answer: ReplicaAnswer, role: str, version: str) -> None:
+def _add_answer(table: "Table", answer: ReplicaAnswer, role: str, version: str) -> None:
     description = f"{answer.outcome}: {answer.reason}" if answer.reason else str(answer.outcome)
     took = "" if answer.took_ms is None else f"{answer.took_ms:g}"
     table.add_row(answer.node, role, description, version, took)

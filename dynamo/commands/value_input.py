@@ -6,7 +6,7 @@ from typing import BinaryIO, Final
 
 import click
 
-from dynamo.settings.schema import STATE_BYTES_MAX
+from dynamo.core.values import STATE_BYTES_MAX
 
 _COMPRESSED_TYPES: Final = {
     "gzip": "application/gzip",

@@ -9,6 +9,9 @@ from msgspec import Struct
 Link = tuple[bytes, bytes, bytes]
 """The bucket, key and tag of a link to another object, as in Riak's `Link` header."""
 
+STATE_BYTES_MAX = 60 * 2**20
+"""The most data of one key that fits into a message between nodes."""
+
 VALUE_ENTRIES_MAX = 4096
 """The most metadata entries, links and index entries of a value, each. Bounds the memory that a
 malformed value header can claim: msgpack allocates the declared length of every nested array."""

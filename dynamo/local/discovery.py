@@ -1,17 +1,20 @@
-"""Finds the running local clusters in a directory; `local/cluster_directory.py` creates them."""
+"""Finds the running local clusters in a directory; `local/cluster_directory.py` creates them.
+
+Most commands import this module, so the slow imports wait until a cluster is found.
+"""
 
 import json
 import os
 from collections.abc import Collection
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from dynamo.errors import ConfigError
-from dynamo.local.admin_login import local_address
-from dynamo.settings.schema import NodeConfig
-from dynamo.settings.toml_files import load
 from dynamo.system.files import is_locked, is_own_file
+
+if TYPE_CHECKING:
+    from dynamo.settings.schema import NodeConfig
 
 MARKER: Final = "dynamo-up.json"
 
@@ -62,6 +65,8 @@ def _runs(marker: Path) -> bool:
 
 def node_urls(directory: Path) -> dict[str, str]:
     """The URLs of a local cluster's nodes by name, in order, without removed nodes."""
+    from dynamo.settings.toml_files import load
+
     removed = set()
     urls = {}
     with suppress(*_UNREADABLE):
@@ -79,7 +84,9 @@ def urls_of_local_cluster(urls: Collection[str]) -> dict[str, str]:
     return next((nodes for nodes in clusters if set(urls) <= set(nodes.values())), {})
 
 
-def node_url(config: NodeConfig) -> str:
+def node_url(config: "NodeConfig") -> str:
     """A local node's URL; https if it serves a certificate from the cluster's own CA."""
+    from dynamo.local.admin_login import local_address
+
     has_tls = config.certs_dir and not config.http_cert
     return f"{'https' if has_tls else 'http'}://{local_address(config)}"

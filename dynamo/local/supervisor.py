@@ -20,11 +20,11 @@ from dynamo.local.processes import REMOVED_STATUS, configs_of_processes
 from dynamo.local.startup_checks import check_startup
 from dynamo.process.installation import dynamo_command
 from dynamo.process.logs import log_to_stderr
+from dynamo.process.missing_streams import open_missing_streams
 from dynamo.process.signals import STOP_SIGNALS, install_signal_handlers
 from dynamo.process.standard_streams import (
     call_at_end_of_input,
     install_background_writers,
-    open_missing_streams,
     print_line,
 )
 from dynamo.settings.schema import NodeConfig

@@ -20,6 +20,7 @@ from dynamo.core.buckets.property_rules import coerce_properties
 from dynamo.core.cluster.ring import PARTITIONS_MAX
 from dynamo.core.ids import BUCKET_TYPE_BYTES_MAX, Address, NodeId
 from dynamo.core.rebalancing.waves import WAVE_BYTES_MAX
+from dynamo.core.values import STATE_BYTES_MAX
 from dynamo.errors import ConfigError
 
 HASH_NAME: Final = "mmh3_x64_128"
@@ -32,9 +33,6 @@ PARTITIONS_MIN: Final = 8
 
 BUCKET_SETTINGS: Final = "bucket_types"
 """The name of the digest of bucket types and defaults in a fingerprint."""
-
-STATE_BYTES_MAX: Final = 60 * 2**20
-"""The most data of one key that fits into a message between nodes."""
 
 MAP_BYTES_UNLIMITED: Final = 2**46
 """The highest `map_bytes_max`, which stands for the size of the disk."""

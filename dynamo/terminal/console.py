@@ -1,27 +1,17 @@
 """The console that commands print their results to."""
 
 import sys
-from typing import Any, Final
+from typing import TYPE_CHECKING, Final
 
-from rich.console import Console
-from rich.text import Text
+from dynamo.terminal.text import unescaped_stream
 
-from dynamo.terminal.text import escape_control_characters, unescaped_stream
+if TYPE_CHECKING:
+    from rich.console import Console
 
 _COLUMNS_MAX: Final = 100_000
 
 
-class _EscapingConsole(Console):
-    """A rich console that escapes control characters in the text that it prints.
-
-    It writes past the wrapper of `escape_terminal_output`, which would escape its colour codes too.
-    """
-
-    def render_str(self, text: str, **options: Any) -> Text:  # noqa: ANN401  as rich has them
-        return super().render_str(escape_control_characters(text), **options)
-
-
-def plain_console(*, stderr: bool = False, fitted: bool = False) -> Console:
+def plain_console(*, stderr: bool = False, fitted: bool = False) -> "Console":
     """A console without markup, since output contains text from logs and servers.
 
     Args:
@@ -29,7 +19,9 @@ def plain_console(*, stderr: bool = False, fitted: bool = False) -> Console:
         fitted: fit tables to the terminal's width, which a live display needs. This may truncate
             cells, including addresses and numbers.
     """
-    return _EscapingConsole(
+    from dynamo.terminal.escaping_console import EscapingConsole  # rich is slow to import
+
+    return EscapingConsole(
         file=unescaped_stream(sys.stderr if stderr else sys.stdout),
         stderr=stderr,
         width=None if fitted else _COLUMNS_MAX,

@@ -1,7 +1,4 @@
-"""Options shared by all commands: finite numbers, quorums, nodes, credentials.
-
-Imports little, because `dynamo serve` loads this module too.
-"""
+"""Options shared by all commands: finite numbers, quorums, nodes, credentials."""
 
 import math
 import os
@@ -18,6 +15,7 @@ import click
 from click.core import ParameterSource
 
 from dynamo.credentials import PASSWORD_VARIABLE, CredentialOptions
+from dynamo.errors import DynamoError
 from dynamo.local.discovery import node_urls, only_running_cluster, running_clusters
 from dynamo.shell import shell_command
 from dynamo.terminal.streams import is_output_closed
@@ -192,9 +190,17 @@ def _node_urls(ctx: click.Context, param: click.Parameter, given: Sequence[str])
     return urls
 
 
-def is_error_about_env_url(ctx: click.Context, message: str) -> bool:
-    """Whether an error is about a URL from the environment, which users may have forgotten."""
-    return any(url in message for url in ctx.meta.get(NODES_VARIABLE, ()))
+def error_with_advice(ctx: click.Context, error: DynamoError) -> str:
+    """The text of an error and its notes, with advice if it concerns the node's address."""
+    lines = [str(error), *getattr(error, "__notes__", ())]
+    # Users may have forgotten a URL that comes from the environment.
+    if any(url in lines[0] for url in ctx.meta.get(NODES_VARIABLE, ())):
+        lines.append(
+            f"The address was set by {NODES_VARIABLE}; change the variable, or pass --node."
+        )
+    else:
+        lines += connection_advice(lines[0])
+    return with_connection_options("\n".join(lines))
 
 
 def given_credential_options() -> CredentialOptions:

@@ -11,7 +11,7 @@ import select
 import sys
 from typing import Any
 
-from dynamo.process.standard_streams import open_missing_streams
+from dynamo.process.missing_streams import open_missing_streams
 from dynamo.system import IS_WINDOWS
 
 

@@ -265,7 +265,7 @@ def commands_page():
     contexts = command_contexts()
     common = _find_common_options(contexts)
     index = (
-        (heading, ", ".join(f"[`{name}`](#dynamo-{name})" for name in names.split()))
+        (heading, ", ".join(f"[`{name}`](#dynamo-{name})" for name in names))
         for heading, names in _HELP_SECTIONS.items()
     )
     return _page(
