@@ -1,30 +1,34 @@
 """Finds the stored objects that may match a key or index query, in result order.
 
 A *row* is a query result encoded as sortable bytes (`core/queries/rows.py`). Keys are sorted within
-each partition, so the requested partitions are merged. Index terms are sorted in their own table.
+each partition, so the requested partitions are merged. One seek finds the first key of each, and a
+partition is read further only once that key has been taken. Runs of dead keys are skipped
+(`dead_spans.py`). Index terms are sorted in their own table.
+
 A long row is truncated in its storage key (`records.py`), and the part that remains is its *stem*.
 Rows with the same stem are unordered, so the caller must read all of them and sort them.
 """
 
-import heapq
+from bisect import insort
 from collections.abc import Iterator, Sequence
-from itertools import compress
 from typing import NamedTuple
 
 from dynamo.core.queries.query import RangeQuery
 from dynamo.core.queries.rows import KEYS, key_name_in_row
+from dynamo.storage.dead_spans import DeadSpans
 from dynamo.storage.engine import KEY_BYTES_MAX, Engine
 from dynamo.storage.records import (
     CUT_BYTES,
     PARTITION_BYTES,
     next_storage_key,
-    partition_prefix,
     prefix_range_end,
 )
 from dynamo.storage.secondary_index import field_prefix
 from dynamo.storage.tables import KeyRange, Table
 
 _STORAGE_KEYS_AT_ONCE_MAX = 256
+
+_Range = tuple[bytes, bytes]
 
 
 class Candidate(NamedTuple):
@@ -45,7 +49,7 @@ class Candidate(NamedTuple):
 
 
 def find_candidates(
-    engine: Engine, query: RangeQuery, partitions: Sequence[int], expected: int
+    engine: Engine, dead: DeadSpans, query: RangeQuery, partitions: Sequence[int], expected: int
 ) -> Iterator[Candidate]:
     """Lazily yield the durable objects or index entries that may match a query, sorted by `stem`.
 
@@ -54,6 +58,7 @@ def find_candidates(
 
     Args:
         engine: the storage engine.
+        dead: the objects that a query of keys skips. Spans may be added between candidates.
         query: the range to search.
         partitions: where to look for keys.
         expected: about how many candidates the caller will take.
@@ -63,23 +68,14 @@ def find_candidates(
     """
     if query.field != KEYS:
         prefix = field_prefix(query.bucket, query.field)
-        return _within(engine, query, len(prefix), *_bounds(query, prefix, CUT_BYTES), expected)
+        bounds = _bounds(query, prefix, CUT_BYTES)
+        entries = _scan(engine, Table.TERMS, bounds, query.reverse, expected)
+        return _candidates(engine, query, len(prefix), entries)
     start, stop = _bounds(query, query.bucket, CUT_BYTES - PARTITION_BYTES)
-    ranges = [(prefix + start, prefix + stop) for prefix in map(partition_prefix, partitions)]
-    ranges = list(compress(ranges, engine.may_hold(Table.OBJECTS, ranges)))
-    row_at = PARTITION_BYTES + len(query.bucket)
-    each = expected // max(len(ranges), 1)
-    count = min(each + 2, _STORAGE_KEYS_AT_ONCE_MAX)
-    engine.steps.require_ranges_cached(
-        *[
-            KeyRange(Table.OBJECTS, *key_range, count, values=False, reverse=query.reverse)
-            for key_range in ranges
-        ]
-    )
-    return heapq.merge(
-        *(_within(engine, query, row_at, *key_range, each) for key_range in ranges),
-        reverse=query.reverse,
-    )
+    prefixes = [partition.to_bytes(PARTITION_BYTES) for partition in partitions]
+    ranges = [(prefix + start, prefix + stop) for prefix in prefixes] if start < stop else []
+    storage_keys = _merge_partitions(engine, dead, ranges, query.reverse, expected)
+    return _candidates(engine, query, PARTITION_BYTES + len(query.bucket), storage_keys)
 
 
 def _bounds(query: RangeQuery, prefix: bytes, kept_bytes: int) -> tuple[bytes, bytes]:
@@ -89,28 +85,85 @@ def _bounds(query: RangeQuery, prefix: bytes, kept_bytes: int) -> tuple[bytes, b
     return (prefix + query.start)[:kept_bytes], stop or b""
 
 
-def _within(
-    engine: Engine, query: RangeQuery, row_at: int, start: bytes, stop: bytes, expected: int
+def _candidates(
+    engine: Engine, query: RangeQuery, row_at: int, storage_keys: Iterator[bytes]
 ) -> Iterator[Candidate]:
-    table = Table.OBJECTS if query.field == KEYS else Table.TERMS
-    count = min(expected + 2, _STORAGE_KEYS_AT_ONCE_MAX)
-    while start < stop:
-        storage_keys = engine.keys(table, start, stop, count, reverse=query.reverse)
-        for storage_key in storage_keys:
-            stem = storage_key[row_at:CUT_BYTES]
-            if len(storage_key) < KEY_BYTES_MAX:
-                key = query.bucket + key_name_in_row(query.field, storage_key[row_at:])
-                yield Candidate(stem, storage_key, key, b"")
-            else:
-                object_storage_key = (
-                    storage_key if table is Table.OBJECTS else engine.get(table, storage_key)
-                )
-                yield Candidate(stem, storage_key, b"", object_storage_key or b"")
-        # A corrupt storage key may be out of order, and must not widen the remaining range.
-        if len(storage_keys) < count or not start <= storage_keys[-1] < stop:
-            return
-        if query.reverse:
-            stop = storage_keys[-1]
+    for storage_key in storage_keys:
+        stem = storage_key[row_at:CUT_BYTES]
+        if len(storage_key) < KEY_BYTES_MAX:
+            key = query.bucket + key_name_in_row(query.field, storage_key[row_at:])
+            yield Candidate(stem, storage_key, key, b"")
+        elif query.field == KEYS:
+            yield Candidate(stem, storage_key, b"", storage_key)
         else:
-            start = next_storage_key(storage_keys[-1])
-        count = min(2 * count, _STORAGE_KEYS_AT_ONCE_MAX)
+            yield Candidate(stem, storage_key, b"", engine.get(Table.TERMS, storage_key) or b"")
+
+
+def _merge_partitions(
+    engine: Engine, dead: DeadSpans, ranges: list[_Range], reverse: bool, expected: int
+) -> Iterator[bytes]:
+    """The storage keys of one range in each partition, in the order of their encoded keys."""
+    firsts = engine.first_keys(Table.OBJECTS, ranges, reverse=reverse)
+    if dead.edges:
+        spans = enumerate(map(dead.span_at, firsts))
+        rests = {at: _beyond(ranges[at], span, reverse) for at, span in spans if span}
+        seconds = engine.first_keys(Table.OBJECTS, list(rests.values()), reverse=reverse)
+        for at, storage_key in zip(rests, seconds, strict=True):
+            firsts[at] = storage_key
+    heads = [(first[PARTITION_BYTES:], at, first) for at, first in enumerate(firsts) if first]
+    heads.sort()
+    each = expected // max(len(heads), 1)
+
+    def range_after(at: int, storage_key: bytes) -> _Range:
+        passed = dead.span_at(storage_key) or (storage_key, next_storage_key(storage_key))
+        return _beyond(ranges[at], passed, reverse)
+
+    if engine.is_cold:
+        count = min(each + 2, _STORAGE_KEYS_AT_ONCE_MAX)
+        engine.steps.require_ranges_cached(
+            *[
+                KeyRange(Table.OBJECTS, *range_after(at, first), count, None, False, reverse)
+                for _, at, first in heads
+            ]
+        )
+    scans: dict[int, Iterator[bytes]] = {}
+    while heads:
+        _, at, storage_key = heads.pop(-1 if reverse else 0)
+        yield storage_key
+        if at not in scans:
+            rest = range_after(at, storage_key)
+            scans[at] = _scan(engine, Table.OBJECTS, rest, reverse, each, dead)
+        if following := next(scans[at], None):
+            insort(heads, (following[PARTITION_BYTES:], at, following))
+
+
+def _scan(
+    engine: Engine,
+    table: Table,
+    rest: _Range,
+    reverse: bool,
+    expected: int,
+    dead: DeadSpans | None = None,
+) -> Iterator[bytes]:
+    """The storage keys of a range that are outside the dead spans, read in growing batches."""
+    count = min(expected + 2, _STORAGE_KEYS_AT_ONCE_MAX)
+    while rest[0] < rest[1]:
+        storage_keys = engine.keys(table, *rest, count, reverse=reverse)
+        for storage_key in storage_keys:
+            # A corrupt storage key may be out of order, and must not move the scan.
+            is_in_range = rest[0] <= storage_key < rest[1]
+            if dead and is_in_range and (span := dead.span_at(storage_key)):
+                rest = _beyond(rest, span, reverse)
+                break
+            yield storage_key
+        else:
+            if len(storage_keys) < count or not is_in_range:
+                return
+            rest = _beyond(rest, (storage_key, next_storage_key(storage_key)), reverse)
+            count = min(2 * count, _STORAGE_KEYS_AT_ONCE_MAX)
+
+
+def _beyond(whole: _Range, passed: _Range, reverse: bool) -> _Range:
+    """The part of a range that a scan reaches after it has passed another range."""
+    start, stop = whole
+    return (start, min(stop, passed[0])) if reverse else (max(start, passed[1]), stop)

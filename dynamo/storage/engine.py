@@ -154,6 +154,18 @@ class Engine(PageCache, Protocol):
         """
         ...
 
+    def first_keys(
+        self, table: Table, ranges: Sequence[tuple[bytes, bytes]], *, reverse: bool = False
+    ) -> list[bytes]:
+        """For each (start, stop) range, the first of its `keys`; b"" if it has none.
+
+        Each range costs one seek, which is much cheaper than a call of `keys`.
+
+        Raises:
+            StorageError: the disk cannot be read.
+        """
+        ...
+
     def may_hold(self, table: Table, ranges: Sequence[tuple[bytes, bytes]]) -> list[bool]:
         """For each (start, stop) range, whether it may hold a committed key. False is certain.
 

@@ -24,7 +24,7 @@ from dynamo.storage.engine import CommitCounts, OnCommit, Operation, PutRow, Sto
 from dynamo.storage.memory_cache import SimulatedPageCache
 from dynamo.storage.pending_reads import PendingReads
 from dynamo.storage.steps import RestartableReadRunner
-from dynamo.storage.tables import KeyRange, Table, TableKeys
+from dynamo.storage.tables import KeyRange, Table, TableKeys, first_key_between
 
 _T = TypeVar("_T")
 
@@ -239,10 +239,18 @@ class MemoryEngine:
             self._read_ranges(KeyRange(table, start, stop, limit, values=False, reverse=reverse))
         return [key for key, _ in self._disk.scan(table, start, stop, limit, reverse=reverse)]
 
-    def may_hold(self, table: Table, ranges: Sequence[tuple[bytes, bytes]]) -> list[bool]:
+    def first_keys(
+        self, table: Table, ranges: Sequence[tuple[bytes, bytes]], *, reverse: bool = False
+    ) -> list[bytes]:
         if self.is_cold:
-            self._read_ranges(*[KeyRange(table, *between, 1, values=False) for between in ranges])
-        return [bool(self._disk.scan(table, start, stop, 1)) for start, stop in ranges]
+            self._read_ranges(
+                *[KeyRange(table, *between, 1, values=False, reverse=reverse) for between in ranges]
+            )
+        keys = self._disk.sorted_keys[table]
+        return [first_key_between(keys, start, stop, reverse) for start, stop in ranges]
+
+    def may_hold(self, table: Table, ranges: Sequence[tuple[bytes, bytes]]) -> list[bool]:
+        return list(map(bool, self.first_keys(table, ranges)))
 
     def count(self, table: Table) -> int:
         return self._disk.count(table)

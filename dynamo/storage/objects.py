@@ -39,6 +39,7 @@ from dynamo.core.versioning.actors import DotGenerator, RetiredActor
 from dynamo.core.versioning.siblings import EMPTY, Siblings
 from dynamo.errors import NoDiskSpace, StorageError, if_unused
 from dynamo.storage.chunks.store import ChunkStore
+from dynamo.storage.dead_spans import DeadSpans
 from dynamo.storage.derived_tables import UNREAD, DerivedTable, ObjectChange
 from dynamo.storage.dropped_buckets import DroppedBuckets
 from dynamo.storage.engine import DeleteRow, Engine, OnCommit, Operation, PutRow, RemovalBatch
@@ -99,6 +100,7 @@ class ObjectStore(ObjectReader):
         chunks: the chunks of the large collections.
         space: tracks the free disk space, and delays writes while it is low.
         unverified: the keys whose lost records were replaced, perhaps by older states.
+        dead_spans: the runs of deleted and expired objects that queries have found.
         on_written: called with the keys of each batch of writes that is coordinated here.
         on_stored: called with the encoded key and state of each changed object, once it is durable.
         on_concurrent: called with the key, the held and the merged state of each merge that has
@@ -138,6 +140,7 @@ class ObjectStore(ObjectReader):
         self.space = FreeSpaceTracker(engine)
         self.chunks = ChunkStore(engine, self._storage_key, self.space)
         self.unverified = UnverifiedKeys(engine, self.is_lost)
+        self.dead_spans = DeadSpans(engine)
         self._derived_tables = [self.chunks, *derived_tables, self.large]
         self.on_written: Callable[[Collection[bytes]], None] | None = None
         self.on_stored: Callable[[bytes, bytes], None] | None = None
@@ -623,6 +626,8 @@ class ObjectStore(ObjectReader):
             storage_key = change.storage_key
             if pending[storage_key][1] is followers:
                 del pending[storage_key]
+            if self.dead_spans.edges and change.after:
+                self.dead_spans.exclude(storage_key)
             if error is not None:
                 self._mark_suspect(storage_key)
             elif self._lost and self._is_lost(storage_key):

@@ -1,6 +1,7 @@
 """A node's tables, and types that select rows from them."""
 
 import enum
+from bisect import bisect_left
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
@@ -37,3 +38,9 @@ class KeyRange(NamedTuple):
     def contains(self, key: bytes) -> bool:
         """Whether a key is between `start` and `stop`."""
         return self.start <= key and (self.stop is None or key < self.stop)
+
+
+def first_key_between(keys: Sequence[bytes], start: bytes, stop: bytes, reverse: bool) -> bytes:
+    """The lowest, or else the highest, of the sorted keys with start <= key < stop; b"" if none."""
+    at = bisect_left(keys, stop) - 1 if reverse else bisect_left(keys, start)
+    return keys[at] if 0 <= at < len(keys) and start <= keys[at] < stop else b""

@@ -39,6 +39,8 @@ _HASH_BITS = 64
 _HASH_MULTIPLIER = 0x9E3779B1
 """A multiplicative hash constant that spreads the stand-ins of partitions evenly over members."""
 
+_PartitionGroups = list[tuple[PreferenceList, list[int]]]
+
 
 class Ring:
     """The placement of all partitions.
@@ -65,6 +67,7 @@ class Ring:
         self.epoch = 0 if placement is None else placement.epoch
         self._hash_shift = _HASH_BITS + 1 - partitions.bit_length()
         self._preference_lists: dict[tuple[int, int, ReplicaCount | None], PreferenceList] = {}
+        self._partition_groups: dict[tuple[int, ReplicaCount | None], _PartitionGroups] = {}
         self._shared_partitions: dict[tuple[NodeId, int], dict[NodeId, list[int]]] = {}
         self._served_partitions: dict[tuple[NodeId, int], frozenset[int]] = {}
         self._staying_nodes: list[NodeId] = []
@@ -101,6 +104,20 @@ class Ring:
                 partition, n, count
             )
             return made
+
+    def partition_groups(self, n: int, count: ReplicaCount | None = None) -> _PartitionGroups:
+        """The partitions, grouped by their primaries and replica sets.
+
+        Each group comes with the `preference_list` of its first partition.
+        """
+        if (n, count) not in self._partition_groups:
+            groups: dict[object, tuple[PreferenceList, list[int]]] = {}
+            for partition in range(self.partitions):
+                preference = self.preference_list(partition, n, count)
+                alike = preference.primaries, preference.sets
+                groups.setdefault(alike, (preference, []))[1].append(partition)
+            self._partition_groups[n, count] = list(groups.values())
+        return self._partition_groups[n, count]
 
     def sloppy_slots(
         self, partition: int, n: int, reachable: Container[NodeId]

@@ -110,6 +110,7 @@ class LmdbEngine:
         self.count = overlay.count
         self.get_all = overlay.get_all
         self.keys = overlay.keys
+        self.first_keys = overlay.first_keys
         self.may_hold = overlay.may_hold
         self.is_cold = False
         self.steps = RestartableReadRunner(self, time.thread_time)

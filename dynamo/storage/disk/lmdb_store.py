@@ -267,10 +267,25 @@ class LmdbStore:
             at_cursor = iter(cursor.value, None) if values else repeat(b"")
             yield zip(_keys_between(cursor, start, stop, reverse), at_cursor, strict=False)
 
-    def has_keys_in_ranges(self, table: Table, ranges: Iterable[tuple[bytes, bytes]]) -> list[bool]:
-        """For each start and stop, whether a key is between them."""
+    def first_keys(
+        self, table: Table, ranges: Iterable[tuple[bytes, bytes]], reverse: bool
+    ) -> list[bytes]:
+        """As `Engine.first_keys`."""
         with self._cursor(table, buffers=False) as cursor:
-            return [cursor.set_range(start) and cursor.key() < stop for start, stop in ranges]
+            seek = cursor.set_range
+            if not reverse:
+                return [
+                    key if seek(start) and (key := cursor.key()) < stop else b""
+                    for start, stop in ranges
+                ]
+            return [
+                key
+                if stop
+                and (cursor.prev() if seek(stop) else cursor.last())
+                and (key := cursor.key()) >= start
+                else b""
+                for start, stop in ranges
+            ]
 
     def count_after_changes(self, table: Table, changes: _Values) -> int:
         """How many pairs a table would have after some changes."""

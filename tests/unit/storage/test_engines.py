@@ -349,6 +349,12 @@ class EngineModel(RuleBasedStateMachine):
         assert self.engine.scan(table, start, stop, limit) == wanted[:limit]
         descending = [key for key, _ in reversed(wanted)]
         assert self.engine.keys(table, start, stop, limit, reverse=True) == descending[:limit]
+        if stop:
+            ranges = [(start, stop), (stop, stop)]
+            lowest = min(descending, default=b"")
+            highest = max(descending, default=b"")
+            assert self.engine.first_keys(table, ranges) == [lowest, b""]
+            assert self.engine.first_keys(table, ranges, reverse=True) == [highest, b""]
         if stop and wanted:
             assert self.engine.may_hold(table, [(start, stop), (stop, stop)]) == [True, False]
 

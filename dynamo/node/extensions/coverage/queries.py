@@ -49,6 +49,8 @@ READS_AT_ONCE: Final = 16
 ReadStarts = Callable[[bytes], Awaitable[set[bytes]]]
 """Reads the named key through a quorum, and returns its index terms (`visible_term_prefixes`)."""
 
+_Choices = list[tuple[Sequence[int], list[NodeId]]]
+
 
 def do_replicas_agree(digests: Sequence[int], replicas: int) -> bool:
     """Whether all replicas that were asked returned an index row, with the same state digest."""
@@ -122,18 +124,19 @@ class IndexSearch:
                 else:
                     pages.append(reply)
             if len(pages) == len(requests):
-                return {partition: len(nodes) for partition, nodes in chosen.items()}, pages
+                replicas: dict[int, int] = {}
+                for group, nodes in chosen:
+                    replicas |= dict.fromkeys(group, len(nodes))
+                return replicas, pages
 
-    def _choose_nodes(self) -> dict[int, list[NodeId]]:
-        """The nodes to ask about each partition."""
-        chosen = {}
-        known = {}
-        for partition in self._partitions:
-            preference = self._coverage.preference_list(partition)
-            alike = preference.primaries, preference.sets
-            if alike not in known:
-                known[alike] = self._quorum_of(preference)
-            chosen[partition] = known[alike]
+    def _choose_nodes(self) -> _Choices:
+        """The nodes to ask about each group of partitions that have the same replicas."""
+        chosen = []
+        for preference, partitions in self._coverage.partition_groups():
+            if len(self._partitions) == self._coverage.view.ring.partitions:
+                chosen.append((partitions, self._quorum_of(preference)))
+            elif wanted := list(filter(self._partitions.__contains__, partitions)):
+                chosen.append((wanted, self._quorum_of(preference)))
         return chosen
 
     def _quorum_of(self, preference: PreferenceList) -> list[NodeId]:
@@ -156,18 +159,17 @@ class IndexSearch:
             return usable
         return choose_primaries(needs, view.sort_lagging_last(reliable))
 
-    def _requests(
-        self, chosen: Mapping[int, list[NodeId]], limit: int
-    ) -> Iterable[tuple[NodeId, FindRows]]:
+    def _requests(self, chosen: _Choices, limit: int) -> Iterable[tuple[NodeId, FindRows]]:
         by_node: dict[NodeId, list[int]] = defaultdict(list)
-        for partition, nodes in chosen.items():
+        for group, nodes in chosen:
             for node in nodes:
-                by_node[node].append(partition)
+                by_node[node] += group
         bucket, field, start, stop, reverse = self._query
         find = FindRowsInReverse if reverse else FindRows
         policy = self._coverage.conflicts
         epoch = self._coverage.view.ring.epoch
         for node, partitions in by_node.items():
+            partitions.sort()
             for at in range(0, len(partitions), PARTITIONS_MAX):
                 some = partitions[at : at + PARTITIONS_MAX]
                 yield node, find(bucket, field, start, stop, some, limit, policy, epoch)

@@ -23,6 +23,7 @@ from dynamo.errors import (
     Overloaded,
 )
 from dynamo.node.context import NodeContext
+from dynamo.node.extensions.coverage.dead_runs import DeadRunRecorder
 from dynamo.node.extensions.coverage.value_rows import NO_ROWS, IndexRowsCache, ObjectIndexRows
 from dynamo.node.membership.cluster_time import ClusterTime
 from dynamo.node.membership.cluster_view import ClusterView
@@ -47,8 +48,11 @@ from dynamo.storage.tree_index import state_digest
 CANDIDATES_MAX: Final = 2 * ROWS_MAX
 """A query's page ends after this many index entries were examined, whether they match or not.
 
-Entries of deleted keys and of other partitions count too.
+Entries of deleted keys and of other partitions count too, unless they are skipped unread.
 """
+
+_BULK_READS_PER_CANDIDATE: Final = 4
+"""This many dead keys that are read in bulk cost as much as one candidate."""
 
 ALIKE_MAX: Final = 2000
 ALIKE_BYTES_MAX: Final = 64 * 2**20
@@ -74,15 +78,15 @@ class LocalRangeQueryHandler(Part):
         self._objects = stores.objects
         self._terms = stores.terms
         self._refill = stores.refill
-        self._cache = IndexRowsCache(
-            time.synchronised_now_ms, lambda: asyncio.get_running_loop().time()
-        )
+        self._now_ms = time.synchronised_now_ms
+        self._cache = IndexRowsCache(self._now_ms, lambda: asyncio.get_running_loop().time())
 
     def handlers(self) -> Handlers:
         return dict.fromkeys((FindRows, FindRowsInReverse), immediate_handler(self._find))
 
     def _find(self, request: FindRows) -> RowsPage:
         self._check(request)
+        self._objects.dead_spans.check_time(self._now_ms)
         if self._engine.is_cold:
             first = islice(self._candidates(request), request.limit + 1)
             self._objects.fetcher.require_summaries_cached(
@@ -97,7 +101,7 @@ class LocalRangeQueryHandler(Part):
                 f"query page must request between 1 and {ROWS_MAX} rows from at most"
                 f" {PARTITIONS_MAX} partitions"
             )
-        if not all(0 <= partition < self._view.ring.partitions for partition in partitions):
+        if partitions and not 0 <= min(partitions) <= max(partitions) < self._view.ring.partitions:
             raise BadRequest("partition number is out of range")
         if request.policy not in _POLICIES:
             raise BadRequest(f"{request.policy} is not a valid conflict policy")
@@ -107,11 +111,14 @@ class LocalRangeQueryHandler(Part):
             raise NotReady("values written before the upgrade are still being indexed")
 
     def _candidates(self, request: FindRows) -> Iterator[Candidate]:
-        return find_candidates(self._engine, _query_of(request), request.partitions, request.limit)
+        dead = self._objects.dead_spans
+        query = _query_of(request)
+        return find_candidates(self._engine, dead, query, request.partitions, request.limit)
 
     def _page(self, request: FindRows) -> RowsPage:
         self._cache.drop_unused()
-        page = _QueryPage(request, self._objects, self._cache)
+        dead_runs = DeadRunRecorder(self._engine, self._objects, self._now_ms)
+        page = _QueryPage(request, self._objects, self._cache, dead_runs)
         until = b""
         previous_stem = b""
         for stem, alike in groupby(self._candidates(request), attrgetter("stem")):
@@ -153,7 +160,13 @@ class _QueryPage:
         surplus: the storage keys of index entries that their objects do not have.
     """
 
-    def __init__(self, request: FindRows, objects: ObjectStore, cache: IndexRowsCache) -> None:
+    def __init__(
+        self,
+        request: FindRows,
+        objects: ObjectStore,
+        cache: IndexRowsCache,
+        dead_runs: DeadRunRecorder,
+    ) -> None:
         self.surplus: list[bytes] = []
         self._query = _query_of(request)
         self._limit = request.limit
@@ -161,6 +174,7 @@ class _QueryPage:
         self._conflicts = Conflicts(request.policy)
         self._objects = objects
         self._cache = cache
+        self._dead_runs = dead_runs
         self._digests: dict[bytes, int] = {}
         self._candidates = self._read_bytes = 0
         self._prefix = field_prefix(request.bucket, request.field)
@@ -170,10 +184,11 @@ class _QueryPage:
 
     @property
     def is_full(self) -> bool:
+        read_ahead = self._dead_runs.read_keys // _BULK_READS_PER_CANDIDATE
         return (
             len(self._digests) >= self._limit
-            or self._candidates >= CANDIDATES_MAX
-            or self._read_bytes > PAGE_BYTES_MAX
+            or self._candidates + read_ahead >= CANDIDATES_MAX
+            or self._read_bytes + self._dead_runs.read_bytes > PAGE_BYTES_MAX
         )
 
     def add(self, alike: Iterator[Candidate]) -> None:
@@ -232,6 +247,10 @@ class _QueryPage:
             digest = UNSURE if local_rows is None else local_rows.digest_of(start)
             if digest is not None and query.contains_row(row := start + name):
                 self._digests[row] = digest
+            elif digest is None and query.field == KEYS and candidate.key:
+                self._dead_runs.record_from(
+                    candidate.storage_key, query.bucket, reverse=query.reverse
+                )
         elif query.field != KEYS and not self._objects.has_pending_change(key):
             self.surplus.append(candidate.storage_key)
 

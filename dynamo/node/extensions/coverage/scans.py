@@ -16,7 +16,7 @@ If its replicas change during the scan, the new ones continue after the keys tha
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Final, NamedTuple
@@ -199,6 +199,10 @@ class ListingContext:
     def preference_list(self, partition: int) -> PreferenceList:
         """The current preference list of a partition."""
         return self.view.ring.preference_list(partition, self.quorum.n, self._replica_count())
+
+    def partition_groups(self) -> Sequence[tuple[PreferenceList, Sequence[int]]]:
+        """All partitions, grouped by their current primaries (`Ring.partition_groups`)."""
+        return self.view.ring.partition_groups(self.quorum.n, self._replica_count())
 
     def _replica_count(self) -> ReplicaCount | None:
         overrides = self.view.replica_count_overrides

@@ -12,7 +12,7 @@ from itertools import takewhile
 from typing import Final
 
 from dynamo.storage.engine import Batch
-from dynamo.storage.tables import KeyRange, Table
+from dynamo.storage.tables import KeyRange, Table, first_key_between
 
 Row = tuple[bytes, bytes | None]
 """A key and its value; None if it was deleted."""
@@ -66,6 +66,15 @@ class _SortedKeys:
             keys = self._sorted_run(prefixes[index])
             end = len(keys) if stop is None else bisect_left(keys, stop)
             yield from map(keys.__getitem__, reversed(range(end)))
+
+    def first_between(self, start: bytes, stop: bytes, reverse: bool) -> bytes:
+        prefix = start[:_RUN_BYTES]
+        if prefix != stop[:_RUN_BYTES]:
+            key = next(self.keys_before(stop) if reverse else self.keys_from(start), b"")
+            return key if start <= key < stop else b""
+        if prefix not in self._runs:
+            return b""
+        return first_key_between(self._sorted_run(prefix), start, stop, reverse)
 
     def _sorted_run(self, prefix: bytes) -> list[bytes]:
         run = self._runs[prefix]
@@ -142,6 +151,13 @@ class Memtable:
         values = self.values[rows.table]
         keys = order.keys_before(rows.stop) if rows.reverse else order.keys_from(rows.start)
         return ((key, values[key]) for key in takewhile(rows.contains, keys))
+
+    def first_changed_keys(
+        self, table: Table, ranges: Iterable[tuple[bytes, bytes]], reverse: bool
+    ) -> list[bytes]:
+        """Like `Engine.first_keys`, among the keys that it stores or deletes."""
+        first_between = self._orders[table].first_between
+        return [first_between(start, stop, reverse) for start, stop in ranges]
 
     def has_changes_in(self, table: Table, start: bytes, stop: bytes | None) -> bool:
         """Whether it has a change of a key from `start` to before `stop` (None: to the end)."""

@@ -97,19 +97,37 @@ class MemtableOverlay:
         rows = KeyRange(table, start, stop, limit, values=False, reverse=reverse)
         return [key for key, _ in self._scan(rows)]
 
+    def first_keys(
+        self, table: Table, ranges: Sequence[tuple[bytes, bytes]], *, reverse: bool = False
+    ) -> list[bytes]:
+        """As `Engine.first_keys`."""
+        memtables = self.memtables
+        found = self._first_keys_even_if_deleted(table, ranges, reverse)
+        for memtable in memtables:
+            if values := memtable.values[table]:
+                for at in [at for at, key in enumerate(found) if values.get(key, b"") is None]:
+                    found[at] = b"".join(self.keys(table, *ranges[at], 1, reverse=reverse))
+        return found
+
     def may_hold(self, table: Table, ranges: Sequence[tuple[bytes, bytes]]) -> list[bool]:
         """As `Engine.may_hold`. A key that a memtable deletes counts too."""
+        return list(map(bool, self._first_keys_even_if_deleted(table, ranges, reverse=False)))
+
+    def _first_keys_even_if_deleted(
+        self, table: Table, ranges: Sequence[tuple[bytes, bytes]], reverse: bool
+    ) -> list[bytes]:
         if self.steps:
             self.steps.require_ranges_cached(
-                *[KeyRange(table, *key_range, 1, values=False) for key_range in ranges]
+                *[KeyRange(table, *between, 1, values=False, reverse=reverse) for between in ranges]
             )
         memtables = self.memtables
-        found = self._store.has_keys_in_ranges(table, ranges)
+        found = self._store.first_keys(table, ranges, reverse)
         for memtable in memtables:
             if memtable.values[table]:
+                changed = memtable.first_changed_keys(table, ranges, reverse)
                 found = [
-                    holds or memtable.has_changes_in(table, *between)
-                    for holds, between in zip(found, ranges, strict=True)
+                    new if new and (not old or (new > old) == reverse) else old
+                    for old, new in zip(found, changed, strict=True)
                 ]
         return found
 
