@@ -267,6 +267,15 @@ class LmdbStore:
             at_cursor = iter(cursor.value, None) if values else repeat(b"")
             yield zip(_keys_between(cursor, start, stop, reverse), at_cursor, strict=False)
 
+    def keys(self, rows: KeyRange) -> list[bytes]:
+        """The keys of a scan. This is cheaper than `rows` for a few keys."""
+        try:
+            with self._env.begin(self._tables[rows.table]) as reading:
+                keys = _keys_between(reading.cursor(), rows.start, rows.stop, rows.reverse)
+                return list(islice(keys, rows.limit))
+        except lmdb.Error as error:
+            raise _read_error(rows.table, error) from error
+
     def first_keys(
         self, table: Table, ranges: Iterable[tuple[bytes, bytes]], reverse: bool
     ) -> list[bytes]:

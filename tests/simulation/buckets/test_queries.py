@@ -168,6 +168,31 @@ def test_query_page_costs_one_message_per_node_and_no_reads():
         in_world(1, replace(THREE, read_s=(0.001, 0.002)), scenario)
 
 
+def test_deleted_keys_cost_no_reads_and_hide_no_value_that_one_replica_missed():
+    async def scenario(world):
+        await world.start_all()
+        for number in range(40):
+            name = f"k{number:02}"
+            await store(world, name, None, w=3)
+            await world.ask("n1", partial(delete, name))
+        await asyncio.sleep(0.5)
+        reads = world.sum_counters()["vnode_gets"]
+        assert await begun_with(world, b"k") == []
+        assert world.sum_counters()["vnode_gets"] == reads
+        await store(world, "k10", None, w=3)
+        split(world, ["n1"])
+        await store(world, "k20", None, at="n2")
+        HEAL
+        await asyncio.sleep(5)
+        assert await begun_with(world, b"k") == [b"k10", b"k20"]
+
+    def delete(name, api):
+        return api.objects.delete(key_of(name), None, RequestOptions(w=3), RequestScope(10))
+
+    settings = replace(UNREPAIRED.settings, tombstone_collection=False)
+    in_world(1, replace(UNREPAIRED, settings=settings), scenario)
+
+
 def test_row_at_page_boundary_is_listed_once(monkeypatch):
     """One node's page ends before a row that another node's page has."""
 

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from dynamo.core.chunks.heads import root_chunk_ids_in_siblings
 from dynamo.core.datatypes.join import decoded_siblings_of
-from dynamo.core.encoding.codec import decode_siblings
+from dynamo.core.encoding.codec import decode_siblings, is_single_plain_value
 from dynamo.core.objects.dead_keys import death_ms
 from dynamo.core.queries.rows import KEYS, stored_term_prefixes, visible_term_prefixes
 from dynamo.core.quorums.quorum import Conflicts
@@ -73,6 +73,9 @@ class ObjectIndexRows(NamedTuple):
 
 NO_ROWS: Final = ObjectIndexRows(EncodedTermSet(()), None)
 
+_ONLY_NAME: Final = EncodedTermSet([b""])
+_LIVE_KEY_ROWS: Final = ObjectIndexRows(_ONLY_NAME, _ONLY_NAME)
+
 
 class _CachedRows(NamedTuple):
     """The cached index rows of one state.
@@ -105,6 +108,8 @@ class IndexRowsCache:
 
     def rows(self, key: bytes, state: bytes, field: bytes, conflicts: Conflicts) -> ObjectIndexRows:
         """The rows of a key's encoded state in the index of a field."""
+        if field == KEYS and is_single_plain_value(state):
+            return _LIVE_KEY_ROWS
         name = key, field, conflicts
         if (cached := self._entries.pop(name, None)) is not None:
             self._size_bytes -= cached.size_bytes

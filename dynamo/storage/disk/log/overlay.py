@@ -95,7 +95,17 @@ class MemtableOverlay:
     ) -> list[bytes]:
         """As `Engine.keys`."""
         rows = KeyRange(table, start, stop, limit, values=False, reverse=reverse)
-        return [key for key, _ in self._scan(rows)]
+        if self.steps or limit <= 0 or self._memtables_with_changes_in(rows):
+            return [key for key, _ in self._scan(rows)]
+        return self._store.keys(rows)
+
+    def _memtables_with_changes_in(self, rows: KeyRange) -> list[Memtable]:
+        return [
+            memtable
+            for memtable in self.memtables
+            if memtable.values[rows.table]
+            and memtable.has_changes_in(rows.table, rows.start, rows.stop)
+        ]
 
     def first_keys(
         self, table: Table, ranges: Sequence[tuple[bytes, bytes]], *, reverse: bool = False
@@ -150,9 +160,7 @@ class MemtableOverlay:
             return found
         if self.steps:
             self.steps.require_ranges_cached(scanned)
-        memtables = [
-            memtable for memtable in self.memtables if memtable.has_changes_in(table, start, stop)
-        ]
+        memtables = self._memtables_with_changes_in(scanned)
         with self._store.rows(table, start, stop, values=values, reverse=reverse) as stored:
             if not memtables and bytes_max is None:
                 return list(islice(stored, limit))
