@@ -23,6 +23,7 @@ from dynamo.storage.tables import Table
 from tests.planted.replacing import replaced
 from tests.simulation.support.asking import key_of
 from tests.simulation.support.scenario import in_world
+from tests.simulation.support.sides import split
 
 pytestmark = pytest.mark.simulation
 
@@ -180,9 +181,9 @@ def test_deleted_keys_cost_no_reads_and_hide_no_value_that_one_replica_missed():
         assert await begun_with(world, b"k") == []
         assert world.sum_counters()["vnode_gets"] == reads
         await store(world, "k10", None, w=3)
-        split(world, ["n1"])
+        split(world, ["n1"], ["n2", "n3"])
         await store(world, "k20", None, at="n2")
-        HEAL
+        world.network.heal_all()
         await asyncio.sleep(5)
         assert await begun_with(world, b"k") == [b"k10", b"k20"]
 
