@@ -11,7 +11,7 @@ from dynamo.core.buckets.property_registry import type_creation_refusal
 from dynamo.core.buckets.property_settings import SLOTS_BUCKET
 from dynamo.core.buckets.quorum_checks import quorum_warnings
 from dynamo.core.ids import Bucket, NodeId, encode_bucket
-from dynamo.core.queries.query import Completeness, prefix_query
+from dynamo.core.queries.query import Completeness, RangeQuery, prefix_query
 from dynamo.core.reports.wording import list_nodes
 from dynamo.core.support.warning_codes import WarningCode
 from dynamo.core.values import Conflicts
@@ -150,8 +150,9 @@ class BucketService:
         completeness: Completeness | None = None,
         *,
         reverse: bool = False,
+        within: RangeQuery | None = None,
     ) -> AsyncIterator[list[bytes]]:
-        """The keys of a bucket in pages: all, or those that begin with a prefix.
+        """The keys of a bucket in pages: all, those that begin with a prefix, or those of a range.
 
         With `reverse`, they are found by a query, in descending order.
 
@@ -165,7 +166,7 @@ class BucketService:
         self._traffic.record_listing(bucket)
         if reverse:
             return self._key_lister.find_rows(
-                prefix_query(bucket, prefix or b"")._replace(reverse=True),
+                (within or prefix_query(bucket, prefix or b""))._replace(reverse=True),
                 quorum,
                 properties.conflicts,
                 timeout_s=timeout_s,
@@ -177,6 +178,7 @@ class BucketService:
             properties.conflicts,
             timeout_s=timeout_s,
             prefix=prefix,
+            within=within,
             completeness=completeness,
         )
 

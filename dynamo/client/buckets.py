@@ -173,6 +173,8 @@ class BucketClient(CacheAside[T]):
         keys: Name | Iterable[Name] | None = None,
         *,
         prefix: Name | None = None,
+        start: Name | None = None,
+        end: Name | None = None,
         on_status: Callable[[WatchStatus], None] | None = None,
         allow_partial: bool = False,
     ) -> AsyncGenerator[tuple[Any, Found[T]], None]:
@@ -187,6 +189,9 @@ class BucketClient(CacheAside[T]):
             keys: One key, or up to 256. They are yielded as they were passed in.
             prefix: Instead of `keys`, watch all keys that start with this prefix. They are yielded
                 as `str`. An empty prefix selects the whole bucket.
+            start: Instead of `keys`, watch all keys from this one on, inclusive, as in `range`.
+                `prefix`, `start` and `end` can be combined.
+            end: The highest key to watch, inclusive.
             on_status: Called when the watch has caught up, loses its connection, or notices a
                 network partition.
             allow_partial: Whether to yield a key as missing if only stand-ins responded and they
@@ -198,8 +203,9 @@ class BucketClient(CacheAside[T]):
             DynamoError: The first connection failed, or the client was closed.
         """
         get = SingleKeyRequests[Value](self._requests, NO_CODEC, None).get
+        bounds = {"prefix": prefix, "start": start, "end": end}
         watch = ReconnectingWatch(
-            self._requests, get, keys, prefix, on_status, allow_partial=allow_partial
+            self._requests, get, keys, bounds, on_status, allow_partial=allow_partial
         )
         async with aclosing(watch.changes()) as changes:
             async for key, stored in changes:

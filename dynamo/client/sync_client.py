@@ -246,11 +246,18 @@ class SyncBucketClient(_Wrapper[BucketClient[T]]):
         keys: Name | Iterable[Name] | None = None,
         *,
         prefix: Name | None = None,
+        start: Name | None = None,
+        end: Name | None = None,
         on_status: Callable[[WatchStatus], None] | None = None,
         allow_partial: bool = False,
     ) -> Iterator[tuple[Any, Found[T]]]:
         changes = self._wrapped.watch(
-            keys, prefix=prefix, on_status=on_status, allow_partial=allow_partial
+            keys,
+            prefix=prefix,
+            start=start,
+            end=end,
+            on_status=on_status,
+            allow_partial=allow_partial,
         )
         return iterate_blocking(changes)
 

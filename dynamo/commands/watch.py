@@ -36,6 +36,7 @@ _DENIED_ADVICE: Final = (
         "dynamo watch carts",
         "dynamo watch carts ann bob --node n3",
         "dynamo watch todo --prefix list1/ --json",
+        "dynamo watch chat --prefix lobby/ --start lobby/2027-01-08",
     )
 )
 @with_node_options
@@ -51,6 +52,8 @@ _DENIED_ADVICE: Final = (
 @click.argument("bucket", callback=check_bucket_argument)
 @click.argument("keys", nargs=-1, metavar="[KEY]...")
 @options.prefix
+@click.option("--start", metavar="KEY", help="Include only this key and higher ones.")
+@click.option("--end", metavar="KEY", help="Include only this key and lower ones.")
 @click.option(
     "--json",
     "as_json",
@@ -66,14 +69,17 @@ def watch(
     bucket: str,
     keys: tuple[str, ...],
     prefix: str | None,
+    start: str | None,
+    end: str | None,
     as_json: bool,
     allow_partial: bool,
 ) -> None:
     """Print keys as they change.
 
-    Prints the current state of each key, and then one line for each new state. Without KEY or
-    --prefix, watches the whole bucket, which requires the permission to list its keys. Writes in
-    quick succession can share one line. Values are quoted and escaped, and long ones are shortened.
+    Prints the current state of each key, and then one line for each new state. Without KEY,
+    watches the whole bucket, or the part that --prefix, --start and --end select, which requires
+    the permission to list its keys. Writes in quick succession can share one line. Values are
+    quoted and escaped, and long ones are shortened.
 
     Lines that begin with `---` report unreachable nodes, unreadable keys and lost connections. The
     command reconnects automatically, and then prints what has changed in the meantime.
@@ -82,6 +88,8 @@ def watch(
     """
     if keys and prefix is not None:
         raise click.UsageError("specify either KEY or --prefix, but not both")
+    if keys and (start, end) != (None, None):
+        raise click.UsageError("specify either KEY or --start and --end, but not both")
     if len(keys) > KEYS_MAX:
         raise click.UsageError(f"expected at most {KEYS_MAX} keys, got {len(keys)}; use --prefix")
     if is_output_closed():
@@ -94,7 +102,9 @@ def watch(
         async with Client(urls, timeout_s=timeout_s, direct=False, **credentials) as client:
             watched = client.bucket(bucket, bucket_type=bucket_type)
             await _run_while_output_is_read(
-                _print_changes(watched, keys, prefix, lines, allow_partial=allow_partial)
+                _print_changes(
+                    watched, keys, prefix, start, end, lines, allow_partial=allow_partial
+                )
             )
 
     try:
@@ -113,6 +123,8 @@ async def _print_changes(
     bucket: BucketClient,
     keys: tuple[str, ...],
     prefix: str | None,
+    start: str | None,
+    end: str | None,
     lines: ReadableLines | JsonLines,
     *,
     allow_partial: bool,
@@ -121,9 +133,16 @@ async def _print_changes(
         for line in lines.format_status(status):
             click.echo(line)
 
-    if not keys:
-        prefix = prefix or ""
-    changes = bucket.watch(keys, prefix=prefix, on_status=print_status, allow_partial=allow_partial)
+    if not keys and (prefix, start, end) == (None, None, None):
+        prefix = ""
+    changes = bucket.watch(
+        keys,
+        prefix=prefix,
+        start=start,
+        end=end,
+        on_status=print_status,
+        allow_partial=allow_partial,
+    )
     async with aclosing(changes):
         async for key, found in changes:
             click.echo(lines.format_change(key, found))

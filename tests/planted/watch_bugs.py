@@ -8,6 +8,7 @@ from dynamo.api.watches import followed_keys
 from dynamo.api.watches.followed_keys import KeyFollower
 from dynamo.api.watches.topics import WatchTopics
 from dynamo.core.watches import key_states
+from dynamo.core.watches.interests import Interest
 from dynamo.core.watches.key_states import KeyProgress
 from dynamo.core.watches.pending_changes import PendingChanges
 from dynamo.node.extensions.watches.hint_search import HintSearch
@@ -71,6 +72,28 @@ def reports_hints_only_once():
 
 def does_not_search_hints():
     return patch.object(HintSearch, "request", lambda _search, _prefix: None)
+
+
+def does_not_restart_scopes():
+    def wrong(on_update):
+        def without_restart(reporter, update, incoming):
+            ended = [scope for scope in update.ended if scope not in update.started]
+            on_update(reporter, replace(update, ended=ended), incoming)
+
+        return without_restart
+
+    return replaced(ChangeReporter, "_on_update", wrong)
+
+
+def follows_the_whole_scope():
+    return patch.object(Interest, "is_within_bounds", lambda _interest, _key: True)
+
+
+def omits_changes_of_the_first_key():
+    def wrong(is_within_bounds):
+        return lambda interest, key: key != interest.start and is_within_bounds(interest, key)
+
+    return replaced(Interest, "is_within_bounds", wrong)
 
 
 def shows_older_states():

@@ -46,7 +46,7 @@ SLOW_RETRY_S: Final = 1.0
 SLOW_RETRIES_PER_S_MAX: Final = 500
 
 FORGET_AFTER_S: Final = 2.0
-"""After this long, a prefix forgets a deleted key, if all primaries confirm the deletion."""
+"""After this long, a range forgets a deleted key, if all primaries confirm the deletion."""
 
 CLOCK_JUMP_MS: Final = 500
 """Expiry timers are set again once the cluster time has gained this much on the timers' clock."""
@@ -126,7 +126,7 @@ class KeyFollower:
         on_gone: Callable[[bytes], None],
         on_read: Callable[[bytes, bool], None],
     ) -> None:
-        """`on_gone` is called with a key that only prefixes include, once it is certainly gone.
+        """`on_gone` is called with a key that only ranges include, once it is certainly gone.
 
         `on_read` is called with a key and whether it has a value, before that is shown.
         """
@@ -360,8 +360,8 @@ class KeyFollower:
                 continue
             shown = watch.shown.get(key)
             if shown is None:
-                # A prefix omits a missing key, unless no primary has confirmed that it is missing.
-                is_new = found.exists or view.is_from_stand_ins or not watch.is_prefix
+                # A range omits a missing key, unless no primary has confirmed that it is missing.
+                is_new = found.exists or view.is_from_stand_ins or not watch.is_range
                 showing = Showing(is_new, is_withheld=False, shown=first)
             else:
                 if id(shown) not in showings:

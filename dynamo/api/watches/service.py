@@ -36,9 +36,9 @@ REGISTRATION_S_MAX: Final = 0.25
 _SLOTS: Final = round(HEARTBEAT_S / TICK_S)
 
 
-def permissions_to_watch(*, is_prefix: bool) -> tuple[Permission, ...]:
+def permissions_to_watch(*, is_range: bool) -> tuple[Permission, ...]:
     """The permissions that a watch needs on its bucket."""
-    return (Permission.GET, Permission.LIST_KEYS) if is_prefix else (Permission.GET,)
+    return (Permission.GET, Permission.LIST_KEYS) if is_range else (Permission.GET,)
 
 
 class WatchService:
@@ -136,7 +136,7 @@ class WatchService:
         is_proxied: bool = False,
         as_json: bool = False,
     ) -> AsyncGenerator[list[bytes], None]:
-        """Watch some keys or one prefix, until the generator is closed or an event says why not."""
+        """Watch some keys or one range, until the generator is closed or an event says why not."""
         try:
             self.require_capacity(bucket, interests)
         except DynamoError as error:
@@ -268,6 +268,6 @@ class WatchService:
             return None
 
     def _check_grants(self, watch: Watch) -> None:
-        needs = permissions_to_watch(is_prefix=watch.is_prefix)
+        needs = permissions_to_watch(is_range=watch.is_range)
         if self._logins.granted_permissions(watch.credentials, needs, watch.bucket) != needs:
             self._end(watch, PermissionDenied("the user may no longer watch this bucket"))

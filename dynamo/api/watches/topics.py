@@ -1,4 +1,4 @@
-"""Knows which keys each interest includes: the named one, or those found below a prefix."""
+"""Knows which keys each interest includes: the named one, or those found in a range."""
 
 import asyncio
 import logging
@@ -64,7 +64,7 @@ class _Topic:
         self.interest = interest
         self.watches: dict[Watch, None] = {}
         self.keys: dict[bytes, None] = {}
-        self.is_listed = not interest.is_prefix
+        self.is_listed = not interest.is_range
         self.is_partial = False
         self.error = b""
         self.counted = 0
@@ -88,14 +88,14 @@ def _add_to_topic(topic: _Topic, key: bytes, sign: int, *, is_counted: bool) -> 
 class WatchTopics:
     """Attaches watches to keys. Keys are encoded, and have no generation tag.
 
-    The limits on keys count those that are named or have a value. A deleted key below a prefix is
+    The limits on keys count those that are named or have a value. A deleted key in a range is
     kept only so that an outdated replica cannot bring its value back, within a limit on memory.
 
     Attributes:
         follower: reads the keys.
         counted: the distinct keys.
         shown_count: the keys of all watches, counting each once for every watch.
-        names_bytes: the size of all keys and prefixes.
+        names_bytes: the size of all keys, prefixes and bounds.
         deleted_bytes: the memory of the deleted keys, which the other totals leave out.
     """
 
@@ -178,15 +178,15 @@ class WatchTopics:
                 self._index.remove(interest)
                 self._unlisted.pop(topic, None)
                 self._cancel_retry(topic)
-                self.names_bytes -= len(interest.name)
+                self.names_bytes -= interest.size_bytes
 
     def _topic(self, bucket: Bucket, interest: Interest) -> _Topic:
         topic = self._index.by_interest.get(interest)
         if topic is None:
             topic = _Topic(bucket, interest)
             self._index.add(interest, topic)
-            self.names_bytes += len(interest.name)
-            if interest.is_prefix:
+            self.names_bytes += interest.size_bytes
+            if interest.is_range:
                 self._list_soon(topic)
             else:
                 self._include(topic, interest.name).is_named = True
@@ -220,7 +220,7 @@ class WatchTopics:
         followed = self.follower.keys[key]
         groups = followed.watch_groups
         followed.watch_groups = [group for group in groups if group is not topic.watches]
-        followed.is_named &= topic.interest.is_prefix
+        followed.is_named &= topic.interest.is_range
         self._add_to_totals(topic, -1)
         del topic.keys[key]
         _add_to_topic(topic, key, -1, is_counted=followed.is_counted)
@@ -228,14 +228,14 @@ class WatchTopics:
         if not followed.watch_groups:
             self._set_counted(key, is_counted=False)
             self.follower.drop(key)
-        elif not (topic.interest.is_prefix or followed.is_named):
+        elif not (topic.interest.is_range or followed.is_named):
             self.follower.request_read(key, Urgency.CHECK)  # it may now be forgotten
 
     def _topics_with(self, key: bytes) -> list[_Topic]:
         return [topic for topic in self._index.matching(key) if key in topic.keys]
 
     def _add_found_key(self, topic: _Topic, key: bytes, urgency: Urgency) -> None:
-        """Add a key to a prefix. Unless a listing has found it, it counts only after its read."""
+        """Add a key to a range. Unless a listing has found it, it counts only after its read."""
         followed = self._include(topic, key)
         self.follower.request_read(key, urgency)
         if followed.is_counted or urgency is Urgency.NEWCOMER:
@@ -273,14 +273,15 @@ class WatchTopics:
             self._add_to_totals(topic, 1)
 
     def _count_within_limits(self, key: bytes) -> None:
-        """Count a key, and end the watches of each prefix that then exceeds a limit."""
+        """Count a key, and end the watches of each range that then exceeds a limit."""
         node_error = self.limit_error(0)
         self._set_counted(key, is_counted=True)
         for topic in self._topics_with(key):
-            if topic.counted > limits.PREFIX_KEYS_MAX:
-                text = f"the prefix has more than {limits.PREFIX_KEYS_MAX} keys"
-                self._end_topic(topic, ObjectTooLarge(f"{text}; watch a longer prefix"))
-            elif node_error is not None and topic.interest.is_prefix:
+            if topic.counted > limits.RANGE_KEYS_MAX:
+                text = f"the prefix or range has more than {limits.RANGE_KEYS_MAX} keys"
+                advice = "watch a longer prefix or a narrower range"
+                self._end_topic(topic, ObjectTooLarge(f"{text}; {advice}"))
+            elif node_error is not None and topic.interest.is_range:
                 self._end_topic(topic, node_error)
 
     def _limit_deleted_keys(self) -> None:
@@ -327,7 +328,7 @@ class WatchTopics:
         for topic in filter(None, map(self._index.by_interest.get, interests)):
             for key in topic.keys:
                 self.follower.request_read(key, Urgency.CHECK)
-            if topic.interest.is_prefix:
+            if topic.interest.is_range:
                 self._list_soon(topic)
 
     def check_unsettled(self) -> None:
@@ -356,7 +357,7 @@ class WatchTopics:
                 topic = next((one for one in self._unlisted if one not in self._listing), None)
                 if topic is None:
                     return
-                self._tasks.spawn(self._list(topic), "listing of a watched prefix")
+                self._tasks.spawn(self._list(topic), "listing of a watched range")
                 del self._unlisted[topic]
                 self._listing.add(topic)
 
@@ -396,10 +397,10 @@ class WatchTopics:
     async def _add_listed_keys(self, topic: _Topic) -> bool:
         """Returns whether keys may be missing."""
         encoded_bucket = encode_bucket(topic.bucket)
-        prefix = topic.interest.name[len(encoded_bucket) :]
+        query = topic.interest.query(topic.bucket)
         completeness = Completeness()
         pages = self._buckets.list_keys(
-            topic.bucket, LISTING_TIMEOUT_S, prefix=prefix, completeness=completeness
+            topic.bucket, LISTING_TIMEOUT_S, within=query, completeness=completeness
         )
         async with aclosing(cast("AsyncGenerator[list[bytes], None]", pages)):
             async for page in pages:

@@ -27,7 +27,7 @@ class EventRenderer(Protocol):
         """Why a key cannot be read."""
 
     def listing_error(self, error: DynamoError) -> bytes:
-        """Why the keys of a prefix cannot be listed."""
+        """Why the keys of a range cannot be listed."""
 
     def synced(self, *, is_partial: bool) -> bytes:
         """The end of the initial states. If they are partial, some keys may be missing."""
@@ -72,7 +72,7 @@ class Watch:
         "failing",
         "has_ended",
         "interests",
-        "is_prefix",
+        "is_range",
         "shown",
     )
 
@@ -89,7 +89,7 @@ class Watch:
         """`on_room` is called with keys whose events were dropped, once there is room for them."""
         self.bucket = bucket
         self.interests = interests
-        self.is_prefix = interests[0].is_prefix
+        self.is_range = interests[0].is_range
         self.credentials = credentials
         self.as_json = as_json
         self.shown: dict[bytes, ShownState] = {}

@@ -1,6 +1,6 @@
 """Remembers what a watch has reported, so that it can continue on another connection. Pure.
 
-A new connection repeats the current states, and says nothing about deleted keys below a prefix. The
+A new connection repeats the current states, and says nothing about deleted keys in a range. The
 repeated states are dropped, and the other keys are read to find out whether they are gone.
 """
 
@@ -64,17 +64,17 @@ class ReportedStates:
         needed_reads: the keys that must be read, until an event or a conclusive read settles them.
         key_errors: why keys cannot be read.
         unreachable: the nodes that the connection's node cannot reach.
-        listing_error: why the prefix cannot be listed.
+        listing_error: why the range cannot be listed.
         has_initial_states: the connection has sent the states of all keys.
     """
 
-    def __init__(self, *, is_prefix: bool, allow_partial: bool = False) -> None:
+    def __init__(self, *, is_range: bool, allow_partial: bool = False) -> None:
         self.needed_reads: dict[bytes, NeededRead] = {}
         self.key_errors: dict[bytes, str] = {}
         self.unreachable: tuple[str, ...] = ()
         self.listing_error: str | None = None
         self.has_initial_states = False
-        self._is_prefix = is_prefix
+        self._is_range = is_range
         self._allow_partial = allow_partial
         self._fingerprints: dict[bytes, int] = {}
         self._unconfirmed: set[bytes] = set()
@@ -148,13 +148,13 @@ class ReportedStates:
         """Remember a state, and return whether it is new, or is newly confirmed by a primary."""
         self.key_errors.pop(key, None)
         fingerprint = hash((found.context, found.siblings)) if found else _MISSING
-        reported = self._fingerprints.get(key, _MISSING if self._is_prefix else None)
+        reported = self._fingerprints.get(key, _MISSING if self._is_range else None)
         is_new = fingerprint != reported or (found.reached_primary and key in self._from_stand_ins)
         if found.reached_primary:
             self._from_stand_ins.discard(key)
         elif is_new:
             self._from_stand_ins.add(key)
-        if found or not self._is_prefix or key in self._from_stand_ins:
+        if found or not self._is_range or key in self._from_stand_ins:
             self._fingerprints[key] = fingerprint
         else:
             self._fingerprints.pop(key, None)

@@ -15,7 +15,7 @@ class WatchStatus:
         unreachable: The nodes that the watch's node cannot reach. Writes on their side of a network
             partition appear once it has healed.
         is_reconnecting: The watch has lost its connection, and has not yet opened another one.
-        error: Why the watch is reconnecting or cannot list its prefix, or None.
+        error: Why the watch is reconnecting or cannot list its range, or None.
         key_errors: The keys that cannot be read at present, with the reasons. Their states follow
             after recovery.
     """

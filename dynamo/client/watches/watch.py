@@ -3,7 +3,7 @@
 import random
 import time
 from collections import deque
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping
 from contextlib import aclosing
 from dataclasses import replace
 from itertools import islice
@@ -50,7 +50,7 @@ class ReconnectingWatch:
         requests: BucketRequestSender,
         get: Callable[..., Awaitable[Found[Value]]],
         keys: Name | Iterable[Name] | None,
-        prefix: Name | None,
+        bounds: Mapping[str, Name | None],
         on_status: Callable[[WatchStatus], None] | None,
         *,
         allow_partial: bool = False,
@@ -58,24 +58,26 @@ class ReconnectingWatch:
         """Check the arguments, and connect to nothing yet.
 
         Raises:
-            BadRequest: the keys or the prefix are not valid.
+            BadRequest: the keys or the bounds are not valid.
         """
         self._given_names = _names_by_bytes(keys)
-        if bool(self._given_names) == (prefix is not None):
+        selection: list[Option] = [
+            (name, name_bytes(bound)) for name, bound in bounds.items() if bound is not None
+        ]
+        if bool(self._given_names) == bool(selection):
             raise BadRequest(
-                'a watch needs either keys or a prefix, such as watch(["a", "b"]) or'
-                ' watch(prefix="list1/"); an empty prefix selects the whole bucket'
+                'a watch needs either keys or a prefix or range, such as watch(["a", "b"]),'
+                ' watch(prefix="list1/") or watch(start="a", end="b"); an empty prefix selects the'
+                " whole bucket"
             )
-        options: list[Option] = [("key", key) for key in self._given_names]
-        if prefix is not None:
-            options = [("prefix", name_bytes(prefix))]
+        options = selection or [("key", key) for key in self._given_names]
         path = f"{bucket_path(requests.bucket)}/watch"
         self._request = ClientRequest(method="GET", path=path, options=options)
         self._connections = requests.client_parts.connections
         self._timeout_s = requests.client_parts.timeout_s
         self._get = get
         self._on_status = on_status
-        self._reported = ReportedStates(is_prefix=prefix is not None, allow_partial=allow_partial)
+        self._reported = ReportedStates(is_range=bool(selection), allow_partial=allow_partial)
         self._status = WatchStatus()
         self._has_connected = False
         self._pause_s = FIRST_PAUSE_S

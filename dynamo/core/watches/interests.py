@@ -1,35 +1,104 @@
 """What is watched, and an index that finds the watchers of a key."""
 
 from collections import Counter
+from os.path import commonprefix
 from typing import Generic, NamedTuple, TypeVar
+
+from dynamo.core.ids import Bucket, encode_bucket
+from dynamo.core.queries.query import Bounds, RangeQuery, prefix_query
+from dynamo.errors import BadRequest
 
 _T = TypeVar("_T")
 
+Scope = tuple[bytes, bool]
+"""A name, and whether it is a prefix. Nodes report the changes of whole scopes to each other."""
+
 
 class Interest(NamedTuple):
-    """A key, or all keys with a prefix. `name` is encoded, and has no generation tag."""
+    """A key, or a range of keys. Keys are encoded, and have no generation tag.
+
+    Attributes:
+        name: the key, or a prefix that all keys of the range have.
+        start: the range has no lower key.
+        stop: the range has only lower keys; b"" for no such limit.
+    """
 
     name: bytes
-    is_prefix: bool
+    is_range: bool
+    start: bytes = b""
+    stop: bytes = b""
+
+    @property
+    def scope(self) -> Scope:
+        """The key, or the prefix that contains the range."""
+        return self.name, self.is_range
+
+    @property
+    def size_bytes(self) -> int:
+        """The size of its name and bounds."""
+        return len(self.name) + len(self.start) + len(self.stop)
+
+    def is_within_bounds(self, key: bytes) -> bool:
+        """Whether it includes a key of its scope."""
+        return self.start <= key and (not self.stop or key < self.stop)
+
+    def query(self, bucket: Bucket) -> RangeQuery:
+        """The query for the keys of a range."""
+        offset = len(encode_bucket(bucket))
+        query = prefix_query(bucket, self.name[offset:]).rest_from(self.start[offset:])
+        if stop := self.stop[offset:]:
+            return query._replace(stop=min(query.stop or stop, stop))
+        return query
+
+
+def range_interest(
+    bucket: Bucket, prefix: bytes = b"", start: bytes | None = None, end: bytes | None = None
+) -> Interest:
+    """The keys that have a prefix and lie between two inclusive bounds.
+
+    Raises:
+        BadRequest: no key can meet all the conditions.
+    """
+    bounds = Bounds(start=start, end=end).query(bucket)
+    encoded = bounds.bucket
+    first = bounds.start and encoded + bounds.start
+    interest = Interest(encoded + prefix, True, first, bounds.stop and encoded + bounds.stop)
+    query = interest.query(bucket)
+    if not query.contains_row(query.start):
+        raise BadRequest(
+            "no key between start and end has this prefix: start and end are whole keys, so begin"
+            " them with the prefix"
+        )
+    shared = commonprefix([query.start, query.stop])
+    return interest._replace(name=encoded + max(prefix, shared, key=len))
 
 
 class InterestIndex(Generic[_T]):
-    """A value for each interest. A lookup costs one step for each distinct prefix length."""
+    """A value for each interest.
+
+    A lookup costs one step for each distinct prefix length, and one for each range whose scope has
+    the key.
+    """
 
     def __init__(self) -> None:
         self.by_interest: dict[Interest, _T] = {}
+        self._by_scope: dict[Scope, dict[Interest, _T]] = {}
         self._prefix_lengths = Counter[int]()
 
     def add(self, interest: Interest, value: _T) -> None:
         """Add an interest that is not in the index yet."""
         self.by_interest[interest] = value
-        if interest.is_prefix:
+        self._by_scope.setdefault(interest.scope, {})[interest] = value
+        if interest.is_range:
             self._prefix_lengths[len(interest.name)] += 1
 
     def remove(self, interest: Interest) -> None:
         """Remove an interest that is in the index."""
         del self.by_interest[interest]
-        if interest.is_prefix:
+        del self._by_scope[interest.scope][interest]
+        if not self._by_scope[interest.scope]:
+            del self._by_scope[interest.scope]
+        if interest.is_range:
             length = len(interest.name)
             self._prefix_lengths[length] -= 1
             if not self._prefix_lengths[length]:
@@ -37,8 +106,11 @@ class InterestIndex(Generic[_T]):
 
     def matching(self, key: bytes) -> list[_T]:
         """The values of the interests that include a key."""
-        names = [(key[:length], True) for length in self._prefix_lengths if length <= len(key)]
-        names.append((key, False))
-        # A plain tuple equals the `Interest` with the same fields, and is much quicker to build.
-        found = map(self.by_interest.get, names)  # type: ignore[arg-type]
-        return [value for value in found if value is not None]
+        scopes = [(key[:length], True) for length in self._prefix_lengths if length <= len(key)]
+        scopes.append((key, False))
+        return [
+            value
+            for values in filter(None, map(self._by_scope.get, scopes))
+            for interest, value in values.items()
+            if interest.is_within_bounds(key)
+        ]

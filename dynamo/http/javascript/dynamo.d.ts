@@ -238,7 +238,7 @@ export interface WatchStatus {
   isReconnecting: boolean;
   /** The nodes that the watch's node cannot reach. Their writes appear after healing. */
   unreachable: string[];
-  /** Why the watch is reconnecting or cannot list its prefix. */
+  /** Why the watch is reconnecting or cannot list its range. */
   error?: string;
   /** The keys that cannot be read at present, with the reasons. */
   keyErrors: Record<string, string>;
@@ -246,7 +246,11 @@ export interface WatchStatus {
 
 export interface WatchOptions<T> {
   prefix?: Key;
-  /** Up to 256 keys, instead of a prefix. */
+  /** The lowest key, inclusive. `prefix`, `start` and `end` can be combined. */
+  start?: Key;
+  /** The highest key, inclusive. */
+  end?: Key;
+  /** Up to 256 keys, instead of a prefix or range. */
   keys?: readonly Key[];
   /** Aborting ends the loop without an error. */
   signal?: AbortSignal;

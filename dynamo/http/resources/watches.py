@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 from dynamo.api.api import Api
 from dynamo.api.watches.service import permissions_to_watch
 from dynamo.core.ids import KEY_BYTES_MAX, Bucket, check_key, encode_bucket
-from dynamo.core.watches.interests import Interest
+from dynamo.core.watches.interests import Interest, range_interest
 from dynamo.core.watches.limits import KEYS_MAX
 from dynamo.errors import BadRequest
 from dynamo.http.credentials import credentials_in
@@ -44,7 +44,7 @@ class WatchHandlers:
         bucket = Bucket(target.bucket_type, target.bucket)
         interests = _parse_interests(bucket, query)
         credentials = request.derived[credentials_in]
-        needs = permissions_to_watch(is_prefix=interests[0].is_prefix)
+        needs = permissions_to_watch(is_range=interests[0].is_range)
         # The router has checked the login and the permission to read, and has charged for one key.
         if check := self._logins.check(credentials, request.origin, needs, bucket, keys=0):
             await check
@@ -83,27 +83,30 @@ def may_be_proxied(headers: Headers, own_hosts: frozenset[str], own_port: int) -
 
 
 def _parse_interests(bucket: Bucket, query: str) -> list[Interest]:
-    given: dict[str, dict[bytes, None]] = {"key": {}, "prefix": {}}
-    for name, value in query_entries(query):
-        if name in given:
-            given[name][value.encode("utf-8", "surrogateescape")] = None
-    keys = given["key"]
-    prefixes = given["prefix"]
-    if bool(keys) == bool(prefixes) or len(prefixes) > 1:
+    keys: dict[bytes, None] = {}
+    bounds: dict[str, bytes] = {}  # the router has rejected different values of one parameter
+    for name, text in query_entries(query):
+        value = text.encode("utf-8", "surrogateescape")
+        if name == "key":
+            keys[value] = None
+        elif name in ("prefix", "start", "end"):
+            if len(value) > KEY_BYTES_MAX:
+                raise BadRequest(f"{name} must be at most {KEY_BYTES_MAX} bytes long")
+            bounds[name] = value
+        elif name == "index":
+            raise BadRequest("a watch selects keys by name, and cannot use an index: remove it")
+    if bool(keys) == bool(bounds):
         raise BadRequest(
-            "a watch needs either key parameters or one prefix, such as ?key=a&key=b or"
-            " ?prefix=list1/; an empty prefix selects the whole bucket"
+            "a watch needs either key parameters or one prefix or range, such as ?key=a&key=b,"
+            " ?prefix=list1/ or ?start=a&end=b; an empty prefix selects the whole bucket"
         )
     if len(keys) > KEYS_MAX:
         raise BadRequest(
             f"a watch can name at most {KEYS_MAX} keys, got {len(keys)}; watch a prefix instead"
         )
-    if any(len(prefix) > KEY_BYTES_MAX for prefix in prefixes):
-        raise BadRequest(f"prefix must be at most {KEY_BYTES_MAX} bytes long")
-    start = encode_bucket(bucket)
-    if prefixes:
-        return [Interest(start + prefix, is_prefix=True) for prefix in prefixes]
-    return [Interest(start + check_key(key), is_prefix=False) for key in keys]
+    if bounds:
+        return [range_interest(bucket, **bounds)]
+    return [Interest(encode_bucket(bucket) + check_key(key), is_range=False) for key in keys]
 
 
 async def _as_lines(events: AsyncGenerator[list[bytes], None]) -> AsyncGenerator[bytes, None]:

@@ -31,10 +31,11 @@ def routes() -> Iterator[HttpRoute]:
             lambda on: on.watches.watch,
             f"watch{style}Keys",
             "Stream the current and later states of keys. Name the keys with `key`, or select them"
-            " with `prefix`, which also requires the permission to list keys. The response has JSON"
-            " lines, or server-sent events if `Accept` asks for `text/event-stream`.",
+            " with any of `prefix`, `start` and `end`, which also requires the permission to list"
+            " keys. Both bounds are inclusive. The response has JSON lines, or server-sent events"
+            " if `Accept` asks for `text/event-stream`.",
             _STREAM,
-            (WATCHED_KEY, "prefix", "json"),
+            (WATCHED_KEY, "prefix", "start", "end", "json"),
             needs=(Permission.GET,),
             tag=BUCKETS,
             no_store=True,

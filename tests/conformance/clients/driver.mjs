@@ -86,7 +86,8 @@ async function call(request) {
   const options = optionsOf(request.options);
   if (datatype) return bucket[datatype](key)[method](...rest, options);
   if (method === "range") return items(bucket.range(options));
-  if (method === "watch") return (await items(bucket.watch({ keys: [key], ...options }), 1))[0];
+  const keys = key === undefined ? undefined : [key];
+  if (method === "watch") return (await items(bucket.watch({ keys, ...options }), 1))[0];
   if (method !== "editAndPut") return bucket[method](key, ...rest, options);
   const found = await bucket.get(key);
   found.value.push(...rest);

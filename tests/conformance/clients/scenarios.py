@@ -391,6 +391,17 @@ SCENARIOS = {
             call("get", "k").gives(missing()),
         ]
     ),
+    "watch follows a range with inclusive bounds": Scenario(
+        [
+            *(call("put", key, key) for key in ("a/1", "a/2", "b/1")),
+            call("watch", start="b/1").gives(["b/1", found("b/1")]),
+            call("watch", end="a/1").gives(["a/1", found("a/1")]),
+            call("watch", start="a/11", end="b").gives(["a/2", found("a/2")]),
+            call("watch", prefix="a/", start="a/2").gives(["a/2", found("a/2")]),
+            call("watch", start="b", end="a").fails("bad-request"),
+            call("watch", "k", start="a").fails("bad-request"),
+        ]
+    ),
     "unknown bucket type is not a miss": Scenario(
         [call(method, "k").fails("unknown-bucket-type") for method in ("get", "delete", "watch")],
         bucket_type="absent",

@@ -557,7 +557,7 @@ def test_errors_that_another_connection_would_repeat_are_raised(monkeypatch):
             with pytest.raises(Unreachable):
                 await first_change(client, "k")
 
-    monkeypatch.setattr(limits, "PREFIX_KEYS_MAX", 2)
+    monkeypatch.setattr(limits, "RANGE_KEYS_MAX", 2)
     passes(test)
 
 

@@ -77,5 +77,5 @@ def test_hints_of_deleted_and_expired_keys_do_not_count_towards_the_limit_of_a_n
         await asyncio.sleep(1)
         assert [event for event in watch.events if "unreachable" not in event] == [{"synced": True}]
 
-    with patch.object(limits, "PREFIX_KEYS_MAX", 1):
+    with patch.object(limits, "RANGE_KEYS_MAX", 1):
         play(story)

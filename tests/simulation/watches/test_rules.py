@@ -143,7 +143,7 @@ def reported_hints_are_shown_when_their_targets_return():
     _heal_hint_holders_in_two_steps(is_in_gap=False)
 
 
-def new_prefix_includes_keys_that_are_only_in_hints():
+def _watch_keys_that_are_only_in_hints(query, *, earlier_query=None):
     async def story(scene):
         names = [f"k{number}" for number in range(60)]
         names = [name for name in names if scene.primaries_of(name) == scene.primaries]
@@ -152,12 +152,23 @@ def new_prefix_includes_keys_that_are_only_in_hints():
         for name in names:
             await scene.put(scene.others[0], "a", name)
         await scene.heal()
-        watch = await scene.watch(scene.primaries[0], "prefix=k")
+        if earlier_query:
+            await scene.watch(scene.primaries[0], earlier_query)
+            await asyncio.sleep(3)
+        watch = await scene.watch(scene.primaries[0], query)
         await asyncio.sleep(3)
         assert [watch.history_of(name) for name in names] == [[["a"]]] * len(names)
 
     with HandoffThrottle().installed():
         play(story)
+
+
+def new_prefix_includes_keys_that_are_only_in_hints():
+    _watch_keys_that_are_only_in_hints("prefix=k")
+
+
+def new_range_of_a_known_scope_includes_keys_that_are_only_in_hints():
+    _watch_keys_that_are_only_in_hints("prefix=k&start=k0", earlier_query="prefix=k&end=k-")
 
 
 def older_state_is_withheld():
@@ -294,6 +305,9 @@ BUGS_BY_SCENARIO = {
     hints_from_a_gap_are_shown_when_their_targets_return: watch_bugs.reports_hints_only_once,
     reported_hints_are_shown_when_their_targets_return: watch_bugs.reports_hints_only_once,
     new_prefix_includes_keys_that_are_only_in_hints: watch_bugs.does_not_search_hints,
+    new_range_of_a_known_scope_includes_keys_that_are_only_in_hints: (
+        watch_bugs.does_not_restart_scopes
+    ),
     older_state_is_withheld: watch_bugs.shows_older_states,
     older_state_is_shown_once_the_newer_one_is_gone: watch_bugs.never_reads_all_primaries,
     failed_key_gets_one_error_and_its_state_when_its_replicas_return: (

@@ -13,7 +13,7 @@ from dynamo.core.ids import ACTOR_BYTES
 
 
 def test_watch_is_synced_only_once_each_large_key_has_a_result_or_an_error():
-    reported = ReportedStates(is_prefix=True)
+    reported = ReportedStates(is_range=True)
     for key in ("read", "failed"):
         reported.on_event(WatchEvent(key=key, too_large=True))
     reported.on_event(WatchEvent(synced=True))
@@ -30,7 +30,7 @@ def test_watch_is_synced_only_once_each_large_key_has_a_result_or_an_error():
     ids=["no context", "a missing key's context", "a tombstone's context"],
 )
 def test_stand_ins_prove_a_delete_only_with_a_tombstone(context, is_deleted):
-    reported = ReportedStates(is_prefix=False)
+    reported = ReportedStates(is_range=False)
     assert reported.on_event(WatchEvent(key="k", values=[BulkSibling(value="v")]))
     reported.on_disconnected()
     state = reported.on_event(WatchEvent(key="k", values=[], context=context, primaries=0))
@@ -40,16 +40,16 @@ def test_stand_ins_prove_a_delete_only_with_a_tombstone(context, is_deleted):
 
 @pytest.mark.parametrize("allow_partial", [False, True])
 def test_key_that_stand_ins_do_not_know_is_reported_only_on_request(allow_partial):
-    reported = ReportedStates(is_prefix=False, allow_partial=allow_partial)
+    reported = ReportedStates(is_range=False, allow_partial=allow_partial)
     state = reported.on_event(WatchEvent(key="k", values=[], primaries=0))
     assert (state is not None) == allow_partial
     assert (b"k" in reported.needed_reads) != allow_partial
 
 
-@pytest.mark.parametrize("is_prefix", [False, True])
+@pytest.mark.parametrize("is_range", [False, True])
 @pytest.mark.parametrize("values", [[], [BulkSibling(value="new")]], ids=["deleted", "changed"])
-def test_state_from_stand_ins_is_reported_again_once_a_primary_confirms_it(values, is_prefix):
-    reported = ReportedStates(is_prefix=is_prefix, allow_partial=True)
+def test_state_from_stand_ins_is_reported_again_once_a_primary_confirms_it(values, is_range):
+    reported = ReportedStates(is_range=is_range, allow_partial=True)
     reported.on_event(WatchEvent(key="k", values=[BulkSibling(value="old")]))
     states = [
         reported.on_event(WatchEvent(key="k", values=values, primaries=primaries))

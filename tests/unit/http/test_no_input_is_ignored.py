@@ -79,6 +79,7 @@ UNOBSERVABLE = {
     ("createDatatypeAnywhere", "If-None-Match"),  # always holds for a generated key
     ("watchKeys", "prefix"),  # the response does not end: see resources/test_watches.py
     ("watchTypedKeys", "prefix"),
+    *((route, bound) for route in ("watchKeys", "watchTypedKeys") for bound in ("start", "end")),
     ("watchKeys", "json"),
     ("watchTypedKeys", "json"),
 }

@@ -86,6 +86,8 @@ export const RANGE = {
 /** @type {Table<api.WatchOptions<any>>} */
 export const WATCH = {
   prefix: NAME,
+  start: NAME,
+  end: NAME,
   keys: "Array",
   signal: "AbortSignal|Object",
   onStatus: "function",

@@ -19,13 +19,13 @@ const UNREAD_CHARS_MAX = 2 ** 24; // beyond this, a watch keeps only the names o
  * @returns {AsyncGenerator<any, void>}
  */
 export async function* watchKeys(bucket, options) {
-  const { prefix, keys, signal, merge = bucket.merge } = options;
-  const isValid = prefix === undefined ? keys?.length : !keys;
-  check(isValid, "watch needs either a prefix or an array of keys");
+  const { prefix, start, end, keys, signal, merge = bucket.merge } = options;
+  const isValid = (prefix ?? start ?? end) === undefined ? keys?.length : !keys;
+  check(isValid, "watch needs either a prefix or an array of keys, or a range with start or end");
   keys?.forEach(segment);
   const watch = new Watch(
     bucket,
-    withQuery(`${bucket.path}/watch`, { key: keys, prefix }),
+    withQuery(`${bucket.path}/watch`, { key: keys, prefix, start, end }),
     options,
   );
   for await (const [key, state] of watch.states(signal)) yield [key, foundOf(state, merge)];
@@ -77,7 +77,7 @@ class Watch {
     this.bucket = bucket;
     this.transport = bucket.transport;
     this.path = path;
-    this.isPrefix = !keys;
+    this.isRange = !keys;
     this.allowPartial = allowPartial;
     this.onStatus = onStatus;
   }
@@ -149,8 +149,8 @@ class Watch {
     const exists = values.some((entry) => !entry.deleted);
     const times = values.map((entry) => entry.modified_at_ms).sort();
     const version = exists ? `${context} ${times} ${primaries}` : "missing";
-    const previous = this.#reported.get(id)?.version ?? (this.isPrefix ? "missing" : "none");
-    if (exists || !this.isPrefix) this.#reported.set(id, { key, version });
+    const previous = this.#reported.get(id)?.version ?? (this.isRange ? "missing" : "none");
+    if (exists || !this.isRange) this.#reported.set(id, { key, version });
     else this.#reported.delete(id);
     return version !== previous;
   }
@@ -247,7 +247,7 @@ class Watch {
           if (!error) omitted.forEach(({ key }) => this.#enqueue({ key, isOmitted: true }));
           if (!error) omitted.clear();
           this.#updateLink({ isSynced: !error, isReconnecting: false, unreachable, error });
-          pauseMs ??= 500 + 2 * (now() - startMs); // large prefixes take fewer turns
+          pauseMs ??= 500 + 2 * (now() - startMs); // large ranges take fewer turns
           if (mustGiveWay) return pauseMs;
         }
       }
@@ -272,7 +272,7 @@ class Watch {
     }
     this.#keyErrors.delete(id);
     if (!event.values) this.#enqueue({ key });
-    else if (event.values.length || !this.isPrefix || this.#reported.has(id)) {
+    else if (event.values.length || !this.isRange || this.#reported.has(id)) {
       this.#enqueue({ key, state: event, chars });
     } else this.#forget(key);
   }

@@ -8,6 +8,7 @@ that could hold a report back. Nothing is stored on disk.
 import asyncio
 from collections.abc import Iterable
 from functools import partial
+from itertools import starmap
 from typing import Final
 
 from dynamo.core.encoding.codec import clock_of
@@ -40,7 +41,7 @@ SESSION_S: Final = 120.0
 INTERESTS_BYTES_MAX = 256 * 2**20
 """The memory for the interests of all nodes."""
 
-_INTEREST_BYTES: Final = 400  # the memory of one interest, apart from its name
+_INTEREST_BYTES: Final = 800  # the memory of one interest, apart from its name
 
 
 class _Session:
@@ -111,8 +112,8 @@ class ChangeReporter(Part):
         if session is None:
             incoming.respond(UnknownWatchSession())
             return
-        self._remove_interests(session, map(Interest._make, update.ended))
-        self._add_interests(session, map(Interest._make, update.started))
+        self._remove_interests(session, starmap(Interest, update.ended))
+        self._add_interests(session, starmap(Interest, update.started))
         if update.started and not self._hints.is_empty:
             session.hinted.add_gap()
         incoming.respond(InterestsUpdated(holds_hints=not self._hints.is_empty))
@@ -136,7 +137,7 @@ class ChangeReporter(Part):
             self._watchers.by_interest[interest][session] = None
             self._objects.on_stored = self._on_stored
             self._hints.on_stored = self._on_hint_stored
-            if interest.is_prefix and not self._hints.is_empty:
+            if interest.is_range and not self._hints.is_empty:
                 self._hint_search.request(interest)
 
     def _remove_interests(self, session: _Session, interests: Iterable[Interest]) -> None:

@@ -3,15 +3,19 @@
 A node reports only what it stores after it has learnt of an interest. Whenever it confirms one, or
 has dropped changes, there is therefore a *gap*, after which the keys must be read again. A node
 that watches nothing sends nothing.
+
+Nodes are told only the *scope* of a range, which is the prefix that its keys share, so the reported
+keys may lie outside all interests. Several ranges can have the same scope.
 """
 
+from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from functools import partial
 from itertools import count
 from typing import Final
 
 from dynamo.core.ids import NodeId
-from dynamo.core.watches.interests import Interest
+from dynamo.core.watches.interests import Interest, Scope
 from dynamo.errors import DynamoError
 from dynamo.node.calls import Send
 from dynamo.node.context import NodeContext
@@ -83,6 +87,7 @@ class ChangeSubscriber:
         self._send = send
         self._sessions = count(process // 2)
         self._watch_counts: dict[Interest, int] = {}
+        self._scope_counts = Counter[Scope]()
         self._sources: dict[NodeId, _Source] = {}
         self._is_sending_soon = False
         self._is_closed = False
@@ -93,6 +98,7 @@ class ChangeSubscriber:
         for interest in interests:
             self._watch_counts[interest] = self._watch_counts.get(interest, 0) + 1
             if self._watch_counts[interest] == 1:
+                self._scope_counts[interest.scope] += 1
                 self._record_change(interest)
 
     def unsubscribe(self, interests: Iterable[Interest]) -> None:
@@ -101,6 +107,9 @@ class ChangeSubscriber:
             self._watch_counts[interest] -= 1
             if not self._watch_counts[interest]:
                 del self._watch_counts[interest]
+                self._scope_counts[interest.scope] -= 1
+                if not self._scope_counts[interest.scope]:
+                    del self._scope_counts[interest.scope]
                 self._record_change(interest)
 
     def is_confirmed(self, version: int) -> bool:
@@ -172,13 +181,18 @@ class ChangeSubscriber:
         size_bytes = 0
         for interest, version in source.unconfirmed.items():
             sent[interest] = version
-            size_bytes += len(interest.name)
+            size_bytes += len(interest.name) * (2 if interest.is_range else 1)
             if size_bytes >= UPDATE_BYTES_MAX:
                 break
         started = [interest for interest in sent if interest in self._watch_counts]
-        ended = [interest for interest in sent if interest not in self._watch_counts]
+        scopes = [interest.scope for interest in started]
+        ended = [interest.scope for interest in sent if interest.scope not in self._scope_counts]
+        # A node searches its hints only for a scope that it does not have. The results of an
+        # earlier search were dropped unless they were in a range of that time, so the scope is
+        # ended and started again, in one step.
+        ended += [interest.scope for interest in started if interest.is_range]
         source.is_updating = True
-        update = UpdateInterests(source.session, not source.is_known, list(started), list(ended))
+        update = UpdateInterests(source.session, not source.is_known, scopes, ended)
         on_reply = partial(self._on_updated, source, sent, started)
         self._send(source.node, update, self._timeout_s, on_reply)
 

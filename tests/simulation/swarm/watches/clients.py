@@ -3,6 +3,7 @@
 import asyncio
 from collections import defaultdict
 from contextlib import suppress
+from urllib.parse import urlencode
 
 from dynamo.api.watches.service import HEARTBEAT_S, TICK_S
 from tests.simulation.support.watching import WatchConnection
@@ -13,10 +14,19 @@ SILENCE_S_MAX = HEARTBEAT_S + 2 * TICK_S
 EVENTS_PER_S_MAX = 25
 
 
+def draw_bounds(rng):
+    """A prefix, a range or both. A bound is a key, or lies between two keys."""
+    start, end = sorted(rng.choices([*NAMES, "k", "k2x", "k9"], k=2))
+    bounds = {"prefix": "k", "start": start, "end": end}
+    return {name: bounds[name] for name in rng.sample(list(bounds), rng.randint(1, 3))}
+
+
 class WatchClient:
-    """Follows the named keys or the prefix of a bucket through one node, and reconnects to it.
+    """Follows the named keys or a range of a bucket through one node, and reconnects to it.
 
     Attributes:
+        bounds: the query parameters of its range; empty if it names its keys.
+        names: the keys that it must follow.
         states: the latest state of each key on the current connection.
         failing: the keys whose latest event is an error.
         from_stand_ins: the keys whose latest state has `primaries: 0`.
@@ -24,10 +34,13 @@ class WatchClient:
         is_slow: it stops reading at times, so events do not arrive when they are sent.
     """
 
-    def __init__(self, world, node, bucket, report, seen, *, is_prefix, is_slow):
+    def __init__(self, world, node, bucket, report, seen, *, bounds, is_slow):
         self.node = node
         self.bucket = bucket
-        self.is_prefix = is_prefix
+        self.bounds = bounds
+        self.names = [
+            name for name in NAMES if bounds.get("start", name) <= name <= bounds.get("end", name)
+        ]
         self.is_slow = is_slow
         self._world = world
         self._report = report
@@ -36,7 +49,7 @@ class WatchClient:
         self._reset()
 
     def __str__(self):
-        return f"the {'prefix' if self.is_prefix else 'keys'} of {self.bucket.kind} at {self.node}"
+        return f"{urlencode(self.bounds) or 'the keys'} of {self.bucket.kind} at {self.node}"
 
     def _reset(self):
         self.states = {}
@@ -54,7 +67,7 @@ class WatchClient:
         return self.states.get(name, MISSING)
 
     async def run(self):
-        query = "prefix=k" if self.is_prefix else "&".join(f"key={name}" for name in NAMES)
+        query = urlencode(self.bounds or {"key": NAMES}, doseq=True)
         path = f"{self.bucket.path}/watch?{query}"
         while True:
             with suppress(OSError):
@@ -87,6 +100,8 @@ class WatchClient:
         self._heard_s = self._world.loop.time()
         for field in ("partial", "too_large", "expired", "primaries", "error"):
             self._seen[f"watches: events with {field}"] += field in event
+        if event.get("key") in {*NAMES} - {*self.names}:
+            self.report("outside", "the key is not in the range", event["key"])
         if "unreachable" in event:
             self.unreachable = event["unreachable"]
         elif "synced" in event:
@@ -100,10 +115,10 @@ class WatchClient:
 
     def _on_synced(self, *, is_partial):
         self.synced = "partial" if is_partial else "complete"
-        if not self.is_prefix:
+        if not self.bounds:
             missing = [name for name in NAMES if name not in self.states]
         elif self.bucket.keeps_permanent_keys and not is_partial:
-            confirmed = [name for name in PERMANENT if name not in self.from_stand_ins]
+            confirmed = {*PERMANENT}.intersection(self.names) - self.from_stand_ins
             missing = [name for name in confirmed if self.state_of(name).content == ()]
         else:
             return

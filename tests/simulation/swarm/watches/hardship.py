@@ -48,7 +48,7 @@ class HardshipTrial:
         deleted_bytes_max = DELETED_BYTES_MAX if hardship.has_little_memory else 2**20
         with (
             patch.multiple(
-                limits, PREFIX_KEYS_MAX=LIVE_KEYS_MAX, DELETED_BYTES_MAX=deleted_bytes_max
+                limits, RANGE_KEYS_MAX=LIVE_KEYS_MAX, DELETED_BYTES_MAX=deleted_bytes_max
             ),
             patch.object(ObjectService, "read_for_watch", self._recording_fetches()),
         ):

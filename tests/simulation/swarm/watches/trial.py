@@ -22,7 +22,7 @@ from tests.simulation.support.scenario import in_world
 from tests.simulation.swarm.cluster.trial import Result
 from tests.simulation.swarm.conditions.http_ports import HttpPorts
 from tests.simulation.swarm.healing.faults import HandoffThrottle
-from tests.simulation.swarm.watches.clients import WatchClient
+from tests.simulation.swarm.watches.clients import WatchClient, draw_bounds
 from tests.simulation.swarm.watches.faults import Fault, Operator
 from tests.simulation.swarm.watches.hardship import BUCKET_TYPE, HardshipTrial
 from tests.simulation.swarm.watches.keys import CHANGING, NAMES, PERMANENT, UNWRITTEN, WatchedBucket
@@ -97,6 +97,7 @@ class _Trial:
         self._plan = plan
         self._globe = Globe(world, seed) if plan.has_regions else None
         self._rng = world.rng("trial")
+        self._bounds_rng = world.rng("bounds")
         self._ports = dict.fromkeys(world.names, HttpPorts(world))
         self._buckets = [WatchedBucket(world, plan, kind, self._ask) for kind in plan.kinds]
         self._operator = Operator(world, self._buckets, self._ask)
@@ -210,7 +211,7 @@ class _Trial:
                     bucket,
                     self._report,
                     self._seen,
-                    is_prefix=self._rng.random() < 0.5,
+                    bounds=draw_bounds(self._bounds_rng) if self._rng.random() < 0.5 else {},
                     is_slow=self._plan.has_slow_readers and self._rng.random() < 0.7,
                 )
                 self._clients[client] = asyncio.create_task(client.run())
@@ -288,7 +289,7 @@ class _Trial:
         shown = {
             client: (client.state_of(name), name in client.failing)
             for client in self._clients_at([node])
-            if client.bucket is bucket
+            if client.bucket is bucket and name in client.names
         }
         read = await bucket.read(node, name)
         return (read, shown) if is_written and read else None
@@ -297,7 +298,7 @@ class _Trial:
         world = self._world
         clients = self._clients_at(world.names)
         # The reads below can repair replicas, and their reports would then correct a watch.
-        shown = {client: {name: client.state_of(name) for name in NAMES} for client in clients}
+        shown = {one: {name: one.state_of(name) for name in one.names} for one in clients}
         unrepaired = {
             (bucket, name): bucket.unrepaired_clocks(name)
             for bucket in self._buckets

@@ -69,6 +69,6 @@ def test_index_finds_exactly_the_interests_that_include_a_key(seed):
         expected = [
             one
             for one in index.by_interest
-            if (key.startswith(one.name) if one.is_prefix else key == one.name)
+            if (key.startswith(one.name) if one.is_range else key == one.name)
         ]
         assert sorted(index.matching(key)) == sorted(expected)

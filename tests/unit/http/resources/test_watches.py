@@ -359,6 +359,12 @@ async def test_invalid_request_is_rejected(store, method):
         f"{B}/watch?key=": 400,
         f"{B}/watch?key=a&prefix=a": 400,
         f"{B}/watch?prefix=a&prefix=b": 400,
+        f"{B}/watch?key=a&start=a": 400,
+        f"{B}/watch?start=a&start=b": 400,
+        f"{B}/watch?start=b&end=a": 400,
+        f"{B}/watch?prefix=a&start=b": 400,
+        f"{B}/watch?start=a&index=user_bin": 400,
+        f"{B}/watch?end={'k' * 8193}": 400,
         f"{B}/watch?key={'k' * 8193}": 400,
         f"{B}/watch?prefix={'k' * 8193}": 400,
         f"{B}/watch?{keys_query(257)}": 400,
@@ -424,7 +430,7 @@ async def test_watch_can_name_256_keys(store):
 
 
 async def test_watch_ends_when_its_prefix_has_too_many_keys(store, monkeypatch):
-    monkeypatch.setattr(limits, "PREFIX_KEYS_MAX", 2)
+    monkeypatch.setattr(limits, "RANGE_KEYS_MAX", 2)
     for key in "ab":
         await store.client.put(f"{B}/keys/{key}")
     async with store.watch("prefix=") as stream:
