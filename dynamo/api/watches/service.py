@@ -180,13 +180,14 @@ class WatchService:
         self._check_grants(watch)  # they may have been revoked since the request was checked
         if self._unreachable:
             watch.set_notice("status", self._renderer.status(self._unreachable))
-        if not all(map(self._topics.has, watch.interests)):
-            await self._wait_for_registration()
-        try:
-            if not watch.has_ended:
-                self._topics.attach(watch)
-        except Overloaded as error:
-            self._end(watch, error)
+        with self._topics.keeping_reports(watch.interests[0]):
+            if not all(map(self._topics.has, watch.interests)):
+                await self._wait_for_registration()
+            try:
+                if not watch.has_ended:
+                    self._topics.attach(watch)
+            except Overloaded as error:
+                self._end(watch, error)
 
     async def _wait_for_registration(self) -> None:
         registered: asyncio.Future[None] = self._loop.create_future()

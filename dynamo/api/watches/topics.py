@@ -2,8 +2,8 @@
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Callable, Collection, Iterable
-from contextlib import aclosing, suppress
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator
+from contextlib import aclosing, contextmanager, suppress
 from typing import Final, cast
 
 from dynamo.api.buckets import BucketService
@@ -78,6 +78,14 @@ class _Topic:
         return self.deleted_bytes + _SHOWN_KEY_BYTES * shown_count
 
 
+class _EarlyReports:
+    """The keys that are reported for a range while its first watches wait to be attached."""
+
+    def __init__(self) -> None:
+        self.keys: dict[bytes, None] = {}
+        self.watch_count = 0
+
+
 def _add_to_topic(topic: _Topic, key: bytes, sign: int, *, is_counted: bool) -> None:
     if is_counted:
         topic.counted += sign
@@ -118,6 +126,7 @@ class WatchTopics:
         self._renderer = renderer
         self._end_watch = end_watch
         self._index = InterestIndex[_Topic]()
+        self._registering = InterestIndex[_EarlyReports]()
         self._unlisted: dict[_Topic, None] = {}
         self._listing: set[_Topic] = set()
         self._retries: dict[_Topic, asyncio.TimerHandle] = {}
@@ -143,6 +152,23 @@ class WatchTopics:
 
     # -- watches ---------------------------------------------------------------------------------
 
+    @contextmanager
+    def keeping_reports(self, interest: Interest) -> Iterator[None]:
+        """Keep the reported keys of a range for an `attach` within this block.
+
+        Its listing may miss the keys that are only in hints, and they are reported only once.
+        """
+        if interest not in self._registering.by_interest:
+            self._registering.add(interest, _EarlyReports())
+        early = self._registering.by_interest[interest]
+        early.watch_count += 1
+        try:
+            yield
+        finally:
+            early.watch_count -= 1
+            if not early.watch_count:
+                self._registering.remove(interest)
+
     def attach(self, watch: Watch) -> None:
         """Start to send a watch the states of its keys.
 
@@ -162,6 +188,11 @@ class WatchTopics:
         if topics[0].is_listed:
             keys = [key for topic in topics for key in topic.keys]
             self._synchronize(watch, keys, is_partial=topics[0].is_partial)
+        elif early := self._registering.by_interest.get(topics[0].interest):
+            for key in early.keys:
+                if topics[0].watches and key not in topics[0].keys:
+                    self._add_found_key(topics[0], key, Urgency.CHANGE)
+            early.keys.clear()
 
     def detach(self, watch: Watch) -> None:
         """The inverse of `attach`. It does nothing if the watch is not attached."""
@@ -314,6 +345,8 @@ class WatchTopics:
         try:
             key = without_generation_tag(generation)
             decoded = None if clock == ANY_CLOCK else decode_clock(clock)
+            for early in self._registering.matching(key):
+                early.keys[key] = None
             for topic in self._index.matching(key):
                 if topic.watches and key not in topic.keys:
                     self._add_found_key(topic, key, Urgency.CHANGE)
